@@ -48,7 +48,7 @@ _MODES = {"box": "psql_unicode", "column": "simple", "line": "vertical", "table"
           "tabs": "tsv"}  # fmt: skip
 
 
-class Executor(SQLExecute):  # type: ignore[misc]
+class ShellSession(SQLExecute):  # type: ignore[misc]
     """Runs litecli's statements and commands on a connection of this driver."""
 
     def __init__(self, options: Options) -> None:
@@ -121,10 +121,10 @@ class Refresher(CompletionRefresher):  # type: ignore[misc]
     """Reads the names for the completion over a second connection."""
 
     def _bg_refresh(
-        self, sqlexecute: Executor, callbacks: Callable[..., None], completer_options: Any
+        self, sqlexecute: ShellSession, callbacks: Callable[..., None], completer_options: Any
     ) -> None:
         try:
-            second = Executor(sqlexecute.options)
+            second = ShellSession(sqlexecute.options)
             with closing(second.conn):  # type: ignore[type-var]
                 again = True
                 while again:
@@ -161,7 +161,7 @@ class Shell(LiteCli):  # type: ignore[misc]
 
     file_mode = "a"  #: how `.output` and `.once` open a file, unless they are given -o
 
-    def __init__(self, executor: Executor) -> None:
+    def __init__(self, executor: ShellSession) -> None:
         self._file: IO[str] | None = None  # of `.output` and `.once`
         self._is_once = False
         super().__init__(sqlexecute=executor, prompt=PROMPT, liteclirc=str(_settings()))

@@ -7,7 +7,7 @@ from contextlib import suppress
 import click
 
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.cli.interactive import Executor, Shell
+from dqlite_dbapi.cli.interactive import Shell, ShellSession
 from dqlite_dbapi.cli.shell_commands import pieces
 from dqlite_dbapi.cli.sql import describe_committed
 from dqlite_dbapi.sql import shown
@@ -28,7 +28,7 @@ class Script(Shell):
                 say(f"dqlite-py: {note}", err=True)
 
 
-def run_script(executor: Executor, text: str) -> None:
+def run_script(executor: ShellSession, text: str) -> None:
     """Run all statements and commands; the first error ends it."""
     committed = 0
     script = Script(executor)

@@ -30,9 +30,9 @@ def shell(url: Options) -> None:
     text = "" if sys.stdin.isatty() else decoded(sys.stdin.buffer.read(), "stdin")
     if not (text.strip() or sys.stdin.isatty()):
         raise click.UsageError("the shell needs a terminal, or statements on stdin")
-    from dqlite_dbapi.cli.interactive import Executor, Shell
+    from dqlite_dbapi.cli.interactive import Shell, ShellSession
 
-    executor = Executor(url)
+    executor = ShellSession(url)
     if text:
         from dqlite_dbapi.cli.script import run_script
 

@@ -26,10 +26,10 @@ from dqlite_dbapi.core.text_file import decoded
 from dqlite_dbapi.sql import Line, is_begun, numbered
 
 if TYPE_CHECKING:
-    from dqlite_dbapi.cli.interactive import Executor
+    from dqlite_dbapi.cli.interactive import ShellSession
 
 #: A command, which gets the shell's connection and its own arguments.
-_Command = Callable[["Executor", str], Iterable[tuple[Any, ...]]]
+_Command = Callable[["ShellSession", str], Iterable[tuple[Any, ...]]]
 #: What litecli prints for a command: title, rows, column names and a line of text.
 Output = tuple[None, list[tuple[Any, ...]] | None, list[str] | None, str]
 
@@ -67,7 +67,7 @@ def _message(text: str) -> list[Output]:
     return [(None, None, None, text)]
 
 
-def _cluster(executor: Executor, _arg: str) -> list[Output]:
+def _cluster(executor: ShellSession, _arg: str) -> list[Output]:
     """List the members."""
     with executor.client() as client:
         rows = [
@@ -77,7 +77,7 @@ def _cluster(executor: Executor, _arg: str) -> list[Output]:
     return [(None, rows, ["id", "address", "role", "leader"], "")]
 
 
-def _databases(executor: Executor, _arg: str) -> list[Output]:
+def _databases(executor: ShellSession, _arg: str) -> list[Output]:
     """List the databases, with their sizes."""
     with executor.client() as client:
         found = client.databases()
@@ -88,7 +88,7 @@ def _databases(executor: Executor, _arg: str) -> list[Output]:
     return [(None, rows, ["database", "size", "current"], "")]
 
 
-def _statements(executor: Executor, _arg: str) -> list[Output]:
+def _statements(executor: ShellSession, _arg: str) -> list[Output]:
     """List the statements that have been running for more than 0.1 s."""
     with executor.client() as client:
         rows = [
@@ -98,7 +98,7 @@ def _statements(executor: Executor, _arg: str) -> list[Output]:
     return [(None, rows, ["session", "seconds", "statement"], "")]
 
 
-def _cancel(executor: Executor, arg: str) -> list[Output]:
+def _cancel(executor: ShellSession, arg: str) -> list[Output]:
     """Cancel a statement that .statements lists."""
     (session,) = split_words(arg, ".cancel SESSION", 1)
     if not session.isdecimal():
@@ -108,13 +108,13 @@ def _cancel(executor: Executor, arg: str) -> list[Output]:
     return _message(f"cancelling the statement of session {session}")
 
 
-def _leader(executor: Executor, _arg: str) -> list[Output]:
+def _leader(executor: ShellSession, _arg: str) -> list[Output]:
     """Show the address of the leader."""
     with executor.client() as client:
         return _message(client.leader())
 
 
-def _health(executor: Executor, _arg: str) -> list[Output]:
+def _health(executor: ShellSession, _arg: str) -> list[Output]:
     """Show the state of every member, and warnings."""
     with executor.client() as client:
         health = client.health()
@@ -135,7 +135,7 @@ def _health(executor: Executor, _arg: str) -> list[Output]:
     return [(None, rows, names, "\n".join((STATES[state_of(health)], *health.warnings)))]
 
 
-def _describe(executor: Executor, arg: str) -> list[Output]:
+def _describe(executor: ShellSession, arg: str) -> list[Output]:
     """Show the weight and the failure domain of a member."""
     (member,) = split_words(arg, ".describe MEMBER", 1)
     with executor.client() as client:
@@ -145,7 +145,7 @@ def _describe(executor: Executor, arg: str) -> list[Output]:
     return [(None, rows, ["address", "weight", "domain"], "")]
 
 
-def _weight(executor: Executor, arg: str) -> list[Output]:
+def _weight(executor: ShellSession, arg: str) -> list[Output]:
     """Set the weight of a member."""
     member, value = split_words(arg, ".weight MEMBER WEIGHT", 2)
     if not value.isdecimal():
@@ -154,19 +154,19 @@ def _weight(executor: Executor, arg: str) -> list[Output]:
     return _message(f"{found.address} has weight {value}")
 
 
-def _assign(executor: Executor, arg: str) -> list[Output]:
+def _assign(executor: ShellSession, arg: str) -> list[Output]:
     """Make a member a voter, standby or spare."""
     member, role = split_words(arg, ".assign MEMBER ROLE", 2)
     return _message(f"{members.assign(executor.options, member, role).address} is a {role}")
 
 
-def _remove(executor: Executor, arg: str) -> list[Output]:
+def _remove(executor: ShellSession, arg: str) -> list[Output]:
     """Remove a member from the cluster."""
     (member,) = split_words(arg, ".remove MEMBER", 1)
     return _message(f"{members.remove(executor.options, member).address} is removed")
 
 
-def _transfer(executor: Executor, arg: str) -> list[Output]:
+def _transfer(executor: ShellSession, arg: str) -> list[Output]:
     """Transfer leadership to the given member, or to any other voter."""
     words = split_words(arg, ".transfer [MEMBER]", 0, 1)
     leader = members.transfer(executor.options, words[0] if words else None)
@@ -185,7 +185,7 @@ def _csv_import(options: Options, /, path: str, table: str, **wanted: Any) -> li
     return _message("\n".join((f"{table}: {done.rows} rows", *done.notes)))
 
 
-def _import(executor: Executor, arg: str) -> list[Output]:
+def _import(executor: ShellSession, arg: str) -> list[Output]:
     """Load a CSV file into a table, with the options of `dqlite-py load`."""
     usage = ".import [OPTIONS] FILE TABLE"
     words = split_words(arg, usage)
@@ -196,14 +196,14 @@ def _import(executor: Executor, arg: str) -> list[Output]:
     return done
 
 
-def _dump(executor: Executor, arg: str) -> list[Output]:
+def _dump(executor: ShellSession, arg: str) -> list[Output]:
     """Copy the database into a SQLite file."""
     (path,) = split_words(arg, ".dump FILE", 1)
     copied = snapshot.dump(executor.options, Path(path).expanduser())
     return _message(f"{path}: {copied.size} bytes from {copied.address}")
 
 
-def _read(executor: Executor, arg: str) -> Iterator[tuple[Any, ...]]:
+def _read(executor: ShellSession, arg: str) -> Iterator[tuple[Any, ...]]:
     """Run the statements and commands in a file."""
     (path,) = split_words(arg, ".read FILE", 1)
     for line, piece in pieces(decoded(Path(path).expanduser().read_bytes(), path)):
@@ -213,27 +213,27 @@ def _read(executor: Executor, arg: str) -> Iterator[tuple[Any, ...]]:
             raise click.ClickException(f"{error.message}, in line {line} of {path}") from error
 
 
-def _bail(_executor: Executor, arg: str) -> list[Output]:
+def _bail(_executor: ShellSession, arg: str) -> list[Output]:
     """Accept `on`, with which many scripts begin: they always end at the first error."""
     if arg != "on":
         raise click.ClickException("scripts always end at the first error")
     return []
 
 
-def _headers(_executor: Executor, arg: str) -> list[Output]:
+def _headers(_executor: ShellSession, arg: str) -> list[Output]:
     """Accept `on`, with which many scripts begin: column names are always shown."""
     if arg != "on":
         raise click.ClickException("column names are always shown")
     return []
 
 
-def _help(_executor: Executor, _arg: str) -> Iterable[tuple[Any, ...]]:
+def _help(_executor: ShellSession, _arg: str) -> Iterable[tuple[Any, ...]]:
     """List the commands."""
     commands: Iterable[tuple[Any, ...]] = show_help()
     return commands
 
 
-def _quit(_executor: Executor, _arg: str) -> list[Output]:
+def _quit(_executor: ShellSession, _arg: str) -> list[Output]:
     """Leave the shell."""
     raise EOFError
 
@@ -263,7 +263,7 @@ _COMMANDS: dict[str, _Command] = {
 }
 
 
-def register_cluster_commands(executor: Executor) -> None:
+def register_cluster_commands(executor: ShellSession) -> None:
     """Add the commands for clusters to litecli's list, of which each process has one."""
 
     def handler(function: _Command) -> Callable[..., Iterable[tuple[Any, ...]]]:
