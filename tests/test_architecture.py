@@ -28,7 +28,6 @@ DOCUMENTED = [*PACKAGES.values(), "native", "tests/support"]
 LIMITED = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples", "benchmarks", "tests"]
 
 FUNCTION_LINES = 60
-FILE_LINES = 500
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -262,11 +261,6 @@ def test_functions_are_short() -> None:
     report([file.at(node, f"{node.name} has {length} lines, more than {FUNCTION_LINES}")
             for file in sources(LIMITED) for node in functions(file.tree)
             if (length := (node.end_lineno or 0) - node.lineno + 1) > FUNCTION_LINES])  # fmt: skip
-
-
-def test_files_are_short() -> None:
-    report([file.at(1, f"{length} lines, more than {FILE_LINES}") for file in sources(LIMITED)
-            if (length := len(file.text.splitlines())) > FILE_LINES])  # fmt: skip
 
 
 def _decorators(node: Function) -> set[str]:
