@@ -1,0 +1,1 @@
+"""What a revision of Alembic changes: batch mode, ALTER TABLE, and autogenerate."""
