@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from dqlite_dbapi.core.durable import write_file
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
 from dqlite_dbapi.protocol.session import Session
@@ -131,22 +132,10 @@ def write_members(path: Path, members: Sequence[ListedMember]) -> None:
 
 
 def write_yaml(path: Path, content: object) -> None:
-    """Replace a file (mode 0600) in one step; its content is on disk when this returns."""
-    import tempfile
-    from pathlib import Path
-
+    """Replace a file (mode 0600) in one step; it is on disk when this returns."""
     import yaml
 
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            yaml.safe_dump(content, file, sort_keys=False)
-            file.flush()
-            os.fsync(file.fileno())
-        Path(name).replace(path)
-    except BaseException:
-        Path(name).unlink(missing_ok=True)
-        raise
+    write_file(path, yaml.safe_dump(content, sort_keys=False).encode(), is_shared=True)
 
 
 _LIMIT = 64

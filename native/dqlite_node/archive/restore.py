@@ -9,13 +9,14 @@ from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
+from dqlite_dbapi.core.durable import write_file
 from dqlite_dbapi.core.snapshot import FileSink, beside
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node.addresses import check_advertised
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.copy import Copy, Survey
 from dqlite_node.archive.member import SEE, MemberHistory, RemoteFiles
-from dqlite_node.data.base import DatabaseFile, Mark, write_file
+from dqlite_node.data.base import DatabaseFile, Mark
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles

@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Protocol
 
-from dqlite_node.data.base import sync
+from dqlite_dbapi.core.durable import sync
 from dqlite_node.errors import ArchiveError
 
 SCHEMES = ("s3", "gs", "az")

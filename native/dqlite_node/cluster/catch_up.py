@@ -36,7 +36,6 @@ from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.base import sync
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
@@ -241,7 +240,6 @@ class CatchUp:
         token = f"{_last_number(known) + 1}-{secrets.token_hex(16)}"
         # First where it is needed to know the directory again.
         write_yaml(self._path, [*known[1 - KEPT :], token])
-        sync(self._path.parent)
         with closing(self._connect(self._address, *self._members.addresses)) as connection:
             connection.execute(_TABLE)
             connection.execute("INSERT OR REPLACE INTO token VALUES (?, ?)", [str(self._id), token])

@@ -10,7 +10,8 @@ import shutil
 import struct
 from pathlib import Path
 
-from dqlite_node.data.base import Base, sync, write_file
+from dqlite_dbapi.core.durable import sync, write_file
+from dqlite_node.data.base import Base
 from dqlite_node.data.directory import log_files
 from dqlite_node.data.log import closed_segments, read_segment
 from dqlite_node.data.log_reader import HISTORY

@@ -149,7 +149,7 @@ def test_a_kill_between_any_two_system_calls(directory, monkeypatch, tmp_path):
     shutil.copytree(directory, whole)
     follow(whole)
     expected = files(whole)
-    names = ("pwrite", "ftruncate", "fsync", "fdatasync", "open", "rename", "mkdir")
+    names = ("pwrite", "ftruncate", "fsync", "fdatasync", "open", "rename", "replace", "mkdir")
     calls = [(base_module.os, name) for name in names]
     number, is_done = 0, False
     while not is_done:

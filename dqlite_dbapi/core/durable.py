@@ -1,0 +1,80 @@
+"""Changes of files and folders that are on disk when the call returns; all raise OSError.
+
+After a power cut, a file system has what was synced, and any part of the rest, in any order. The
+content of a file and its name in a folder are synced separately.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def sync(path: Path) -> None:
+    """Write the content of a file to disk, or the names in a folder."""
+    if os.name == "nt":  # it cannot open folders, and syncs only what is open for writing
+        return
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def sync_tree(path: Path) -> None:
+    """Write a file to disk, or a folder with everything in it; links are not followed."""
+    if path.is_symlink():
+        return
+    if path.is_dir():
+        for each in path.iterdir():
+            sync_tree(each)
+    sync(path)
+
+
+def make_folder(path: Path, mode: int = 0o777) -> None:
+    """Create a folder and its parents, where they are missing; `mode` is for the folder itself."""
+    missing = [each for each in (path, *path.parents) if not each.exists()]
+    path.mkdir(mode=mode, parents=True, exist_ok=True)
+    for each in missing:
+        sync(each.parent)
+
+
+def write_file(path: Path, content: bytes, *, is_shared: bool = False) -> None:
+    """Replace a small file (mode 0600) in one step.
+
+    `is_shared`: others may write it at the same time. A kill may then leave a hidden file behind;
+    otherwise it leaves `NAME.new`, which the next call uses again.
+    """
+    name = f".{path.name}.{os.urandom(8).hex()}" if is_shared else f"{path.name}.new"
+    new = path.with_name(name)
+    try:
+        with open(new, "wb", opener=_open_private) as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(path)
+    except BaseException:
+        new.unlink(missing_ok=True)
+        raise
+    sync(path.parent)
+
+
+def set_flag(path: Path) -> None:
+    """Create an empty file (mode 0600), after the earlier changes of names in its folder."""
+    sync(path.parent)
+    path.touch(mode=0o600)
+    sync(path.parent)
+
+
+def clear_flag(path: Path) -> None:
+    """Remove a file if it exists, after the earlier changes of names in its folder."""
+    sync(path.parent)
+    path.unlink(missing_ok=True)
+    sync(path.parent)
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
