@@ -31,6 +31,10 @@ void member_describe(const char *text);
 
 /* base.c: the last entry of the log that is known to be committed. */
 unsigned long long member_committed(void);
+/* The last of these that is on this member's disk. */
+unsigned long long member_stored(void);
+/* Why the last start could not load the files of the databases; empty if it could. */
+const char *member_base_problem(void);
 /* Keep so many bytes of the log in memory, for members that were away. */
 void member_keep_log(unsigned long long bytes);
 /* Compute the checksum that libdqlite's log has for some bytes. */

@@ -33,6 +33,8 @@ int member_add_function(const char *name, int parameters, int kind, int is_deter
 void member_call_at(int socket);
 
 unsigned long long member_committed(void);
+unsigned long long member_stored(void);
+const char *member_base_problem(void);
 void member_keep_log(unsigned long long bytes);
 unsigned member_checksum(const char *data, size_t size);
 void member_sum_pages(const char *pages, unsigned count, unsigned *sums);

@@ -93,6 +93,7 @@ struct vfsTransaction {
 	uint64_t *numbers;
 	void **pages;
 };
+extern unsigned dq_sqlite_pending_byte; /* offset of the page that SQLite never uses */
 int VfsAbort(sqlite3 *conn);
 int VfsApply(sqlite3 *conn, const struct vfsTransaction *transaction);
 int VfsRestore(sqlite3 *conn, const struct vfsSnapshot *snapshot);
@@ -133,6 +134,7 @@ int UvOsIoDestroy(unsigned long context);
 struct uv;
 struct uvSegmentInfo;
 int UvFsTruncateAndRenameFile(const char *folder, size_t size, const char *name, const char *new_name, char *reason);
+int UvFsRemoveFile(const char *folder, const char *name, char *reason);
 int UvFsSyncDir(const char *folder, char *reason);
 int UvFsReadCompressedFile(const char *folder, const char *name, struct raft_buffer *content, char *reason);
 int uvSegmentTruncate(struct uv *uv, struct uvSegmentInfo *segment, unsigned long long index);
@@ -296,6 +298,7 @@ unsigned long long progressMatchIndex(struct raft *r, unsigned i);
 int __wrap_VfsAcquireSnapshot(sqlite3 *conn, struct vfsSnapshot *snapshot);
 int __wrap_VfsRestore(sqlite3 *conn, const struct vfsSnapshot *snapshot);
 int __wrap_registry__get_or_create(struct registry *r, const char *name, struct db **db);
+void __wrap_convertToUnavailable(struct raft *r);
 unsigned __wrap_byteCrc32(const void *data, size_t size, unsigned sum);
 int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder);
 int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,

@@ -182,6 +182,13 @@ void guard_index(struct sqlite3_io_methods *methods);
 
 /* leadership.c: whether Raft can take an entry for its log right now. */
 bool can_write_log(void);
+/* The first entry whose write to this member's disk is under way; ULLONG_MAX if there is none. */
+unsigned long long first_unwritten(void);
+/* End the process for an error other than 0, unless Raft has yet to start; then return it. */
+int end_on_error(int error, const char *reason);
+
+/* large_files.c: replace one of libdqlite's functions for files. */
+void guard_writing(struct sqlite3_io_methods *methods);
 
 /* run.c */
 /* Run a statement whose rows nobody wants. Return SQLITE_DONE, or an error. */

@@ -50,8 +50,8 @@ class BaseKeeper:
             self._note_committed()
 
     def _note_committed(self) -> None:
-        if committed := libdqlite.committed():
-            self.base.note_committed(committed)
+        if stored := libdqlite.stored():
+            self.base.note_committed(stored)
 
     def _run(self) -> None:
         while not self._stopping.is_set():

@@ -95,7 +95,10 @@ class Engine:
             if problem := bind_problem(self._bound):  # another process has begun to listen there
                 raise NodeError(f"{self._bound} cannot be used", hint=problem)
             directory, history = Path(self._settings.data_dir), History.of(self._settings)
-            with Base(directory, history=history).shown():
+            base = Base(directory, history=history)
+            if self._settings.auto_recovery:
+                base.forget_committed()
+            with base.shown():
                 self._handle.start()
             self._is_running = True
             if self._gate is not None:

@@ -10,12 +10,12 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, cast
 
+from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.errors import NodeError
 
 if TYPE_CHECKING:
     from dqlite_node._ffi import _FFI, CData, _Lib
 
-PAGE = 4096  #: bytes of a page of libdqlite's databases
 _CODES = {1: "error", 2: "misuse", 3: "out of memory"}
 
 
@@ -156,6 +156,11 @@ def committed() -> int:
     return _binding()[1].member_committed()
 
 
+def stored() -> int:
+    """Return the last entry that is known to be committed, and is on this member's disk."""
+    return _binding()[1].member_stored()
+
+
 def keep_log(size: int) -> None:
     """Let the member keep so many bytes of the log in memory, for others that were away."""
     _binding()[1].member_keep_log(size)
@@ -271,7 +276,10 @@ class Handle:
 
     def start(self) -> None:
         """Load the data and start libdqlite's thread; blocks meanwhile, without the GIL."""
-        self._check("start", self._lib.dqlite_node_start(self._node))
+        rc = self._lib.dqlite_node_start(self._node)
+        if rc and (problem := _text(self._lib.member_base_problem())):
+            raise NodeError(problem)
+        self._check("start", rc)
 
     def stop(self) -> None:
         """Stop libdqlite's thread; waits for a connection attempt that is under way."""

@@ -8,10 +8,10 @@
 #include "engine.h"
 #include "member.h"
 
+#include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -22,17 +22,24 @@ enum {
 	KEPT = 32 << 20,     /* bytes of the log that stay in memory, if nobody says otherwise */
 	STEPS = 32,          /* in which so much of the log is forgotten */
 	HELD = 1 << 30,      /* bytes of it that stay in memory while a member copies */
+	TOGETHER = 256,      /* pages that are read at a time */
+	MOST_PATH = 4096,
 	SEGMENTS = 4         /* of the log on disk, at least, that are kept */
 };
 
 static struct raft_fsm engine; /* libdqlite's own functions */
 static struct registry *registry;
-static atomic_ullong committed, kept = KEPT;
+static atomic_ullong committed, stored_entry, kept = KEPT;
 static size_t uncut; /* bytes that were applied since the log was cut */
 
 unsigned long long member_committed(void)
 {
 	return atomic_load(&committed);
+}
+
+unsigned long long member_stored(void)
+{
+	return atomic_load(&stored_entry);
 }
 
 void member_keep_log(unsigned long long bytes)
@@ -52,7 +59,9 @@ static int apply(struct raft_fsm *fsm, const struct raft_buffer *entry)
 void note_progress(void)
 {
 	struct raft *r = member_raft();
-	atomic_store(&committed, raft_last_applied(r));
+	unsigned long long applied = raft_last_applied(r), unwritten = first_unwritten();
+	atomic_store(&committed, applied);
+	atomic_store(&stored_entry, applied < unwritten ? applied : unwritten - 1);
 	note_leadership(raft_state(r) == RAFT_LEADER);
 }
 
@@ -93,13 +102,18 @@ int __wrap_UvSnapshotPut(struct raft_io *io, unsigned trailing, struct raft_io_s
 	return 0;
 }
 
-/* libdqlite counts entries, which may have a hundred bytes or as many megabytes. */
+/* libdqlite counts entries, which may have a hundred bytes or as many megabytes.
+ *
+ * A leader commits what the others have, also while its own disk is behind. Such entries stay: when their write ends, libdqlite
+ * counts those that it still has, and would take its disk for being behind from then on.
+ */
 void __wrap_logSnapshot(struct raft_log *log, unsigned long long last, unsigned trailing)
 {
 	const struct raft_entry *entry;
 	size_t size = 0;
 	trailing = 0;
-	while (size < atomic_load(&kept) && last > trailing && (entry = logGet(log, last - trailing)) != NULL) {
+	while ((size < atomic_load(&kept) || last - trailing >= first_unwritten()) && last > trailing &&
+	       (entry = logGet(log, last - trailing)) != NULL) {
 		size += entry->content.len;
 		trailing++;
 	}
@@ -108,80 +122,120 @@ void __wrap_logSnapshot(struct raft_log *log, unsigned long long last, unsigned 
 
 /* --- when it starts ------------------------------------------------------------------------------- */
 
-/* Give the content of a file, and its size, which is at most `most`; NULL for an empty one and after an error. */
-static char *map(const char *path, size_t *size)
+/* A file of the base that is being read. It is not mapped into memory, where an error of the disk would be a signal. */
+struct stored {
+	char path[MOST_PATH];
+	int file;
+	size_t size;
+};
+
+static char problem[MOST_PATH + 256];
+
+const char *member_base_problem(void)
+{
+	return problem;
+}
+
+static int unreadable(const struct stored *stored)
+{
+	snprintf(problem, sizeof problem, "%s cannot be read: %s", stored->path, strerror(errno));
+	return RAFT_IOERR;
+}
+
+static int open_stored(struct stored *stored, const char *path, const char *suffix)
 {
 	struct stat found;
-	char *content = NULL;
-	int file = open(path, O_RDONLY | O_CLOEXEC);
-	*size = 0;
-	if (file >= 0 && fstat(file, &found) == 0 && found.st_size > 0) {
-		content = mmap(NULL, (size_t)found.st_size, PROT_READ, MAP_PRIVATE, file, 0);
-		*size = (size_t)found.st_size;
+	snprintf(stored->path, sizeof stored->path, "%s%s", path, suffix);
+	stored->file = open(stored->path, O_RDONLY | O_CLOEXEC);
+	if (stored->file < 0 || fstat(stored->file, &found) != 0) {
+		return unreadable(stored);
 	}
-	if (file >= 0) {
-		close(file);
-	}
-	return content == MAP_FAILED ? NULL : content;
+	stored->size = (size_t)found.st_size;
+	return 0;
 }
 
-static bool is_intact(const char *name, void **pages, size_t count, const char *sums, size_t size)
+static int read_next(const struct stored *stored, void *into, size_t size)
 {
-	const unsigned char *of_pages = (const unsigned char *)pages[0] + COUNT;
-	size_t listed = (size_t)of_pages[0] << 24 | (size_t)of_pages[1] << 16 | (size_t)of_pages[2] << 8 | of_pages[3];
-	if (sums == NULL || size != count * sizeof(uint32_t) || (listed != 0 && listed != count)) {
-		fprintf(stderr, "<3>the file of database %s, or that of its checksums, is not whole\n", name);
-		return false;
+	while (size > 0) {
+		errno = ENODATA;
+		ssize_t got = read(stored->file, into, size);
+		if (got <= 0 && errno != EINTR) {
+			return unreadable(stored);
+		}
+		into = (char *)into + (got > 0 ? got : 0);
+		size -= (size_t)(got > 0 ? got : 0);
 	}
-	for (size_t i = 0; i < count; i++) {
-		uint32_t sum;
-		memcpy(&sum, sums + i * sizeof sum, sizeof sum);
-		if (sum != __wrap_byteCrc32(pages[i], PAGE, 0)) {
-			fprintf(stderr, "<3>page %zu of database %s is damaged\n", i + 1, name);
-			return false;
+	return 0;
+}
+
+static int not_whole(const char *name, const struct stored *pages)
+{
+	snprintf(problem, sizeof problem, "%s (database %.99s) is damaged: its size does not fit, or that of the file %s.sums",
+		 pages->path, name, strrchr(pages->path, '/') + 1);
+	return RAFT_CORRUPT;
+}
+
+static size_t listed_pages(const unsigned char *first)
+{
+	return (size_t)first[COUNT] << 24 | (size_t)first[COUNT + 1] << 16 | (size_t)first[COUNT + 2] << 8 | first[COUNT + 3];
+}
+
+/* The first page takes the place of all that the database had, and the others follow it. Return an error code of SQLite. */
+static int add_page(sqlite3 *conn, void *page, size_t place)
+{
+	if (place == 0) {
+		return __wrap_VfsRestore(conn, &(struct vfsSnapshot){ &page, 1, PAGE });
+	}
+	sqlite3_file *file;
+	sqlite3_file_control(conn, NULL, SQLITE_FCNTL_FILE_POINTER, &file);
+	return file->pMethods->xWrite(file, page, PAGE, (sqlite3_int64)place * PAGE);
+}
+
+static int load(const char *name, sqlite3 *conn, const struct stored *pages, const struct stored *sums)
+{
+	static unsigned char content[TOGETHER][PAGE];
+	uint32_t expected[TOGETHER];
+	size_t count = pages->size / PAGE;
+	int rc = count == 0 || sums->size != count * sizeof *expected ? not_whole(name, pages) : 0;
+	for (size_t place = 0; rc == 0 && place < count; place++) {
+		size_t i = place % TOGETHER, some = count - place < TOGETHER ? count - place : TOGETHER;
+		if (i == 0 && ((rc = read_next(pages, content, some * PAGE)) != 0 ||
+			       (rc = read_next(sums, expected, some * sizeof *expected)) != 0)) {
+			break;
+		}
+		if (expected[i] != __wrap_byteCrc32(content[i], PAGE, 0)) {
+			snprintf(problem, sizeof problem, "%s (database %.99s) is damaged: page %zu does not fit its checksum in %s.sums",
+				 pages->path, name, place + 1, strrchr(pages->path, '/') + 1);
+			rc = RAFT_CORRUPT;
+		} else if (place == 0 && listed_pages(content[0]) != 0 && listed_pages(content[0]) != count) {
+			rc = not_whole(name, pages);
+		} else if (add_page(conn, content[i], place) != SQLITE_OK) {
+			rc = RAFT_NOMEM;
 		}
 	}
-	return true;
-}
-
-static int load(const char *name, void **pages, size_t count)
-{
-	struct db *db;
-	sqlite3 *conn = NULL;
-	struct vfsSnapshot content = { pages, count, PAGE };
-	int rc = __wrap_registry__get_or_create(registry, name, &db);
-	if (rc == 0) {
-		rc = db__open(db, &conn);
-	}
-	if (rc == 0) {
-		rc = __wrap_VfsRestore(conn, &content);
-	}
-	sqlite3_close(conn);
-	return rc == 0 ? 0 : RAFT_NOMEM;
+	return rc;
 }
 
 static int restore_database(const char *name, const char *path)
 {
-	char sums_path[4096];
-	size_t size, sums_size;
-	snprintf(sums_path, sizeof sums_path, "%s.sums", path);
-	char *content = map(path, &size), *sums = map(sums_path, &sums_size);
-	size_t count = size / PAGE;
-	void **pages = malloc((count + 1) * sizeof *pages);
-	for (size_t i = 0; pages != NULL && i < count; i++) {
-		pages[i] = content + i * PAGE;
-	}
-	int rc = pages == NULL ? RAFT_NOMEM : count == 0 ? RAFT_IOERR : 0;
+	struct stored pages = { .file = -1 }, sums = { .file = -1 };
+	struct db *db;
+	sqlite3 *conn = NULL;
+	int rc = open_stored(&pages, path, "");
 	if (rc == 0) {
-		rc = is_intact(name, pages, count, sums, sums_size) ? load(name, pages, count) : RAFT_CORRUPT;
+		rc = open_stored(&sums, path, ".sums");
 	}
-	free(pages);
-	if (content != NULL) {
-		munmap(content, size);
+	if (rc == 0) {
+		bool is_open = __wrap_registry__get_or_create(registry, name, &db) == 0 && db__open(db, &conn) == 0;
+		rc = is_open ? load(name, conn, &pages, &sums) : RAFT_NOMEM;
 	}
-	if (sums != NULL) {
-		munmap(sums, sums_size);
+	if (rc == RAFT_NOMEM) {
+		snprintf(problem, sizeof problem, "there is too little memory, or address space (ulimit -v), for %s (database %.99s, %zu MiB)",
+			 pages.path, name, pages.size >> 20);
 	}
+	sqlite3_close(conn);
+	close(pages.file);
+	close(sums.file);
 	return rc;
 }
 
@@ -233,7 +287,9 @@ void limit_segments(struct raft_io *io)
 void use_base(struct raft_fsm *fsm)
 {
 	uncut = 0;
+	problem[0] = '\0';
 	atomic_store(&committed, 0);
+	atomic_store(&stored_entry, 0);
 	engine = *fsm;
 	fsm->apply = apply;
 	fsm->snapshot = begin_snapshot;

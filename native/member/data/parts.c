@@ -153,6 +153,9 @@ int __wrap_recvAppendEntries(struct raft *r, unsigned long long id, const char *
 	is_answering = true;
 	int rc = recvAppendEntries(r, id, address, &rest);
 	is_answering = false;
+	if (rc != 0) { /* libdqlite does this next, but first frees entries that may be free already */
+		__wrap_convertToUnavailable(r);
+	}
 	return rc;
 }
 

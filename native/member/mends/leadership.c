@@ -14,7 +14,9 @@
 #include "engine.h"
 #include "member.h"
 
+#include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sysexits.h>
 #include <unistd.h>
 
@@ -22,7 +24,7 @@ static _Thread_local bool is_changing; /* its state in Raft */
 static _Thread_local bool is_stopping;
 static atomic_bool has_started; /* Raft; before that, an error is that of the start */
 
-static int check(int error, const char *reason)
+int end_on_error(int error, const char *reason)
 {
 	if (error != 0 && atomic_load(&has_started)) {
 		fprintf(stderr, "<3>Raft has ended: %s\n", reason);
@@ -48,8 +50,8 @@ void __wrap_convertToFollower(struct raft *r)
 void __wrap_convertToUnavailable(struct raft *r)
 {
 	if (!is_stopping) {
-		check(RAFT_ERROR, "the disk returned an error, or another member's log contradicts this one's; if the disk"
-				  " works, start the member with an empty directory");
+		end_on_error(RAFT_ERROR, "the disk returned an error, or another member's log contradicts this one's; if the disk"
+					 " works, start the member with an empty directory");
 	}
 	is_changing = true;
 	convertToUnavailable(r);
@@ -79,48 +81,64 @@ int __wrap_raft_barrier(struct raft *r, struct raft_barrier *request, raft_barri
 /* If entries of the log cannot be written, libdqlite drops them and goes on. But the others may have written them meanwhile:
  * then they are committed, and it aborts. Or it has already numbered the next file, and the next start refuses that.
  */
-static raft_io_append_cb on_written[2]; /* as leader, and as follower */
+static _Thread_local struct append {
+	struct append *next;
+	struct raft_io_append *request;
+	raft_io_append_cb done;
+	unsigned long long first; /* entry */
+} *appends, *last_append; /* those under way, in the order in which they end */
 
-static void finish_append(raft_io_append_cb done, struct raft_io_append *request, int status)
+unsigned long long first_unwritten(void)
+{
+	return appends == NULL ? ULLONG_MAX : appends->first;
+}
+
+static void finish_append(struct raft_io_append *request, int status)
 {
 	if (!is_stopping) {
-		check(status, "the disk returned an error for a write to the log");
+		end_on_error(status, "the disk returned an error for a write to the log");
 	}
+	struct append **place = &appends, *before = NULL;
+	while ((*place)->request != request) { /* a stop cancels later ones first */
+		before = *place;
+		place = &before->next;
+	}
+	struct append *append = *place;
+	raft_io_append_cb done = append->done;
+	*place = append->next;
+	if (append == last_append) {
+		last_append = before;
+	}
+	free(append);
 	done(request, status);
-}
-
-static void finish_first(struct raft_io_append *request, int status)
-{
-	finish_append(on_written[0], request, status);
-}
-
-static void finish_second(struct raft_io_append *request, int status)
-{
-	finish_append(on_written[1], request, status);
 }
 
 int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const struct raft_entry *entries, unsigned count,
 		    raft_io_append_cb done)
 {
-	bool is_second = on_written[0] != NULL && on_written[0] != done;
-	on_written[is_second] = done;
-	return check(UvAppend(io, request, entries, count, is_second ? finish_second : finish_first),
-		     "the disk returned an error for a write to the log");
+	struct append *append = malloc(sizeof *append);
+	if (append == NULL) {
+		return end_on_error(RAFT_NOMEM, "memory is short");
+	}
+	int rc = UvAppend(io, request, entries, count, finish_append);
+	if (rc != 0) {
+		free(append);
+		return end_on_error(rc, "the disk returned an error for a write to the log");
+	}
+	*append = (struct append){ NULL, request, done, raft_last_index(member_raft()) - count + 1 };
+	*(last_append == NULL ? &appends : &last_append->next) = append;
+	last_append = append;
+	return 0;
 }
 
 /* The following run in threads of the pool, and libdqlite ignores their errors. */
 
 int __wrap_UvFsTruncateAndRenameFile(const char *folder, size_t size, const char *name, const char *new_name, char *reason)
 {
-	return check(UvFsTruncateAndRenameFile(folder, size, name, new_name, reason), reason);
+	return end_on_error(UvFsTruncateAndRenameFile(folder, size, name, new_name, reason), reason);
 }
 
 int __wrap_uvSegmentTruncate(struct uv *uv, struct uvSegmentInfo *segment, unsigned long long index)
 {
-	return check(uvSegmentTruncate(uv, segment, index), "the log cannot be cut");
-}
-
-int __wrap_UvFsSyncDir(const char *folder, char *reason)
-{
-	return check(UvFsSyncDir(folder, reason), reason);
+	return end_on_error(uvSegmentTruncate(uv, segment, index), "the log cannot be cut");
 }

@@ -40,6 +40,7 @@ static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int
 			engine_map = methods.xShmMap;
 			methods.xShmMap = map_in_order;
 			guard_index(&methods);
+			guard_writing(&methods);
 			guard_closing(&methods);
 		}
 		pthread_mutex_unlock(&lock);

@@ -1,0 +1,33 @@
+"""Errors for files of a data directory that are damaged or cannot be read; each names its file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from dqlite_node.data.directory import damage_hint
+from dqlite_node.errors import NodeStartError
+
+
+def damaged(path: Path, how: str) -> NodeStartError:
+    """Return the error for a data directory, a file in it, or one in its folder `base`."""
+    directory = path.parent if path.is_file() else path
+    directory = directory.parent if directory.name == "base" else directory
+    return NodeStartError(f"{path} is damaged: {how}", hint=damage_hint(directory))
+
+
+@contextmanager
+def reading(path: Path) -> Iterator[None]:
+    """Let an OSError in the block name the file; those of `read` do not."""
+    try:
+        yield
+    except OSError as error:
+        error.filename = error.filename or str(path)
+        raise
+
+
+def read_whole(path: Path) -> bytes:
+    """Return the content of a file; an OSError names it."""
+    with reading(path):
+        return path.read_bytes()

@@ -1,0 +1,102 @@
+"""Removes what a kill or a power cut has left in a log, before libdqlite misreads or refuses it.
+
+No entry goes that the member has acknowledged: what cannot be such a leftover is damage.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from dqlite_dbapi.wire.log import is_cut_short
+from dqlite_node.data.damage import damaged, read_whole
+from dqlite_node.data.log import closed_segments, intact, open_segments
+from dqlite_node.data.snapshots import newest_snapshot
+from dqlite_node.process.libdqlite import checksum
+
+_VERSION = (1).to_bytes(8, "little")  #: the first bytes of a segment
+
+_log = logging.getLogger("dqlite_node")
+
+
+class _Torn(NamedTuple):
+    """An open segment that has something else than zeros after its `size` intact bytes."""
+
+    path: Path
+    size: int
+    is_cut_short: bool
+
+    def error(self) -> Exception:
+        return damaged(self.path, f"it has no intact entry after byte {self.size}")
+
+
+def repair_log(directory: Path, saved: int, acknowledged: int) -> None:
+    """Make the segments one log; sync the directory afterwards. NodeStartError for damage.
+
+    `saved`: the last entry that the databases' files have. `acknowledged`: one that is known to
+    have been on the disk, or 0.
+    """
+    _drop_twins(directory, saved)
+    snapshot = (newest_snapshot(directory) or (0,))[0]
+    closed = closed_segments(directory)
+    saved = max(saved, snapshot)
+    for before, segment in pairwise(closed):
+        if segment.first > max(before.last, saved) + 1:
+            raise _lost(directory, before.last + 1, segment.first - 1)
+    count, torn = _read_open_segments(directory)
+    last = max(saved, closed[-1].last if closed else 0) + count
+    # A file that ends within a batch was being made longer, so that write has not ended.
+    if 0 < last < acknowledged and not (torn and torn.is_cut_short):
+        raise torn.error() if torn else _lost(directory, last + 1, acknowledged)
+    if torn:
+        _log.warning("%s ends in an unfinished write, dropped from byte %d", torn.path, torn.size)
+        os.truncate(torn.path, torn.size)
+    if closed and closed[-1].last < snapshot and not count:
+        for segment in closed:  # libdqlite was about to, when it had got the snapshot
+            segment.path.unlink()
+
+
+def _lost(directory: Path, first: int, last: int) -> Exception:
+    names = f"{first:016}-* or open-*"
+    return damaged(directory, f"no file of its log ({names}) has the entries {first} to {last}")
+
+
+def _drop_twins(directory: Path, saved: int) -> None:
+    """Keep one of two segments with the same first entry.
+
+    To take entries back, libdqlite writes the shorter one, and then removes the longer one and
+    those after it. Until then the member has not answered its new leader, so both ways are right:
+    it has the old log as far as that is left, or it has cut it.
+    """
+    closed = closed_segments(directory)
+    firsts = {each.first for each in closed}
+    for shorter, longer in pairwise(closed):
+        if shorter.first != longer.first:
+            continue
+        if longer.last + 1 in firsts and shorter.last + 1 not in firsts:
+            shorter.path.unlink(missing_ok=True)
+            continue
+        if saved > shorter.last:  # an earlier version has gone on with both
+            _log.error(
+                "%s has entries that were never committed, and the databases may have them: stop"
+                " the member, move its directory away, and start it again to copy those of others",
+                longer.path,
+            )
+        longer.path.unlink()
+
+
+def _read_open_segments(directory: Path) -> tuple[int, _Torn | None]:
+    """Return the number of their entries, and where a write seems not to have ended."""
+    entries, torn = 0, None
+    for path in open_segments(directory):
+        content = read_whole(path)
+        size, count = intact(content)
+        if count and torn:  # the next write begins when the last one has ended
+            raise torn.error()
+        entries += count
+        if not torn and (content[size:] if count else content.removeprefix(_VERSION)).strip(b"\0"):
+            torn = _Torn(path, size if count else 0, is_cut_short(content, size, checksum))
+    return entries, torn
