@@ -66,7 +66,7 @@ class Transaction:
     """State of the transaction on one connection, updated with each statement."""
 
     __slots__ = (
-        *("_savepoints", "deadline", "is_committing", "is_drivers", "may_have_written"),
+        *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
         *("serial", "state", "writes"),
     )
 
@@ -74,8 +74,8 @@ class Transaction:
         self.state = TransactionState.IDLE
         self.serial = 0  #: number of transactions that have ended
         self.deadline: float | None = None  #: monotonic time at which `transaction_timeout` ends
-        # Open savepoints, if a SAVEPOINT began the transaction; None if a BEGIN did.
-        self._savepoints: list[str] | None = None
+        self.opening: Statement | None = None  #: the BEGIN or SAVEPOINT that began it
+        self.savepoints: list[str] = []  #: names of the open ones, the outermost first
         self.may_have_written = False
         self.is_committing = False  #: whether its COMMIT, or the like, was sent and not answered
         self.is_drivers = False  #: whether the program does not know of it
@@ -100,7 +100,9 @@ class Transaction:
 
     def _releases_all(self, statement: Statement) -> bool:
         """True if RELEASE names the outermost savepoint, which ends the transaction."""
-        names, target = self._savepoints or (), statement.target
+        if self.opening is None or self.opening.kind is not Kind.SAVEPOINT:
+            return False
+        names, target = self.savepoints, statement.target
         return target in names and _last(names, target) == 0
 
     def sending(self, statement: Statement) -> None:
@@ -113,29 +115,27 @@ class Transaction:
         """Record that the server has carried out `statement`."""
         kind = statement.kind
         if kind is Kind.BEGIN:
-            self.state, self._savepoints = TransactionState.OPEN, None
+            self.state, self.opening = TransactionState.OPEN, statement
             self.may_have_written = self.is_committing = False
         elif kind in (Kind.COMMIT, Kind.ROLLBACK):
             self.ended()
         elif kind is Kind.SAVEPOINT:
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
-                self.state, self._savepoints = TransactionState.OPEN, []
+                self.state, self.opening = TransactionState.OPEN, statement
                 self.may_have_written = self.is_committing = False
-            if self._savepoints is not None:
-                self._savepoints.append(statement.target)
+            self.savepoints.append(statement.target)
         elif kind is Kind.RELEASE:
             if self._releases_all(statement):
                 self.ended()  # RELEASE of the outermost savepoint commits
-            elif self._savepoints and statement.target in self._savepoints:
-                del self._savepoints[_last(self._savepoints, statement.target) :]
-        elif (
-            kind is Kind.ROLLBACK_TO and self._savepoints and (statement.target in self._savepoints)
-        ):
-            del self._savepoints[_last(self._savepoints, statement.target) + 1 :]
+            elif statement.target in self.savepoints:
+                del self.savepoints[_last(self.savepoints, statement.target) :]
+        elif kind is Kind.ROLLBACK_TO and statement.target in self.savepoints:
+            del self.savepoints[_last(self.savepoints, statement.target) + 1 :]
 
     def ended(self) -> None:
         """Record that no transaction is open any more."""
-        self.state, self._savepoints = TransactionState.IDLE, None
+        self.state, self.opening = TransactionState.IDLE, None
+        self.savepoints.clear()
         self.may_have_written = self.is_drivers = False
         self.serial += 1
 

@@ -2,7 +2,7 @@
 
 from dqlite_dbapi.sql.script import Line, advice, is_begun, numbered, shown, split
 from dqlite_dbapi.sql.statement import Kind, Pragma, Statement, bind, classify
-from dqlite_dbapi.sql.tokenizer import quoted
+from dqlite_dbapi.sql.tokenizer import quoted, tokens
 
 __all__ = [
     "Kind",
@@ -17,4 +17,5 @@ __all__ = [
     "quoted",
     "shown",
     "split",
+    "tokens",
 ]
