@@ -2,13 +2,14 @@
 
 from dqlite_dbapi.sql.script import Line, advice, is_begun, numbered, shown, split
 from dqlite_dbapi.sql.statement import Kind, Pragma, Statement, bind, classify
-from dqlite_dbapi.sql.tokenizer import quoted, tokens
+from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens, tokens
 
 __all__ = [
     "Kind",
     "Line",
     "Pragma",
     "Statement",
+    "Token",
     "advice",
     "bind",
     "classify",
@@ -16,6 +17,7 @@ __all__ = [
     "numbered",
     "quoted",
     "shown",
+    "single_tokens",
     "split",
     "tokens",
 ]

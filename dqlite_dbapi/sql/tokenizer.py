@@ -16,10 +16,8 @@ _LIST = r"""
 """
 # A word's characters are all that are not in ASCII's other ranges. A range up to the last
 # character of Unicode would take `re` 10 ms longer to compile, at each import.
-_TOKEN = re.compile(
-    rf"(?P<list>{_LIST})"
-    r"""
-    |(?P<blank>[ \t\n\f\r\ufeff]+|--[^\n]*|/\*(?=.).*?(?:\*/|\Z))
+_SINGLE = r"""
+    (?P<blank>[ \t\n\f\r\ufeff]+|--[^\n]*|/\*(?=.).*?(?:\*/|\Z))
     |(?P<string>'[^']*(?:''[^']*)*(?:'|\Z))
     |(?P<blob>[xX]'[^']*')
     |(?P<quoted>"[^"]*(?:""[^"]*)*(?:"|\Z)|`[^`]*(?:``[^`]*)*(?:`|\Z)|\[[^\]]*(?:\]|\Z))
@@ -29,9 +27,8 @@ _TOKEN = re.compile(
     |(?P<number>0[xX][0-9a-fA-F]+
         |(?:[0-9][0-9_]*(?:\.[0-9_]*)?|\.[0-9][0-9_]*)(?:[eE][+-]?[0-9][0-9_]*)?)
     |(?P<sign>.)
-    """,
-    re.VERBOSE | re.DOTALL,
-)
+"""
+_TOKEN = re.compile(rf"(?P<list>{_LIST})|{_SINGLE}", re.VERBOSE | re.DOTALL)
 BLANK = " \t\n\f\r"  #: white space of SQL
 
 
@@ -64,10 +61,15 @@ class Token(NamedTuple):
 Tokens = Sequence[Token]
 
 
-def tokens(sql: str, start: int = 0) -> Iterator[Token]:
+def single_tokens(sql: str) -> list[Token]:
+    """Return the tokens of `sql`, each value and comma of a list as a token of its own."""
+    return list(tokens(sql, 0, re.compile(_SINGLE, re.VERBOSE | re.DOTALL)))
+
+
+def tokens(sql: str, start: int = 0, pattern: re.Pattern[str] | None = None) -> Iterator[Token]:
     """Yield the tokens of `sql` from `start` on, without white space and comments."""
     depth = 0
-    for match in _TOKEN.finditer(sql, start):
+    for match in (pattern or _TOKEN).finditer(sql, start):
         kind = str(match.lastgroup)
         if kind == "blank":
             continue

@@ -1,0 +1,220 @@
+"""Finds the views, triggers and full-text tables that a change of the schema has broken.
+
+SQLite resolves the names in a view or trigger only when it compiles a statement that uses it. So
+this module has the member compile such statements, without running them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count, pairwise
+from typing import Any, NamedTuple
+
+from alembic.util import CommandError
+
+from dqlite_dbapi.errors import Error
+from dqlite_dbapi.sql import Token, quoted, single_tokens
+
+from .text import closing, fold, is_double_quoted, names_in, replaced, unquoted
+
+_SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
+_NO_COLUMN = re.compile(r"no such column: (.*)", re.DOTALL)
+_MOST_NAMED = 20  # broken objects in one message
+_serial = count()
+
+
+class _Object(NamedTuple):
+    kind: str
+    name: str
+    table: str
+    sql: str
+
+
+class _BrokenError(Exception):
+    """An object cannot be used; the argument says why."""
+
+
+class Dependents:
+    """The views and triggers that work at one moment, to check later that they still do."""
+
+    def __init__(self, run: Callable[[str], list[Any]]) -> None:
+        """Note what works now. `run` returns the rows of a statement, or raises the driver's error.
+
+        This only reads, with one request for each view and for each statement of a trigger.
+        """
+        self._run = run
+        self._objects: dict[tuple[str, str], _Object] = {}
+        #: For each object that works, the double-quoted names that SQLite takes for strings.
+        self._strings: dict[tuple[str, str], set[str]] = {}
+        self.check()
+
+    def check(self) -> None:
+        """Raise `CommandError` if an object that worked still exists and no longer works.
+
+        Otherwise the present schema is what the next call compares with.
+        """
+        objects = {(row[0], fold(row[1])): _Object(*row) for row in self._run(_SCHEMA)}
+        strings = {key: found for key, found in self._strings.items() if key in objects}
+        broken = []
+        for key in _affected(self._objects, objects):
+            now, before = objects[key], strings.pop(key, None)
+            try:
+                strings[key] = self._try(now)
+                if before is not None:
+                    _compare_strings(self._objects[key].sql, before, now.sql, strings[key])
+            except _BrokenError as reason:
+                if before is not None:
+                    broken.append(f"{now.kind} {now.name} ({reason})")
+        if broken:
+            more = f" and {len(broken) - _MOST_NAMED} more" if len(broken) > _MOST_NAMED else ""
+            raise CommandError(
+                f"the migration breaks {', '.join(broken[:_MOST_NAMED])}{more}. Drop each of these"
+                " in the revision, and create it again to match the changed tables"
+            )
+        self._objects, self._strings = objects, strings
+
+    def _try(self, found: _Object) -> set[str]:
+        """Return the double-quoted names that are strings; raise `_BrokenError` if it fails."""
+        if found.kind == "table":
+            # A full-text table looks at its content table only when it reads a row.
+            self._ask(f"SELECT * FROM main.{quoted(found.name)} LIMIT 1")  # noqa: S608
+            return set()
+        strings: set[str] = set()
+        for statement in _uses_of_view(found) if found.kind == "view" else _uses_of_trigger(found):
+            strings |= self._compile(statement)
+        if found.kind == "trigger":
+            self._try_event(found)
+        return strings
+
+    def _compile(self, statement: str) -> set[str]:
+        """Compile with backticks for double quotes: SQLite never takes those for a string."""
+        doubtful = [token for token in single_tokens(statement) if is_double_quoted(token)]
+        strings: set[str] = set()
+        while True:
+            strict = [
+                (token.start, token.end, "`" + unquoted(token).replace("`", "``") + "`")
+                for token in doubtful
+                if unquoted(token) not in strings
+            ]
+            try:
+                # A cached EXPLAIN would not notice a changed schema, so each text is a new one.
+                self._ask(f"EXPLAIN QUERY PLAN /* {next(_serial)} */ {replaced(statement, strict)}")
+            except _BrokenError as reason:
+                missing = _NO_COLUMN.fullmatch(str(reason))
+                if not missing or missing[1] not in set(map(unquoted, doubtful)) - strings:
+                    raise
+                strings.add(missing[1])
+            else:
+                return strings
+
+    def _try_event(self, trigger: _Object) -> None:
+        """Raise `_BrokenError` if no column of UPDATE OF exists: the trigger would never fire."""
+        tokens = single_tokens(trigger.sql)
+        head = tokens[: next(n for n, token in enumerate(tokens) if token.upper == "ON")]
+        for number, (first, second) in enumerate(pairwise(head)):
+            if (first.upper, second.upper) == ("UPDATE", "OF"):
+                watched = [unquoted(token) for token in head[number + 2 :: 2]]
+                rows = self._ask(f"PRAGMA main.table_info({quoted(trigger.table)})")
+                if not {fold(row[1]) for row in rows} & set(map(fold, watched)):
+                    raise _BrokenError(f"no such column: {watched[0]}")
+
+    def _ask(self, statement: str) -> list[Any]:
+        try:
+            return self._run(statement)
+        except Error as error:
+            if not is_refusal(error):
+                raise
+            raise _BrokenError(error.message) from None
+
+
+def is_refusal(error: BaseException | None) -> bool:
+    """Whether SQLite rejected a statement as such, and the transaction goes on."""
+    name = getattr(error, "sqlite_errorname", None) or ""
+    return name.startswith(("SQLITE_ERROR", "SQLITE_AUTH", "SQLITE_CORRUPT_VTAB"))
+
+
+def _affected(
+    before: dict[tuple[str, str], _Object], after: dict[tuple[str, str], _Object]
+) -> list[tuple[str, str]]:
+    """The objects to try: those that changed, or use what changed, directly or through others."""
+    changed = {found for _, found in before.items() ^ after.items()}
+    if not changed:
+        return []
+    users = defaultdict(list)
+    for key, found in after.items():
+        if found.kind in ("view", "trigger") or _has_content_table(found):
+            for name in names_in(found.sql):
+                users[name].append(key)
+    affected: set[tuple[str, str]] = set()
+    names = [fold(found.table) for found in changed]
+    while names:
+        for key in users.pop(names.pop(), ()):
+            affected.add(key)
+            names.append(fold(after[key].table))
+    return sorted(affected)
+
+
+def _has_content_table(found: _Object) -> bool:
+    return found.sql.startswith("CREATE VIRTUAL") and bool(re.search(r"(?i)content\s*=", found.sql))
+
+
+def _compare_strings(old: str, were_strings: set[str], new: str, are_strings: set[str]) -> None:
+    """Raise `_BrokenError` if a double-quoted name of a column has become a string."""
+    before, after = single_tokens(old), single_tokens(new)
+    columns = {unquoted(token) for token in before if is_double_quoted(token)} - were_strings
+    lost = columns & are_strings
+    # ALTER TABLE rewrites such names with single quotes, in all views and triggers.
+    if len(before) == len(after):
+        lost |= columns & {
+            unquoted(now)
+            for then, now in zip(before, after, strict=True)
+            if is_double_quoted(then) and now.kind == "string" and unquoted(then) == unquoted(now)
+        }
+    if lost:
+        raise _BrokenError(f"no such column: {min(lost)}")
+
+
+def _uses_of_view(view: _Object) -> Iterator[str]:
+    yield f"SELECT * FROM main.{quoted(view.name)}"  # noqa: S608
+    tokens = single_tokens(view.sql)
+    begin = next(n for n, token in enumerate(tokens) if token.upper == "AS") + 1
+    if any(map(is_double_quoted, tokens[begin:])):
+        yield view.sql[tokens[begin].start :]
+
+
+def _uses_of_trigger(trigger: _Object) -> Iterator[str]:
+    """Yield the condition and the statements of a trigger, in a form that compiles by itself."""
+    tokens = single_tokens(trigger.sql)
+    ends = [n for n, token in enumerate(tokens) if token.text == ";"]
+    begin = next(
+        n
+        for n, token in enumerate(tokens)
+        if (token.upper, token.depth) == ("BEGIN", 0)
+        and tokens[n + 1].upper
+        in ("SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE", "WITH", "VALUES")
+    )
+    when = next((n for n in range(begin) if tokens[n].upper == "WHEN"), None)
+    if when is not None:
+        yield "SELECT " + _outside_trigger(trigger, tokens[when + 1 : begin])
+    for start, end in pairwise([begin, *ends]):
+        yield _outside_trigger(trigger, tokens[start + 1 : end])
+
+
+def _outside_trigger(trigger: _Object, tokens: Sequence[Token]) -> str:
+    """Return the text of `tokens` with stand-ins for NEW, OLD and RAISE."""
+    changes, number = [], 0
+    while number < len(tokens) - 2:
+        token, following, last = tokens[number], tokens[number + 1].text, number + 2
+        if following == "." and fold(unquoted(token)) in ("new", "old"):
+            row = f"main.{quoted(trigger.table)} AS {token.text}"
+            text = f"(SELECT {token.text}.{tokens[last].text} FROM {row})"  # noqa: S608
+            changes.append((token.start, tokens[last].end, text))
+        elif following == "(" and token.upper == "RAISE":
+            # Its message may be an expression, which stays.
+            has_message = closing(tokens, number + 1) > last + 1
+            text = "coalesce(NULL" if has_message else "(NULL"
+            changes.append((token.start, tokens[last].end, text))
+        number += 1
+    return replaced(trigger.sql[: tokens[-1].end], changes)[tokens[0].start :]
