@@ -107,7 +107,8 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
     @staticmethod
     def check_connection(connection: Connection[Any]) -> None:
         """Run a SELECT 1: a cheap function for the option `check`."""
-        (connection.execute("SELECT 1")).fetchone()
+        with connection.executor.reading_alone():
+            (connection.execute("SELECT 1", consistency="leader")).fetchone()
 
     # -- lending
 

@@ -13,8 +13,9 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError, OperationalError, Timeout
+from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError, OperationalError
 from dqlite_dbapi.options import Options, split_address
+from dqlite_dbapi.protocol.effects import timed_out
 
 if TYPE_CHECKING:
     import ssl
@@ -154,7 +155,7 @@ class TLS:
         import ssl
 
         if isinstance(error, TimeoutError):
-            return Timeout("no TLS handshake in time", address=address)
+            return timed_out("no TLS handshake in time", address)
         if isinstance(error, ssl.SSLCertVerificationError):
             return _refused_server(error, address)
         if not isinstance(error, ssl.SSLError) or isinstance(

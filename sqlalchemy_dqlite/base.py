@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import MutableMapping
+from collections.abc import Iterator, MutableMapping
+from contextlib import closing, contextmanager
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
 from sqlalchemy.dialects.sqlite.base import (
@@ -87,6 +88,29 @@ class ExecutionContext(SQLiteExecutionContext):
         return rows
 
 
+class DqliteInspector(reflection.Inspector):
+    """Reflects an engine without the write lock, however the program's transactions begin.
+
+    Reflection of a connection is part of the program's transaction, and begins it as usual.
+    """
+
+    @contextmanager
+    def _operation_context(self) -> Iterator[Connection]:
+        with super()._operation_context() as connection:
+            if connection is self.bind:
+                yield connection
+                return
+            driver = driver_connection(connection.connection)
+            settings = cast("DqliteDialectBase", self.dialect).transaction_settings(driver)
+            before = settings.begin_mode, settings.settle_timeout
+            settings.begin_mode = settings.settle_timeout = None
+            try:
+                with driver.executor.reading_alone():
+                    yield connection
+            finally:
+                settings.begin_mode, settings.settle_timeout = before
+
+
 class DqliteDialectBase(SQLiteDialect):
     """SQLAlchemy's SQLite dialect, adapted to a server and to changes of the leader."""
 
@@ -97,6 +121,7 @@ class DqliteDialectBase(SQLiteDialect):
     returns_native_bytes = True
     insertmanyvalues_implicit_sentinel = InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
     execution_ctx_cls = ExecutionContext
+    inspector = DqliteInspector
     statement_compiler = DqliteCompiler
     ddl_compiler = DqliteDDLCompiler
     colspecs = {**SQLiteDialect_pysqlite.colspecs, DateTime: _DateTime}  # noqa: RUF012
@@ -127,13 +152,8 @@ class DqliteDialectBase(SQLiteDialect):
         return self._settings.setdefault(dbapi_connection, TransactionSettings())
 
     def _get_server_version_info(self, connection: Connection) -> tuple[int, ...]:
-        driver: Any = connection.connection.dbapi_connection
-        cursor = driver.cursor()
-        try:
-            cursor.execute("SELECT sqlite_version()")
-            return tuple(int(part) for part in cursor.fetchone()[0].split("."))
-        finally:
-            cursor.close()
+        (version,) = read_row(connection.connection.dbapi_connection, "SELECT sqlite_version()")
+        return tuple(int(part) for part in version.split("."))
 
     @reflection.cache
     def get_table_names(
@@ -194,7 +214,8 @@ class DqliteDialectBase(SQLiteDialect):
         if has_token:
             settings.token = self._begin_with_token(driver, settings.begin_mode or "immediate")
         else:
-            driver.execute(f"BEGIN {settings.begin_mode or 'deferred'}").close()
+            mode = "deferred" if settings.read_only else settings.begin_mode
+            driver.execute(f"BEGIN {mode}").close()
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back; nothing is sent if no transaction is open."""
@@ -274,11 +295,7 @@ class DqliteDialectBase(SQLiteDialect):
 
     def do_ping(self, dbapi_connection: Any) -> bool:
         """Ask the leader to answer. The driver replaces a lost connection meanwhile."""
-        cursor = dbapi_connection.cursor()
-        try:
-            cursor.execute("SELECT 1", (), consistency="leader")
-        finally:
-            cursor.close()
+        read_row(dbapi_connection, "SELECT 1")
         return True
 
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:
@@ -300,6 +317,13 @@ def register_with_alembic() -> None:
 def driver_connection(borrowed: Any) -> Any:
     """Return the DB-API connection; SQLAlchemy may pass the pool's wrapper of it."""
     return getattr(borrowed, "dbapi_connection", borrowed)
+
+
+def read_row(driver: Any, sql: str) -> Any:
+    """Run a SELECT of the dialect's own at the leader, without a lock, and return its first row."""
+    with driver.executor.reading_alone(), closing(driver.cursor()) as cursor:
+        cursor.execute(sql, (), consistency="leader")
+        return cursor.fetchone()
 
 
 def _lock_database(driver: Any) -> None:

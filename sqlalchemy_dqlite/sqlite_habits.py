@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi.options import Options
 
-from .base import DqliteDialectBase, driver_connection
+from .base import DqliteDialectBase, driver_connection, read_row
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
@@ -58,7 +58,6 @@ class SqliteHabits(DqliteDialectBase):
         if self._watches_keys and not self._has_looked and not driver.in_transaction:
             self._has_looked = True  # events of the program have run by now
             self._look_for_keys(driver)
-            driver.rollback()
         super().do_begin(dbapi_connection)
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
@@ -68,7 +67,7 @@ class SqliteHabits(DqliteDialectBase):
             self._look_for_keys(driver_connection(context.root_connection.connection))
 
     def _look_for_keys(self, driver: Any) -> None:
-        is_on, has_some = driver.execute(_HAS_KEYS).fetchone()
+        is_on, has_some = read_row(driver, _HAS_KEYS)
         self._watches_keys = not (is_on or has_some)
         if has_some and not is_on:
             _log.warning(

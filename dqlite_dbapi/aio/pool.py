@@ -105,7 +105,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     @staticmethod
     async def check_connection(connection: AsyncConnection[Any]) -> None:
         """Run a SELECT 1: a cheap function for the option `check`."""
-        await (await connection.execute("SELECT 1")).fetchone()
+        with connection.executor.reading_alone():
+            await (await connection.execute("SELECT 1", consistency="leader")).fetchone()
 
     # -- lending
 

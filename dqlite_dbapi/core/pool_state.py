@@ -190,7 +190,8 @@ class PoolState(Generic[C]):
         if waiter.error is not None:
             raise waiter.error
         raise PoolTimeout(
-            f"could not get a connection from the pool within {now - waiter.since:.3g} s",
+            f"could not get a connection from the pool within {now - waiter.since:.3g} s"
+            " (its `timeout`)",
             hint=f"{len(self._leased)} of {self.limits.max_size} connections are in use"
             + (f"; opening another failed: {self._error}" if self._error is not None else ""),
         ) from self._error
@@ -409,7 +410,8 @@ class PoolState(Generic[C]):
         if self._error is not None and self._is_final:
             raise self._error
         raise PoolTimeout(
-            f"the pool could not open {self.limits.min_size} connections within {waited:.3g} s",
+            f"the pool could not open {self.limits.min_size} connections within {waited:.3g} s"
+            " (the argument `timeout`)",
             hint=f"the last attempt failed: {self._error}" if self._error is not None else None,
         ) from self._error
 

@@ -194,9 +194,10 @@ def outcome(error: Error, *, commits: bool) -> Error:
         unknown = isinstance(error, (ConnectionLost, Timeout, Interrupted, ProtocolViolation))
     if not unknown:
         return error
+    check = "check whether the write is there before you repeat it"
     return CommitUnknown(
         f"it is unknown whether the write was applied: {error.message}",
         code=None if _is_cut_off(error) else error.code,
         address=error.address,
-        hint="check whether the write is there before you repeat it",
+        hint=f"{check}; {error.hint}" if isinstance(error, Timeout) and error.hint else check,
     )

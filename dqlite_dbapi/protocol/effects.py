@@ -20,7 +20,7 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from dqlite_dbapi.errors import Error
+from dqlite_dbapi.errors import Error, Timeout
 
 T = TypeVar("T")
 
@@ -42,9 +42,15 @@ class Open:
 
 @dataclass(frozen=True)
 class Limit:
-    """Let each later exchange take `seconds` at most."""
+    """Let each later exchange take `seconds` at most; `option` is what a `Timeout` names."""
 
     seconds: float
+    option: str = "timeout"
+
+
+def timed_out(reason: str, address: str | None, option: str = "timeout") -> Timeout:
+    """Return the error for a time limit that has passed, with the option that sets the limit."""
+    return Timeout(reason, address=address, hint=f"to allow more time, raise the option `{option}`")
 
 
 @dataclass(frozen=True)

@@ -116,7 +116,9 @@ class LeaderSearch:
 
     def _failure(self, errors: dict[str, Error]) -> Error:
         reasons = "; ".join(f"{address}: {error.message}" for address, error in errors.items())
-        hint = next((error.hint for error in errors.values() if error.hint), None)
+        # The search has limited each attempt itself, so the option that a `Timeout` names has not.
+        hints = (error.hint for error in errors.values() if not isinstance(error, Timeout))
+        hint = next(filter(None, hints), None)
         if not self._has_contact:
             usual = "check host and port, and that the member is running"
             return NoLeader(reasons, hint=hint or usual)

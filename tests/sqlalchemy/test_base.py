@@ -216,3 +216,43 @@ def test_ping(db):
     driver_connection = db.raw_connection()
     assert db.dialect.do_ping(driver_connection.dbapi_connection)
     driver_connection.close()
+
+
+@pytest.mark.parametrize(
+    ("suffix", "options"),
+    [
+        ("&begin=immediate", {}),
+        ("&begin=exclusive&consistency=session", {}),
+        ("", {"dqlite_begin": "immediate"}),
+        ("", {"dqlite_exactly_once": True}),
+    ],
+)
+def test_own_statements_take_no_lock(items, make_engine, suffix, options):
+    with items.begin() as writer:
+        writer.execute(ITEMS.insert(), {"name": "uncommitted"})
+        db = make_engine(
+            f"{suffix}&busy_timeout=0.01", pool_pre_ping=True, execution_options=options
+        )
+        assert sa.inspect(db).get_table_names() == ["items"]
+        assert sa.Table("items", sa.MetaData(), autoload_with=db).c.keys() == ITEMS.c.keys()
+        with db.connect().execution_options(dqlite_read_only=True) as connection:
+            assert connection.get_isolation_level() == "SERIALIZABLE"
+            assert connection.execute(ITEMS.select()).all() == []
+        # The program's own transactions still take the lock.
+        with db.connect() as connection, pytest.raises(DBAPIError, match="locked"):
+            connection.execute(ITEMS.select().execution_options(dqlite_consistency="leader"))
+
+
+def test_reflection_of_a_connection_begins_its_transaction(items, make_engine):
+    with make_engine("&begin=immediate").connect() as connection:
+        sa.inspect(connection).get_table_names()
+        assert connection.connection.dbapi_connection.in_transaction
+
+
+def test_first_connect_and_ping_of_linearizable_reads_take_no_lock(items, make_engine):
+    with items.begin() as writer:
+        writer.execute(ITEMS.insert(), {"name": "uncommitted"})
+        db = make_engine("&consistency=linearizable&timeout=5", pool_pre_ping=True)
+        for _ in range(2):
+            with db.connect() as connection:
+                assert not connection.connection.dbapi_connection.in_transaction

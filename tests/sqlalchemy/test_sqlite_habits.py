@@ -118,3 +118,12 @@ def test_a_locked_database_says_so(make_engine, returning):
         assert time.monotonic() - begun >= 0.2
         assert str(caught.value.orig) == "database is locked"
         assert caught.value.orig.sqlite_errorcode == sqlite3.SQLITE_BUSY
+
+
+def test_the_look_for_foreign_keys_takes_no_lock(make_engine, caplog):
+    make_family(make_engine("&foreign_keys=false"))
+    with make_engine("&foreign_keys=false").begin() as writer:
+        writer.exec_driver_sql("INSERT INTO parent VALUES (1)")
+        engine = make_engine("&begin=immediate&busy_timeout=0.01")
+        assert sa.inspect(engine).get_table_names() == ["child", "parent"]
+    assert count_warnings(caplog) == 1

@@ -70,6 +70,15 @@ def test_check_replaces_what_does_not_answer(pool_of, capabilities):
     assert pool.get_stats()["connections_lost"] == 1
 
 
+def test_a_check_takes_no_lock(pool_of):
+    pool = pool_of(min_size=2, begin="immediate", busy_timeout=0.01)
+    pool.wait()
+    pool.check()
+    assert pool.get_stats()["connections_lost"] == 0
+    with pool.connection() as connection, pool.connection() as other:
+        assert (connection.in_transaction, other.in_transaction) == (False, False)
+
+
 def test_a_check_of_all_idle_connections(pool_of):
     pool = pool_of(min_size=2)
     lent = [pool.getconn(), pool.getconn()]

@@ -1,0 +1,45 @@
+"""An error that a time limit has caused names the option that sets the limit."""
+
+from __future__ import annotations
+
+import pytest
+
+from dqlite_dbapi import CommitUnknown, NoLeader, Timeout
+from tests.support.fakeserver import FakeServer
+
+ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
+
+
+def test_a_long_statement(connection, table):
+    connection.execute("DELETE FROM t")
+    connection.timeout = 0.2
+    with pytest.raises(Timeout, match="`timeout`"):
+        connection.execute(ENDLESS)
+
+
+def test_a_long_transaction(connect):
+    connection = connect(transaction_timeout=0.2)
+    connection.execute("BEGIN")
+    with pytest.raises(Timeout, match="`transaction_timeout`"):
+        connection.execute(ENDLESS)
+    connection.rollback()
+    connection.timeout = 0.2
+    with pytest.raises(Timeout, match="`timeout`"):
+        connection.execute(ENDLESS)
+
+
+def test_a_long_write_that_commits(connect):
+    connection = connect(autocommit=True)
+    connection.timeout = 0.2
+    with pytest.raises(CommitUnknown, match="`timeout`"):
+        connection.execute(f"CREATE TABLE t AS {ENDLESS}")
+
+
+def test_a_search_for_the_leader_does_not_blame_the_limit_of_calls(driver_connect):
+    def be_silent(client):
+        while client.recv(1000):
+            pass
+
+    with FakeServer(be_silent) as server, pytest.raises(NoLeader, match="no answer") as caught:
+        driver_connect(server.address, connect_timeout=0.2)
+    assert "`timeout`" not in str(caught.value)
