@@ -7,6 +7,7 @@ The top of the tree is that of PEP 249. Each of its classes is also the class of
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, ClassVar
 
 if TYPE_CHECKING:
@@ -193,6 +194,26 @@ class Timeout(OperationalError):
     is_retryable = True
 
 
+class LockTimeout(Timeout):
+    """Another connection held a named lock until the timeout; this connection stays usable."""
+
+    is_disconnect = False
+
+
+class LockLost(OperationalError, ClientError):
+    """The connection broke while it held named locks, so another connection may hold them now.
+
+    An open transaction is rolled back. Each statement raises this error until the program has
+    released the locks; then the connection reconnects.
+    """
+
+    is_disconnect = True
+
+
+class Deadlock(OperationalError):
+    """The holder of a named lock waits for one that this connection holds; it keeps its locks."""
+
+
 class CommitUnknown(OperationalError):
     """It is unknown whether a COMMIT or an autocommit write was applied.
 
@@ -260,6 +281,8 @@ LEADERSHIP_LOST = 10506
 STATEMENT_ENDED = 265
 #: Our members send them for a READ that they do not answer (native/member/member.h).
 READ_TOO_LONG, READ_FOR_LEADER, COPY_TOO_OLD = 521, 274, 4101
+#: Our members send it for a LOCK request that would wait for ever (native/member/locks.c).
+DEADLOCK = 4102
 
 _NAMES: dict[int, str] = {
     0: "SQLITE_OK", 1: "SQLITE_ERROR", 2: "SQLITE_INTERNAL", 3: "SQLITE_PERM", 4: "SQLITE_ABORT",
@@ -300,6 +323,7 @@ _CLASSES: dict[int, type[Error]] = {
     517: BusySnapshot,
     1001: DataError,
     1005: InternalError,
+    DEADLOCK: Deadlock,
     NOT_LEADER: NotLeader,
 }
 
@@ -316,6 +340,26 @@ _LOCKED, _BUSY = "database is locked", 5
 def details_of(error: BaseException) -> str:
     """Return the `details` of an error of this distribution, and the text of any other."""
     return error.details if isinstance(error, Error) else str(error)
+
+
+def lock_lost(names: Collection[str], reason: str = "", address: str | None = None) -> LockLost:
+    """Return the error for named locks whose connection has ended."""
+    what = f"the lock {next(iter(names))!r}"
+    what += " was" if len(names) == 1 else f" and {len(names) - 1} more were"
+    return LockLost(
+        f"{what} lost with the connection{reason and ': '}{reason}",
+        address=address,
+        hint="leave the `with` block or call release_lock(), then acquire the lock again; another"
+        " connection may have held it meanwhile",
+    )
+
+
+def lock_timeout(name: str, timeout: float | None) -> LockTimeout:
+    """Return the error for a named lock that was not acquired within `timeout` seconds."""
+    return LockTimeout(
+        f"the lock {name!r} was not acquired within timeout={timeout:g} s",
+        hint="another connection holds it; SELECT dqlite_locks() shows which",
+    )
 
 
 def code_name(code: int) -> str:

@@ -9,6 +9,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
+from sqlalchemy import event
 from sqlalchemy.dialects.sqlite.base import (
     DATETIME,
     SQLiteCompiler,
@@ -28,11 +29,12 @@ from dqlite_dbapi.sql import split
 
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
+from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
 from .url import connect_arguments
 
 if TYPE_CHECKING:
-    from sqlalchemy.engine import URL, Connection
+    from sqlalchemy.engine import URL, Connection, Engine
     from sqlalchemy.engine.interfaces import ConnectArgsType, IsolationLevel
 
 #: READ UNCOMMITTED runs as SERIALIZABLE, which the SQL standard allows.
@@ -146,6 +148,11 @@ class DqliteDialectBase(SQLiteDialect):
         """
         register_with_alembic()
         return cls
+
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        """Keep the engine's pool from lending a connection that holds named locks."""
+        event.listen(engine.pool, "checkin", close_if_locked)
 
     def transaction_settings(self, dbapi_connection: Any) -> TransactionSettings:
         """Return the settings of a driver connection, for reading and for changing them."""

@@ -32,10 +32,19 @@ class Request(IntEnum):
     TRANSFER = 17
     DESCRIBE = 18
     WEIGHT = 19
-    # Only members that `dqlite_node` hosts know these (protocol.md, 2.5 and 2.6).
+    # Only members that `dqlite_node` hosts know these (protocol.md, 2.5 to 2.7).
     READ = 200
     EXEC_MANY = 201
     LONG_READ = 202
+    LOCK = 203
+
+
+class LockOperation(IntEnum):
+    """What a LOCK request asks for (protocol.md, 2.7)."""
+
+    RELEASE = 0
+    ACQUIRE = 1
+    ACQUIRE_OR_QUEUE = 2
 
 
 class Response(IntEnum):

@@ -34,6 +34,7 @@ REQUESTS: dict[Request, tuple[tuple[str, str], ...]] = {
     Request.READ: _READ,
     Request.EXEC_MANY: (("rows", "u64"), ("sql", "text"), ("params", "params")),
     Request.LONG_READ: _READ,
+    Request.LOCK: (("operation", "u64"), ("wait", "u64"), ("name", "text"), ("client", "text")),
 }
 
 RESPONSES: dict[Response, tuple[tuple[str, str], ...]] = {

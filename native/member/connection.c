@@ -245,6 +245,7 @@ int __wrap_sqlite3_close_v2(sqlite3 *db)
 {
 	struct connection *c = connection_of(db);
 	if (c != NULL) {
+		end_locks(c);
 		finalize_statements(c);
 		take_off_list(c); /* SQLite may keep the connection for a while, but libdqlite frees its record */
 	}

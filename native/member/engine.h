@@ -230,6 +230,11 @@ void convertToFollower(struct raft *r);
 void convertToUnavailable(struct raft *r);
 int raft_start(struct raft *r);
 void raft_close(struct raft *r, void (*done)(struct raft *r));
+/* Memory for a structure of libdqlite whose fields only libdqlite uses: more than a barrier or a timer needs. */
+union raft_room {
+	max_align_t aligned;
+	char bytes[1024];
+};
 struct raft_barrier;
 typedef void (*raft_barrier_cb)(struct raft_barrier *request, int status);
 int raft_barrier(struct raft *r, struct raft_barrier *request, raft_barrier_cb done);
@@ -303,6 +308,7 @@ unsigned __wrap_byteCrc32(const void *data, size_t size, unsigned sum);
 int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder);
 int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,
 			   handle_cb cb);
+int __wrap_raft_barrier(struct raft *r, struct raft_barrier *request, raft_barrier_cb done);
 int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer);
 void __wrap_sqlite3_progress_handler(sqlite3 *db, int steps, int (*handler)(void *), void *arg);
 int __wrap_sqlite3_prepare_v2(sqlite3 *db, const char *sql, int size, sqlite3_stmt **out, const char **tail);

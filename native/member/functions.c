@@ -43,6 +43,9 @@ int add_functions(struct connection *c)
 	if (rc == SQLITE_OK) {
 		rc = sqlite3_create_function(c->db, "dqlite_index", 0, flags, c, applied, NULL, NULL);
 	}
+	if (rc == SQLITE_OK && c->leader != NULL) { /* only the leader knows them */
+		rc = sqlite3_create_function(c->db, "dqlite_locks", 0, flags, c, list_locks, NULL, NULL);
+	}
 	if (rc == SQLITE_OK) {
 		rc = add_regexp(c->db);
 	}

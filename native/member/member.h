@@ -35,9 +35,11 @@ enum { MOST_SHOWN = 1000 }; /* bytes of a statement, for the list of those that 
 
 struct buffer;
 struct connection;
+struct cursor;
 struct gateway;
 struct handle;
 struct leader;
+struct locker;
 struct raft;
 struct raft_fsm;
 struct raft_io;
@@ -80,6 +82,7 @@ struct connection {
 	atomic_llong idle_since;  /* ms; 0 while a statement runs, or if no transaction is open */
 	unsigned patience;        /* ms, for which a statement may wait for another writer; 0: the member's default */
 	struct wait wait;
+	struct locker *locker;    /* its named locks; NULL until it asks for one */
 
 	/* The error of the running statement if it is not SQLite's own; `code` is 0 without one. */
 	int code;
@@ -173,6 +176,11 @@ struct raft_io *member_io(void);
 void note_io(struct raft_io *io);
 /* End all LONG_READ requests, with their clients' connections; no thread uses pages after that. */
 void end_long_reads(void);
+/* Read the next field of a request; false if its body is too short. */
+bool take_number(struct cursor *cursor, unsigned long long *number);
+bool take_text(struct cursor *cursor, const char **text);
+/* Write the body of a FAILURE; return that type. */
+int write_failure(struct buffer *out, unsigned long long code, const char *text);
 
 /* applying.c */
 /* Apply a transaction while no connection publishes the index of the log. Return an error code of SQLite. */
@@ -215,6 +223,23 @@ unsigned asked_patience(void);
 void cancel_wait(sqlite3_int64 session);
 /* Whether the answer that is being made, with this status, is that of cancel_wait(). */
 bool is_cancelled_wait(int status);
+
+/* locks.c */
+/* Answer a LOCK request, now or later. Return an error code if it cannot be decoded. */
+int handle_lock(struct gateway *g, struct handle *request, struct buffer *out,
+		void (*respond)(struct handle *request, int status, uint8_t type, uint8_t schema));
+/* Called before libdqlite handles a request of a connection that has a `locker`. */
+void before_locked_request(struct connection *c);
+/* A request is about to be answered. If it has ended a transaction, pass on the locks that were released in that. */
+void finish_releases(const struct handle *request);
+/* The client gets a result of several parts, which it may read as slowly as it likes. */
+void allow_slow_reading(struct connection *c);
+/* End the request of a connection, if it waits for a lock. */
+void cancel_lock_wait(sqlite3_int64 session);
+/* The connection is closed. */
+void end_locks(struct connection *c);
+/* dqlite_locks(): who holds the locks of this database and who waits, as a JSON array. */
+void list_locks(sqlite3_context *context, int count, sqlite3_value **values);
 
 /* requests.c */
 /* Whether the member leads a cluster of its own. */
@@ -309,6 +334,10 @@ struct raft *member_raft(void);
 /* The database without a name, or NULL. */
 sqlite3 *open_about(void);
 void forget_about(void);
+/* Write a text as a JSON string. */
+void append_json(sqlite3_str *out, const char *text);
+/* Let a function return what was written to `out` since "[" as a JSON array; each element begins with a comma. */
+void return_array(sqlite3_context *context, sqlite3_str *out);
 
 /* buffer.c */
 /* Let all of the response to a READ or LONG_READ be one part. */

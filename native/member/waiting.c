@@ -103,6 +103,8 @@ void cancel_wait(sqlite3_int64 session)
 		is_cancelling = true;
 		c->wait.end(c->wait.timer);
 		is_cancelling = false;
+	} else {
+		cancel_lock_wait(session);
 	}
 }
 

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import Any
 
@@ -35,7 +36,8 @@ class LoopThread:
     def show(self, value: Any) -> Any:
         """Return a facade for an object of `dqlite_dbapi.aio`, and any other value as it is."""
         is_ours = type(value).__module__.startswith("dqlite_dbapi.aio")
-        return Facade(value, self) if is_ours or inspect.isasyncgen(value) else value
+        is_async = inspect.isasyncgen(value) or isinstance(value, AbstractAsyncContextManager)
+        return Facade(value, self) if is_ours or is_async else value
 
     def __enter__(self) -> LoopThread:
         self._thread.start()

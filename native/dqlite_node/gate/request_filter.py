@@ -27,7 +27,7 @@ _DISCOVERY = frozenset({Request.LEADER, Request.CLIENT, Request.CLUSTER, Request
 _SQL = frozenset({
     Request.OPEN, Request.PREPARE, Request.EXEC, Request.QUERY, Request.FINALIZE,
     Request.EXEC_SQL, Request.QUERY_SQL, Request.INTERRUPT,
-    Request.READ, Request.EXEC_MANY, Request.LONG_READ,
+    Request.READ, Request.EXEC_MANY, Request.LONG_READ, Request.LOCK,
 })  # fmt: skip
 _MEMBERSHIP = frozenset({
     Request.ADD, Request.ASSIGN, Request.REMOVE, Request.TRANSFER, Request.WEIGHT,

@@ -124,6 +124,7 @@ def prepare_sql(
         "extensions": extension_names(extensions),
         "exec_many": True,  # whether this member knows that request
         "interrupt": True,  # whether INTERRUPT ends a result
+        "locks": True,  # whether it knows the request LOCK
         "functions": function_names(functions),
     }
     lib.member_describe(json.dumps(facts).encode())

@@ -96,7 +96,7 @@ static int character_size(const unsigned char *c)
 }
 
 /* Clients may send names and statements that are not UTF-8. */
-static void append_json(sqlite3_str *out, const char *text)
+void append_json(sqlite3_str *out, const char *text)
 {
 	sqlite3_str_appendchar(out, 1, '"');
 	for (const unsigned char *c = (const unsigned char *)text; *c != '\0';) {
@@ -112,8 +112,7 @@ static void append_json(sqlite3_str *out, const char *text)
 	sqlite3_str_appendchar(out, 1, '"');
 }
 
-/* Give what was written to `out` since "[" as a JSON array; each element begins with a comma. */
-static void return_array(sqlite3_context *context, sqlite3_str *out)
+void return_array(sqlite3_context *context, sqlite3_str *out)
 {
 	sqlite3_str_appendchar(out, 1, ']');
 	char *text = sqlite3_str_finish(out);

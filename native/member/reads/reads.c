@@ -14,7 +14,7 @@
 
 enum {
 	PREPARE = 4, EXEC_SQL = 8, QUERY_SQL = 9, /* types of requests */
-	READ = 200, EXEC_MANY = 201, LONG_READ = 202, /* ours; libdqlite has fewer than 32 */
+	READ = 200, EXEC_MANY = 201, LONG_READ = 202, LOCK = 203, /* ours; libdqlite has fewer than 32 */
 	FAILURE = 0, ROWS = 7,  /* types of responses */
 	NOT_FOUND = 1002,       /* there is no such database */
 	MOST_MS = 25,           /* elections begin after 225 ms without a message */
@@ -33,7 +33,7 @@ struct read {
 /* How much of the log was applied when the present request came. */
 static atomic_ullong applied;
 
-static bool take_number(struct cursor *cursor, unsigned long long *number)
+bool take_number(struct cursor *cursor, unsigned long long *number)
 {
 	if (cursor->left < WORD) {
 		return false;
@@ -44,7 +44,7 @@ static bool take_number(struct cursor *cursor, unsigned long long *number)
 	return true;
 }
 
-static bool take_text(struct cursor *cursor, const char **text)
+bool take_text(struct cursor *cursor, const char **text)
 {
 	size_t length = strnlen(cursor->next, cursor->left);
 	size_t size = (length / WORD + 1) * WORD;
@@ -72,6 +72,11 @@ static int fail(struct buffer *out, unsigned long long code, const char *text)
 	memset(body + WORD, 0, size);
 	memcpy(body + WORD, text, strlen(text));
 	return FAILURE;
+}
+
+int write_failure(struct buffer *out, unsigned long long code, const char *text)
+{
+	return fail(out, code, text);
 }
 
 static bool is_plain_select(struct connection *c, sqlite3_stmt *statement, const char *tail)
@@ -313,6 +318,7 @@ static void respond(struct handle *request, int status, uint8_t type, uint8_t sc
 		buffer__advance(request->buffer, WORD); /* the header */
 		fail(request->buffer, MEMBER_ENDED, CANCELLED_TEXT);
 	}
+	finish_releases(request);
 	send_answer(request, status, type, schema);
 }
 
@@ -326,6 +332,9 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 			   handle_cb cb)
 {
 	atomic_store(&applied, raft_last_applied(g->raft));
+	if (type == LOCK) {
+		return schema == 0 ? handle_lock(g, request, buffer, cb) : SQLITE_ERROR;
+	}
 	bool has_statement = (type >= PREPARE && type <= QUERY_SQL) || type == EXEC_MANY;
 	if (has_statement && waits_for_schema(g, request, type, schema, buffer, cb)) {
 		return 0;
@@ -334,6 +343,9 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 		struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
 		if (c != NULL) {
 			c->is_query = type == QUERY_SQL;
+		}
+		if (c != NULL && c->locker != NULL) {
+			before_locked_request(c);
 		}
 		send_answer = cb; /* always the same function */
 		bool is_many = type == EXEC_MANY && begin_many(g, request);

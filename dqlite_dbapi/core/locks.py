@@ -1,0 +1,180 @@
+"""Acquires and releases named locks, which the leader keeps for a connection (protocol.md, 2.7).
+
+`LeaderSession.locks` has what the program has acquired and not released. As long as it has a name,
+the connection opens no new session. So a lock is held exactly while that session lives.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import platform
+import reprlib
+import time
+
+from dqlite_dbapi.core.executor import Executor
+from dqlite_dbapi.errors import (
+    STATEMENT_ENDED,
+    ConnectionLost,
+    Deadlock,
+    Error,
+    Interrupted,
+    NotSupportedError,
+    ProgrammingError,
+    Timeout,
+)
+from dqlite_dbapi.protocol.backoff import StatementRetries
+from dqlite_dbapi.protocol.effects import SILENCE, Flow, Sleep
+from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.wire.constants import LockOperation, Request
+from dqlite_dbapi.wire.requests import encode
+from dqlite_dbapi.wire.responses import decode_result
+
+MAX_NAME = 255  #: bytes of UTF-8
+#: Seconds for which the member lets one request wait. A longer wait takes many requests, so that
+#: both sides notice when the other one has gone. Below `SILENCE`, after which a leader is suspect.
+_LONGEST_REQUEST = 0.8 * SILENCE
+_PING = lookup("SELECT 1")
+
+
+def check_name(name: object) -> None:
+    """Raise `ProgrammingError` unless `name` can be the name of a lock."""
+    if not isinstance(name, str):
+        raise ProgrammingError(f"the name of a lock must be a str, not {type(name).__name__}")
+    try:
+        is_valid = 0 < len(name.encode()) <= MAX_NAME and "\0" not in name
+    except UnicodeEncodeError:
+        is_valid = False
+    if not is_valid:
+        raise ProgrammingError(
+            f"{reprlib.repr(name)} cannot be the name of a lock",
+            hint=f"use 1 to {MAX_NAME} bytes of UTF-8, without a NUL",
+        )
+
+
+def seconds_to_wait(blocking: bool, timeout: float | None) -> float:
+    """Return how long `acquire_lock` may wait. As in `threading`, a timeout of -1 is none."""
+    if timeout is None or timeout == -1:
+        return math.inf if blocking else 0
+    if not blocking:
+        raise ProgrammingError("a timeout cannot be combined with blocking=False")
+    if not isinstance(timeout, (int, float)) or not timeout >= 0:
+        raise ProgrammingError(
+            f"timeout is {timeout!r}; it must be 0 or more seconds, or None for no limit"
+        )
+    return timeout
+
+
+def acquire(executor: Executor, name: str, give_up: float) -> Flow[bool]:
+    """Acquire a lock; False if another connection still holds it at `give_up` (monotonic).
+
+    If the leader changes, the wait goes on at the new one, unless the old session had locks or a
+    transaction.
+    """
+    executor.is_cancelled = False
+    if executor.stream.is_open:
+        yield from executor.stream.give_way()
+    attempts: StatementRetries | None = None  # since the last answer
+    while True:
+        executor.require_transaction_usable()
+        started = time.monotonic() if attempts is None else attempts.started
+        yield from _connect(executor, started + executor.timeout)
+        left = max(give_up - time.monotonic(), 0)
+        seconds = min(left, _LONGEST_REQUEST, executor.timeout / 2)
+        is_last = seconds == left
+        operation = LockOperation.ACQUIRE if is_last else LockOperation.ACQUIRE_OR_QUEUE
+        had_transaction = executor.transaction.is_open
+        try:
+            if (yield from _ask(executor, operation, name, seconds)):
+                executor.locks[name] = executor.locks.get(name, 0) + 1
+                return True
+        except Error as error:
+            attempts = attempts or executor.attempts(started)
+            yield from _recover(executor, name, error, None if had_transaction else attempts)
+            continue
+        if is_last:
+            return False
+        if executor.is_cancelled:  # between two requests, when the member had none to end
+            yield from _ask(executor, LockOperation.RELEASE, name)
+            reason = "the wait for a lock was cancelled"
+            raise Interrupted(reason, code=STATEMENT_ENDED, address=executor.session.address)
+        attempts = None
+
+
+def release(executor: Executor, name: str) -> Flow[None]:
+    """Undo one `acquire`. The name is released even if that raises `LockLost`."""
+    count = executor.locks.get(name)
+    if count is None:
+        raise ProgrammingError(f"this connection does not hold the lock {name!r}")
+    # Before anything that can be interrupted: the socket is closed then, which releases it too.
+    if count == 1:
+        del executor.locks[name]
+    else:
+        executor.locks[name] = count - 1
+    try:
+        if count == 1 and executor.stream.is_open:
+            yield from executor.stream.give_way()
+        if not executor.session.is_connected:
+            raise executor.lock_lost([name])
+        if count == 1:
+            yield from _ask(executor, LockOperation.RELEASE, name)
+    except Error as error:
+        # Whatever has failed, the member must not keep a lock that the program has released.
+        _drop(executor)
+        if isinstance(error, (ConnectionLost, Timeout)):
+            raise executor.lock_lost([name], error) from error
+        raise
+
+
+def _connect(executor: Executor, deadline: float) -> Flow[None]:
+    """See to a session with a leader that has named locks; else `NotSupportedError`."""
+    if not executor.session.is_connected:
+        yield from executor.connect(deadline)
+    elif not executor.session.has_locks:  # the member may have a successor that has them
+        yield from executor.execute(_PING, (), implicit=False)
+    if not executor.session.has_locks:
+        raise NotSupportedError(
+            "the leader does not support named locks",
+            address=executor.session.address,
+            hint="run all members with a current release of dqlite_node",
+        )
+
+
+def _ask(executor: Executor, operation: int, name: str, seconds: float = 0) -> Flow[bool]:
+    """Send one LOCK request, which may wait for `seconds` in the member."""
+    client = f"{platform.node().encode('ascii', 'replace').decode()[:200]}:{os.getpid()}"
+    message = encode(Request.LOCK, operation, math.ceil(seconds * 1000), name, client)
+    try:
+        if executor.is_special:
+            yield from executor.limit_transaction()
+        frame = yield from executor.session.call(message)
+    except Error as error:
+        if error.is_disconnect:
+            _drop(executor)
+        raise
+    return bool(decode_result(frame.body).rows_affected)
+
+
+def _drop(executor: Executor) -> None:
+    executor.session.drop()
+    executor.transaction.lost()
+
+
+def _recover(
+    executor: Executor, name: str, error: Error, attempts: StatementRetries | None
+) -> Flow[None]:
+    """Return if the lock may be asked for in a new session, else raise the caller's error."""
+    if isinstance(error, Deadlock):
+        raise Deadlock(
+            f"deadlock: the holder of the lock {name!r} waits for a lock of this connection",
+            code=error.code,
+            address=error.address,
+            hint="release the other locks and try again; always acquire locks in the same order",
+        ) from None
+    if executor.locks and isinstance(error, ConnectionLost):
+        raise executor.lock_lost(executor.locks, error) from error
+    pause = None if attempts is None or executor.locks else attempts.pause(error)
+    if pause is None:
+        raise error
+    executor.tell("retry", f"asking for the lock {name!r} again after: {error.details}")
+    yield Sleep(pause)

@@ -1,0 +1,243 @@
+"""Named locks on SQLAlchemy's engines and connections, blocking and asyncio.
+
+A lock belongs to one connection of the driver. SQLAlchemy replaces that after a disconnect, and
+lends it to others when it is back in the pool. This module keeps both from going unnoticed.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, overload
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import event
+from sqlalchemy.engine import Connection, Engine
+from sqlalchemy.exc import ArgumentError, DBAPIError
+
+from dqlite_dbapi import Error as DriverError
+from dqlite_dbapi import ProgrammingError
+from dqlite_dbapi.errors import lock_lost, lock_timeout
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+    from sqlalchemy.pool import ConnectionPoolEntry
+
+_log = logging.getLogger("sqlalchemy_dqlite.locks")
+
+
+@dataclass
+class _Held:
+    """The locks that were acquired through one `Connection`, and the driver's connection."""
+
+    driver: Any = None
+    counts: Counter[str] = field(default_factory=Counter)
+
+
+_held: WeakKeyDictionary[Connection, _Held] = WeakKeyDictionary()
+
+
+@overload
+def lock(
+    bind: Engine | Connection, name: str, *, timeout: float | None = None
+) -> AbstractContextManager[Connection]: ...
+@overload
+def lock(
+    bind: AsyncEngine | AsyncConnection, name: str, *, timeout: float | None = None
+) -> AbstractAsyncContextManager[AsyncConnection]: ...
+def lock(bind: Any, name: str, *, timeout: float | None = None) -> Any:
+    """Hold a named lock during a `with` or `async with` block, which gets the lock's connection.
+
+    `bind` is a connection, or an engine that lends one for the block. Do the work on that
+    connection, for example with `Session(connection)`, and commit it: the block commits nothing.
+
+    Errors are SQLAlchemy's, with the driver's as `orig`: `LockTimeout` if the lock is not acquired
+    within `timeout` seconds (None: no limit). If the lock is lost, each statement of the connection
+    and the end of the block raise `LockLost`.
+    """
+    block = _async_block if _is_async(bind, engines=True) else _block
+    return block(bind, name, timeout, is_required=True)
+
+
+@overload
+def try_lock(
+    bind: Engine | Connection, name: str, *, timeout: float = 0
+) -> AbstractContextManager[Connection | None]: ...
+@overload
+def try_lock(
+    bind: AsyncEngine | AsyncConnection, name: str, *, timeout: float = 0
+) -> AbstractAsyncContextManager[AsyncConnection | None]: ...
+def try_lock(bind: Any, name: str, *, timeout: float = 0) -> Any:
+    """Same as `lock`, but the block gets None unless the lock is free within `timeout` seconds."""
+    block = _async_block if _is_async(bind, engines=True) else _block
+    return block(bind, name, timeout, is_required=False)
+
+
+@overload
+def acquire_lock(
+    connection: Connection, name: str, *, blocking: bool = True, timeout: float | None = None
+) -> bool: ...
+@overload
+def acquire_lock(
+    connection: AsyncConnection, name: str, *, blocking: bool = True, timeout: float | None = None
+) -> Awaitable[bool]: ...
+def acquire_lock(
+    connection: Any, name: str, *, blocking: bool = True, timeout: float | None = None
+) -> Any:
+    """Acquire a named lock, as the driver's method does; await it for an `AsyncConnection`.
+
+    Returns False if another connection keeps holding it. The lock lasts until `release_lock`, or
+    until the connection is closed; a `Session` closes its own connection at each commit.
+    """
+    if _is_async(connection, engines=False):
+        return connection.run_sync(acquire_lock, name, blocking=blocking, timeout=timeout)
+    _require_locks(connection)
+    driver: Any = connection.connection.dbapi_connection
+    if not _call(connection, driver.acquire_lock, name, blocking=blocking, timeout=timeout):
+        return False
+    if connection not in _held:
+        _held[connection] = _Held()
+        event.listen(connection, "before_cursor_execute", _require_locks)
+    held = _held[connection]
+    held.driver = driver
+    held.counts[name] += 1
+    return True
+
+
+@overload
+def release_lock(connection: Connection, name: str) -> None: ...
+@overload
+def release_lock(connection: AsyncConnection, name: str) -> Awaitable[None]: ...
+def release_lock(connection: Any, name: str) -> Any:
+    """Release a lock of `acquire_lock`; await it for an `AsyncConnection`.
+
+    If the lock was lost, it counts as released, and the error's `orig` is `LockLost`.
+    """
+    if _is_async(connection, engines=False):
+        return connection.run_sync(release_lock, name)
+    held = _held.get(connection)
+    if held is None or name not in held.counts:
+        raise _wrapped(ProgrammingError(f"this connection does not hold the lock {name!r}"))
+    held.counts -= Counter([name])
+    if held.driver.closed:
+        raise _lost([name])
+    return _call(connection, held.driver.release_lock, name)
+
+
+def close_if_locked(driver: Any, entry: ConnectionPoolEntry) -> None:
+    """Close a connection that returns to its pool with locks: a listener for `checkin`."""
+    executor = getattr(driver, "executor", None)
+    if executor is not None and executor.locks:
+        _log.warning(
+            "a connection was returned with the locks %s, and is closed to release them",
+            sorted(executor.locks),
+        )
+        entry.invalidate()
+
+
+@contextmanager
+def _block(
+    bind: Engine | Connection, name: str, timeout: float | None, *, is_required: bool
+) -> Iterator[Connection | None]:
+    with ExitStack() as stack:
+        connection = stack.enter_context(bind.connect()) if isinstance(bind, Engine) else bind
+        if acquire_lock(connection, name, timeout=timeout):
+            try:
+                yield connection
+            except BaseException:
+                with suppress(DBAPIError):  # the first error is the one to show
+                    release_lock(connection, name)
+                raise
+            release_lock(connection, name)
+            return
+    if is_required:
+        raise _wrapped(lock_timeout(name, timeout))
+    yield None
+
+
+@asynccontextmanager
+async def _async_block(
+    bind: Any, name: str, timeout: float | None, *, is_required: bool
+) -> AsyncIterator[AsyncConnection | None]:
+    async with _connection_of(bind) as connection:
+        if await acquire_lock(connection, name, timeout=timeout):
+            try:
+                yield connection
+            except BaseException:
+                with suppress(DBAPIError):
+                    await release_lock(connection, name)
+                raise
+            await release_lock(connection, name)
+            return
+    if is_required:
+        raise _wrapped(lock_timeout(name, timeout))
+    yield None
+
+
+@asynccontextmanager
+async def _connection_of(bind: Any) -> AsyncIterator[AsyncConnection]:
+    if hasattr(bind, "connect"):
+        async with bind.connect() as connection:
+            yield connection
+    else:
+        yield bind
+
+
+def _is_async(bind: Any, *, engines: bool) -> bool:
+    """Whether `bind` is for asyncio; `ArgumentError` unless it is a connection, or an engine."""
+    is_async = not isinstance(bind, Engine | Connection)
+    kinds: tuple[type, type] = (Connection, Engine)
+    if is_async:
+        # Imported here, so that `import sqlalchemy_dqlite` does not load the support for asyncio.
+        with suppress(ImportError):  # it needs greenlet
+            from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+
+            kinds = (AsyncConnection, AsyncEngine)
+    if not isinstance(bind, kinds if engines else kinds[0]):
+        raise ArgumentError(
+            f"a lock needs a connection{' or an engine' if engines else ''}, not {bind!r}; write"
+            " `with lock(engine, name) as connection`, and for the ORM `Session(connection)`"
+        )
+    dialect = bind.dialect  # type: ignore[attr-defined]
+    if not getattr(dialect, "is_dqlite", False):
+        raise ArgumentError(f"named locks need dqlite, not {dialect.name}+{dialect.driver}")
+    return is_async
+
+
+def _call(connection: Connection, method: Callable[..., Any], name: str, **options: Any) -> Any:
+    """Call a method of the driver's connection, blocking or asyncio."""
+    try:
+        result = method(name, **options)
+        if connection.dialect.is_async:
+            from .aio import await_
+
+            return await_(result)
+    except DriverError as error:
+        raise _wrapped(error) from error
+    return result
+
+
+def _require_locks(connection: Connection, *_: object) -> None:
+    """Raise an error if SQLAlchemy has closed the driver's connection that had the locks."""
+    held = _held.get(connection)
+    if held is not None and held.counts and held.driver.closed:
+        raise _lost(list(held.counts))
+
+
+def _lost(names: list[str]) -> Exception:
+    return _wrapped(lock_lost(names, "it was invalidated, or returned to the pool"))
+
+
+def _wrapped(error: DriverError) -> Exception:
+    """Return SQLAlchemy's error for one of the driver."""
+    return DBAPIError.instance(None, None, error, DriverError)

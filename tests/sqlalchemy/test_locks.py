@@ -1,0 +1,167 @@
+"""Named locks on engines and connections."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import contextmanager
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session, sessionmaker
+
+from dqlite_dbapi import LockLost, LockTimeout, ProgrammingError
+from sqlalchemy_dqlite import acquire_lock, lock, release_lock, run_transaction, try_lock
+
+SELECT = sa.text("SELECT 1")
+
+
+@contextmanager
+def raises(kind):
+    with pytest.raises(sa.exc.DBAPIError, match="'job'") as caught:
+        yield
+    assert isinstance(caught.value.orig, kind)
+
+
+def is_free(engine):
+    with try_lock(engine, "job") as connection:
+        return connection is not None
+
+
+def test_an_engine_lends_a_connection_for_the_block(db):
+    with lock(db, "job") as connection, Session(connection) as session:
+        assert not connection.in_transaction()
+        session.execute(sa.text("CREATE TABLE t (a)"))
+        session.commit()
+        with lock(connection, "job", timeout=0) as same:
+            assert same is connection
+        with try_lock(db, "job", timeout=0.01) as other:
+            assert (other, db.pool.checkedout()) == (None, 1)
+        with raises(LockTimeout), lock(db, "job", timeout=0.01):
+            pass
+    assert db.pool.checkedout() == 0
+    assert sa.inspect(db).has_table("t")
+    assert is_free(db)
+
+
+def test_an_exception_releases_the_lock_and_keeps_the_connection(db, caplog):
+    with pytest.raises(ZeroDivisionError), lock(db, "job") as connection:  # noqa: PT012
+        connection.exec_driver_sql("CREATE TABLE t (a)")
+        raise ZeroDivisionError
+    assert is_free(db)
+    assert not sa.inspect(db).has_table("t")
+    assert "is closed" not in caplog.text
+
+
+def test_acquire_and_release(db):
+    with db.connect() as first, db.connect() as second:
+        assert acquire_lock(first, "job")
+        assert not acquire_lock(second, "job", blocking=False)
+        with raises(ProgrammingError):
+            release_lock(second, "job")
+        release_lock(first, "job")
+        assert is_free(db)
+
+
+@pytest.mark.parametrize("reset", ["rollback", None])
+def test_the_pool_does_not_lend_a_connection_with_a_lock(make_engine, db, caplog, reset):
+    engine = make_engine(pool_reset_on_return=reset)
+    engine.dispose()  # the next pool has to do the same
+    with Session(engine) as session:
+        connection = session.connection()
+        acquire_lock(connection, "job")
+        session.commit()
+        assert "['job']" in caplog.text
+        with lock(db, "job"):
+            assert not is_free(engine)
+        with raises(LockLost):
+            release_lock(connection, "job")
+
+
+def test_a_reconnect_does_not_hide_a_lost_lock(create, url_for, victims, scheme, kill_leader):
+    with create(url_for(victims.addresses, scheme)).connect() as connection:
+        acquire_lock(connection, "job")
+        kill_leader()
+        for _ in range(3):
+            with raises(LockLost):
+                connection.execute(SELECT)
+            connection.rollback()
+        with raises(LockLost):
+            acquire_lock(connection, "job")
+        with raises(LockLost):
+            release_lock(connection, "job")
+        with lock(connection, "job"):
+            assert connection.scalar(SELECT) == 1
+
+
+def test_the_end_of_the_block_reports_a_loss(create, url_for, victims, scheme, kill_leader):
+    engine = create(url_for(victims.addresses, scheme))
+    with raises(LockLost), lock(engine, "job"):
+        kill_leader()
+    assert is_free(engine)
+
+
+def test_run_transaction_does_not_go_on_without_the_lock(db):
+    with raises(LockLost), lock(db, "job") as connection:
+        connection.invalidate()
+        create = sa.text("CREATE TABLE t (a)")
+        run_transaction(sessionmaker(connection), lambda session: session.execute(create))
+    assert not sa.inspect(db).has_table("t")
+
+
+def test_what_cannot_hold_a_lock_is_refused(db):
+    with pytest.raises(sa.exc.ArgumentError, match=r"Session\(connection\)"):
+        lock(Session(db), "job")
+    with pytest.raises(sa.exc.ArgumentError, match="needs a connection, not Engine"):
+        acquire_lock(db, "job")
+    with pytest.raises(sa.exc.ArgumentError, match="need dqlite"):
+        lock(sa.create_engine("sqlite://"), "job")
+
+
+def test_tasks_take_turns(cluster, url_for):
+    engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+
+    async def count():
+        async with lock(engine, "job") as connection, AsyncSession(connection) as session:
+            number = await session.scalar(sa.text("PRAGMA user_version"))
+            await session.execute(sa.text(f"PRAGMA user_version = {number + 1}"))
+            await session.commit()
+
+    async def main():
+        await asyncio.gather(*(count() for _ in range(10)))
+        async with engine.connect() as connection:
+            assert await connection.scalar(sa.text("PRAGMA user_version")) == 10
+            assert await acquire_lock(connection, "job")
+            async with try_lock(engine, "job") as other:
+                assert other is None
+            with raises(LockTimeout):
+                async with lock(engine, "job", timeout=0):
+                    pass
+            await release_lock(connection, "job")
+            with raises(LockLost):
+                async with lock(connection, "job"):
+                    await connection.invalidate()
+        await engine.dispose()
+
+    asyncio.run(main())
+
+
+def test_a_cancelled_task_releases_its_lock(cluster, url_for):
+    engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+
+    async def hold(has_lock):
+        async with lock(engine, "job"):
+            has_lock.set()
+            await asyncio.Event().wait()
+
+    async def main():
+        has_lock = asyncio.Event()
+        task = asyncio.ensure_future(hold(has_lock))
+        await has_lock.wait()
+        task.cancel()
+        async with lock(engine, "job"):
+            with pytest.raises(asyncio.CancelledError):
+                await task
+        await engine.dispose()
+
+    asyncio.run(main())
