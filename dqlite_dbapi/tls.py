@@ -11,7 +11,8 @@ import re
 import socket
 import time
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError, OperationalError
 from dqlite_dbapi.options import Options, split_address
@@ -104,10 +105,19 @@ class TLS:
         method and `connect()` raise ValueError if the host cannot be in a certificate: see
         `bad_name`.
         """
+        import ssl
+
         name = self.name_for(address)
         # CPython does the same later, and leaks the socket if this raises an error.
         name.encode("idna")
-        return self.context.wrap_socket(fresh, server_hostname=name, do_handshake_on_connect=False)
+        context: Any = self.context
+        wrap = context.wrap_socket
+        # gevent or eventlet has replaced the classes. A context from before cannot make sockets.
+        if ssl.SSLSocket.__module__ != "ssl" and not isinstance(context, ssl.SSLContext):
+            green: Any = ssl.SSLSocket
+            wrap = partial(green, _context=context)
+        wrapped: ssl.SSLSocket = wrap(fresh, server_hostname=name, do_handshake_on_connect=False)
+        return wrapped
 
     @property
     def days_left(self) -> float | None:
@@ -325,12 +335,15 @@ def from_options(options: Options) -> TLS | None:
     return TLS(PairFiles(*files), options.tls_server_name)
 
 
-def _checked(context: object) -> ssl.SSLContext:
+def _checked(given: object) -> ssl.SSLContext:
     """Return a program's context; `InterfaceError` if it is not safe."""
+    import _ssl
     import ssl
 
-    if not isinstance(context, ssl.SSLContext):
-        raise InterfaceError(f"ssl is {context!r}; it takes true or an ssl.SSLContext")
+    # Not `ssl.SSLContext`: gevent or eventlet may have replaced it since the context was made.
+    if not isinstance(given, _ssl._SSLContext):
+        raise InterfaceError(f"ssl is {given!r}; it takes true or an ssl.SSLContext")
+    context = cast("ssl.SSLContext", given)
     if context.verify_mode == ssl.CERT_NONE or not context.check_hostname:
         raise InterfaceError(
             "the ssl context does not verify the server",

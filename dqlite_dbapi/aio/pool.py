@@ -98,7 +98,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
 
     def _begin_anew(self) -> None:
         self._home = tasks.Home()
-        self._lock = tasks.Lock()
+        self._lock = tasks.new_lock()
         self._signals = tasks.Signal()
         self._worker: tasks.Worker | None = None
 
@@ -314,9 +314,14 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         return self._signals.set
 
     def _enter(self) -> None:
-        """Empty the pool if it comes from an event loop that was closed."""
+        """Empty the pool if its event loop was closed, or gevent or eventlet came after it."""
         if self._home.enter():
+            lock, state, signals = self._lock, self._state, self._signals
             self._start_anew()
+            with lock:
+                idle = state.close()
+            signals.set()  # ends the earlier worker
+            tasks.drop(idle)
             self._home.enter()
 
     def _wake(self) -> None:
@@ -412,7 +417,7 @@ async def _work(reference: weakref.ref[AsyncConnectionPool[Any]], signals: tasks
     """The pool's worker. It holds no reference while it waits, so that the pool can be freed."""
     while True:
         pool = reference()
-        pause = None if pool is None else await pool._maintain()
+        pause = None if pool is None or pool._signals is not signals else await pool._maintain()
         if pause is None:
             return
         del pool

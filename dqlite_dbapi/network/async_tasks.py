@@ -14,7 +14,7 @@ from dqlite_dbapi.errors import InterfaceError
 BEGINS_AT_ONCE = False
 Worker = asyncio.Task[None]
 #: Tasks change only while they wait, so they need no lock.
-Lock = nullcontext
+new_lock = nullcontext
 
 
 class Signal:

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from math import ceil
 from struct import pack
+from types import BuiltinFunctionType
 from typing import Any, Protocol
 
 from dqlite_dbapi.errors import ConnectionLost
@@ -149,9 +150,11 @@ def _wait(
     patience = max(min(look_at, limit), 1e-6)
     while True:
         due = begun + min(look_at, limit)
-        if current.gettimeout() != patience:  # to set it costs a system call
-            current.settimeout(patience)
         try:
+            if not isinstance(select.select, BuiltinFunctionType):
+                return _cooperatively(current, call, argument, due)
+            if current.gettimeout() != patience:  # to set it costs a system call
+                current.settimeout(patience)
             return call(argument)
         except TimeoutError as error:
             if error.errno is not None or is_early(error, due):
@@ -161,6 +164,33 @@ def _wait(
         look_at *= 2
         look()
         patience = max(begun + min(look_at, limit) - time.monotonic(), 1e-6)
+
+
+def _cooperatively(
+    current: socket.socket, call: Callable[[Any], Any], argument: object, due: float
+) -> Any:
+    """Make a call, and wait for the peer in the `select` of gevent or eventlet until `due`.
+
+    The socket cannot be left to wait itself. If it, or its TLS context, is older than the patch, it
+    blocks all greenlets; and a socket of gevent can wait only in the thread that has made it.
+    """
+    if current.gettimeout() != 0:
+        current.setblocking(False)
+    while True:
+        try:
+            return call(argument)
+        except BlockingIOError:
+            is_sending = call == current.send
+        except OSError as error:
+            import ssl
+
+            if not isinstance(error, ssl.SSLWantReadError | ssl.SSLWantWriteError):
+                raise
+            is_sending = isinstance(error, ssl.SSLWantWriteError)
+        left = due - time.monotonic()
+        if left <= 0:
+            raise TimeoutError
+        _is_ready(current.fileno(), is_sending, left)
 
 
 def is_early(error: OSError, due: float) -> bool:
@@ -197,11 +227,17 @@ def shut(current: socket.socket | None) -> None:
 
 def is_readable(descriptor: int) -> bool:
     """Whether there is something to receive, or the peer has closed."""
+    return _is_ready(descriptor, False, 0)
+
+
+def _is_ready(descriptor: int, is_sending: bool, seconds: float) -> bool:
+    """Wait for at most `seconds` until a socket can send, or receive; whether it can."""
     if not hasattr(select, "poll"):
-        return bool(select.select([descriptor], [], [], 0)[0])
+        wanted = ([], [descriptor]) if is_sending else ([descriptor], [])
+        return any(select.select(*wanted, [], seconds))
     poll = select.poll()
-    poll.register(descriptor, select.POLLIN)
-    return bool(poll.poll(0))
+    poll.register(descriptor, select.POLLOUT if is_sending else select.POLLIN)
+    return bool(poll.poll(ceil(seconds * 1000)))
 
 
 def take_byte(current: socket.socket) -> bytes | None:
@@ -211,7 +247,7 @@ def take_byte(current: socket.socket) -> bytes | None:
     have arrived.
     """
     limit = current.gettimeout()
-    current.settimeout(0)
+    current.setblocking(False)  # eventlet's TLS socket would still wait after `settimeout(0)`
     try:
         return current.recv(1)
     except BlockingIOError:

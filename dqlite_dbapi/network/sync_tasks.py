@@ -10,17 +10,23 @@ from dqlite_dbapi.network.sockets import AutoResetEvent
 
 BEGINS_AT_ONCE = True
 Worker = threading.Thread
-#: A signal handler or a destructor may use an object while its thread holds the lock.
-Lock = threading.RLock
 Signal = AutoResetEvent
 
 
+def new_lock() -> threading.RLock:
+    """Return a lock that its holder may take again, as a signal handler or a destructor does."""
+    return threading.RLock()
+
+
 class Home:
-    """Threads have no event loop."""
+    """The kind of threads that a pool was made for: gevent and eventlet replace them."""
+
+    def __init__(self) -> None:
+        self._lock_class = threading.Lock
 
     def enter(self) -> bool:
-        """Return False."""
-        return False
+        """Return whether Python was patched meanwhile: older locks would block all greenlets."""
+        return threading.Lock is not self._lock_class
 
 
 def begin(function: Callable[..., None], name: str, *arguments: Any) -> Worker:
