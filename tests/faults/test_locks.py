@@ -1,0 +1,118 @@
+"""Named locks while leaders and clients are killed, frozen and cut off."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+from contextlib import ExitStack, closing, suppress
+from itertools import groupby
+
+import pytest
+
+import dqlite_dbapi
+from dqlite_node import LocalCluster, Node
+from tests.support.locks import claims
+from tests.support.netns import Network
+from tests.support.pools import wait_until
+
+ROUNDS = 60
+#: Counts without any protection but the lock: each read is outside of the transaction that writes.
+WORKER = """
+import itertools, os, sys, dqlite_dbapi
+db = dqlite_dbapi.connect(sys.argv[2:], sys.argv[1], connect_timeout=60)
+for turn in itertools.count():
+    try:
+        with db.lock("count"):
+            for step in range(3):
+                (last,) = db.execute("SELECT n FROM t ORDER BY rowid DESC LIMIT 1").fetchone()
+                db.execute("INSERT INTO t VALUES (?, ?)", (last + 1, f"{os.getpid()} {turn}"))
+                if step < 2:
+                    db.commit()
+        db.commit()  # after the release
+    except dqlite_dbapi.OperationalError:
+        db.rollback()
+"""
+ROWS = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT zeroblob(999) FROM c"
+
+
+def count(observer):
+    with suppress(dqlite_dbapi.OperationalError):
+        return observer.execute("SELECT max(rowid) FROM t").fetchone()[0]
+    return 0
+
+
+def wait_for_more(observer):
+    wait_until(lambda: count(observer))
+    wanted = count(observer) + 30
+    wait_until(lambda: count(observer) >= wanted)
+
+
+def hurt_leader(cluster, fault, observer):
+    leader = cluster.leader_index()
+    if fault == "transfer":
+        with suppress(dqlite_dbapi.Error), dqlite_dbapi.Client(cluster.addresses) as client:
+            client.transfer(cluster.members[(leader + 1) % 3].id)
+    else:
+        getattr(cluster, fault)(leader)
+    wait_for_more(observer)
+    cluster.heal()
+
+
+@pytest.mark.timeout(900)
+def test_holders_never_overlap(database, capsys):
+    chance = random.Random(1)
+    with LocalCluster(3) as cluster, ExitStack() as stack:
+        observer = stack.enter_context(closing(dqlite_dbapi.connect(cluster.addresses, database)))
+        observer.executescript("CREATE TABLE t (n, turn); INSERT INTO t VALUES (0, '')")
+
+        def start():
+            command = [sys.executable, "-c", WORKER, database, *cluster.addresses]
+            worker = stack.enter_context(subprocess.Popen(command))
+            stack.callback(worker.kill)
+            return worker
+
+        workers = [start() for _ in range(5)]
+        for _ in range(ROUNDS):
+            hurt_leader(cluster, chance.choice(["kill", "pause", "transfer"]), observer)
+            assert [worker.poll() for worker in workers] == [None] * 5
+            holders = [claim["client"] for claim in claims(observer)]
+            workers.sort(key=lambda each: not holders or not holders[0].endswith(f":{each.pid}"))
+            workers.pop(0).kill()
+            workers.append(start())
+            wait_for_more(observer)
+        for worker in workers:
+            worker.kill()
+        with observer.lock("count"):
+            rows = observer.execute("SELECT n, turn FROM t ORDER BY rowid").fetchall()
+    turns = [turn for turn, _ in groupby(turn for _, turn in rows)]
+    with capsys.disabled():
+        print(f"\n{len(rows)} rows in {len(turns)} turns, {ROUNDS} leaders and holders hurt")
+    assert [number for number, _ in rows] == list(range(len(rows)))
+    assert len(turns) == len(set(turns))
+
+
+@pytest.mark.timeout(300)
+def test_a_lost_machine_loses_its_lock_and_a_slow_reader_does_not(database, tmp_path):
+    with Network(2) as network, network.inside(), ExitStack() as stack:
+        address = f"{network.host(1)}:9001"
+        stack.enter_context(Node(address, tmp_path, 1, launcher=network.launcher(1)))
+
+        def connect():
+            return stack.enter_context(closing(dqlite_dbapi.connect(address, database)))
+
+        reader, waiter = connect(), connect()
+        reader.acquire_lock("slow")
+        rows = reader.execute(f"{ROWS} LIMIT 50000")
+        wait_until(lambda: claims(waiter)[0]["ms"] > 10000)  # so that its limit would end first
+        with network.inside(2):
+            lost = connect()
+        lost.acquire_lock("job")
+        network.cut(2)
+        assert not waiter.acquire_lock("job", blocking=False)
+        assert waiter.acquire_lock("job", timeout=60)
+        assert len(rows.fetchall()) == 50000
+        reader.release_lock("slow")
+        network.heal(2)
+        with pytest.raises(dqlite_dbapi.LockLost):
+            lost.execute("SELECT 1")
