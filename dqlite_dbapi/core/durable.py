@@ -7,6 +7,7 @@ content of a file and its name in a folder are synced separately.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -25,8 +26,8 @@ def sync(path: Path) -> None:
 
 
 def sync_tree(path: Path) -> None:
-    """Write a file to disk, or a folder with everything in it; links are not followed."""
-    if path.is_symlink():
+    """Write a file to disk, or a folder with all files in it; links are not followed."""
+    if path.is_symlink() or not (path.is_file() or path.is_dir()):
         return
     if path.is_dir():
         for each in path.iterdir():
@@ -39,7 +40,8 @@ def make_folder(path: Path, mode: int = 0o777) -> None:
     missing = [each for each in (path, *path.parents) if not each.exists()]
     path.mkdir(mode=mode, parents=True, exist_ok=True)
     for each in missing:
-        sync(each.parent)
+        with suppress(PermissionError):  # a user may write to a folder, and not read it
+            sync(each.parent)
 
 
 def write_file(path: Path, content: bytes, *, is_shared: bool = False) -> None:

@@ -6,6 +6,7 @@ import errno
 import os
 import secrets
 from collections.abc import Iterable
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Protocol
@@ -63,7 +64,8 @@ class FolderStore:
                 file.flush()
                 os.fsync(file.fileno())
             os.link(new, path)
-            sync(path.parent)
+            for folder in Path(name).parents:  # any of them may be new
+                sync(self._folder / folder)
         except FileExistsError:
             return False
         except OSError as error:
@@ -101,6 +103,9 @@ class FolderStore:
                 path = self._folder / name
                 path.unlink(missing_ok=True)
                 folders.add(path.parent)
+            for folder in folders:  # so that no name comes back whose pieces are removed next
+                with suppress(FileNotFoundError):
+                    sync(folder)
         except OSError as error:
             raise self._failure(error) from error
         for folder in folders:

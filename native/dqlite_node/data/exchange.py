@@ -1,7 +1,7 @@
 """Replaces a member's data by the copy of another member's, while libdqlite does not run.
 
-The copy is complete in the folder `next` before anything of the old data is removed. What follows
-is repeated at each start until it is done.
+The copy is complete, and on disk, in the folder `next` before anything of the old data is removed.
+What follows is repeated at each start until it is done.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import shutil
 import struct
 from pathlib import Path
 
-from dqlite_dbapi.core.durable import sync, write_file
+from dqlite_dbapi.core.durable import clear_flag, sync, sync_tree, write_file
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import log_files
 from dqlite_node.data.log import closed_segments, read_segment
@@ -32,7 +32,7 @@ def exchange(directory: Path, copy: Path, committed: int) -> bool:
     for path in copy.glob("open-*"):  # nothing tells which entries these have
         path.unlink()
     (copy / _OLD_IS_THERE).touch()
-    sync(copy)
+    sync_tree(copy)
     copy.rename(directory / _NEXT)
     sync(directory)
     finish_exchange(directory)
@@ -53,12 +53,12 @@ def finish_exchange(directory: Path) -> None:
         for path in log_files(directory):
             path.unlink()
         sync(directory)
-        (new / _OLD_IS_THERE).unlink()
-        sync(new)
+        clear_flag(new / _OLD_IS_THERE)
     for path in new.iterdir():
         if path.is_dir():  # a member that runs on after an error has begun another one
             shutil.rmtree(directory / path.name, ignore_errors=True)
         path.rename(directory / path.name)
+    sync(directory)
     new.rmdir()
     sync(directory)
 

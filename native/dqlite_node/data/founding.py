@@ -9,13 +9,17 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
+from dqlite_dbapi.core.durable import clear_flag, set_flag
 from dqlite_node.data.directory import (
     BOOTSTRAP_ID,
+    BOOTSTRAP_IDS,
     Identity,
+    data_files,
     end_join,
     has_log,
     is_joining,
     put_aside,
+    read_identity,
     remove_data,
     write_identity,
 )
@@ -31,7 +35,7 @@ def found(identity: Identity, directory: Path) -> None:
     """
     if has_log(directory):  # of an earlier member whose metadata is gone
         put_aside(directory)
-    (directory / _UNFINISHED).touch(mode=0o600)
+    set_flag(directory / _UNFINISHED)
     remove_data(directory)
     with closing(Handle(BOOTSTRAP_ID, identity.address, str(directory))) as handle:
         handle.bind("@")  # where nobody else can connect
@@ -41,12 +45,18 @@ def found(identity: Identity, directory: Path) -> None:
         handle.recover(identity.id, identity.address)
     write_identity(directory, identity)
     end_join(directory)
-    (directory / _UNFINISHED).unlink()
+    clear_flag(directory / _UNFINISHED)
 
 
 def undo_founding(directory: Path) -> None:
-    """Remove what `found` has left if it did not come to its end."""
+    """Remove what an interrupted founding has left, that of `found` or of libdqlite itself."""
     if (directory / _UNFINISHED).exists():
         if is_joining(directory):  # otherwise `found` has failed after its last write
             remove_data(directory)
-        (directory / _UNFINISHED).unlink()
+        clear_flag(directory / _UNFINISHED)
+    elif data_files(directory) == [directory / "metadata1"]:
+        # libdqlite writes the first term, and then the first entry. With only the term it would
+        # neither found the cluster again, nor ever have one.
+        identity = read_identity(directory)
+        if identity is not None and identity.id in BOOTSTRAP_IDS:
+            remove_data(directory)

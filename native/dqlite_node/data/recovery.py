@@ -10,7 +10,6 @@ import fcntl
 import os
 import shutil
 import stat
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -18,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from dqlite_dbapi import NodeInfo, Role
+from dqlite_dbapi.core.durable import sync, sync_tree
 from dqlite_node.addresses import check_advertised, served
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import (
@@ -35,6 +35,7 @@ from dqlite_node.data.directory import (
     write_identity,
 )
 from dqlite_node.data.exchange import finish_exchange
+from dqlite_node.data.log import closed_segments, read_segment
 from dqlite_node.data.salvage import drop_damaged, restore_metadata
 from dqlite_node.data.snapshots import drop_newest_snapshot
 from dqlite_node.errors import NodeError
@@ -51,7 +52,8 @@ class RecoveryError(NodeError):
 class Survivor:
     """A data directory that is left.
 
-    `last`: term and index of its last log entry. `damaged`: names of the files whose end is lost.
+    `last`: the highest term in its log, and the index of the last entry. `damaged`: names of the
+    files whose end is lost.
     """
 
     directory: Path
@@ -118,8 +120,11 @@ class Recovery:
         """Back up the chosen directory, recover it, and rename the other directories."""
         stamp = self._stamp()
         backup = _beside(chosen.directory, stamp)
-        _copy(chosen.directory, backup)
-        keep_owner(backup, chosen.directory)
+        with _copied(chosen.directory) as copy:
+            keep_owner(copy, chosen.directory)
+            sync_tree(copy)
+            copy.rename(backup)
+        sync(backup.parent)
         self._report(f"copied {chosen.directory} to {backup}")
         try:
             identity = self._recover(chosen)
@@ -185,9 +190,6 @@ class Recovery:
     def _choose(self, survivors: Sequence[Survivor]) -> Survivor:
         if self._newest is not None:
             return next(each for each in survivors if each.directory == self._newest)
-        # The last entry of a directory that was recovered before has term 1, however new it is.
-        if any(term == 1 for term, _ in (each.last for each in survivors)):
-            return max(survivors, key=lambda each: each.last[1])
         return max(survivors, key=lambda each: each.last)
 
     def _survey(self, directory: Path) -> Survivor:
@@ -197,10 +199,7 @@ class Recovery:
             raise RecoveryError(f"{directory} has no member's data")
         members = tuple(read_cluster(directory))
         # libdqlite may change the files when it reads the log, so it gets a copy.
-        folder = _beside(directory, ".copy").parent
-        with tempfile.TemporaryDirectory(dir=folder, prefix=f".{directory.name}.") as name:
-            copy = Path(name)
-            _copy(directory, copy)
+        with _copied(directory) as copy:
             finish_exchange(copy)
             try:
                 last, damaged = self._read(identity, copy)
@@ -216,7 +215,8 @@ class Recovery:
                     f"{directory} has no intact data",
                     hint="choose another directory, or restore a backup into a new cluster",
                 )
-            return Survivor(directory, identity, members, last, damaged)
+            term = last[0] if last[0] > 1 else _highest_term(copy)
+            return Survivor(directory, identity, members, (term, last[1]), damaged)
 
     def _read(self, identity: Identity, directory: Path) -> tuple[tuple[int, int], tuple[str, ...]]:
         """Return the last entry, and what was lost to read it if damaged files may be dropped."""
@@ -236,8 +236,21 @@ class Recovery:
                 return last, (*lost, *(path.name for index, path in dropped if index > last[1]))
 
 
+def _highest_term(directory: Path) -> int:
+    """Return the highest term in a log. The entry that a recovery appends always has term 1."""
+    for segment in reversed(closed_segments(directory)):
+        if (term := max(entry.term for entry in read_segment(segment))) > 1:
+            return term
+    return max(Base(directory).mark.term, 1)
+
+
 def make_alone(directory: Path, identity: Identity, term: int) -> None:
-    """Make a member the only one of a new cluster. `term`: that of the last entry in its log."""
+    """Make a member the only one of a new cluster. `term`: the highest one in its log.
+
+    The whole directory is on disk when this returns.
+    """
+    for path in own_files(directory):
+        sync_tree(path)
     with _handle(identity, directory) as handle:
         handle.recover(identity.id, identity.address)
     if not has_data(directory):
@@ -281,16 +294,29 @@ def next_steps(chosen: Survivor, identity: Identity) -> Iterator[str]:
             )
 
 
-def _copy(directory: Path, target: Path) -> None:
-    """Copy a directory; RecoveryError, and no half copy, if that fails."""
+@contextmanager
+def _copied(directory: Path) -> Iterator[Path]:
+    """Give a temporary copy of a locked directory; RecoveryError if it cannot be made.
 
+    It always has the same name, so that the next run removes what a kill has left.
+    """
+    copy = _beside(directory, ".backup-unfinished")
+    shutil.rmtree(copy, ignore_errors=True)
+    try:
+        _copy(directory, copy)
+        yield copy
+    finally:
+        shutil.rmtree(copy, ignore_errors=True)
+
+
+def _copy(directory: Path, target: Path) -> None:
     def left_out(_folder: str, names: list[str]) -> set[str]:
-        return {name for name in names if name == target.name or _is_foreign(name)}
+        return set(filter(_is_foreign, names))
 
     try:
+        target.mkdir(mode=0o700)
         shutil.copytree(directory, target, ignore=left_out, dirs_exist_ok=True)
     except OSError as error:
-        shutil.rmtree(target, ignore_errors=True)
         problems = error.args[0] if isinstance(error, shutil.Error) else [(0, 0, error)]
         raise RecoveryError(
             f"{directory} cannot be copied, and was not changed: {problems[0][2]}",
@@ -345,8 +371,10 @@ def _is_foreign(name: str) -> bool:
 def _move(directory: Path, target: Path) -> None:
     if target.parent != directory:
         directory.rename(target)
-        return
-    content = own_files(directory)
-    target.mkdir(mode=0o700)
-    for path in content:
-        path.rename(target / path.name)
+    else:
+        content = own_files(directory)
+        target.mkdir(mode=0o700)
+        for path in content:
+            path.rename(target / path.name)
+    sync(target)
+    sync(target.parent)

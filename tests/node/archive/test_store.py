@@ -8,6 +8,7 @@ import pytest
 
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.errors import ArchiveError
+from tests.support.syncs import syncs
 
 
 def test_one_name_at_the_same_time(tmp_path):
@@ -21,6 +22,17 @@ def test_one_name_at_the_same_time(tmp_path):
             )
             assert made.count(True) == 1
             assert FolderStore(tmp_path).read(name) == contents[made.index(True)]
+
+
+def test_new_folders_and_removals_are_on_disk(tmp_path, monkeypatch):
+    store, path = FolderStore(tmp_path), tmp_path / "a" / "b" / "1"
+    with syncs(monkeypatch) as synced:
+        store.create("a/b/1", b"content")
+    assert not synced.lacking(path, *path.parents[:3])
+    store.create("a/b/2", b"content")
+    with syncs(monkeypatch) as synced:
+        store.remove(["a/b/1", "never/there"])
+    assert not synced.lacking(path.parent)
 
 
 def test_a_folder_that_cannot_be_listed(tmp_path):

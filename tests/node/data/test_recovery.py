@@ -11,7 +11,11 @@ import pytest
 
 from dqlite_dbapi import Client
 from dqlite_node import ClusterJoinError, Node, NodeStartError
+from dqlite_node.data import recovery
+from dqlite_node.data.recovery import Recovery
 from tests.support.hosts import read, write
+from tests.support.killed import killed_at
+from tests.support.syncs import syncs
 
 
 @pytest.fixture
@@ -229,6 +233,42 @@ def test_a_backup_is_what_was_there(lost, recover):
     assert recover(lost.directories[1]).returncode == 0
     (backup,) = backups(lost.directories[1])
     assert content(backup) == before
+
+
+def test_all_is_on_disk_when_it_ends(library, monkeypatch):
+    """The backup, too, and the metadata that it has written in place of the lost one."""
+    for path in library.glob("metadata*"):
+        path.unlink()
+    with syncs(monkeypatch) as synced, Recovery([library], print) as run:
+        run.carry_out(run.prepare())
+    (backup,) = backups(library)
+    assert not synced.lacking(library.parent, backup, *backup.rglob("*"))
+    assert not synced.lacking(library, *library.glob("[!0]*"))  # libdqlite syncs its segments
+
+
+def test_a_kill_leaves_no_half_backup(library, recover):
+    """Its name says that it is not whole, and the next run removes it."""
+    half = library.with_name(f"{library.name}.backup-unfinished")
+    half.mkdir()
+    (half / "left").touch()
+    before = content(library)
+    assert recover(library).returncode == 0
+    (backup,) = backups(library)
+    assert (backup != half, content(backup)) == (True, before)
+
+
+def test_a_second_run_finds_the_same_term(lost, monkeypatch):
+    """The entry of the first has term 1, which made a longer log of an older term the newest."""
+    directories = lost.directories[1:]
+    with Recovery(directories, print) as run:
+        first = run.prepare()
+        with killed_at(1, [(recovery, "write_identity")], monkeypatch):
+            run.carry_out(first)
+    with Recovery(directories, print) as run:
+        second = run.prepare()
+    term, index = first.last
+    assert term > 1
+    assert (second.directory, second.last) == (first.directory, (term, index + 1))
 
 
 def test_a_rehearsal_changes_nothing(lost, recover):

@@ -1,0 +1,53 @@
+"""Changes of files and folders that are on disk when the call returns."""
+
+from __future__ import annotations
+
+import os
+import stat
+
+import pytest
+
+from dqlite_dbapi.core.durable import clear_flag, make_folder, set_flag, sync_tree, write_file
+from dqlite_dbapi.nodestore import write_yaml
+from tests.support.syncs import syncs
+
+
+@pytest.mark.parametrize("write", [write_file, write_yaml])
+def test_a_file_and_its_name(tmp_path, monkeypatch, write):
+    path = tmp_path / "file"
+    with syncs(monkeypatch) as synced:
+        write(path, b"content")
+    assert (synced.lacking(path), synced.names) == ([], [{"file"}])
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_failure_leaves_nothing_behind(tmp_path, is_shared):
+    (tmp_path / "file").mkdir()
+    with pytest.raises(IsADirectoryError):
+        write_file(tmp_path / "file", b"content", is_shared=is_shared)
+    assert os.listdir(tmp_path) == ["file"]
+
+
+def test_each_new_folder(tmp_path, monkeypatch):
+    with syncs(monkeypatch) as synced:
+        for _ in range(2):
+            make_folder(tmp_path / "a" / "b")
+    assert synced.names == [{"b"}, {"a"}]
+
+
+def test_a_tree_with_a_link_and_a_pipe(tmp_path, monkeypatch):
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a" / "file").touch()
+    (tmp_path / "link").symlink_to(tmp_path)
+    os.mkfifo(tmp_path / "pipe")
+    with syncs(monkeypatch) as synced:
+        sync_tree(tmp_path)
+    assert not synced.lacking(tmp_path, tmp_path / "a", tmp_path / "a" / "file")
+
+
+def test_a_flag_comes_after_earlier_changes(tmp_path, monkeypatch):
+    with syncs(monkeypatch) as synced:
+        set_flag(tmp_path / "flag")
+        clear_flag(tmp_path / "flag")
+    assert synced.names == [set(), {"flag"}, {"flag"}, set()]
