@@ -7,14 +7,17 @@ import subprocess
 import sys
 from contextlib import ExitStack, closing, suppress
 from itertools import groupby
+from pathlib import Path
 
 import pytest
 
 import dqlite_dbapi
 from dqlite_node import LocalCluster, Node
+from dqlite_node.data.log import closed_segments
 from tests.support.locks import claims
 from tests.support.netns import Network
 from tests.support.pools import wait_until
+from tests.support.raw import RawClient
 
 ROUNDS = 60
 #: Counts without any protection but the lock: each read is outside of the transaction that writes.
@@ -116,3 +119,22 @@ def test_a_lost_machine_loses_its_lock_and_a_slow_reader_does_not(database, tmp_
         network.heal(2)
         with pytest.raises(dqlite_dbapi.LockLost):
             lost.execute("SELECT 1")
+
+
+@pytest.mark.timeout(300)
+def test_the_log_stays_short_although_nothing_is_written(database):
+    """Each lock adds an empty entry. A member that has missed too many copies the files."""
+    with LocalCluster(3, kept_log=1 << 20) as cluster:
+        leader = cluster.leader_index()
+        away = (leader + 1) % 3
+        cluster.stop(away)
+        with closing(dqlite_dbapi.connect(cluster.addresses, database)) as connection:
+            connection.executescript("CREATE TABLE t (a)")
+            for _ in range(15000):
+                connection.acquire_lock("job")
+        folder = Path(cluster.members[leader].data_dir)
+        wait_until(lambda: closed_segments(folder)[0].first > 1)
+        cluster.restart(away)
+        cluster.members[away].wait_caught_up()
+        with RawClient(cluster.addresses[away]) as client:
+            assert client.read_copy(database, "SELECT count(*) FROM t") == [(0,)]

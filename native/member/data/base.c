@@ -21,6 +21,7 @@ enum {
 	NAMES = 2,           /* the format of a snapshot that names files; libdqlite's own is 1 */
 	KEPT = 32 << 20,     /* bytes of the log that stay in memory, if nobody says otherwise */
 	STEPS = 32,          /* in which so much of the log is forgotten */
+	LEAST = 256,         /* bytes of memory that an entry takes, even an empty one as for a named lock */
 	HELD = 1 << 30,      /* bytes of it that stay in memory while a member copies */
 	TOGETHER = 256,      /* pages that are read at a time */
 	MOST_PATH = 4096,
@@ -31,6 +32,7 @@ static struct raft_fsm engine; /* libdqlite's own functions */
 static struct registry *registry;
 static atomic_ullong committed, stored_entry, kept = KEPT;
 static size_t uncut; /* bytes that were applied since the log was cut */
+static unsigned long long cut_at; /* the last entry that was applied then; 0 before the first one */
 
 unsigned long long member_committed(void)
 {
@@ -70,10 +72,14 @@ static int begin_snapshot(struct raft_fsm *fsm, struct raft_buffer **parts, unsi
 {
 	(void)fsm;
 	note_progress();
-	if (uncut < atomic_load(&kept) / STEPS || (holds_log() && uncut < HELD)) {
+	unsigned long long applied = atomic_load(&committed);
+	cut_at = cut_at == 0 || cut_at > applied ? applied : cut_at;
+	unsigned long long least = (applied - cut_at) * LEAST, size = uncut > least ? uncut : least;
+	if (size < atomic_load(&kept) / STEPS || (holds_log() && size < HELD)) {
 		return RAFT_BUSY;
 	}
 	uncut = 0;
+	cut_at = applied;
 	*parts = NULL;
 	*count = 0;
 	return 0;
@@ -114,7 +120,7 @@ void __wrap_logSnapshot(struct raft_log *log, unsigned long long last, unsigned 
 	trailing = 0;
 	while ((size < atomic_load(&kept) || last - trailing >= first_unwritten()) && last > trailing &&
 	       (entry = logGet(log, last - trailing)) != NULL) {
-		size += entry->content.len;
+		size += entry->content.len > LEAST ? entry->content.len : LEAST;
 		trailing++;
 	}
 	logSnapshot(log, last, trailing);

@@ -52,6 +52,14 @@ def test_a_client_writes_and_reads(open_as):
         assert connection.execute("SELECT count(*) FROM t").fetchone() == (49,)
 
 
+def test_a_lock_passes_on_when_its_client_has_gone(open_as):
+    holder, waiter = open_as(), open_as()
+    holder.acquire_lock("job")
+    assert not waiter.acquire_lock("job", timeout=0.01)
+    holder.close()
+    assert waiter.acquire_lock("job")
+
+
 def test_members_replicate(secured, certificates, open_as):
     with open_as(autocommit=True) as connection:
         connection.execute("CREATE TABLE IF NOT EXISTS u (a)")
