@@ -6,9 +6,8 @@ that when an engine is created. A user's env.py needs no changes.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import cache, cached_property, wraps
+from contextlib import AbstractContextManager
+from functools import cache, wraps
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -18,15 +17,22 @@ from alembic.ddl.impl import DefaultImpl
 from alembic.util import CommandError
 from sqlalchemy.ext.compiler import compiles
 
+from dqlite_dbapi.sql import quoted
+
 from .alembic_plugin import plugin  # noqa: F401 - installed entry points may name it here
-from .migration_lock import ForeignKeys, MigrationLock
+from .migration_run.connection import DriverConnection
+from .migration_run.run import Run
 from .schema_changes.impl import SchemaImpl
 
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
     from sqlalchemy.engine import Connection
 
-_LOCK_TIMEOUT = 600.0
+_CHILDREN = (
+    "SELECT DISTINCT child.name"
+    " FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key"
+    " WHERE child.type = 'table' AND lower(key.\"table\") = lower(?) ORDER BY 1"
+)
 
 
 class DqliteImpl(SchemaImpl):
@@ -42,24 +48,26 @@ class DqliteImpl(SchemaImpl):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         _wrap_migration_context()
-        self._is_nested = not self.as_sql and bool(
-            self.connection and self.connection.in_transaction()
-        )
-
-    def start_migrations(self) -> None:
-        """Suspend foreign keys, which is possible only before a transaction begins."""
-        super().start_migrations()
-        self.suspend_foreign_keys()
+        self.run: Run | None = None  #: while `run_migrations()` is under way
+        self._after_commit: list[str] | None = None  # while an offline script is in a transaction
 
     @property
     def bind(self) -> Connection | None:
         """The connection that migrations use; `op.get_bind()` returns it."""
-        self.suspend_foreign_keys()
+        self._supervise()
         return self.connection
 
     def before_rebuild(self, table: str) -> None:
         """Raise `CommandError` if dropping the old table would delete or change rows of others."""
-        children = self._foreign_keys.tables_hurt_by_drop(table)
+        self._supervise()
+        run = self._driver.run
+        if not self._driver.raw.has_written or run("PRAGMA foreign_keys") != [(1,)]:
+            return  # keys are off, or the next write switches them off
+        children = [
+            name
+            for (name,) in run(_CHILDREN, (table,))
+            if run(f"SELECT 1 FROM {quoted(name)} LIMIT 1")  # noqa: S608 - quoted
+        ]
         if children:
             raise CommandError(
                 f"cannot rebuild {table}: foreign keys are on, a transaction is open, and"
@@ -71,43 +79,38 @@ class DqliteImpl(SchemaImpl):
         """Begin an offline script, with foreign keys off: inside a transaction it is too late."""
         self.static_output("PRAGMA foreign_keys = OFF" + self.command_terminator)
         super().emit_begin()
+        self._after_commit = []
 
     def emit_commit(self) -> None:
         """End an offline script and enable foreign keys again, which is the server's default."""
         super().emit_commit()
         self.static_output("PRAGMA foreign_keys = ON" + self.command_terminator)
+        later, self._after_commit = self._after_commit, None
+        for text in later or ():
+            self.static_output(text)
+
+    def static_output(self, text: str) -> None:
+        """Write to an offline script. VACUUM follows the COMMIT: SQLite refuses it before."""
+        if self._after_commit is not None and text[:6].upper() == "VACUUM":
+            self._after_commit.append(text)
+        else:
+            super().static_output(text)
 
     @property
-    def changes_schema(self) -> bool:
-        """Whether this run needs the lock; `current`, `check` and `revision` only read."""
+    def only_reads(self) -> bool:
+        """Whether the command changes nothing: `current`, `check`, `revision`, and `--sql`."""
         options = self.context_opts
-        only_reads = options.get("dont_mutate") or "revision_context" in options
-        return bool(not self.as_sql and not only_reads and options.get("dqlite_lock", True))
+        return bool(self.as_sql or options.get("dont_mutate") or "revision_context" in options)
 
-    @property
-    def commits_between(self) -> bool:
-        """Whether each migration is committed by itself."""
-        return bool(self.context_opts.get("transaction_per_migration")) and not self._is_nested
-
-    @cached_property
-    def migration_lock(self) -> MigrationLock:
-        """The lock that a run of migrations takes."""
-        assert self.connection is not None  # noqa: S101 - offline runs take no lock
-        timeout = self.context_opts.get("dqlite_lock_timeout", _LOCK_TIMEOUT)
-        return MigrationLock(self.connection, self._foreign_keys, float(timeout))
-
-    @cached_property
-    def _foreign_keys(self) -> ForeignKeys:
-        assert self.connection is not None  # noqa: S101 - offline runs do not get here
-        return ForeignKeys(self.connection)
-
-    def suspend_foreign_keys(self) -> None:
-        """Suspend foreign keys, if no transaction has begun yet."""
-        if self.connection is not None and not self.as_sql:
-            self._foreign_keys.suspend()
+    def _supervise(self) -> None:
+        """Have foreign keys suspended and the result checked, as in a run, also without one."""
+        if self.run is None and self.connection is not None and not self.as_sql:
+            driver = DriverConnection(self.connection)
+            if driver.is_usable:
+                driver.supervise_operations()
 
     def _exec(self, *args: Any, **kwargs: Any) -> Any:
-        self.suspend_foreign_keys()
+        self._supervise()
         return super()._exec(*args, **kwargs)
 
 
@@ -127,7 +130,7 @@ def _choose_for_sqlite(before: type[DefaultImpl]) -> None:
 
 @cache
 def _wrap_migration_context() -> None:
-    """Take the migration lock around two methods of Alembic's that offer no hook for it.
+    """Let `Run` take over two methods of Alembic's that offer no hook for it.
 
     This runs when dqlite is first used: `MigrationContext` does not exist yet when Alembic loads
     its plugins.
@@ -139,22 +142,23 @@ def _wrap_migration_context() -> None:
     @wraps(run)
     def run_migrations(self: MigrationContext, **kw: Any) -> None:
         impl = self.impl
-        if not isinstance(impl, DqliteImpl) or not impl.changes_schema:
+        if not isinstance(impl, DqliteImpl) or impl.only_reads or self.connection is None:
             run(self, **kw)
             return
-        with impl.migration_lock.held(across_commits=impl.commits_between):
-            run(self, **kw)
+        impl.run = Run(self, self.connection)
+        try:
+            impl.run.perform(lambda: run(self, **kw))
+        finally:
+            impl.run = None
 
     @wraps(block)
-    @contextmanager
-    def autocommit_block(self: MigrationContext) -> Iterator[None]:
-        if isinstance(self.impl, DqliteImpl) and self.impl.changes_schema:
-            self.impl.migration_lock.take_lease()
-        with block(self):
-            yield
+    def autocommit_block(self: MigrationContext) -> AbstractContextManager[None]:
+        if isinstance(self.impl, DqliteImpl) and self.impl.run is not None:
+            return self.impl.run.autocommit_block()
+        return block(self)
 
     MigrationContext.run_migrations = run_migrations  # type: ignore[method-assign]
-    MigrationContext.autocommit_block = autocommit_block  # type: ignore[method-assign]
+    MigrationContext.autocommit_block = autocommit_block  # type: ignore[method-assign,assignment]
 
 
 @cache

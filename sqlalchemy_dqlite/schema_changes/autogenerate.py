@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.operations.ops import CreateForeignKeyOp, CreateUniqueConstraintOp
 
-from ..migration_lock import OWN_TABLES
+from ..migration_run import OWN_TABLES
 
 if TYPE_CHECKING:
     from sqlalchemy import Column, UniqueConstraint

@@ -21,7 +21,7 @@ from sqlalchemy import (
     type_coerce,
 )
 
-from ..migration_lock import DriverConnection
+from ..migration_run.connection import DriverConnection
 from .autogenerate import AutogenerateImpl
 
 if TYPE_CHECKING:

@@ -242,3 +242,162 @@ def test_the_warning_is_heard_with_the_files_of_alembic_init(make_engine, url, t
     revision.write_text(revision.read_text().replace("pass", change, 1))
     done = run_in_folder([*alembic, "upgrade", "head"], text=True)
     assert "rows break foreign keys" in done.stderr
+
+
+def orphan(make_engine, sql="INSERT INTO children0 VALUES (9, 9)"):
+    with make_engine().begin() as connection:
+        connection.exec_driver_sql(sql)
+
+
+def script(*statements):
+    return lambda op: [op.execute(sql) for sql in statements]
+
+
+def count(engine, table):
+    with engine.connect() as connection:
+        return connection.exec_driver_sql(f"SELECT count(*) FROM {table}").scalar()
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        rebuild,
+        script("UPDATE children0 SET id = id + 100"),
+        script("ALTER TABLE children0 RENAME TO kids", "ALTER TABLE parents RENAME TO folks"),
+        script(
+            "CREATE TABLE new (parent TEXT REFERENCES parents (id))",
+            "INSERT INTO new SELECT parent FROM children0",
+            "DROP TABLE children0",
+            "ALTER TABLE new RENAME TO children0",
+        ),
+    ],
+)
+def test_an_old_orphan_fails_no_run(enforced, make_engine, caplog, work):
+    orphan(make_engine)
+    run(enforced, work)
+    assert count(enforced, "alembic_version") == 1
+    (message,) = caplog.messages
+    assert "as they did before the migration" in message
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["INSERT INTO children0 VALUES (10, 9)"],
+        ["DELETE FROM children0 WHERE id = 9", "INSERT INTO children0 VALUES (9, 8)"],
+        ['DELETE FROM main."Parents"'],
+        ["WITH n(i) AS (SELECT 5) UPDATE OR IGNORE parents SET id = (SELECT i FROM n)"],
+        ["DROP TABLE IF EXISTS parents"],
+        ["ALTER TABLE children0 RENAME TO kids", "UPDATE kids SET parent = 9"],
+        ["ALTER TABLE nodes ADD COLUMN owner REFERENCES parents DEFAULT 7"],
+        [
+            "CREATE UNIQUE INDEX one ON parents (name)",
+            "REPLACE INTO parents VALUES (2, 'Ann')",
+        ],
+        [
+            "CREATE TABLE log (n)",
+            "CREATE TRIGGER t AFTER INSERT ON log BEGIN DELETE FROM parents; END",
+            "INSERT INTO log VALUES (1)",
+        ],
+        [
+            "CREATE TABLE w (id PRIMARY KEY REFERENCES parents) WITHOUT ROWID",
+            "INSERT INTO w VALUES (4)",
+        ],
+    ],
+)
+@pytest.mark.parametrize("scheme", ["dqlite"])
+def test_a_new_orphan_fails_the_run_beside_an_old_one(enforced, make_engine, statements):
+    orphan(make_engine)
+    with pytest.raises(sa.exc.IntegrityError, match=r"rows break.*nothing was migrated"):
+        run(enforced, script(*statements))
+    assert (count(enforced, "parents"), count(enforced, "children0")) == (1, 3)
+
+
+def test_a_key_that_loses_its_parent_column_fails_the_run(enforced):
+    replace = script("DROP TABLE parents", "CREATE TABLE parents (id, name)")
+    with pytest.raises(sa.exc.IntegrityError, match="foreign key mismatch"):
+        run(enforced, replace)
+
+
+def test_a_key_that_never_worked_fails_no_run(enforced, make_engine):
+    orphan(make_engine, "CREATE TABLE odd (name REFERENCES parents (name))")
+    run(enforced, script("UPDATE parents SET name = 'Eve'"))
+    assert count(enforced, "alembic_version") == 1
+
+
+@pytest.mark.parametrize("scheme", ["dqlite"])
+def test_only_tables_that_can_be_affected_are_read(family):
+    work = script(
+        "ALTER TABLE children0 ADD COLUMN flag INTEGER NOT NULL DEFAULT 0",
+        "CREATE INDEX ix ON children1 (parent)",
+        "INSERT INTO parents VALUES (2, 'Ben')",
+    )
+    with family.connect() as connection:
+        sent = []
+        connection.connection.set_trace_callback(sent.append)
+        run_revisions(connection, [work])
+    assert "COMMIT" in sent
+    assert not any("foreign_key_check" in sql for sql in sent)
+
+
+@pytest.mark.parametrize("way", [run, run_inside, run_each])
+@pytest.mark.parametrize("last", ["ON", "OFF"])
+@pytest.mark.parametrize("suffix", ["&foreign_keys=true", ""])
+def test_the_pragma_of_a_revision_ends_with_the_run(make_engine, way, last, suffix):
+    engine = make_engine(suffix, pool_size=1, max_overflow=0)
+    way(
+        engine,
+        script("PRAGMA foreign_keys=OFF", "CREATE TABLE t (n)", f"PRAGMA foreign_keys={last}"),
+    )
+    with engine.connect() as connection:
+        assert are_on(connection) is bool(suffix)
+
+
+def test_the_pragma_of_env_py_does_not_reach_the_pool(make_engine):
+    engine = make_engine("&foreign_keys=true", pool_size=1, max_overflow=0)
+    with engine.begin() as connection:
+        connection.exec_driver_sql("PRAGMA foreign_keys=OFF")
+        run_revisions(connection, [script("CREATE TABLE t (n)")])
+    with engine.connect() as connection:
+        assert are_on(connection)
+
+
+def test_an_autocommit_block_enforces_keys(enforced):
+    def upgrade(op):
+        with op.get_context().autocommit_block():
+            with pytest.raises(sa.exc.IntegrityError):
+                op.execute("DELETE FROM parents")
+            op.execute("DELETE FROM nodes WHERE id = 2")
+
+    run(enforced, upgrade)
+    assert (count(enforced, "parents"), count(enforced, "nodes")) == (1, 1)
+
+
+def test_an_error_says_that_orphans_are_stored(enforced):
+    def upgrade(op):
+        with op.get_context().autocommit_block():
+            op.execute("PRAGMA foreign_keys = OFF")
+            op.execute("DELETE FROM parents")
+
+    with pytest.raises(sa.exc.IntegrityError, match="a part of 'upgrade  -> 1' is stored"):
+        run(enforced, upgrade)
+    assert count(enforced, "parents") == 0
+
+
+def test_a_commit_of_a_revision_stores_no_orphans(enforced):
+    with pytest.raises(sa.exc.IntegrityError, match="nothing was migrated"):
+        run(enforced, script("DELETE FROM parents", "COMMIT"))
+    check_children(enforced)
+
+
+def test_keys_are_off_again_after_a_commit_of_a_revision(enforced):
+    run(enforced, script("COMMIT"), rebuild_all)
+    check_children(enforced)
+
+
+def test_a_rebuild_inside_a_savepoint_of_the_caller(enforced):
+    with enforced.begin() as connection, connection.begin_nested():
+        run_revisions(connection, [rebuild_all])
+    check_children(enforced)
+    with enforced.connect() as connection:
+        assert are_on(connection)

@@ -5,15 +5,19 @@ from __future__ import annotations
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 import sqlalchemy as sa
 from alembic.migration import MigrationContext
+from alembic.util import CommandError
 
 import dqlite_dbapi
+from dqlite_node import LocalCluster
+from sqlalchemy_dqlite.migration_run import lock
 from tests.support.migrations import run_revisions
+from tests.support.plain import plain
 
 LOCK = "dqlite_migration_lock"
 WAYS = [{}, {"transaction_per_migration": True}]
@@ -22,7 +26,6 @@ WAYS = [{}, {"transaction_per_migration": True}]
 def create(name):
     def upgrade(op):
         op.create_table(name, sa.Column("id", sa.Integer, primary_key=True))
-        time.sleep(0.05)
 
     return upgrade
 
@@ -30,7 +33,6 @@ def create(name):
 def outside(op):
     with op.get_context().autocommit_block():
         op.execute("CREATE TABLE outside (id INTEGER PRIMARY KEY)")
-        time.sleep(0.3)
 
 
 HISTORIES = {
@@ -51,6 +53,33 @@ def expire(db):
     """Make a lease that nobody withdrew look old."""
     with db.begin() as connection:
         connection.exec_driver_sql(f"UPDATE {LOCK} SET expires = expires - 1000")
+
+
+def run(db, functions, **options):
+    with db.connect() as connection:
+        run_revisions(connection, functions, **options)
+
+
+def assert_locked_out(db):
+    with pytest.raises(dqlite_dbapi.Timeout, match="another migration"):
+        run(db, [create("a"), create("second"), create("third")], dqlite_lock_timeout=0)
+
+
+@pytest.fixture
+def lease_only(monkeypatch):
+    """In this block, runs find no named locks: as on older members, or in an earlier release."""
+    acquire = lock.locks.acquire
+
+    def refuse(*_):
+        raise dqlite_dbapi.NotSupportedError("no named locks")
+
+    @contextmanager
+    def block(is_so=True):
+        with monkeypatch.context() as patch:
+            patch.setattr(lock.locks, "acquire", refuse if is_so else acquire)
+            yield
+
+    return block
 
 
 @pytest.fixture(params=["dqlite", "sqlite+dqlite"])
@@ -117,40 +146,186 @@ with sa.create_engine(sys.argv[1]).connect() as connection:
 """
 
 
-@pytest.mark.parametrize("each", [False, True])
-def test_a_killed_run_is_waited_for_no_longer_than_its_lease(db, each):
-    way = "each" if each else "one"
-    url = db.url.render_as_string()
-    command = [sys.executable, "-c", KILLED, url, way]
+def kill_a_run(db, way):
+    command = [sys.executable, "-c", KILLED, db.url.render_as_string(), way]
     assert subprocess.run(command, check=False).returncode == 7
-    if each:
-        with db.connect() as connection, pytest.raises(dqlite_dbapi.Timeout):
-            run_revisions(connection, [create("a")], dqlite_lock_timeout=0.1)
-        expire(db)
-    with db.connect() as connection:
-        run_revisions(connection, [create("a"), create("b")])
+
+
+@pytest.mark.parametrize("way", ["one", "each"])
+def test_a_killed_run_is_not_waited_for(db, way):
+    kill_a_run(db, way)
+    assert (LOCK in tables(db)) == (way == "each")
+    run(db, [create("a"), create("b")], dqlite_lock_timeout=20)
     assert tables(db) == {"a", "b", "alembic_version"}
 
 
-def test_a_run_that_lost_its_lease_cannot_go_on(db, make_engine):
-    other = make_engine()
+def test_without_named_locks_a_killed_run_is_waited_for_until_its_lease_expires(db, lease_only):
+    kill_a_run(db, "each")
+    with lease_only():
+        assert_locked_out(db)
+        expire(db)
+        run(db, [create("a"), create("b")])
+    assert tables(db) == {"a", "b", "alembic_version"}
 
-    def overtake(**kw):
-        """Between two migrations of the first run, another one takes it for dead."""
-        connection = kw["ctx"].connection
-        connection.commit()
-        expire(other)
-        with other.connect() as second:
-            run_revisions(second, [create("a"), create("c")])
 
-    with db.connect() as connection, pytest.raises(dqlite_dbapi.OperationalError):
-        run_revisions(
-            connection,
-            [create("a"), create("b")],
-            transaction_per_migration=True,
-            on_version_apply=(overtake,),
-        )
+def test_a_run_without_the_named_lock_is_waited_for(db, lease_only):
+    """As a run of an earlier release is."""
+
+    def commit_and_look(op):
+        op.execute("COMMIT")
+        with lease_only(False):
+            assert_locked_out(db)
+
+    with lease_only():
+        run(db, [create("a"), commit_and_look])
+    assert tables(db) == {"a", "alembic_version"}
+
+
+@contextmanager
+def by_statement(op):
+    op.execute("COMMIT")
+    yield
+
+
+@contextmanager
+def by_sqlalchemy(op):
+    op.get_bind().commit()
+    yield
+
+
+@contextmanager
+def by_script(op):
+    op.get_bind().connection.executescript("INSERT INTO a VALUES (1); INSERT INTO a VALUES (2)")
+    yield
+
+
+@contextmanager
+def by_driver(op):
+    op.get_bind().connection.driver_connection.commit()
+    yield
+
+
+def by_block(op):
+    return op.get_context().autocommit_block()
+
+
+COMMITS = [by_statement, by_sqlalchemy, by_script, by_driver, by_block]
+
+
+@pytest.mark.parametrize("scheme", ["dqlite"])
+@pytest.mark.parametrize("options", [*WAYS, {"transactional_ddl": False}])
+@pytest.mark.parametrize("commit", COMMITS)
+def test_the_lock_outlasts_every_commit(db, lease_only, commit, options):
+    def upgrade(op):
+        with commit(op):
+            with lease_only():
+                assert_locked_out(db)
+            expire(db)  # the named lock has no clock
+            assert_locked_out(db)
+
+    run(db, [create("a"), upgrade, create("b")], **options)
+    assert tables(db) == {"a", "b", "alembic_version"}
+
+
+@pytest.mark.parametrize("sql", ["INSERT INTO a VALUES (1)", "SELECT * FROM a"])
+def test_statements_of_an_autocommit_block_renew_the_lease(db, lease_only, monkeypatch, sql):
+    def upgrade(op):
+        with by_block(op):
+            expire(db)
+            if "SELECT" in sql:
+                monkeypatch.setattr(lock, "_RENEW_AFTER", 0)
+            op.execute(sql)
+            assert_locked_out(db)
+
+    with lease_only():
+        run(db, [create("a"), upgrade])
+    assert tables(db) == {"a", "alembic_version"}
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_a_run_that_lost_its_lease_cannot_go_on(db, lease_only, commit):
+    def slow(op):
+        with commit(op):
+            expire(db)
+            run(db, [create("a"), create("c")])
+            op.execute("CREATE TABLE late (n)")
+
+    with lease_only(), pytest.raises(sa.exc.OperationalError, match="has taken over"):
+        run(db, [create("a"), slow])
     assert tables(db) == {"a", "c", "alembic_version"}
+
+
+def test_a_run_that_was_overtaken_after_a_rollback_cannot_go_on(db, lease_only):
+    def slow(op):
+        op.get_bind().rollback()
+        run(db, [create("a"), create("c")])
+        with by_block(op):
+            op.execute("CREATE TABLE late (n)")
+
+    run(db, [create("a")])
+    with lease_only(), pytest.raises(sa.exc.OperationalError, match="has taken over"):
+        run(db, [create("a"), slow])
+    assert tables(db) == {"a", "c", "alembic_version"}
+
+
+def test_a_transaction_that_has_written_cannot_wait_for_a_run(db):
+    def upgrade(op):
+        with by_block(op), db.connect() as other:
+            other.exec_driver_sql("INSERT INTO a VALUES (1)")
+            with pytest.raises(dqlite_dbapi.Busy, match="another migration is running"):
+                run_revisions(other, [create("a"), create("c")])
+
+    run(db, [create("a"), upgrade])
+    assert tables(db) == {"a", "alembic_version"}
+
+
+def test_members_of_another_program(url_for, scheme):
+    with LocalCluster(1, launcher=plain()) as members:
+        db = sa.create_engine(url_for(members.addresses, scheme), poolclass=sa.NullPool)
+
+        def upgrade(op):
+            with by_script(op):
+                assert_locked_out(db)
+
+        run(db, [create("a"), upgrade, create("b")])
+        assert tables(db) == {"a", "b", "alembic_version"}
+
+
+@pytest.mark.parametrize("scheme", ["dqlite"])
+def test_a_revision_cannot_go_on_with_a_new_connection(victims, url_for, scheme, kill_leader):
+    db = sa.create_engine(url_for(victims.addresses, scheme), poolclass=sa.NullPool)
+
+    def stubborn(op):
+        op.execute("COMMIT")
+        kill_leader()
+        with pytest.raises(sa.exc.OperationalError, match="up to 'upgrade  -> 1' are stored"):
+            op.execute("CREATE TABLE late (n)")
+        op.get_bind().rollback()
+        op.execute("CREATE TABLE late (n)")
+
+    with pytest.raises(CommandError, match="lost its connection"):
+        run(db, [create("a"), stubborn])
+    assert tables(db) == {"a", "alembic_version"}
+
+
+@pytest.mark.parametrize("suffix", ["", "&begin=immediate", "&foreign_keys=true"])
+@pytest.mark.parametrize("options", WAYS)
+def test_a_run_without_work_needs_no_write_lock(make_engine, suffix, options):
+    db = make_engine(suffix)
+    run(db, [create("a")])
+    with make_engine().connect() as writer, db.connect() as connection:
+        writer.exec_driver_sql("INSERT INTO a VALUES (1)")
+        sent = []
+        connection.connection.set_trace_callback(sent.append)
+        run_revisions(connection, [create("a")], dqlite_lock_timeout=0, **options)
+        assert {sql.split()[0] for sql in sent} == {"PRAGMA", "SELECT"}
+        assert not any("foreign_key_check" in sql for sql in sent)
+
+
+@pytest.mark.parametrize("timeout", [-1, "soon", None])
+def test_a_wrong_lock_timeout(db, timeout):
+    with pytest.raises(CommandError, match="dqlite_lock_timeout is"):
+        run(db, [create("a")], dqlite_lock_timeout=timeout)
 
 
 def test_writers_are_waited_for(db, make_engine):

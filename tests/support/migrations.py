@@ -80,6 +80,7 @@ def run_revisions(
                 down_revision=str(number - 1) if number > 1 else None,
                 upgrade=lambda function=function, **kw: function(op),
             )
+            module.upgrade.__name__ = "upgrade"  # for Alembic's log
             scripts.append(Script(module, str(number), f"{number}.py"))  # type: ignore[arg-type]
         known = RevisionMap(lambda: scripts)
         assert known.heads

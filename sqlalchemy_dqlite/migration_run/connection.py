@@ -1,0 +1,122 @@
+"""The driver connection below a SQLAlchemy connection, and the supervisor that is put on it."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from sqlalchemy import event
+from sqlalchemy.engine import Connection, Transaction
+from sqlalchemy.util import concurrency
+
+from dqlite_dbapi.core.supervision import Steps, run_steps, set_pragma
+from dqlite_dbapi.errors import Error
+
+from ..schema_changes.dependents import Dependents
+from .supervisor import MigrationSupervisor
+
+T = TypeVar("T")
+
+
+class DriverConnection:
+    """The driver connection of a SQLAlchemy connection, used outside SQLAlchemy's transaction."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    @property
+    def is_usable(self) -> bool:
+        """False if the SQLAlchemy connection was closed or has lost its server."""
+        return not (self._connection.closed or self._connection.invalidated)
+
+    @property
+    def raw(self) -> Any:
+        """The driver's `Connection` or `AsyncConnection`."""
+        return self._connection.connection.driver_connection
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether the server has an open transaction; SQLAlchemy's may not have sent BEGIN yet."""
+        return bool(self.raw.in_transaction)
+
+    def run(self, sql: str, parameters: Sequence[Any] = ()) -> list[Any]:
+        """Run a statement and return its rows. Errors are the driver's, not SQLAlchemy's."""
+        cursor = self._connection.connection.cursor()
+        try:
+            cursor.execute(sql, tuple(parameters))
+            return list(cursor.fetchall()) if cursor.description else []
+        finally:
+            cursor.close()
+
+    def run_steps(self, steps: Steps[T]) -> T:
+        """Run steps of the supervisor. Errors are the driver's, not SQLAlchemy's."""
+        return _run(self.raw, steps, is_async=self._connection.dialect.is_async)
+
+    def supervise(self) -> MigrationSupervisor:
+        """Return the connection's supervisor. It stays until SQLAlchemy's transaction ends."""
+        connection, raw = self._connection, self.raw
+        supervisor: MigrationSupervisor | None = raw.executor.supervisor
+        if supervisor is None:
+            supervisor = raw.executor.supervisor = MigrationSupervisor(raw.executor)
+            record = getattr(connection.connection, "_connection_record", None)
+            if record is not None:  # as SQLAlchemy resets the isolation level
+                reset = partial(_reset, raw, supervisor, is_async=connection.dialect.is_async)
+                record.finalize_callback.append(reset)
+            event.listen(connection, "commit", _before_commit)
+            event.listen(connection, "rollback", _before_end)
+        supervisor.is_leaving = False
+        return supervisor
+
+    def supervise_operations(self) -> None:
+        """Supervise the connection for an operation of Alembic's, in a run or without one."""
+        supervisor = self.supervise()
+        if not supervisor.is_running and supervisor.check_dependents is None:
+            supervisor.check_dependents = Dependents(self.run).check
+
+
+def _run(raw: Any, steps: Steps[T], *, is_async: bool) -> T:
+    outcome = run_steps(raw, steps)
+    result: T = concurrency.await_only(outcome) if is_async else outcome
+    return result
+
+
+def _before_commit(connection: Connection) -> None:
+    """Check the views and triggers after operations without a run."""
+    _before_end(connection)
+    driver = DriverConnection(connection)
+    supervisor = driver.raw.executor.supervisor if driver.is_usable else None
+    if supervisor is not None and supervisor.check_dependents is not None:
+        try:
+            supervisor.check_dependents()
+        except Exception:
+            connection.connection.rollback()  # SQLAlchemy sends none after a failed commit
+            raise
+
+
+def _before_end(connection: Connection) -> None:
+    """Let the supervisor leave when SQLAlchemy's transaction has ended."""
+    driver = DriverConnection(connection)
+    supervisor = driver.raw.executor.supervisor if driver.is_usable else None
+    if supervisor is not None:
+        supervisor.is_leaving = True
+        # SQLAlchemy has the same event for `rollback()` and for the `close()` of a connection.
+        callers = (frame.f_code for frame, _ in traceback.walk_stack(None))
+        supervisor.is_rollback_wanted = Transaction.rollback.__code__ in callers
+
+
+def _reset(raw: Any, supervisor: MigrationSupervisor, _: object, *, is_async: bool) -> None:
+    """Return a connection to its pool without a supervisor, and with the keys of its URL."""
+    if raw.closed:
+        return
+    steps = []
+    if raw.executor.supervisor is supervisor:
+        supervisor.is_leaving = True
+        steps.append(supervisor.after_end())
+    if raw.options.foreign_keys and supervisor.enforces_keys is False:  # env.py switched them off
+        steps.append(set_pragma(raw.executor, "PRAGMA foreign_keys = 1"))
+    with suppress(Error):
+        for each in steps:
+            _run(raw, each, is_async=is_async)

@@ -1,0 +1,67 @@
+"""Tracks which revisions of a run are stored, so that an error can say so."""
+
+from __future__ import annotations
+
+
+class Progress:
+    """The revisions that have run on one connection, and what has become of their changes."""
+
+    def __init__(self) -> None:
+        self.current: str | None = None  #: the revision that is running
+        self.pending: list[str] = []  #: finished revisions that wait for a commit
+        self.lost: list[str] = []  #: finished revisions that were rolled back
+        self.is_commit_unknown = False
+        self._last_stored: str | None = None
+        self._has_current_written = False  # in the open transaction
+        self._is_current_stored_in_part = False
+
+    def begin(self, revision: str) -> None:
+        """Record that a revision begins."""
+        self.current = revision
+        self._has_current_written = self._is_current_stored_in_part = False
+
+    def wrote(self) -> None:
+        """Record that a statement has changed the database."""
+        self._has_current_written = self.current is not None
+
+    def end(self) -> None:
+        """Record that the current revision has ended, and has written its version."""
+        if self.current is not None and self._has_current_written:
+            self.pending.append(self.current)
+        elif self.current is not None:  # in autocommit mode
+            self._last_stored = self.current
+        self.current = None
+        self._has_current_written = self._is_current_stored_in_part = False
+
+    def committed(self) -> None:
+        """Record a commit."""
+        if self.pending:
+            self._last_stored = self.pending[-1]
+        self.pending = []
+        self._is_current_stored_in_part |= self._has_current_written
+        self._has_current_written = False
+
+    def rolled_back(self) -> None:
+        """Record a rollback."""
+        self.lost += self.pending
+        self.pending = []
+        self._has_current_written = False
+
+    @property
+    def has_stored(self) -> bool:
+        """Whether anything is stored, or may be."""
+        return bool(self._last_stored or self._is_current_stored_in_part or self.is_commit_unknown)
+
+    def summary(self) -> str:
+        """Say what stays in the database if the open transaction is rolled back."""
+        parts = []
+        if self._last_stored is not None:
+            parts.append(f"the revisions up to '{self._last_stored}' are stored")
+        if self._is_current_stored_in_part:
+            parts.append(
+                f"a part of '{self.current}' is stored, and the next run repeats that revision"
+                " from its start"
+            )
+        if self.is_commit_unknown:
+            parts.append("the last commit may have been applied: `alembic current` tells")
+        return "; ".join(parts) or "nothing was migrated"

@@ -1,0 +1,269 @@
+"""Takes Alembic through one run of migrations, and sees to it that the run is committed."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any
+
+from alembic.util import CommandError
+from sqlalchemy import event, select
+from sqlalchemy.exc import DBAPIError, SQLAlchemyError
+
+from dqlite_dbapi.core.supervision import Steps
+from dqlite_dbapi.errors import Busy, Error, IntegrityError
+from dqlite_dbapi.options import Options
+
+from ..schema_changes.dependents import Dependents
+from .connection import DriverConnection
+from .lock import MigrationLock, log
+
+if TYPE_CHECKING:
+    from alembic.runtime.migration import MigrationContext, RevisionStep
+    from sqlalchemy.engine import Connection
+
+_LOCK_TIMEOUT = 600.0
+_NO_LIMIT = 1e8  # seconds
+_OTHER_CONNECTION = (
+    "this statement ran on a second connection, which cannot write while the migration holds the"
+    " write lock, and does not see what it has changed: use op.get_bind(), as in"
+    " Session(bind=op.get_bind()), or put it into op.get_context().autocommit_block()"
+)
+
+
+class Run:
+    """One call of `MigrationContext.run_migrations()` that may change the database."""
+
+    def __init__(self, context: MigrationContext, connection: Connection) -> None:
+        self._context = context
+        self._connection = connection
+        self._driver = DriverConnection(connection)
+        self._raw = self._driver.raw
+        self._supervisor = self._driver.supervise()
+        #: The transaction that env.py or its caller is going to end.
+        self._theirs = connection.get_transaction()
+        if context._transaction is None and not context._in_external_transaction:
+            self._theirs = None  # begun by a statement after `configure()`
+        self._dependents: Dependents | None = None
+        self._heads: tuple[str, ...] | None = None  # when `_steps` were planned
+        self._steps: Iterable[RevisionStep] = ()
+        self._lock = None
+        if context.opts.get("dqlite_lock", True):
+            self._lock = MigrationLock(self._raw.executor, _lock_timeout(context))
+
+    def perform(self, run_migrations: Callable[[], None]) -> None:
+        """Call Alembic's `run_migrations` under the lock, if there is anything to migrate."""
+        context, supervisor = self._context, self._supervisor
+        if supervisor.is_running:  # a revision has started another run on its connection
+            run_migrations()
+            return
+        _hear_our_loggers()
+        plan, callbacks = context._migrations_fn, context.on_version_apply_callbacks
+        assert plan is not None  # noqa: S101 - as Alembic does
+        event.listen(self._connection, "before_cursor_execute", self._require_same_connection)
+        try:
+            self._run(supervisor.start(self._lock))
+            if self._may_have_work(plan):
+                self._run(supervisor.begin_work())
+                supervisor.statement_timeout = _statement_timeout(self._connection)
+                context._migrations_fn = lambda heads, _: self._each_step(plan, heads)
+                context.on_version_apply_callbacks = (self._after_revision, *callbacks)
+                run_migrations()
+            self._finish()
+        except BaseException as error:
+            self._fail(error)
+            raise
+        finally:
+            event.remove(self._connection, "before_cursor_execute", self._require_same_connection)
+            context._migrations_fn, context.on_version_apply_callbacks = plan, callbacks
+
+    @contextmanager
+    def autocommit_block(self) -> Iterator[None]:
+        """Commit, and run a block in autocommit mode. SQLAlchemy's transaction goes on.
+
+        Alembic's own block ends that one, so it fails unless Alembic has begun it itself.
+        """
+        connection = self._connection
+        if connection.in_nested_transaction():
+            raise CommandError(
+                "autocommit_block() commits, so it cannot run inside a savepoint;"
+                f" {self._supervisor.progress.summary()}"
+            )
+        dialect, dbapi_connection = connection.dialect, connection.connection.dbapi_connection
+        assert dbapi_connection is not None  # noqa: S101 - else `connection` has raised an error
+        level = dialect.get_isolation_level(dbapi_connection)
+        with self._wrapped_errors():
+            dialect.set_isolation_level(dbapi_connection, "AUTOCOMMIT")
+        try:
+            yield
+        finally:
+            if self._driver.is_usable and level != "AUTOCOMMIT":
+                dialect.set_isolation_level(dbapi_connection, level)
+        with self._wrapped_errors():
+            dbapi_connection.commit()
+            self._run(self._supervisor.begin_work())
+
+    @contextmanager
+    def _wrapped_errors(self) -> Iterator[None]:
+        """Raise errors of the driver as SQLAlchemy does those of a statement."""
+        try:
+            yield
+        except Error as error:
+            raise DBAPIError.instance(None, None, error, Error) from error
+
+    def _run(self, steps: Steps[None]) -> None:
+        self._require_same_connection()
+        self._driver.run_steps(self._supervisor.explained(steps))
+
+    def _require_same_connection(self, *_: object) -> None:
+        """Keep the run from going on after SQLAlchemy has replaced a connection that was lost."""
+        if not self._driver.is_usable or self._driver.raw is not self._raw:
+            raise CommandError(
+                "the migration has lost its connection, and its lock with it;"
+                f" {self._supervisor.progress.summary()}"
+            )
+
+    def _may_have_work(self, plan: Callable[..., Iterable[RevisionStep]]) -> bool:
+        """Return False if the database has the wanted version. This does not stop any writer."""
+        context = self._context
+        heads = context.get_current_heads()
+        # Only the plans of `upgrade`, `downgrade` and `stamp` are known to change nothing.
+        if not heads or context.purge or "destination_rev" not in context.opts:
+            return True
+        steps = iter(plan(heads, context))
+        first = list(islice(steps, 1))
+        self._heads, self._steps = heads, chain(first, steps)
+        return bool(first)
+
+    def _each_step(
+        self, plan: Callable[..., Iterable[RevisionStep]], heads: tuple[str, ...]
+    ) -> Iterator[RevisionStep]:
+        """Yield the steps from `heads` on, which Alembic has read under the write lock."""
+        if self._lock is not None and heads:
+            query = select(self._context._version.c.version_num)
+            self._lock.expect(str(query.compile(dialect=self._connection.dialect)), heads)
+        for step in self._steps if heads == self._heads else plan(heads, self._context):
+            self._run(self._supervisor.begin_work())
+            if self._dependents is None and not step.info.is_stamp:
+                self._dependents = Dependents(self._driver.run)
+            self._supervisor.progress.begin(step.short_log)
+            yield step
+            if self._commits_each:  # Alembic has not, if the revision ended its transaction
+                self._connection.commit()
+
+    @property
+    def _commits_each(self) -> bool:
+        context = self._context
+        each = context._transaction_per_migration or not context.impl.transactional_ddl
+        return bool(each) and not context._in_external_transaction
+
+    def _after_revision(self, **_: Any) -> None:
+        self._supervisor.end_revision()
+        if self._commits_each and self._dependents is not None:
+            self._dependents.check()
+
+    def _finish(self) -> None:
+        """Check the result, and commit it unless env.py or its caller is going to."""
+        if self._dependents is not None:
+            self._dependents.check()
+        try:
+            self._run(self._supervisor.finish())
+        except IntegrityError as error:
+            raise DBAPIError.instance("PRAGMA foreign_key_check", None, error, Error) from error
+        if self._theirs is None or self._connection.get_transaction() is not self._theirs:
+            self._connection.commit()
+        elif not (self._context._in_external_transaction and self._supervisor.has_committed):
+            self._require_commit()
+            return
+        # A transaction that SQLAlchemy does not know of, or the rest of one that is half stored.
+        with self._wrapped_errors():
+            self._connection.connection.commit()
+
+    def _require_commit(self) -> None:
+        """Fail the command if env.py ends, and the revisions are lost for want of a commit."""
+        environment: Any = self._context.environment_context
+        supervisor, progress = self._supervisor, self._supervisor.progress
+        if environment is None or not progress.pending:
+            return
+        leave, handled = environment._remove_proxy, sys.exc_info()[1]
+        # A program that has passed its connection to the command may still commit.
+        config = environment.config
+        is_last_chance = hasattr(config.cmd_opts, "cmd") and not config.attributes
+
+        def leave_and_check() -> None:
+            leave()
+            is_lost = progress.lost and not supervisor.is_rollback_wanted
+            has_failed = sys.exc_info()[1] is not handled
+            if (is_lost or (progress.pending and is_last_chance)) and not has_failed:
+                raise CommandError(
+                    f"env.py has not committed the revisions; {progress.summary()}. Its"
+                    " connection was in a transaction before context.configure(), so Alembic left"
+                    " the commit to it: call connection.commit() before context.configure(), or"
+                    " after context.run_migrations()"
+                )
+
+        # Alembic calls this when env.py has ended. Its `__exit__` is looked up too early for us.
+        environment._remove_proxy = leave_and_check
+
+    def _fail(self, error: BaseException) -> None:
+        """Clean up after an error, and say what is stored."""
+        raw, supervisor, lock = self._raw, self._supervisor, self._lock
+        if raw.is_usable and raw.in_transaction:
+            self._explain_second_connection(error)
+        if supervisor.progress.has_stored:
+            log.warning("the run has failed; %s", supervisor.progress.summary())
+        if not supervisor.is_running:
+            return
+        if not raw.closed:
+            with suppress(Error):
+                self._driver.run_steps(supervisor.abort())
+        if not raw.is_usable:
+            with suppress(Error, SQLAlchemyError):
+                self._connection.invalidate()  # which also frees its place in the pool
+                if lock is not None and lock.has_lease:
+                    with self._connection.engine.connect() as fresh:
+                        DriverConnection(fresh).run_steps(lock.remove_lease_alone())
+
+    def _explain_second_connection(self, error: BaseException) -> None:
+        """Add the cause to an error that the run's open transaction has caused for another one."""
+        cause = getattr(error, "orig", error)
+        if not isinstance(cause, Error) or self._supervisor.progress.current is None:
+            return
+        is_unseen = any(words in cause.message for words in ("no such ", "has no column named"))
+        if (isinstance(cause, Busy) or is_unseen) and cause is not self._supervisor.last_error:
+            cause.hint = _OTHER_CONNECTION
+            if isinstance(error, DBAPIError):
+                error.add_detail(_OTHER_CONNECTION)
+
+
+def _lock_timeout(context: MigrationContext) -> float:
+    given = context.opts.get("dqlite_lock_timeout", _LOCK_TIMEOUT)
+    with suppress(TypeError, ValueError):
+        if float(given) >= 0:
+            return float(given)
+    raise CommandError(f"dqlite_lock_timeout is {given!r}; it takes 0 or more seconds")
+
+
+def _statement_timeout(connection: Connection) -> float | None:
+    """Return the time that a statement may take: any, unless the user has set `timeout`."""
+    # With the dialects named `sqlite`, the `timeout` of `connect_args` is the wait for a writer.
+    is_set = DriverConnection(connection).raw.timeout != Options.timeout
+    is_limited = "timeout" in connection.engine.url.query or (
+        is_set and connection.dialect.name != "sqlite"
+    )
+    return None if is_limited else _NO_LIMIT
+
+
+def _hear_our_loggers() -> None:
+    """Switch our loggers on again.
+
+    Alembic's env.py reads alembic.ini, and `logging` then disables all loggers that the file does
+    not name, for the rest of the process.
+    """
+    ours = ("dqlite_dbapi", "dqlite_node", "sqlalchemy_dqlite")
+    for name in list(logging.root.manager.loggerDict):
+        if name.startswith(ours):
+            logging.getLogger(name).disabled = False

@@ -1,0 +1,380 @@
+"""Begins and ends the transactions of a migration, whoever asks for that.
+
+The driver shows each statement of the connection to the supervisor: see `core.supervision`. So the
+rules here hold alike for Alembic's commits, a revision's COMMIT, scripts and autocommit blocks:
+
+- Foreign keys are off inside a transaction, and checked before its commit. `PRAGMA foreign_keys`
+  works only between transactions.
+- Each transaction of a run begins under the run's lock, and each commit renews its lease. For
+  that, a write in autocommit mode gets a transaction of its own.
+- A run does not go on after a rollback has undone what it logged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from alembic.util import CommandError
+
+from dqlite_dbapi.core.executor import Executor
+from dqlite_dbapi.core.supervision import PROCEED, Steps, set_pragma
+from dqlite_dbapi.core.transaction import TransactionState
+from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
+from dqlite_dbapi.sql import Kind, Statement, quoted
+
+from .key_check import KeyCheck
+from .lock import NAME, MigrationLock, log
+from .progress import Progress
+
+_CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA})
+_TRUE = frozenset({"on", "yes", "true"})
+
+
+class _Unwritten(NamedTuple):
+    """A transaction that has not written, so that it can be ended and begun again."""
+
+    opening: Statement
+    savepoints: tuple[str, ...]
+
+
+class MigrationSupervisor:
+    """Supervises a connection during a run, or operations without one, until their commit."""
+
+    def __init__(self, executor: Executor) -> None:
+        self.statement_timeout: float | None = None
+        self.progress = Progress()
+        self.is_running = False  #: whether a run is under way
+        self.has_work = False  #: whether the run has needed the write lock
+        self.has_committed = False  #: whether it has committed before its end
+        self.last_error: Error | None = None  #: of a statement on this connection
+        #: Checks views and triggers before SQLAlchemy commits operations without a run.
+        self.check_dependents: Callable[[], None] | None = None
+        self.is_leaving = False  #: whether the supervision ends with the open transaction
+        self.is_rollback_wanted = False  #: whether the program has called `rollback()` itself
+        #: Whether the connection enforces foreign keys, apart from migrations; None until asked.
+        self.enforces_keys: bool | None = None
+        self._executor = executor
+        self._transaction = executor.transaction
+        self._lock: MigrationLock | None = None
+        self._check = KeyCheck()
+        self._are_keys_on = self._wants_keys = False  # now; between transactions
+        self._aside: _Unwritten | None = None  # the caller's transaction, until it is committed
+        self._callers_serial: int | None = None  # of a transaction that wrote before the run
+        self._failure: str | None = None  # why the run cannot go on
+        # About the open transaction:
+        self._serial: int | None = None  # its number, once it is supervised
+        self._is_savepoint = False  # whether the RELEASE of its outermost savepoint commits it
+        self._is_explicit = False  # whether a revision has begun it by a statement
+        self._must_be_kept = False  # whether its rollback fails the run
+        self._vacuum: str | None = None  # the VACUUM that follows its commit
+
+    # -- a run
+
+    def start(self, lock: MigrationLock | None) -> Steps[None]:
+        """Begin a run: wait for other runs, but not for writers."""
+        yield from self._catch_up()
+        self.is_running, self._lock, self._failure = True, lock, None
+        self.has_work = self.has_committed = False
+        transaction = self._transaction
+        if transaction.is_open and transaction.may_have_written:
+            self._callers_serial = transaction.serial
+        else:
+            yield from self._put_aside()  # it may have the write lock, which the other run needs
+        if lock is not None:
+            yield from lock.acquire()
+
+    def begin_work(self) -> Steps[None]:
+        """See to a transaction that has the write lock."""
+        yield from self._catch_up()
+        self._require_whole()
+        yield from self._enter()
+
+    def end_revision(self) -> None:
+        """Record that a revision has ended."""
+        self.progress.end()
+        self._must_be_kept |= bool(self.progress.pending)
+
+    def finish(self) -> Steps[None]:
+        """End a run whose revisions have succeeded. An open transaction stays open."""
+        yield from self._catch_up()
+        self._require_whole()
+        self._transaction.require_usable()
+        yield from self._check_keys()
+        if self._lock is not None and self._lock.has_lease:
+            yield from self._enter()
+            yield from self._lock.remove_lease()
+        if not self.has_work:
+            yield from self._put_back()
+        yield from self._end_run()
+
+    def abort(self) -> Steps[None]:
+        """End a run that has failed. Roll it back, unless the caller's own writes would be lost."""
+        transaction, lock, aside = self._transaction, self._lock, self._aside
+        if transaction.serial != self._callers_serial:
+            yield "ROLLBACK"
+            self.progress.pending, self._check = [], KeyCheck()  # the error tells of them
+            yield from self._catch_up()
+            if self._executor.session.is_connected:
+                if lock is not None and lock.has_lease:
+                    yield from lock.remove_lease_alone()
+                yield from self._restore_keys()
+                self._aside = aside
+                with suppress(Error):
+                    yield from self._put_back()
+        self.progress.pending = []
+        yield from self._end_run()
+
+    def _end_run(self) -> Steps[None]:
+        lock, self._lock, self._aside = self._lock, None, None
+        self.is_running, self.is_leaving = False, True
+        self.progress.current = None
+        self._wants_keys = bool(self.enforces_keys)
+        if lock is not None:
+            yield from lock.release()
+        yield from self.after_end()
+
+    # -- what the driver calls
+
+    def around(self, statement: Statement, *, begins: bool) -> Steps[None]:
+        """Run a statement of the program."""
+        return self.explained(self._run(statement, begins=begins))
+
+    def explained(self, steps: Steps[None]) -> Steps[None]:
+        """Run `steps`. An error for a lost connection says what is stored, and what to do."""
+        try:
+            yield from steps
+        except Error as error:
+            self.last_error = error
+            if not self.is_running or not isinstance(error, LockLost):
+                raise
+            if set(self._executor.locks) - {NAME}:
+                raise  # the program has locks of its own
+            # The run's lock is no concern of the program, which may simply start another run.
+            raise ConnectionLost(
+                error.message,
+                address=error.address,
+                hint=f"{self.progress.summary()}; run the migration again",
+            ) from error
+
+    def after_end(self) -> Steps[None]:
+        """Catch up with the end of a transaction, and end the supervision if it is over."""
+        if self.enforces_keys is not None:
+            yield from self._catch_up()
+        if self.is_leaving and not self.is_running and self._serial is None:
+            self._executor.supervisor = None
+
+    # -- statements
+
+    def _run(self, statement: Statement, *, begins: bool) -> Steps[None]:
+        kind, transaction = statement.kind, self._transaction
+        if kind is Kind.ROLLBACK or transaction.state is TransactionState.LOST:
+            yield PROCEED
+            yield from self.after_end()
+            return
+        yield from self._catch_up()
+        self._require_whole()
+        pragma = statement.pragma
+        if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
+            yield from self._want_keys(pragma.value)
+        elif self._ends_transaction(statement):
+            yield from self._commit()
+            yield from self.after_end()
+        elif kind is Kind.BEGIN and self.is_running:
+            yield from self._begin(statement)
+        elif kind is Kind.VACUUM and transaction.is_open and "INTO" not in statement.text.upper():
+            self._vacuum = statement.text  # SQLite refuses it in a transaction
+        elif kind in _CHANGES or kind is Kind.SAVEPOINT:
+            yield from self._change(statement, begins=begins)
+        else:
+            yield from self._pass(statement, begins=begins)
+
+    def _pass(self, statement: Statement, *, begins: bool) -> Steps[None]:
+        """Run a statement that changes neither rows nor tables."""
+        lock, transaction = self._lock, self._transaction
+        if begins and (self.has_work or not self.is_running):  # by the option `begin`
+            yield from self._enter()
+        elif lock is not None and lock.is_lease_due and not transaction.is_open:
+            yield from lock.renew_alone()
+        yield PROCEED
+        if statement.kind is Kind.ROLLBACK_TO:
+            self._check.forget_schema()
+
+    def _begin(self, statement: Statement) -> Steps[None]:
+        """Carry out a BEGIN in a run. With SQLite's driver, no transaction would be open now."""
+        if not self.has_work:
+            self._aside = _Unwritten(statement, ())
+        elif not self._transaction.is_open:
+            yield from self._enter()
+            self._is_explicit = True
+
+    def _change(self, statement: Statement, *, begins: bool) -> Steps[None]:
+        """Run a write or a SAVEPOINT."""
+        is_bare = not (begins or self._transaction.is_open)
+        is_bare &= self._aside is None or self.has_work
+        is_alone = is_bare and statement.kind is not Kind.SAVEPOINT
+        yield from self._enter(keys=is_alone and self._wants_keys)
+        if is_bare:
+            self._is_explicit, self._is_savepoint = True, not is_alone
+        try:
+            if not self._are_keys_on:
+                yield from self._check.before(statement, is_strict=bool(self.enforces_keys))
+            yield PROCEED
+        except Exception:
+            if is_alone:
+                yield "ROLLBACK"
+                yield from self._catch_up()
+            raise
+        if statement.kind in _CHANGES:
+            self.progress.wrote()
+            # A revision may take back its own rows. SQLite's driver would have committed its DDL.
+            is_ddl = statement.kind is Kind.SCHEMA and not self._is_explicit
+            self._must_be_kept |= is_ddl or self.progress.current is None
+        if is_alone:
+            yield from self._commit(checks=False)
+
+    def _ends_transaction(self, statement: Statement) -> bool:
+        transaction = self._transaction
+        if statement.kind is Kind.RELEASE and self._is_savepoint:
+            names = transaction.savepoints
+            return names[:1] == [statement.target] and statement.target not in names[1:]
+        return statement.kind is Kind.COMMIT and transaction.is_open
+
+    # -- transactions
+
+    def _enter(self, *, keys: bool = False) -> Steps[None]:
+        """See to a supervised transaction, if possible with foreign keys set to `keys`."""
+        transaction, lock = self._transaction, self._lock
+        is_first = self.is_running and not self.has_work
+        if self._serial is not None and not is_first:
+            return
+        is_fit = not self.is_running and self._are_keys_on == keys
+        if transaction.is_open and (transaction.may_have_written or is_fit):
+            if lock is not None:
+                yield from lock.join()
+            opening = transaction.opening
+            self._is_savepoint |= opening is not None and opening.kind is Kind.SAVEPOINT
+            self._must_be_kept = True
+        else:
+            was_open = transaction.is_open
+            yield from self._put_aside()
+            yield from self._set_keys(on=keys)
+            try:
+                yield from lock.begin() if lock is not None else _begin_alone()
+            finally:
+                if not self.is_running and not transaction.is_open:
+                    self._aside = None
+            if self._aside is not None and (is_first or was_open):
+                self._is_savepoint = self._aside.opening.kind is Kind.SAVEPOINT
+                yield from _create_savepoints(self._aside.savepoints)
+        self._serial, self.has_work = transaction.serial, True
+
+    def _put_aside(self) -> Steps[None]:
+        """End an open transaction that has not written, and remember it."""
+        transaction = self._transaction
+        if transaction.is_open and transaction.opening is not None:
+            self._aside = _Unwritten(transaction.opening, tuple(transaction.savepoints))
+            yield "ROLLBACK"
+            self._serial = None
+
+    def _put_back(self) -> Steps[None]:
+        """Begin the caller's transaction again, as it was."""
+        if self._aside is not None and not self._transaction.is_open:
+            if self._aside.opening.kind is Kind.BEGIN:
+                yield self._aside.opening.text
+            yield from _create_savepoints(self._aside.savepoints)
+
+    def _commit(self, *, checks: bool = True) -> Steps[None]:
+        """Commit the open transaction, or roll it back and raise the reason."""
+        # A revision that has switched keys off may break them for a while, and a warning can wait.
+        can_wait = self.progress.current is not None and not (
+            self.enforces_keys and self._wants_keys
+        )
+        try:
+            if checks and not can_wait:
+                yield from self._check_keys()
+            if self._lock is not None and self._serial is not None:
+                yield from self._lock.renew()
+            yield "COMMIT"
+        except Error as error:
+            self.progress.is_commit_unknown |= error.is_ambiguous
+            self.progress.pending = []  # the error tells of them
+            yield "ROLLBACK"
+            yield from self.after_end()
+            raise
+        vacuum, self._must_be_kept, self.has_committed = self._vacuum, False, True
+        self.progress.committed()
+        yield from self._catch_up()
+        if vacuum is not None:
+            try:
+                yield vacuum
+            except Error as error:
+                log.warning("the migration is committed, but its VACUUM failed: %s", error.details)
+
+    def _catch_up(self) -> Steps[None]:
+        """Record that the supervised transaction has ended, by a rollback unless it was told."""
+        transaction = self._transaction
+        if self.enforces_keys is None:
+            is_on = (yield "PRAGMA foreign_keys") == [(1,)]
+            self.enforces_keys = self._are_keys_on = self._wants_keys = is_on
+        if self._serial is not None and self._serial != transaction.serial:
+            self._tell_of_rollback()
+            self._serial = self._vacuum = self._aside = None
+            self._is_savepoint = self._is_explicit = self._must_be_kept = False
+            self._check.forget_schema()
+        if transaction.state is TransactionState.IDLE:
+            yield from self._set_keys(on=self._wants_keys)
+
+    def _tell_of_rollback(self) -> None:
+        progress = self.progress
+        undone = ", ".join(f"'{each}'" for each in progress.pending)
+        if self.is_running and self._must_be_kept:
+            culprit = f"in '{progress.current}'" if progress.current else "between two revisions"
+            self._failure = f"a rollback {culprit} has undone {undone or 'a part of this run'}"
+        elif undone:
+            log.warning("a rollback has undone %s; %s", undone, progress.summary())
+        progress.rolled_back()
+
+    def _require_whole(self) -> None:
+        if self.is_running and self._failure is not None:
+            raise CommandError(
+                f"{self._failure}; {self.progress.summary()}. To take back some statements only,"
+                " run them in `with op.get_bind().begin_nested():`"
+            )
+
+    # -- foreign keys
+
+    def _want_keys(self, value: str) -> Steps[None]:
+        """Carry out the program's `PRAGMA foreign_keys`, once no transaction is open."""
+        self._wants_keys = value in _TRUE or (value.isdecimal() and int(value) != 0)
+        if not self.is_running:
+            self.enforces_keys = self._wants_keys
+        yield from self._catch_up()
+
+    def _restore_keys(self) -> Steps[None]:
+        self._wants_keys = bool(self.enforces_keys)
+        yield from self._catch_up()
+
+    def _set_keys(self, *, on: bool) -> Steps[None]:
+        if on != self._are_keys_on:
+            self._are_keys_on = on
+            yield from set_pragma(self._executor, f"PRAGMA foreign_keys = {on:d}")
+
+    def _check_keys(self) -> Steps[None]:
+        broken = yield from self._check.run(is_strict=bool(self.enforces_keys))
+        if broken is not None:
+            raise IntegrityError(
+                broken,
+                hint=f"{self.progress.summary()}; have the revision repair or delete these rows"
+                " (ON DELETE CASCADE does not run in it), or set foreign_keys=false in the URL",
+            )
+
+
+def _begin_alone() -> Steps[None]:
+    yield "BEGIN IMMEDIATE"
+
+
+def _create_savepoints(names: tuple[str, ...]) -> Steps[None]:
+    for name in names:
+        yield f"SAVEPOINT {quoted(name)}"
