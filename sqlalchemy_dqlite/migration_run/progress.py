@@ -13,12 +13,12 @@ class Progress:
         self.is_commit_unknown = False
         self._last_stored: str | None = None
         self._has_current_written = False  # in the open transaction
-        self._is_current_stored_in_part = False
+        self._stored_in_part: str | None = None
 
     def begin(self, revision: str) -> None:
         """Record that a revision begins."""
         self.current = revision
-        self._has_current_written = self._is_current_stored_in_part = False
+        self._has_current_written = False
 
     def wrote(self) -> None:
         """Record that a statement has changed the database."""
@@ -29,16 +29,17 @@ class Progress:
         if self.current is not None and self._has_current_written:
             self.pending.append(self.current)
         elif self.current is not None:  # in autocommit mode
-            self._last_stored = self.current
+            self._last_stored, self._stored_in_part = self.current, None
         self.current = None
-        self._has_current_written = self._is_current_stored_in_part = False
+        self._has_current_written = False
 
     def committed(self) -> None:
         """Record a commit."""
         if self.pending:
-            self._last_stored = self.pending[-1]
+            self._last_stored, self._stored_in_part = self.pending[-1], None
         self.pending = []
-        self._is_current_stored_in_part |= self._has_current_written
+        if self._has_current_written:
+            self._stored_in_part = self.current
         self._has_current_written = False
 
     def rolled_back(self) -> None:
@@ -50,17 +51,17 @@ class Progress:
     @property
     def has_stored(self) -> bool:
         """Whether anything is stored, or may be."""
-        return bool(self._last_stored or self._is_current_stored_in_part or self.is_commit_unknown)
+        return bool(self._last_stored or self._stored_in_part or self.is_commit_unknown)
 
     def summary(self) -> str:
         """Say what stays in the database if the open transaction is rolled back."""
         parts = []
         if self._last_stored is not None:
             parts.append(f"the revisions up to '{self._last_stored}' are stored")
-        if self._is_current_stored_in_part:
+        if self._stored_in_part is not None:
             parts.append(
-                f"a part of '{self.current}' is stored, and the next run repeats that revision"
-                " from its start"
+                f"a part of '{self._stored_in_part}' is stored, and the next run repeats that"
+                " revision from its start"
             )
         if self.is_commit_unknown:
             parts.append("the last commit may have been applied: `alembic current` tells")
