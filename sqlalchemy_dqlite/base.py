@@ -31,6 +31,7 @@ from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
 from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
+from .reflection import InlineKeys
 from .url import connect_arguments
 
 if TYPE_CHECKING:
@@ -113,7 +114,7 @@ class DqliteInspector(reflection.Inspector):
                 settings.begin_mode, settings.settle_timeout = before
 
 
-class DqliteDialectBase(SQLiteDialect):
+class DqliteDialectBase(InlineKeys, SQLiteDialect):
     """SQLAlchemy's SQLite dialect, adapted to a server and to changes of the leader."""
 
     name = "dqlite"

@@ -2,17 +2,35 @@
 
 from __future__ import annotations
 
+import ast
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.operations.ops import CreateForeignKeyOp, CreateUniqueConstraintOp
 
+from dqlite_dbapi.sql import single_tokens
+
 from ..migration_run import OWN_TABLES
+from .catalog import Catalog
+from .definition import columns_of
+from .names import default_name
+from .text import fold, unquoted
 
 if TYPE_CHECKING:
     from sqlalchemy import Column, UniqueConstraint
+
+#: The endings of the shadow tables in which SQLite's modules keep the data of a virtual table.
+#: `PRAGMA table_list` tells them only from SQLite 3.37 on, and only if the member has the module.
+_FTS4 = ("content", "docsize", "segdir", "segments", "stat")
+_RTREE = ("node", "parent", "rowid")
+_SHADOWS = {
+    "fts3": _FTS4, "fts4": _FTS4, "fts5": ("config", "content", "data", "docsize", "idx"),
+    "rtree": _RTREE, "rtree_i32": _RTREE, "geopoly": _RTREE,
+}  # fmt: skip
 
 
 class AutogenerateImpl(SQLiteImpl):
@@ -20,11 +38,95 @@ class AutogenerateImpl(SQLiteImpl):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self._virtual: dict[str | None, set[str]] = {}
         options = self.context_opts
-        options["render_as_batch"] = options.get("dqlite_render_as_batch", True)
-        options["include_name"] = _without_own_tables(options.get("include_name"))
+        options["render_as_batch"] = _renders_as_batch(options)
+        options["include_name"] = self._name_filter(options.get("include_name"))
+        options["include_object"] = self._object_filter(options.get("include_object"))
         chosen = options.get("process_revision_directives")
-        options["process_revision_directives"] = _with_constraint_names(chosen)
+        options["process_revision_directives"] = self._with_constraint_names(chosen)
+
+    def _name_filter(self, chosen: Callable[..., bool] | None) -> Callable[..., bool]:
+        """Wrap the user's `include_name`, to ignore this package's own tables and virtual ones."""
+
+        def include(name: str | None, kind: str, parents: Any) -> bool:
+            if kind == "schema":  # a comparison begins
+                self._virtual.pop(name, None)
+            is_table = kind == "table" and name is not None
+            if is_table and (name in OWN_TABLES or self._is_virtual(name, parents["schema_name"])):
+                return False
+            return chosen is None or chosen(name, kind, parents)
+
+        return include
+
+    def _object_filter(self, chosen: Callable[..., bool] | None) -> Callable[..., bool]:
+        """Wrap the user's `include_object`, to ignore the models of virtual tables."""
+
+        def include(item: Any, name: str | None, kind: str, *more: Any) -> bool:
+            if kind == "table" and self._is_virtual(name, item.schema):
+                return False
+            return chosen is None or chosen(item, name, kind, *more)
+
+        return include
+
+    def _is_virtual(self, table: str | None, schema: str | None) -> bool:
+        """Whether a table is a virtual one, or a shadow table of one."""
+        if schema not in self._virtual:
+            names = self._virtual[schema] = set()
+            for found in self._catalog(schema).objects("table"):
+                if found.sql.startswith("CREATE VIRTUAL"):
+                    tokens = single_tokens(found.sql)
+                    at = next(n for n, token in enumerate(tokens) if token.upper == "USING")
+                    endings = _SHADOWS.get(fold(unquoted(tokens[at + 1])), ())
+                    names.add(fold(found.name))
+                    names.update(f"{fold(found.name)}_{ending}" for ending in endings)
+        return fold(table or "") in self._virtual[schema]
+
+    def _catalog(self, schema: str | None) -> Catalog:
+        """The schema to read; one that only the models know has no objects."""
+        catalog = Catalog(None if self.as_sql else self.connection, self._exec, schema)
+        if schema is None or any(row[1] == schema for row in catalog.rows("PRAGMA database_list")):
+            return catalog
+        return Catalog(None, self._exec, schema)
+
+    def _with_constraint_names(self, chosen: Callable[..., Any] | None) -> Callable[..., None]:
+        """Wrap the user's `process_revision_directives`, so that each key has a name."""
+
+        def process(context: Any, revision: Any, scripts: list[Any]) -> None:
+            for script in scripts:
+                for part in (*script.upgrade_ops_list, *script.downgrade_ops_list):
+                    for change in part.ops:
+                        self._name_constraints(getattr(change, "ops", ()))
+            if chosen is not None:
+                chosen(context, revision, scripts)
+
+        return process
+
+    def _name_constraints(self, operations: Sequence[Any]) -> None:
+        """Name the keys that the operations on one table add or drop."""
+        pairs = [(each, getattr(each, "_reverse", None) or each) for each in operations]
+        parents = self._parents([key for _, key in pairs if isinstance(key, CreateForeignKeyOp)])
+        for operation, key in pairs:
+            if getattr(operation, "constraint_name", "") is not None:
+                continue
+            if isinstance(key, CreateForeignKeyOp):
+                is_shared = len(parents[tuple(map(fold, key.local_cols))]) > 1
+                parent = key.referent_table if is_shared else None
+                name = default_name("FOREIGN", key.source_table, key.local_cols, parent)
+                operation.constraint_name = name
+            elif isinstance(key, CreateUniqueConstraintOp):
+                operation.constraint_name = default_name("UNIQUE", key.table_name, key.columns)
+
+    def _parents(self, keys: Sequence[CreateForeignKeyOp]) -> dict[tuple[str, ...], set[str]]:
+        """For each list of columns of one table, the tables that it refers to, now or by `keys`."""
+        parents = defaultdict(set)
+        for key in keys:
+            parents[tuple(map(fold, key.local_cols))].add(fold(key.referent_table))
+        for key in keys[:1]:
+            table = self._catalog(key.kw.get("source_schema")).definition(key.source_table)
+            for clause, column in table.clauses("FOREIGN") if table else ():
+                parents[tuple(map(fold, columns_of(clause, column)))].add(fold(clause.parent[0]))
+        return parents
 
     def correct_for_autogen_constraints(
         self, conn_unique_constraints: Collection[UniqueConstraint], *others: Any
@@ -32,7 +134,7 @@ class AutogenerateImpl(SQLiteImpl):
         """Name the unique constraints that have no name; else Alembic overlooks their removal."""
         for found in conn_unique_constraints:
             if found.name is None:
-                found.name = _name("uq", found.table.name, found.columns.keys())
+                found.name = default_name("UNIQUE", found.table.name, found.columns.keys())
         super().correct_for_autogen_constraints(conn_unique_constraints, *others)  # type: ignore[no-untyped-call]
 
     def compare_type(self, inspector_column: Column[Any], metadata_column: Column[Any]) -> bool:
@@ -67,43 +169,20 @@ class AutogenerateImpl(SQLiteImpl):
         )
 
 
-def _without_own_tables(chosen: Callable[..., bool] | None) -> Callable[..., bool]:
-    """Wrap the user's `include_name`, so that autogenerate ignores this package's own tables."""
-
-    def include(name: str | None, kind: str, parents: Any) -> bool:
-        if kind == "table" and name in OWN_TABLES:
-            return False
-        return chosen is None or chosen(name, kind, parents)
-
-    return include
-
-
-def _with_constraint_names(chosen: Callable[..., Any] | None) -> Callable[..., None]:
-    """Wrap the user's `process_revision_directives`, so that no constraint is without a name."""
-
-    def process(context: Any, revision: Any, scripts: list[Any]) -> None:
-        for script in scripts:
-            for part in (*script.upgrade_ops_list, *script.downgrade_ops_list):
-                for change in part.ops:
-                    for operation in getattr(change, "ops", ()):
-                        if getattr(operation, "constraint_name", "") is None:
-                            operation.constraint_name = _constraint_name(operation)
-        if chosen is not None:
-            chosen(context, revision, scripts)
-
-    return process
-
-
-def _constraint_name(operation: Any) -> str | None:
-    """The name, as in `_NAMES`, of a constraint that an operation adds or drops."""
-    added = getattr(operation, "_reverse", None) or operation
-    if isinstance(added, CreateForeignKeyOp):
-        return _name("fk", added.source_table, added.local_cols)
-    if isinstance(added, CreateUniqueConstraintOp):
-        return _name("uq", added.table_name, added.columns)
-    return None
-
-
-def _name(kind: str, table: str, columns: Iterable[str]) -> str:
-    """Make a name as `_NAMES` does."""
-    return "_".join((kind, table, *columns))
+def _renders_as_batch(options: dict[str, Any]) -> bool:
+    """Whether to write batch operations. They are the default, as they run on plain SQLite too."""
+    if "dqlite_render_as_batch" in options:
+        return bool(options["dqlite_render_as_batch"])
+    if options.get("render_as_batch", True):
+        return True
+    script = options.get("script")
+    if script is None:
+        return False
+    # `context.configure()` passes on its default of False just like the user's. Only the text of
+    # env.py tells the two apart.
+    env = Path(script.env_py_location)
+    nodes = ast.walk(ast.parse(env.read_bytes() if env.is_file() else ""))
+    return not any(
+        "render_as_batch" in (getattr(node, "arg", None), getattr(node, "value", None))
+        for node in nodes
+    )

@@ -47,7 +47,7 @@ def names_in(sql: str) -> set[str]:
 def normalized(sql: str) -> tuple[str, ...]:
     """Return a value that is equal for texts that differ only in layout, quotes and case."""
     return tuple(
-        unquoted(token) if token.kind == "string" else fold(unquoted(token))
+        token.text if token.kind == "string" else fold(unquoted(token))
         for token in single_tokens(sql)
     )
 

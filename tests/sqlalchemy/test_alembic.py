@@ -301,21 +301,6 @@ def test_texts_compare_as_before(db):
         assert found.scalar() == "Ann"
 
 
-def test_what_batch_mode_drops_is_told(db, caplog):
-    with db.begin() as connection:
-        op = Operations(MigrationContext.configure(connection))
-        for sql in (
-            "CREATE TABLE t (a TEXT, b INTEGER)",
-            "CREATE INDEX plain ON t (a)",
-            "CREATE TRIGGER guard AFTER INSERT ON t BEGIN DELETE FROM t WHERE a IS NULL; END",
-        ):
-            op.execute(sql)
-        with op.batch_alter_table("t") as batch:
-            batch.alter_column("b", type_=sa.String(9))
-    (message,) = caplog.messages
-    assert "without trigger guard:" in message
-
-
 @pytest.fixture
 def metadata():
     kinds = [

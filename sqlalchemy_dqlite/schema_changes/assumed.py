@@ -1,0 +1,52 @@
+"""A stand-in for a table whose definition is unknown, as in an offline script."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import sqlalchemy as sa
+from sqlalchemy.engine import Dialect
+
+from dqlite_dbapi.sql import quoted
+
+from . import compiled
+from .columns import Operation
+from .definition import Clause, Column, Definition
+from .text import fold
+
+_UNKNOWN = "_dqlite_unknown"
+_BODIES = {
+    sa.PrimaryKeyConstraint: f"PRIMARY KEY ({_UNKNOWN})",
+    sa.UniqueConstraint: f"UNIQUE ({_UNKNOWN})",
+    sa.ForeignKeyConstraint: f"FOREIGN KEY ({_UNKNOWN}) REFERENCES {_UNKNOWN}",
+}
+
+
+def assumed(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Definition:
+    """Return a table that has what the operations change or drop, so that each has an effect."""
+    table = Definition(name, [Column(_UNKNOWN, "", [], source=_UNKNOWN)])
+    made = set()
+    for operation in operations:
+        column_name, options = operation.column_name, operation.options
+        if operation.method == "drop_constraint":
+            item = operation.args[0]
+            known = compiled.constraint(dialect, item) if item._type_bound else None
+            body = _BODIES.get(type(item), f"CHECK ({_UNKNOWN})")
+            if known or isinstance(item.name, str):
+                table.constraints.append(known or Clause(body).named(item.name))
+        elif operation.method == "add_column":
+            made.add(fold(column_name or ""))
+        elif column_name is not None:
+            column = table.column(column_name)
+            if column is None and fold(column_name) not in made:
+                column = Column(quoted(column_name), _UNKNOWN, [], source=column_name)
+                table.columns.append(column)
+                if options.get("existing_type") is not None and options.get("type_") is not None:
+                    existing = compiled.attributes(dialect, options["existing_type"])
+                    column.type, column.clauses = existing.type, existing.clauses
+            if column is not None and options.get("nullable"):
+                column.put("NOT NULL", [Clause("NOT NULL")])
+            if column is not None and options.get("server_default", False) is not False:
+                column.put("DEFAULT", [Clause(f"DEFAULT {_UNKNOWN}")])
+            made.add(fold(options.get("name") or ""))
+    return table

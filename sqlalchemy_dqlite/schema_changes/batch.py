@@ -1,0 +1,246 @@
+"""Carries out the operations on one table: in place where SQLite can, else by a rebuild."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from alembic.util import CommandError
+from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
+
+import dqlite_dbapi
+
+from . import arguments, in_place
+from .assumed import assumed
+from .catalog import Catalog, message_of
+from .change import Change
+from .columns import Operation
+from .definition import Definition, Index
+from .dependents import is_refusal
+from .in_place import NeedsRebuildError, Step
+from .names import apply_convention
+from .rebuild import rebuild
+from .set_aside import SetAside
+from .text import fold
+
+if TYPE_CHECKING:
+    from alembic.operations.batch import BatchOperationsImpl
+
+    from .impl import SchemaImpl
+
+_log = logging.getLogger("alembic.runtime.migration.dqlite")
+#: Refusals of ADD COLUMN that are about the rows, so that a rebuild would fail too.
+_FINAL = ("Cannot add a NOT NULL column", "CHECK constraint failed", "NOT NULL constraint failed")
+
+
+class Batch:
+    """The operations on one table. `options` has the arguments of `batch_alter_table`, if any."""
+
+    def __init__(
+        self,
+        impl: SchemaImpl,
+        table: str,
+        schema: str | None,
+        operations: Sequence[Operation],
+        options: BatchOperationsImpl | None = None,
+    ) -> None:
+        self._impl = impl
+        self._name = table
+        self._operations = list(operations)
+        self._recreate = options.recreate if options else "auto"
+        # Alembic looks at most arguments only if it rebuilds the table.
+        self._options = options if options and options._should_recreate() else None
+        if options and not self._options:
+            _warn_of_unused(options)
+        connection = None if impl.as_sql else impl.bind
+        self._catalog = Catalog(connection, impl._exec, schema)
+        temporary = Catalog(connection, impl._exec, "temp")
+        if schema is None and temporary.objects("table", table=table):
+            self._catalog = temporary
+        self._aside = SetAside(self._catalog)
+        #: Whether the definition is a guess, which is not enough for a rebuild.
+        self._is_assumed = False
+
+    def run(self) -> None:
+        """Make all changes, or none."""
+        catalog = self._catalog
+        stored = catalog.definition(self._name)
+        table, indexes = self._starting_point(stored)
+        change = Change(self._impl.dialect, table, indexes, self._operations)
+        if self._options:
+            arguments.extend(self._options, change)
+        early, late = change.renames
+        dropped = {fold(name) for name, _ in change.dropped_indexes}
+        with catalog.savepoint():
+            for name, may_be_missing in change.dropped_indexes:
+                clause = "IF EXISTS " if may_be_missing else ""
+                catalog.execute(f"DROP INDEX {clause}{catalog.qualified(name)}")
+            self._rename(stored or table, early)
+            old = catalog.definition(self._name) or table.renamed(early)
+            self._aside.users_of(self._name, [s.key for s in change.columns.slots if s.is_dropped])
+            if not self._try_in_place(old, change.target()):
+                if self._impl.as_sql:
+                    indexes = [i.renamed(early) for i in indexes if fold(i.name) not in dropped]
+                else:
+                    indexes = catalog.indexes(self._name)
+                self._rebuild(old, change, indexes)
+            self._rename(change.target(), late)
+            self._aside.restore(late)
+            self._allow_recreation()
+            for index, may_exist in change.new_indexes:
+                head = "INDEX IF NOT EXISTS " if may_exist else "INDEX "
+                catalog.create(index.sql.replace("INDEX ", head, 1))
+
+    def _starting_point(self, stored: Definition | None) -> tuple[Definition, list[Index]]:
+        """The table that the operations apply to, and its indexes."""
+        options, indexes = self._options, self._catalog.indexes(self._name)
+        if options and options.copy_from is not None and (stored or self._impl.as_sql):
+            table, listed = arguments.copied(options, stored)
+            return table, indexes if stored else listed
+        if stored is None:
+            is_online = not self._impl.as_sql
+            if (
+                options
+                and is_online
+                and not self._catalog.objects("table", "view", table=self._name)
+            ):
+                raise NoSuchTableError(self._name)
+            self._is_assumed = True
+            return assumed(self._impl.dialect, self._name, self._operations), []
+        table = stored.renamed({})
+        if options:
+            arguments.override(options, table)
+            for name in arguments.left_out(options, table):
+                self._operations.insert(0, Operation("drop_column", (None, name), {}))
+            if options.naming_convention:
+                apply_convention(table, options.naming_convention, self._key_of)
+        return table, indexes
+
+    def _key_of(self, table: str) -> list[str]:
+        found = self._catalog.definition(table)
+        return found.primary_key if found else []
+
+    def _rename(self, table: Definition, names: dict[str, str]) -> None:
+        """Let SQLite rename columns, which it also does in views, triggers and foreign keys."""
+        pending = [(c.name, names[fold(c.name)]) for c in table.columns if fold(c.name) in names]
+        while pending:
+            old, new = pending.pop(0)
+            if any(fold(new) == fold(other) for other, _ in pending):  # that name is not free yet
+                pending.append((f"_dqlite_was_{old}", new))
+                new = f"_dqlite_was_{old}"
+            quote = self._impl.dialect.identifier_preparer.quote
+            self._alter(f"RENAME COLUMN {quote(old)} TO {quote(new)}")
+
+    def _alter(self, action: str) -> None:
+        preparer = self._impl.dialect.identifier_preparer
+        schema = f"{preparer.quote(self._catalog.schema)}." if self._catalog.schema else ""
+        self._aside.alter(f"ALTER TABLE {schema}{preparer.quote(self._name)} {action}")
+
+    def _try_in_place(self, old: Definition, new: Definition) -> bool:
+        """Return False if the table has to be rebuilt; raise `CommandError` if it cannot be."""
+        try:
+            if self._recreate == "always":
+                raise NeedsRebuildError('follow recreate="always"')
+            self._change_in_place(old, new)
+        except NeedsRebuildError as reason:
+            if self._recreate == "never" or self._is_assumed:
+                raise CommandError(
+                    f"cannot change {self._name} in place: ALTER TABLE cannot {reason}."
+                    f" {self._remedy}"
+                ) from None
+            _log.info("rebuilding %s, since ALTER TABLE cannot %s", self._name, reason)
+            return False
+        return True
+
+    def _rebuild(self, old: Definition, change: Change, indexes: list[Index]) -> None:
+        if self._impl.as_sql:
+            self._impl.static_output(
+                "-- This rebuild loses the table's triggers, and the indexes that copy_from lacks."
+            )
+        else:
+            self._impl.before_rebuild(old.name)
+        if self._options and any(each.method == "drop_constraint" for each in self._operations):
+            change.store_default_names()
+        rebuild(self._catalog, old, change.target(), indexes)
+
+    @property
+    def _remedy(self) -> str:
+        if self._recreate == "never":
+            return 'Remove recreate="never", so that the table is rebuilt'
+        if not self._impl.as_sql:
+            return "Only an ordinary table can be rebuilt: drop this one and create it again"
+        return (
+            "The table has to be rebuilt, and with --sql its definition is unknown: run this"
+            " revision without --sql, or pass the whole table to batch_alter_table() as copy_from"
+        )
+
+    def _change_in_place(self, old: Definition, new: Definition) -> None:
+        """Raise `NeedsRebuildError`, with nothing changed, if ALTER TABLE is not enough."""
+        steps, result = in_place.plan(old, new, self._version)
+        if self._impl.as_sql and self._options:
+            for column in new.columns:
+                if column.source is None and in_place.needs_empty_table(column):
+                    raise NeedsRebuildError(f"compute the values of the new column {column.name}")
+        with self._catalog.savepoint(), self._aside.undone_by_error():
+            for step in steps:
+                self._take(step)
+            # SQLite edits the stored text itself, and comments or unusual clauses can mislead it.
+            found = self._catalog.definition(self._name) if steps else None
+            if found is not None and not found.is_like(result):
+                raise NeedsRebuildError("make exactly this change")
+
+    def _take(self, step: Step) -> None:
+        try:
+            self._alter(step.sql)
+        except DBAPIError as error:
+            if isinstance(error, IntegrityError) and step.violation:
+                table = self._catalog.qualified(self._name)
+                if self._catalog.rows(f"SELECT 1 FROM {table} WHERE {step.violation} LIMIT 1"):  # noqa: S608
+                    hint = f"rows of {self._name} break the new constraint; change them first"
+                    found = dqlite_dbapi.IntegrityError(
+                        step.failure, code=getattr(error.orig, "code", None), hint=hint
+                    )
+                    raise IntegrityError(error.statement, None, found) from None
+                # Unlike the CHECK of a table, ADD CHECK also refuses rows for which it is NULL.
+                raise NeedsRebuildError("add a CHECK that is NULL for some rows") from error
+            is_final = (
+                self._is_assumed
+                or self._recreate == "never"
+                or message_of(error).startswith(_FINAL)
+            )
+            if is_final or not is_refusal(error.orig):
+                raise
+            raise NeedsRebuildError(f"do it ({message_of(error)})") from error
+
+    @property
+    def _version(self) -> tuple[int, ...]:
+        """The version of SQLite to write statements for."""
+        if not self._impl.as_sql:
+            return tuple(map(int, self._impl.dialect.server_version_info or ()))
+        # With the whole table at hand, a script need not rely on the newest SQLite.
+        return in_place.ALTERS_CONSTRAINTS if self._is_assumed else in_place.DROPS_COLUMNS
+
+    def _allow_recreation(self) -> None:
+        if self._options is None:
+            return
+        has_copy = self._options.copy_from is not None
+        if self._impl.as_sql and has_copy:
+            self._impl.recreated.allow_all_of(self._name)
+        kept = self._catalog.objects("index", "trigger", table=self._name)
+        self._impl.recreated.allow(
+            (found.kind, found.name)
+            for found in kept
+            if found.kind == "trigger" or has_copy or Index(found.name, found.sql).has_expression
+        )
+
+
+def _warn_of_unused(options: BatchOperationsImpl) -> None:
+    names = ("table_args", "table_kwargs", "reflect_args", "partial_reordering")
+    unused = [name for name in names if getattr(options, name)]
+    if unused:
+        _log.warning(
+            'the batch of %s ignores %s, as in Alembic: pass recreate="always"',
+            options.table_name,
+            ", ".join(unused),
+        )

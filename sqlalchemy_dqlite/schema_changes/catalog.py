@@ -1,0 +1,123 @@
+"""Reads what a database has stored about a table, and sends statements that change it."""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from sqlalchemy.engine import Connection
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.schema import ExecutableDDLElement
+
+from dqlite_dbapi.sql import quoted
+
+from .definition import Definition, Index
+from .text import literal
+
+_HEAD = re.compile(r"CREATE (?:UNIQUE )?(?:INDEX|TRIGGER|VIEW) ")
+
+
+class Verbatim(ExecutableDDLElement):
+    """A statement that is sent as it is; `text()` takes `:name` in a string for a parameter."""
+
+    def __init__(self, sql: str) -> None:
+        self.sql = sql
+
+
+@compiles(Verbatim)
+def _compile(element: Verbatim, compiler: Any, **kw: Any) -> str:
+    return element.sql
+
+
+class Stored(NamedTuple):
+    """A row of `sqlite_master`."""
+
+    kind: str
+    name: str
+    table: str
+    sql: str
+
+
+class Catalog:
+    """One schema of a database. Without a connection, statements go into an offline script."""
+
+    def __init__(
+        self, connection: Connection | None, send: Callable[[Any], Any], schema: str | None
+    ) -> None:
+        self.connection = connection
+        self.schema = schema
+        self._send = send
+        self._prefix = f"{quoted(schema)}." if schema else ""
+
+    def qualified(self, name: str) -> str:
+        """Quote the name of an object of this schema."""
+        return self._prefix + quoted(name)
+
+    def execute(self, sql: str) -> None:
+        """Send a statement."""
+        self._send(Verbatim(sql))
+
+    def rows(self, sql: str) -> list[Any]:
+        """Return the rows of a query; none offline."""
+        if self.connection is None:
+            return []
+        return [tuple(row) for row in self.connection.exec_driver_sql(sql)]
+
+    def objects(self, *kinds: str, table: str | None = None) -> list[Stored]:
+        """Return the objects of some kinds, or those of one table, in the order of creation."""
+        where = f"sql IS NOT NULL AND type IN ({', '.join(map(literal, kinds))})"
+        if table is not None:
+            where += f" AND tbl_name = {literal(table)} COLLATE NOCASE"
+        query = f"SELECT type, name, tbl_name, sql FROM {self._prefix}sqlite_master"
+        return [Stored(*row) for row in self.rows(f"{query} WHERE {where} ORDER BY rowid")]
+
+    def definition(self, table: str) -> Definition | None:
+        """Return the stored definition of a table; None if it is missing or virtual."""
+        for found in self.objects("table", table=table):
+            if found.sql.upper().startswith("CREATE TABLE"):
+                return Definition.parse(found.name, found.sql)
+        return None
+
+    def indexes(self, table: str) -> list[Index]:
+        """Return the indexes of a table, without those of its constraints."""
+        return [Index(found.name, found.sql) for found in self.objects("index", table=table)]
+
+    def create(self, sql: str) -> None:
+        """Create an index, trigger or view from its stored text, which lacks the schema."""
+        self.execute(_HEAD.sub(lambda head: head[0] + self._prefix, sql, count=1))
+
+    def drop(self, kind: str, name: str) -> None:
+        """Drop an object."""
+        self.execute(f"DROP {kind.upper()} {self.qualified(name)}")
+
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
+        """Undo the statements of the block if it fails. Outside a transaction, this is one."""
+        if self.connection is None:
+            yield
+            return
+        self.execute("SAVEPOINT dqlite_batch")
+        try:
+            yield
+        except Exception:
+            if self.is_in_transaction:
+                self.execute("ROLLBACK TO dqlite_batch")
+                self.execute("RELEASE dqlite_batch")
+            raise
+        self.execute("RELEASE dqlite_batch")
+
+    @property
+    def is_in_transaction(self) -> bool:
+        """False after an error that has ended the transaction or the connection."""
+        if self.connection is None or self.connection.invalidated:
+            return False
+        return bool(getattr(self.connection.connection.driver_connection, "in_transaction", False))
+
+
+def message_of(error: DBAPIError) -> str:
+    """Return SQLite's own words."""
+    return str(getattr(error.orig, "message", error.orig))

@@ -1,0 +1,368 @@
+"""Applies the operations of a batch to the definition of a table. No statement is sent here."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import sqlalchemy as sa
+from alembic.util import CommandError
+from sqlalchemy.engine import Dialect
+from sqlalchemy.types import TypeEngine, to_instance
+from sqlalchemy.util import topological
+
+from dqlite_dbapi.sql import quoted
+
+from . import compiled
+from .columns import Columns, Operation, Slot
+from .definition import Clause, Column, Definition, Index, columns_of
+from .names import default_names, give_name, unique_only
+from .text import fold, items, normalized, parentheses, unquoted, with_names
+
+_log = logging.getLogger("alembic.runtime.migration.dqlite")
+_CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
+_DATES = (sa.Date, sa.DateTime, sa.Time, sa.Interval)
+
+
+class Change:
+    """What a batch makes of a table: `table` is its new definition, with the final names.
+
+    Raises `ValueError` for an unknown constraint, as Alembic does, and `CommandError` if a column
+    is dropped that another part of the table needs.
+    """
+
+    def __init__(
+        self,
+        dialect: Dialect,
+        table: Definition,
+        indexes: Sequence[Index],
+        operations: Sequence[Operation],
+    ) -> None:
+        self._dialect = dialect
+        self._operations = operations
+        self.columns = Columns(table.name, [column.name for column in table.columns], operations)
+        self._indexes = {fold(index.name): index for index in indexes}
+        #: Each with whether it may be missing, or may exist already.
+        self.dropped_indexes: list[tuple[str, bool]] = []
+        self.new_indexes: list[tuple[Index, bool]] = []
+        self._added: list[Clause] = []
+        self._new_key: list[Column] = []
+        self._order: list[tuple[Column, Column]] = []
+
+        # A column that is to be dropped gives up its name at once, since another one may take it.
+        again = {fold(slot.name) for slot in self.columns.final if slot.is_new}
+        self._names = {
+            slot: f"{slot.key} (dropped {number})" if slot.is_dropped else slot.name
+            for number, slot in enumerate(self.columns.slots)
+        }
+        old = [slot for slot in self.columns.slots if not slot.is_new]
+        self._replaced = {
+            fold(self._names[slot]): slot.key
+            for slot in old
+            if slot.is_dropped and fold(slot.key) in again
+        }
+        self.table = table.renamed({fold(slot.key): self._names[slot] for slot in old})
+        self._columns = dict(zip(old, self.table.columns, strict=True))
+        self._aliases = {
+            now: default_names(table, *before)
+            for before, (now, _) in zip(table.clauses(), self.table.clauses(), strict=True)
+        }
+        for operation, slot in zip(operations, self.columns.subjects, strict=True):
+            if slot is not None:
+                getattr(self, f"_{operation.method}")(slot, operation.args[1], operation.options)
+            elif operation.method.endswith(("_constraint", "_index")):
+                getattr(self, f"_{operation.method}")(operation.args[0], operation.options)
+        self._finish()
+
+    @property
+    def renames(self) -> tuple[dict[str, str], dict[str, str]]:
+        """The columns to rename before and after all else, each as folded old name and new name.
+
+        A column that takes the name of a dropped one has a temporary name in between.
+        """
+        slots = [slot for slot in self.columns.slots if not slot.is_new]
+        taken = {fold(slot.key) for slot in slots if slot.is_dropped}
+        early, late = {}, {}
+        for number, slot in enumerate(slots):
+            if not slot.is_dropped and slot.name != slot.key:
+                early[fold(slot.key)] = slot.name
+                if fold(slot.name) in taken:
+                    early[fold(slot.key)] = f"_dqlite_new_{number}"
+                    late[f"_dqlite_new_{number}"] = slot.name
+        return early, late
+
+    def target(self) -> Definition:
+        """Return the new definition, with the names and sources between the two `renames`."""
+        early, late = self.renames
+        table = self.table.renamed({fold(final): name for name, final in late.items()})
+        for column in table.columns:
+            if column.source is not None:
+                column.source = early.get(fold(column.source), column.source)
+        return table
+
+    # -- columns
+
+    def _add_column(self, slot: Slot, item: sa.Column[Any], options: dict[str, Any]) -> None:
+        column = self._columns[slot] = compiled.column(self._dialect, item)
+        if self._names[slot] != column.name:
+            column.head = quoted(self._names[slot])
+        names, table = self.columns.outdated_names, self.table.name
+        column.clauses = [clause.renamed(names, table) for clause in column.clauses]
+        self._place(column, options.get("insert_before"), options.get("insert_after"))
+        if item.primary_key and options.get("inline_primary_key"):
+            column.put("PRIMARY", [Clause("PRIMARY KEY")])
+        elif item.primary_key and not slot.is_dropped:
+            self._new_key.append(column)
+        # Alembic sends no operation for a key that it expects in the column's definition.
+        keys = [key.constraint for key in item.foreign_keys]
+        if options.get("inline_references") and len(keys) == 1:
+            self._add_constraint(keys[0], {})
+
+    def _place(self, column: Column, before: str | None, after: str | None) -> None:
+        columns = self.table.columns
+        at = len(columns)
+        if after is not None:
+            self._order.append((self._known(after), column))
+            at = columns.index(self._known(after)) + 1
+            while at < len(columns) and columns[at].source is None:
+                at += 1
+        if before is not None:
+            self._order.append((column, self._known(before)))
+            at = columns.index(self._known(before))
+        columns.insert(at, column)
+
+    def _known(self, name: str) -> Column:
+        slot = self.columns.find(name)
+        dropped = (column for each, column in self._columns.items() if each.key == name)
+        column = self._columns.get(slot) if slot else next(dropped, None)
+        if column is None:
+            raise CommandError(f"cannot order the columns of {self.table.name}: it has no {name}")
+        return column
+
+    def reorder(self, orders: Sequence[Sequence[str]]) -> None:
+        """Order the columns as Alembic's `partial_reordering` does."""
+        pairs = list(self._order)
+        for order in orders:
+            listed = [self._known(name) for name in order]
+            pairs += [(listed[n - 1], listed[n]) for n in range(1, len(listed))]
+        columns = self.table.columns
+        self.table.columns = list(topological.sort(pairs, columns))
+
+    def _drop_column(self, slot: Slot, item: Any, options: dict[str, Any]) -> None:
+        """Wait for the end of the batch: a later operation may drop a constraint of the column."""
+
+    def _alter_column(self, slot: Slot, name: str, options: dict[str, Any]) -> None:
+        column = self._columns[slot]
+        if options.get("type_") is not None:
+            self._set_type(column, to_instance(options["type_"]), options)
+        nullable = options.get("nullable")
+        if nullable:
+            column.put("NOT NULL", [])
+        elif nullable is not None and not column.find("NOT NULL"):
+            column.put("NOT NULL", [Clause("NOT NULL")])
+        default = options.get("server_default", False)
+        if isinstance(default, sa.Computed):
+            copy = sa.Computed(default.sqltext, default.persisted)
+            column.put("AS", compiled.attributes(self._dialect, sa.Integer, copy).find("AS"))
+        elif default is not False:
+            value = default.arg if isinstance(default, sa.DefaultClause) else default
+            wanted = compiled.attributes(self._dialect, sa.Integer, server_default=value)
+            column.put("DEFAULT", wanted.find("DEFAULT"))
+
+    def _set_type(self, column: Column, kind: TypeEngine[Any], options: dict[str, Any]) -> None:
+        # The dialect declares an automatic key as INTEGER, whatever its size.
+        is_automatic = (
+            column is self.table.rowid_column and options.get("autoincrement") is not False
+        )
+        wanted = compiled.attributes(self._dialect, kind, primary_key=is_automatic)
+        if wanted.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
+            column.put("COLLATE", wanted.find("COLLATE"))
+        before = compiled.reflected_type(self._dialect, column.type)
+        is_changed = normalized(wanted.type) != normalized(column.type)
+        if isinstance(kind, sa.Enum) or (is_changed and isinstance(before, sa.Boolean)):
+            self._drop_checks_of_type(column, getattr(kind, "create_constraint", False))
+        if is_changed:
+            column.conversion = _conversion(before, kind, wanted.type).replace(
+                "{}", column.conversion
+            )
+            column.type = wanted.type
+
+    def _drop_checks_of_type(self, column: Column, is_replaced: bool) -> None:
+        """Drop `CHECK (column IN (...))` without a name, as a Boolean or an Enum has made it."""
+        for clause in list(self.table.constraints):
+            if clause.name is None and clause not in self._added and len(clause.references) == 1:
+                is_list = clause.meaning[:5] == ("check", "(", fold(column.name), "in", "(")
+                if is_list and all(token.depth > 1 for token in clause.body[5:-2]):
+                    self.table.exchange(clause)
+                    if not is_replaced:
+                        _log.warning("%s is dropped with the column's former type", clause.text)
+
+    # -- constraints
+
+    def _add_constraint(self, item: Any, options: dict[str, Any]) -> None:
+        clause = compiled.constraint(self._dialect, item)
+        if clause is not None and not self._is_of_skipped_column(item):
+            self.add(clause, is_about_keys=item._type_bound)
+
+    def _is_of_skipped_column(self, item: Any) -> bool:
+        """Whether a constraint or index comes with a column that `if_not_exists` has left out."""
+        return any(
+            operation.method == "add_column"
+            and slot is None
+            and operation.args[1].table is item.table
+            for operation, slot in zip(self._operations, self.columns.subjects, strict=True)
+        )
+
+    def add(self, clause: Clause, *, is_about_keys: bool = False) -> None:
+        """Add a constraint of the table. It replaces an older one of its name.
+
+        Lists of columns use the names from before the batch. A CHECK uses the final ones, unless
+        `is_about_keys`.
+        """
+        is_text = clause.kind == "CHECK" and not is_about_keys
+        names = self.columns.outdated_names if is_text else self.columns.final_names
+        clause = clause.renamed(names, self.table.name)
+        self.table.add(clause, beside=self._added)
+        self._added.append(clause)
+
+    def _drop_constraint(self, item: Any, options: dict[str, Any]) -> None:
+        if item._type_bound:  # of a column's former type; the table may not have it
+            self._drop_like(compiled.constraint(self._dialect, item))
+            return
+        if not item.name:
+            raise ValueError("Constraint must have a name")
+        name = fold(item.name)
+        clauses = [clause for clause, _ in self.table.clauses()]
+        found = [clause for clause in clauses if fold(clause.name or "") == name] or [
+            clause for clause in clauses if name in map(fold, self._aliases.get(clause, ()))
+        ]
+        if not found and not options.get("if_exists"):
+            raise ValueError(f"No such constraint: '{item.name}'; {self._list(clauses)}")
+        drops = [each.args[0].name for each in self._operations if each.method == "drop_constraint"]
+        if len({clause.meaning for clause in found if clause.name is None}) > drops.count(
+            item.name
+        ):
+            raise ValueError(f"'{item.name}' may mean several constraints; {self._list(found)}")
+        for clause in found[:1] if drops.count(item.name) > 1 else found:
+            self.table.exchange(clause)
+
+    def _list(self, clauses: Sequence[Clause]) -> str:
+        names = [name for c in clauses for name in self._aliases.get(c) or [c.name or ""] if name]
+        return f"those of {self.table.name} are called: {', '.join(dict.fromkeys(names)) or 'none'}"
+
+    def _drop_like(self, model: Clause | None) -> None:
+        if model is None:
+            return
+        model = model.renamed(self.columns.final_names, self.table.name)
+        for clause, _ in list(self.table.clauses("CHECK")):
+            is_namesake = model.name is not None and fold(clause.name or "") == fold(model.name)
+            if is_namesake or (clause.name is None and clause.meaning == model.meaning):
+                self.table.exchange(clause)
+
+    def store_default_names(self) -> None:
+        """Give keys without a name their default one, by which later revisions may drop them."""
+        places = dict(self.table.clauses())
+        wanted = {c: names[0] for c, names in self._aliases.items() if names and c in places}
+        for clause, name in unique_only(wanted, [c.name for c in places if c.name]).items():
+            give_name(self.table, clause, places[clause], name)
+
+    # -- indexes
+
+    def _create_index(self, item: sa.Index, options: dict[str, Any]) -> None:
+        if not self._is_of_skipped_column(item):
+            self.add_index(compiled.index(self._dialect, item), bool(options.get("if_not_exists")))
+
+    def add_index(self, index: Index, may_exist: bool) -> None:
+        """Create an index. A list of plain columns uses the names from before the batch."""
+        if not index.has_expression:
+            index = Index(index.name, with_names(index.sql, index.listed, self.columns.final_names))
+        self.new_indexes.append((index.renamed(self.columns.outdated_names), may_exist))
+
+    def _drop_index(self, item: sa.Index, options: dict[str, Any]) -> None:
+        name = str(item.name)
+        others = [pair for pair in self.new_indexes if fold(pair[0].name) != fold(name)]
+        if len(others) < len(self.new_indexes):
+            self.new_indexes = others
+        else:
+            self._indexes.pop(fold(name), None)
+            self.dropped_indexes.append((name, bool(options.get("if_exists"))))
+
+    # -- what goes with a column
+
+    def _finish(self) -> None:
+        dropped = [slot for slot in self._columns if slot.is_dropped]
+        gone = {fold(self._names[slot]): slot.key for slot in dropped}
+        self.table.columns = [c for c in self.table.columns if fold(c.name) not in gone]
+        if not self.table.columns:
+            raise CommandError(f"cannot drop all columns of {self.table.name}; drop the table")
+        for clause, column in list(self.table.clauses(*_CONSTRAINTS, "AS")):
+            used = {fold(name) for name in columns_of(clause, column)}
+            if clause.kind == "FOREIGN" and fold(clause.parent[0]) == fold(self.table.name):
+                used |= {fold(unquoted(token)) for token in clause.parent[1]}
+            if used & gone.keys():
+                self._adapt(clause, column, used, gone)
+        keys = {fold(slot.key): slot.key for slot in dropped if not slot.is_new}
+        for key in self._replaced.values():
+            del keys[fold(key)]
+        for index in self._indexes.values():
+            used = {fold(unquoted(token)) for token in index.references}
+            if used & keys.keys():
+                self._give_up(f"index {index.name}", used, keys, index.has_expression)
+                self.dropped_indexes.append((index.name, False))
+        if self._new_key and not self.table.primary_key:
+            listed = ", ".join(column.head for column in self._new_key)
+            self.table.constraints.append(Clause(f"PRIMARY KEY ({listed})", "\n\t"))
+
+    def _adapt(
+        self, clause: Clause, column: Column | None, used: set[str], gone: dict[str, str]
+    ) -> None:
+        """Change or remove a clause that uses a dropped column."""
+        if clause.kind == "PRIMARY":
+            self.table.exchange(clause, *_key_without(clause, gone))
+        elif used & gone.keys() <= self._replaced.keys():  # it now applies to the new column
+            self.table.exchange(clause, clause.renamed(self._replaced, self.table.name))
+        elif clause.kind == "AS" and column is not None:
+            self._give_up(f"computed column {column.name}", {*used, ""}, gone, False)
+        else:
+            if clause.kind == "CHECK":
+                label = f"CHECK constraint {clause.name}" if clause.name else "a CHECK constraint"
+                self._give_up(label, used, gone, clause.name is None)
+            self.table.exchange(clause)
+
+    def _give_up(self, what: str, used: set[str], gone: dict[str, str], may_go: bool) -> None:
+        """Refuse or log the loss of something that is also about columns that stay."""
+        if used <= gone.keys():
+            return
+        column = f"{self.table.name}.{gone[min(used & gone.keys())]}"
+        if not may_go:
+            raise CommandError(f"cannot drop {column}: {what} uses it. Drop that first")
+        _log.warning("%s is dropped with %s", what, column)
+
+
+def _key_without(key: Clause, gone: dict[str, str]) -> list[Clause]:
+    """The primary key without some columns; nothing if none is left."""
+    listed = items(next(parentheses(key.body)))
+    kept = [
+        key.text[item[0].start : item[-1].end]
+        for item, name in zip(listed, key.references, strict=True)
+        if fold(unquoted(name)) not in gone
+    ]
+    text = key.text[: listed[0][0].start] + ", ".join(kept) + key.text[listed[-1][-1].end :]
+    return [replace(key, text=text)] if kept else []
+
+
+def _conversion(before: TypeEngine[Any], after: TypeEngine[Any], declared: str) -> str:
+    """SQL that converts the value `{}` to another type: a CAST, as in Alembic.
+
+    Dates, times and JSON are texts. A CAST to their types would make numbers of them.
+    """
+    old, new = before._type_affinity, after._type_affinity
+    if (old, new) == (sa.DateTime, sa.Date):
+        return "substr({}, 1, 10)"
+    if (old, new) == (sa.Date, sa.DateTime):
+        return "({} || ' 00:00:00.000000')"
+    if old is new or new in (*_DATES, sa.JSON) or not declared:
+        return "{}"
+    return f"CAST({{}} AS {declared})"

@@ -1,0 +1,194 @@
+"""After a random batch, a random table is as if it had been created with the changed definition.
+
+`EXAMPLES=5000` runs more than the usual few, and `FIRST_EXAMPLE=n` begins with another seed.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections import Counter
+from contextlib import closing
+
+import pytest
+import sqlalchemy as sa
+from alembic.util import CommandError
+
+import dqlite_dbapi
+from sqlalchemy_dqlite.schema_changes.dependents import Dependents
+from tests.support.migrations import run_revisions
+from tests.support.random_tables import VALUES, Changes, Schema, quote
+
+FIRST = int(os.environ.get("FIRST_EXAMPLE", "0"))
+EXAMPLES = int(os.environ.get("EXAMPLES", "60"))
+KEYS = "WITH n(i) AS (VALUES (1) UNION SELECT i + 1 FROM n WHERE i < 30) SELECT i FROM n"
+OBJECTS = (
+    "SELECT type, name, sql FROM sqlite_master"
+    " WHERE name NOT LIKE 'sqlite%' AND name <> 'alembic_version' ORDER BY name"
+)
+ABOUT = [
+    """SELECT cid, name, type, "notnull", trim(dflt_value, '()'), pk, hidden
+    FROM pragma_table_xinfo(?)""",
+    'SELECT "table", "from", "to", on_update, on_delete FROM pragma_foreign_key_list(?)',
+    """SELECT iif(origin = 'c', i.name, origin), "unique", partial, seqno, x.name, "desc", coll
+    FROM pragma_index_list(?) AS i, pragma_index_xinfo(i.name) AS x""",
+    "SELECT wr, strict FROM pragma_table_list(?)",
+    f"SELECT type, name, name = ? FROM ({OBJECTS})",
+]
+
+
+@pytest.fixture
+def scheme():
+    return "dqlite"
+
+
+def rows(connection, sql, parameters=()):
+    """The rows of a statement, with their types and in any order; or the code of its error."""
+    try:
+        cursor = connection.execute(sql, parameters)
+        return sorted(map(repr, cursor.fetchall())) if cursor.description else cursor.rowcount
+    except dqlite_dbapi.DatabaseError as error:
+        if error.is_disconnect:
+            raise
+        return type(error).__name__
+
+
+def clear(connection):
+    connection.execute("PRAGMA foreign_keys = OFF")
+    connection.execute("BEGIN")
+    for kind, name, _ in connection.execute(OBJECTS).fetchall():
+        connection.execute(f"DROP {kind} IF EXISTS {quote(name)}")
+    connection.execute("DROP TABLE IF EXISTS alembic_version")
+
+
+def create(connection, schema):
+    for sql in schema.tables():
+        connection.execute(sql)
+    for table in ("parent", "uncle", "child"):
+        connection.execute(f"INSERT INTO {table} {KEYS}")
+
+
+def insert(schema, chance):
+    numbers = [n for n in schema.plain if chance.random() < 0.85] or schema.plain
+    listed = ", ".join(quote(schema.columns[n].name) for n in numbers)
+    sql = f"INSERT INTO {quote(schema.table)} ({listed}) VALUES ({', '.join('?' * len(numbers))})"
+    return sql, [chance.choice(VALUES) for _ in numbers]
+
+
+def fill(connection, schema):
+    """Create the schema with some rows. The last one is deleted, which AUTOINCREMENT remembers."""
+    clear(connection)
+    create(connection, schema)
+    for _ in range(6):
+        rows(connection, *insert(schema, schema.random))
+    if schema.has_rowid:
+        table = quote(schema.table)
+        ends = f"SELECT min(rowid) FROM {table} UNION SELECT max(rowid) FROM {table}"
+        connection.execute(f"DELETE FROM {table} WHERE rowid IN ({ends})")
+    for sql in schema.dependents():
+        connection.execute(sql)
+    connection.execute("COMMIT")
+
+
+def create_changed(reference, source, schema):
+    """Create the changed schema, with the rows of `source`; False if they do not fit."""
+    copied = {quote(c.name): c.value for c in schema.columns.values() if c.value}
+    if schema.has_rowid:
+        copied = {"rowid": "rowid", **copied}
+    table, marks = quote(schema.table), ", ".join("?" * len(copied))
+    found = source.execute(f"SELECT {', '.join(copied.values())} FROM {table}").fetchall()
+    clear(reference)
+    create(reference, schema)
+    sql = f"INSERT OR ABORT INTO {table} ({', '.join(copied)}) VALUES ({marks})"
+    fits = all(rows(reference, sql, row) == 1 for row in found)
+    if any("AUTOINCREMENT" in (part.inline or "") for part in schema.parts):
+        reference.execute("DELETE FROM sqlite_sequence")
+        for row in source.execute("SELECT * FROM sqlite_sequence").fetchall():
+            reference.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", row)
+    for sql in schema.dependents():
+        reference.execute(sql)
+    reference.execute("COMMIT")
+    return fits
+
+
+def behaviour(connection, schema, seed):
+    """What the database says about itself, and what it does with some writes."""
+    chance, table = random.Random(seed), quote(schema.table)
+    contents = [
+        f"SELECT {'rowid, ' * schema.has_rowid}* FROM {table}",
+        "SELECT * FROM log",
+        "SELECT count(*) FROM child",
+        *(f"SELECT * FROM {part.name}" for part in schema.parts if part.kind == "VIEW"),
+    ]
+    seen = [connection.execute(sql, (schema.table,)).fetchall() for sql in ABOUT]
+    seen = [sorted(found, key=repr) for found in seen]
+    seen += [rows(connection, sql) for sql in ["PRAGMA integrity_check", *contents]]
+    seen.append(rows(connection, 'SELECT "table", "to" FROM pragma_foreign_key_list(\'child\')'))
+    connection.execute("PRAGMA foreign_keys = ON")
+    connection.execute("BEGIN")
+    seen += [rows(connection, *insert(schema, chance)) for _ in range(8)]
+    for number in schema.plain:
+        name = quote(schema.columns[number].name)
+        for value in (chance.choice([5, 8, 13, 9, None, "X)", "long text"]), "ab"):
+            where = f"{name} = (SELECT max({name}) FROM {table})"
+            seen.append(rows(connection, f"UPDATE {table} SET {name} = ? WHERE {where}", (value,)))
+        seen.append(rows(connection, f"SELECT count(*) FROM {table} WHERE {name} IN ('AB', 'ab ')"))
+    for sql in ("parent WHERE id % 2", "uncle WHERE id % 3"):
+        seen.append(rows(connection, f"DELETE FROM {sql}"))
+    seen += [rows(connection, sql) for sql in [*contents, f"DELETE FROM {table}", *contents]]
+    connection.execute("ROLLBACK")
+    return seen
+
+
+def try_example(seed, db, subject, reference):
+    """Return what became of the table: "refused", "rebuilt" or "altered"."""
+    schema = Schema(seed)
+    table = quote(schema.table)
+    fill(subject, schema)
+    changes = Changes(schema)
+    is_possible = not changes.is_impossible and create_changed(reference, subject, schema)
+    state = [OBJECTS, f"SELECT * FROM {table}", "SELECT * FROM log"]
+    before = [rows(subject, sql) for sql in state]
+
+    def upgrade(op):
+        dependents = Dependents(lambda sql: op.get_bind().connection.execute(sql).fetchall())
+        with op.batch_alter_table(schema.table, recreate=changes.recreate) as batch:
+            for call in changes.calls:
+                call(batch)
+        dependents.check()
+
+    place = "SELECT rootpage, sql FROM sqlite_master WHERE name = ?"
+    page, _ = subject.execute(place, (schema.table,)).fetchone()
+    with db.connect() as connection:
+        if not is_possible:
+            with pytest.raises((CommandError, sa.exc.IntegrityError, sa.exc.OperationalError)):
+                run_revisions(connection, [upgrade])
+            assert [rows(subject, sql) for sql in state] == before
+            return "refused"
+        run_revisions(connection, [upgrade])
+    assert behaviour(subject, schema, seed) == behaviour(reference, schema, seed)
+    new_page, sql = subject.execute(place, (schema.table,)).fetchone()
+    if new_page == page:
+        return "altered"
+    assert all(column.comment.strip() in sql for column in schema.columns.values())
+    return "rebuilt"
+
+
+@pytest.mark.timeout(max(120, EXAMPLES))
+def test_a_batch_changes_what_it_names_and_nothing_else(db, cluster, database):
+    outcomes = Counter()
+    subject, reference = (
+        dqlite_dbapi.connect(cluster.addresses, name, autocommit=True)
+        for name in (database, f"{database}_reference")
+    )
+    with closing(subject), closing(reference):
+        for seed in range(FIRST, FIRST + EXAMPLES):
+            try:
+                outcomes[try_example(seed, db, subject, reference)] += 1
+            except BaseException:
+                print(f"FIRST_EXAMPLE={seed} EXAMPLES=1")
+                raise
+    print(dict(outcomes))
+    # An example is refused only if its changed definition is impossible; most must not be.
+    assert min(outcomes["altered"], outcomes["rebuilt"]) >= EXAMPLES // 5
+    assert EXAMPLES // 50 <= outcomes["refused"] <= (EXAMPLES + 2) // 3
