@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
 
-import dqlite_dbapi
+from dqlite_dbapi import errors
 
 from . import arguments, in_place
 from .assumed import assumed
@@ -198,7 +198,7 @@ class Batch:
                 table = self._catalog.qualified(self._name)
                 if self._catalog.rows(f"SELECT 1 FROM {table} WHERE {step.violation} LIMIT 1"):  # noqa: S608
                     hint = f"rows of {self._name} break the new constraint; change them first"
-                    found = dqlite_dbapi.IntegrityError(
+                    found = errors.IntegrityError(
                         step.failure, code=getattr(error.orig, "code", None), hint=hint
                     )
                     raise IntegrityError(error.statement, None, found) from None

@@ -263,7 +263,7 @@ class Change:
 
     def store_default_names(self) -> None:
         """Give keys without a name their default one, by which later revisions may drop them."""
-        places = dict(self.table.clauses())
+        places = dict(self.table.clauses("FOREIGN", "UNIQUE"))
         wanted = {c: names[0] for c, names in self._aliases.items() if names and c in places}
         for clause, name in unique_only(wanted, [c.name for c in places if c.name]).items():
             give_name(self.table, clause, places[clause], name)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy.exc import OperationalError
 
-import dqlite_dbapi
+from dqlite_dbapi import errors
 
 from .text import fold
 
@@ -98,5 +98,5 @@ class Columns:
         return slot
 
     def _error(self, message: str) -> OperationalError:
-        error = dqlite_dbapi.OperationalError(message)
+        error = errors.OperationalError(message)
         return OperationalError(f"ALTER TABLE {self._table}", None, error)

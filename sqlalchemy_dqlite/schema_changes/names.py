@@ -14,11 +14,11 @@ from dqlite_dbapi.sql import quoted
 from .definition import Clause, Column, Definition, columns_of
 from .text import fold, unquoted
 
-_PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq"}
+_PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq", "CHECK": "ck", "PRIMARY": "pk"}
 
 
 def default_name(kind: str, table: str, columns: Iterable[str], parent: str | None = None) -> str:
-    """Return the name that autogenerate gives to a FOREIGN or UNIQUE constraint.
+    """Return the name for a constraint that has none; autogenerate gives it to keys.
 
     `parent` tells apart several foreign keys of the same columns.
     """
@@ -29,8 +29,8 @@ def default_names(table: Definition, clause: Clause, column: Column | None) -> l
     """Return the names under which a constraint without one can be dropped, the usual one first."""
     if clause.name is not None or clause.kind not in _PREFIXES:
         return []
-    columns = [(table.column(name) or column) for name in columns_of(clause, column)]
-    names = [each.name for each in columns if each is not None]
+    columns = [] if clause.kind == "PRIMARY" else map(table.column, columns_of(clause, column))
+    names = list(dict.fromkeys(each.name for each in columns if each is not None))
     parents = [None, clause.parent[0]] if clause.kind == "FOREIGN" else [None]
     return [default_name(clause.kind, table.name, names, parent) for parent in parents]
 
