@@ -59,9 +59,11 @@ class DqliteImpl(SchemaImpl):
 
     def before_rebuild(self, table: str) -> None:
         """Raise `CommandError` if dropping the old table would delete or change rows of others."""
+        assert self.connection is not None  # noqa: S101 - offline runs do not get here
         self._supervise()
-        run = self._driver.run
-        if not self._driver.raw.has_written or run("PRAGMA foreign_keys") != [(1,)]:
+        driver = DriverConnection(self.connection)
+        run = driver.run
+        if not driver.raw.has_written or run("PRAGMA foreign_keys") != [(1,)]:
             return  # keys are off, or the next write switches them off
         children = [
             name

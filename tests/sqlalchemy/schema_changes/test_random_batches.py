@@ -15,7 +15,6 @@ import sqlalchemy as sa
 from alembic.util import CommandError
 
 import dqlite_dbapi
-from sqlalchemy_dqlite.schema_changes.dependents import Dependents
 from tests.support.migrations import run_revisions
 from tests.support.random_tables import VALUES, Changes, Schema, quote
 
@@ -151,11 +150,9 @@ def try_example(seed, db, subject, reference):
     before = [rows(subject, sql) for sql in state]
 
     def upgrade(op):
-        dependents = Dependents(lambda sql: op.get_bind().connection.execute(sql).fetchall())
         with op.batch_alter_table(schema.table, recreate=changes.recreate) as batch:
             for call in changes.calls:
                 call(batch)
-        dependents.check()
 
     place = "SELECT rootpage, sql FROM sqlite_master WHERE name = ?"
     page, _ = subject.execute(place, (schema.table,)).fetchone()
