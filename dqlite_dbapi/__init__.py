@@ -45,7 +45,7 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, Event, Options
 from dqlite_dbapi.options import parse as parse_options
 from dqlite_dbapi.pool import ConnectionPool
-from dqlite_dbapi.retry import begin_transaction, run_transaction, was_applied
+from dqlite_dbapi.retry import begin_transaction, commit_transaction, run_transaction, was_applied
 from dqlite_dbapi.rowfactory import (
     Row,
     RowFactory,
@@ -151,6 +151,7 @@ __all__ = [
     "apilevel",
     "begin_transaction",
     "class_row",
+    "commit_transaction",
     "connect",
     "dataclass_row",
     "dict_row",

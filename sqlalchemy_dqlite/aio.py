@@ -166,15 +166,8 @@ class AsyncDqliteDialect(DqliteDialectBase):
         """Close the connection of a cancelled task, without waiting."""
         dbapi_connection.terminate()
 
-    def _begin_with_token(self, driver: Any, begin: str) -> str:
-        connection = driver.driver_connection
-        token: str = await_(dqlite_dbapi.aio.begin_transaction(connection, begin=begin))
-        return token
-
-    def _was_applied(self, driver: Any, token: str, deadline: float) -> bool:
-        connection = driver.driver_connection
-        applied: bool = await_(dqlite_dbapi.aio.was_applied(connection, token, deadline=deadline))
-        return applied
+    def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
+        await_(getattr(dqlite_dbapi.aio, function)(driver.driver_connection, **options))
 
 
 class SqliteAioDqliteDialect(SqliteHabits, AsyncDqliteDialect):

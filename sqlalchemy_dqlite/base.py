@@ -22,8 +22,8 @@ from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
 from sqlalchemy.types import TIMESTAMP, DateTime
 
-from dqlite_dbapi import CommitUnknown, ConnectionLost, Interrupted, ProgrammingError
 from dqlite_dbapi import Error as DriverError
+from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.options import FROM_COPIES
 from dqlite_dbapi.sql import split
 
@@ -220,17 +220,10 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         elif driver.autocommit:
             return
         if has_token:
-            settings.token = self._begin_with_token(driver, settings.begin_mode or "immediate")
+            self._call_driver("begin_transaction", driver, begin=settings.begin_mode or "immediate")
         else:
             mode = "deferred" if settings.read_only else settings.begin_mode
             driver.execute(f"BEGIN {mode}").close()
-
-    def do_rollback(self, dbapi_connection: Any) -> None:
-        """Roll back; nothing is sent if no transaction is open."""
-        settings = self._settings.get(driver_connection(dbapi_connection))
-        if settings is not None:
-            settings.token = None
-        super().do_rollback(dbapi_connection)  # type: ignore[no-untyped-call]
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit. If the answer is lost and the transaction has a token, find out what happened.
@@ -239,35 +232,13 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         """
         driver = driver_connection(dbapi_connection)
         settings = self._settings.get(driver)
-        if settings is None or settings.token is None:
+        if settings is None or not (settings.begin_mode or settings.settle_timeout):
             driver.commit()
-            return
-        token, settings.token = settings.token, None
-        try:
-            driver.commit()
-        except CommitUnknown as unknown:
-            unknown.token = token
-            # The program itself cancelled the COMMIT, so it does not want to wait any longer.
-            if _is_cancelled(unknown):
-                raise
-            if not self._was_applied(driver, token, settings.settle_timeout or 0):
-                raise ConnectionLost(
-                    "the answer to COMMIT was lost, and nothing was applied",
-                    address=unknown.address,
-                ) from unknown
-        except Exception:
-            raise
-        except BaseException as interruption:
-            # Ctrl-C or a cancelled task: the caller finds the token in the exception's cause.
-            unsettled = CommitUnknown("the COMMIT was interrupted, and may have been applied")
-            unsettled.token = token
-            interruption.__cause__ = unsettled
-            raise
+        else:
+            self._call_driver("commit_transaction", driver, deadline=settings.settle_timeout or 0)
 
-    def _begin_with_token(self, driver: Any, begin: str) -> str:
-        raise NotImplementedError
-
-    def _was_applied(self, driver: Any, token: str, deadline: float) -> bool:
+    def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
+        """Call a function of `dqlite_dbapi`, or its asyncio version, with a connection."""
         raise NotImplementedError
 
     # -- execution
@@ -351,8 +322,3 @@ def _execute_with_consistency(
         cursor.execute(statement, parameters, consistency=consistency)
     finally:
         connection.staleness = before
-
-
-def _is_cancelled(error: BaseException) -> bool:
-    """Return whether the program itself cancelled the COMMIT."""
-    return any(isinstance(e, Interrupted) for e in (error.__cause__, error.__context__))

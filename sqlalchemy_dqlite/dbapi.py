@@ -32,11 +32,8 @@ class DqliteDialect(DqliteDialectBase):
         """Return QueuePool, which hands each connection to one thread at a time."""
         return QueuePool
 
-    def _begin_with_token(self, driver: Any, begin: str) -> str:
-        return dqlite_dbapi.begin_transaction(driver, begin=begin)
-
-    def _was_applied(self, driver: Any, token: str, deadline: float) -> bool:
-        return dqlite_dbapi.was_applied(driver, token, deadline=deadline)
+    def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
+        getattr(dqlite_dbapi, function)(driver, **options)
 
 
 class SqliteDqliteDialect(SqliteHabits, DqliteDialect):

@@ -33,8 +33,6 @@ class TransactionSettings:
     query_only: bool = False
     #: Seconds to find out whether a lost COMMIT was applied; None without `dqlite_exactly_once`.
     settle_timeout: float | None = None
-    #: Token of the open transaction, by which a lost COMMIT is settled.
-    token: str | None = None
 
     def send_read_only(self, dbapi_connection: Any) -> None:
         """Have the server refuse writes, or allow them again, if that has changed."""

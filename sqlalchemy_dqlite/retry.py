@@ -13,15 +13,19 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, overload
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.util import greenlet_spawn
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi.protocol.backoff import Retries, draw
+
+from .attempt import Attempt
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import (
         AsyncConnection,
         AsyncEngine,
         AsyncSession,
+        async_scoped_session,
         async_sessionmaker,
     )
     from typing_extensions import Unpack
@@ -45,13 +49,11 @@ class RetryOptions(TypedDict, total=False):
 class RetryState:
     """One call of `run_transaction`: its options, the failures so far and the time that is left."""
 
-    bind: Any
     retries: int | None = None
     deadline: float = 60.0
     exactly_once: bool = True
     begin: str = "immediate"
     on_retry: OnRetry | None = None
-    _controls: bool = field(init=False)
     _repeats: Retries = field(init=False)
 
     def __post_init__(self) -> None:
@@ -59,31 +61,23 @@ class RetryState:
             raise ArgumentError(f"retries is {self.retries}; it must be 0 or more")
         if self.deadline <= 0:
             raise ArgumentError(f"deadline is {self.deadline:g} s; it must be above 0")
-        self._controls = getattr(self.bind.dialect, "is_dqlite", False)
-        # Test suites bind sessions to a connection whose transaction they roll back in the end. An
-        # AUTOCOMMIT connection keeps its mode, since its owner would not commit later writes.
-        if self._controls and isinstance(self.bind, Connection):
-            is_autocommit = self.bind.get_isolation_level() == "AUTOCOMMIT"
-            self._controls = not (is_autocommit or self.bind.in_transaction())
         end = time.monotonic() + self.deadline
         self._repeats = Retries(end, time.monotonic, draw, self.retries)
 
-    def execution_options(self) -> dict[str, Any]:
-        """Execution options for the connection of the next attempt.
+    def attempt(self) -> Attempt:
+        """Start the next attempt."""
+        return Attempt(self._execution_options, exactly_once=self.exactly_once)
 
-        None on another database, or if the transaction is part of one that is open already.
-        """
-        if not self._controls:
-            return {}
+    def _execution_options(self) -> dict[str, Any]:
         # An engine with AUTOCOMMIT would otherwise commit each statement by itself.
         options: dict[str, Any] = {"isolation_level": "SERIALIZABLE", "dqlite_begin": self.begin}
         if self.exactly_once:
             options["dqlite_exactly_once"] = max(self._repeats.deadline - time.monotonic(), 0.001)
         return options
 
-    def pause(self, error: DBAPIError) -> float | None:
+    def pause(self, attempt: Attempt, error: DBAPIError) -> float | None:
         """Seconds to wait before the next attempt; None if the caller has to get `error`."""
-        if not (self._controls and isinstance(error.orig, DriverError)):
+        if not (attempt.may_repeat and isinstance(error.orig, DriverError)):
             return None
         seconds = self._repeats.pause(error.orig)
         if seconds is not None and self.on_retry is not None:
@@ -109,7 +103,7 @@ def run_transaction(
 ) -> Awaitable[T]: ...
 @overload
 def run_transaction(
-    target: async_sessionmaker[Any],
+    target: async_sessionmaker[Any] | async_scoped_session[Any],
     function: Callable[[AsyncSession], Awaitable[T]],
     **options: Unpack[RetryOptions],
 ) -> Awaitable[T]: ...
@@ -131,6 +125,11 @@ def run_transaction(
     as `dqlite_dbapi.run_transaction` does. If that fails within the deadline, the error's `orig` is
     a `CommitUnknown` with the transaction's `token`. `exactly_once=False` raises it at once.
 
+    A session may have several binds. Those of one database share a connection. The function may
+    read several databases, but write only one: else all is rolled back, and `InvalidRequestError`
+    is raised (not with `exactly_once=False`). It never runs again after one of its connections has
+    committed.
+
     On another database than dqlite the function runs once, in a plain transaction. It also runs
     once if the sessionmaker is bound to a connection with an open transaction, which then decides
     whether the work is applied, or to an AUTOCOMMIT connection, which commits each statement.
@@ -138,43 +137,66 @@ def run_transaction(
     if isinstance(target, scoped_session):
         target = target.session_factory
     if isinstance(target, Engine | sessionmaker):
-        return _run(target, function, RetryState(_bind_of(target), **options))
+        return _run(target, function, RetryState(**options))
     # Imported here, so that `import sqlalchemy_dqlite` does not load SQLAlchemy's asyncio support.
-    from sqlalchemy.ext.asyncio import AsyncEngine, async_sessionmaker
+    from sqlalchemy.ext.asyncio import AsyncEngine, async_scoped_session, async_sessionmaker
 
+    if isinstance(target, async_scoped_session):
+        target = target.session_factory
     if isinstance(target, AsyncEngine | async_sessionmaker):
-        return _run_async(target, function, RetryState(_bind_of(target), **options))
+        return _run_async(target, function, RetryState(**options))
     raise ArgumentError(f"{target!r} is neither an engine nor a sessionmaker")
 
 
-def _bind_of(target: Any) -> Any:
-    """The engine itself, or the engine or connection that a sessionmaker's sessions use."""
-    return target if hasattr(target, "dialect") else target().get_bind()
-
-
 def _run(target: Any, function: Callable[[Any], T], state: RetryState) -> T:
-    attempt = _with_connection if isinstance(target, Engine) else _with_session
+    run = _with_connection if isinstance(target, Engine) else _with_session
     while True:
+        attempt = state.attempt()
         try:
-            return attempt(target, function, state)
+            try:
+                return run(target, function, attempt)
+            finally:
+                attempt.end()
         except DBAPIError as error:
-            pause = state.pause(error)
+            pause = state.pause(attempt, error)
             if pause is None:
                 raise
         time.sleep(pause)
 
 
-def _with_connection(engine: Engine, function: Callable[[Any], T], state: RetryState) -> T:
-    with engine.connect() as connection:
-        connection.execution_options(**state.execution_options())
-        with connection.begin():
-            return function(connection)
+def _with_connection(engine: Engine, function: Callable[[Any], T], attempt: Attempt) -> T:
+    connection = attempt.connect(engine)
+    with connection.begin():
+        return function(connection)
 
 
-def _with_session(maker: sessionmaker[S], function: Callable[[S], T], state: RetryState) -> T:
-    with maker() as session, session.begin():
-        session.connection(execution_options=state.execution_options())
-        return function(session)
+def _with_session(maker: sessionmaker[S], function: Callable[[S], T], attempt: Attempt) -> T:
+    with maker() as session:
+        attempt.watch(session)
+        with session.begin():
+            _connect_default_bind(session)
+            result = function(session)
+            _require_intact(session)
+            return result
+
+
+def _connect_default_bind(session: Session) -> None:
+    """Wait for other writers before the function runs; other binds connect when they are used."""
+    try:
+        bind = session.get_bind()
+    except Exception:  # it has none; each class of routing sessions says that in its own way
+        return
+    session.connection(bind_arguments={"bind": bind})
+
+
+def _require_intact(session: Session) -> None:
+    """Raise `PendingRollbackError` if the function has caught the error of a flush.
+
+    That has rolled the transaction back, and `with session.begin()` would end without an error.
+    """
+    transaction = session.get_transaction()
+    if transaction is not None and not transaction.is_active:
+        transaction.commit()
 
 
 # -- the same for asyncio
@@ -183,31 +205,40 @@ def _with_session(maker: sessionmaker[S], function: Callable[[S], T], state: Ret
 async def _run_async(target: Any, function: Callable[[Any], Awaitable[T]], state: RetryState) -> T:
     from asyncio import sleep
 
-    attempt = _with_async_connection if hasattr(target, "connect") else _with_async_session
+    run = _with_async_connection if hasattr(target, "connect") else _with_async_session
     while True:
+        attempt = state.attempt()
         try:
-            return await attempt(target, function, state)
+            try:
+                return await run(target, function, attempt)
+            finally:
+                await greenlet_spawn(attempt.end)
         except DBAPIError as error:
-            pause = state.pause(error)
+            pause = state.pause(attempt, error)
             if pause is None:
                 raise
         await sleep(pause)
 
 
 async def _with_async_connection(
-    engine: AsyncEngine, function: Callable[[AsyncConnection], Awaitable[T]], state: RetryState
+    engine: AsyncEngine, function: Callable[[AsyncConnection], Awaitable[T]], attempt: Attempt
 ) -> T:
-    async with engine.connect() as connection:
-        await connection.execution_options(**state.execution_options())
-        async with connection.begin():
-            return await function(connection)
+    from sqlalchemy.ext.asyncio import AsyncConnection
+
+    connection = AsyncConnection(engine, await greenlet_spawn(attempt.connect, engine.sync_engine))
+    async with connection.begin():
+        return await function(connection)
 
 
 async def _with_async_session(
     maker: async_sessionmaker[Any],
     function: Callable[[AsyncSession], Awaitable[T]],
-    state: RetryState,
+    attempt: Attempt,
 ) -> T:
-    async with maker() as session, session.begin():
-        await session.connection(execution_options=state.execution_options())
-        return await function(session)
+    async with maker() as session:
+        attempt.watch(session.sync_session)
+        async with session.begin():
+            await session.run_sync(_connect_default_bind)
+            result = await function(session)
+            await session.run_sync(_require_intact)
+            return result

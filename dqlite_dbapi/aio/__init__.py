@@ -6,7 +6,12 @@ from dqlite_dbapi.aio.cluster import AsyncClient, AsyncWatch
 from dqlite_dbapi.aio.connection import AsyncConnection, connect
 from dqlite_dbapi.aio.cursor import AsyncCursor
 from dqlite_dbapi.aio.pool import AsyncConnectionPool
-from dqlite_dbapi.aio.retry import begin_transaction, run_transaction, was_applied
+from dqlite_dbapi.aio.retry import (
+    begin_transaction,
+    commit_transaction,
+    run_transaction,
+    was_applied,
+)
 
 __all__ = [
     "AsyncClient",
@@ -15,6 +20,7 @@ __all__ = [
     "AsyncCursor",
     "AsyncWatch",
     "begin_transaction",
+    "commit_transaction",
     "connect",
     "run_transaction",
     "was_applied",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum
+from typing import TYPE_CHECKING
 
 from dqlite_dbapi.errors import (
     AMBIGUOUS_CODES,
@@ -20,6 +21,9 @@ from dqlite_dbapi.errors import (
     Timeout,
 )
 from dqlite_dbapi.sql import Kind, Statement
+
+if TYPE_CHECKING:
+    from dqlite_dbapi.core.retry import TransactionToken
 
 #: Primary codes after which SQLite itself may have rolled the transaction back:
 #: ABORT, NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT (ON CONFLICT ROLLBACK, RAISE(ROLLBACK)).
@@ -67,7 +71,7 @@ class Transaction:
 
     __slots__ = (
         *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
-        *("serial", "state", "writes"),
+        *("commits_sent", "has_work", "serial", "state", "token", "writes"),
     )
 
     def __init__(self) -> None:
@@ -77,6 +81,9 @@ class Transaction:
         self.opening: Statement | None = None  #: the BEGIN or SAVEPOINT that began it
         self.savepoints: list[str] = []  #: names of the open ones, the outermost first
         self.may_have_written = False
+        self.has_work = False  #: the same, apart from its token
+        self.token: TransactionToken | None = None  #: by which a lost COMMIT is settled
+        self.commits_sent = 0  #: number of statements that may have made work durable
         self.is_committing = False  #: whether its COMMIT, or the like, was sent and not answered
         self.is_drivers = False  #: whether the program does not know of it
         self.writes = 0  #: number of statements that were not plain reads
@@ -108,21 +115,22 @@ class Transaction:
     def sending(self, statement: Statement) -> None:
         """Record that `statement`, which is not a plain read, is about to be sent."""
         self.writes += 1
+        self.commits_sent += self.commits(statement)
         if statement.kind not in _ORGANIZES:
-            self.may_have_written = True
+            self.may_have_written = self.has_work = True
 
     def succeeded(self, statement: Statement) -> None:
         """Record that the server has carried out `statement`."""
         kind = statement.kind
         if kind is Kind.BEGIN:
             self.state, self.opening = TransactionState.OPEN, statement
-            self.may_have_written = self.is_committing = False
+            self.may_have_written = self.has_work = self.is_committing = False
         elif kind in (Kind.COMMIT, Kind.ROLLBACK):
             self.ended()
         elif kind is Kind.SAVEPOINT:
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
                 self.state, self.opening = TransactionState.OPEN, statement
-                self.may_have_written = self.is_committing = False
+                self.may_have_written = self.has_work = self.is_committing = False
             self.savepoints.append(statement.target)
         elif kind is Kind.RELEASE:
             if self._releases_all(statement):
@@ -136,7 +144,8 @@ class Transaction:
         """Record that no transaction is open any more."""
         self.state, self.opening = TransactionState.IDLE, None
         self.savepoints.clear()
-        self.may_have_written = self.is_drivers = False
+        self.may_have_written = self.has_work = self.is_drivers = False
+        self.token = None
         self.serial += 1
 
     def lost(self) -> None:

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from dqlite_dbapi import Busy, CommitUnknown, ProgrammingError
+from dqlite_dbapi import Busy, CommitUnknown, ConnectionLost, ProgrammingError
 
 
 @pytest.fixture
@@ -46,6 +46,29 @@ def test_a_lost_answer_to_commit(driver, connection, proxy, mishap, applied):
         connection.commit()
     assert driver.was_applied(connection, token) is applied
     assert count(connection) == applied
+
+
+def test_commit_transaction_settles_a_lost_commit(driver, connection, proxy):
+    def write(mishap):
+        driver.begin(connection)
+        connection.execute("INSERT INTO t VALUES (1)")
+        proxy.mishaps[:] = [mishap]
+        driver.commit(connection)
+
+    write("answer")
+    with pytest.raises(ConnectionLost, match="nothing was applied"):
+        write("request")
+    assert count(connection) == 1
+
+
+def test_a_token_ends_with_its_transaction(driver, connection, proxy):
+    driver.begin(connection)
+    connection.commit()
+    connection.execute("INSERT INTO t VALUES (1)")
+    proxy.mishaps[:] = ["request"]
+    with pytest.raises(CommitUnknown) as caught:
+        driver.commit(connection)
+    assert caught.value.token is None
 
 
 def test_it_needs_a_transaction_of_its_own(driver, connection):

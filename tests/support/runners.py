@@ -57,6 +57,10 @@ class Sync:
         """Call `begin_transaction`."""
         return sync_retry.begin_transaction(connection, **options)
 
+    def commit(self, connection: Any, **options: Any) -> None:
+        """Call `commit_transaction`."""
+        sync_retry.commit_transaction(connection, **options)
+
     def was_applied(self, source: Any, token: str) -> bool:
         """Call `was_applied`."""
         return sync_retry.was_applied(source, token)
@@ -105,6 +109,10 @@ class Aio:
     def begin(self, connection: Any, **options: Any) -> str:
         """Call `begin_transaction`."""
         return self._loop.run(aio_retry.begin_transaction(self._real(connection), **options))
+
+    def commit(self, connection: Any, **options: Any) -> None:
+        """Call `commit_transaction`."""
+        self._loop.run(aio_retry.commit_transaction(self._real(connection), **options))
 
     def was_applied(self, source: Any, token: str) -> bool:
         """Call `was_applied`."""

@@ -323,3 +323,10 @@ def test_the_token_is_not_counted_as_a_change(world, member):
 
 def test_the_ddl_in_the_documentation_is_the_one_that_is_used():
     assert DDL in (DOCS / "explanation" / "exactly-once.md").read_text()
+
+
+def test_no_error_after_the_commit_repeats_the_transaction(world):
+    """A pool may fail when it takes the connection back."""
+    done = attempts(world)
+    run(done, Member(world))
+    assert done.pause(NotLeader("elsewhere")) is None

@@ -1,0 +1,263 @@
+"""One attempt of `run_transaction`: all connections that it uses, and what they have committed.
+
+Two databases cannot commit together, so an attempt may read several and write one. A database has
+one write lock, so the engines of one database share a connection: else they would wait for each
+other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from sqlalchemy import event
+from sqlalchemy.engine import Connection, Engine
+from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.orm import Session, SessionTransaction
+
+from dqlite_dbapi import Error as DriverError
+from dqlite_dbapi.sql import Kind, classify
+
+from .base import driver_connection
+
+_ORGANIZES = (Kind.BEGIN, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO, Kind.ROLLBACK)
+
+
+@dataclass(eq=False)
+class Participant:
+    """A connection of an attempt."""
+
+    connection: Connection
+    #: The driver's connection, if the attempt controls its transaction. None for another kind of
+    #: database, and for a connection whose owner decides about commits.
+    driver: Any = None
+    is_read_only: bool = False
+    has_sent_writes: bool = False  # for those without `driver`
+
+    @property
+    def has_work(self) -> bool:
+        """Whether the program may have changed something in its transaction."""
+        if self.driver is None:
+            return self.has_sent_writes
+        return bool(self.driver.executor.transaction.has_work)
+
+
+class Attempt:
+    """Controls the transaction of each connection of an attempt, and watches their commits."""
+
+    def __init__(self, options: Callable[[], dict[str, Any]], *, exactly_once: bool) -> None:
+        """`options` returns the execution options for a connection to dqlite."""
+        self._options = options
+        self._exactly_once = exactly_once
+        self._participants: list[Participant] = []
+        self._by_bind: dict[Engine | Connection, Participant] = {}
+        self._uses_dqlite = self._may_have_committed = False
+        self._known_to_session: dict[Any, Any] = {}
+        self._at_end = ExitStack()
+
+    @property
+    def may_repeat(self) -> bool:
+        """After `end`: whether the attempt has certainly committed nothing."""
+        return self._uses_dqlite and not self._may_have_committed
+
+    def end(self) -> None:
+        """Note what was committed, and close the connections that the attempt has opened."""
+        self._at_end.close()
+
+    def connect(self, engine: Engine) -> Connection:
+        """Open the only connection of an attempt without a session."""
+        connection = self._open(engine)
+        if _is_dqlite(engine):
+            connection.execution_options(**self._control(Participant(connection)))
+        return connection
+
+    def watch(self, session: Session) -> None:
+        """Provide all connections of a new session from now on, whichever binds it chooses."""
+        event.listen(session, "after_transaction_create", self._intercept)
+
+    def _intercept(self, _session: Session, transaction: SessionTransaction) -> None:
+        # Each statement and each flush gets its connection from this method. SQLAlchemy's event
+        # `after_begin` comes too late: the connection is chosen, and may wait for the lock.
+        method = partial(self._connection_for, transaction, transaction._connection_for_bind)
+        transaction._connection_for_bind = method  # type: ignore[method-assign]
+        if transaction.parent is None:
+            self._known_to_session = transaction._connections
+
+    def _connection_for(
+        self,
+        transaction: SessionTransaction,
+        original: Callable[[Connection, Any], Connection],
+        bind: Engine | Connection,
+        execution_options: Any,
+    ) -> Connection:
+        participant = self._by_bind.get(bind)
+        if participant is None:
+            participant = self._by_bind[bind] = self._participant_for(bind)
+        connection = participant.connection
+        is_new = transaction.parent is None and connection not in self._known_to_session
+        if is_new and participant.driver is not None:
+            execution_options = {**(execution_options or {}), **self._control(participant)}
+        return original(connection, execution_options)
+
+    def _open(self, engine: Engine) -> Connection:
+        self._uses_dqlite |= _is_dqlite(engine)
+        connection = self._at_end.enter_context(engine.connect())
+        connection.commit()  # what listeners of `engine_connect` have begun
+        return connection
+
+    def _control(self, participant: Participant) -> dict[str, Any]:
+        """Start to count a connection's commits, and return its execution options."""
+        participant.driver = driver_connection(participant.connection.connection)
+        transaction = participant.driver.executor.transaction
+        before = transaction.commits_sent
+
+        # The driver counts, since SQLAlchemy does not see a COMMIT that is sent as a statement.
+        @self._at_end.callback
+        def count() -> None:
+            self._may_have_committed |= transaction.commits_sent != before
+
+        read_only = {"dqlite_read_only": True} if participant.is_read_only else {}
+        return {**self._options(), **read_only}
+
+    # -- which connection serves a bind
+
+    def _participant_for(self, bind: Engine | Connection) -> Participant:
+        """Return the participant that serves `bind`, which the session has not used before."""
+        if not _is_dqlite(bind) or (isinstance(bind, Connection) and _has_owner(bind)):
+            return self._add_uncontrolled(bind)
+        is_read_only = bool(bind.get_execution_options().get("dqlite_read_only"))
+        writers = [each for each in self._participants if each.driver and not each.is_read_only]
+        rivals = [] if is_read_only else writers
+        for other in rivals:  # before it connects: the pool may have only one connection
+            if other.connection.engine.pool is bind.engine.pool and _translate_alike(bind, other):
+                return other
+        connection = self._borrow(bind) if isinstance(bind, Connection) else self._open(bind)
+        driver = driver_connection(connection.connection)
+        participant = Participant(connection, driver, is_read_only)
+        for other in rivals:
+            if _is_same_database(driver, other.driver):
+                # PRAGMAs such as `foreign_keys` must hold for what the bind writes.
+                has_same_pragmas = driver.executor.kept == other.driver.executor.kept
+                if has_same_pragmas and _translate_alike(bind, other):
+                    return other
+                participant.is_read_only = True
+                self._listen(connection, "before_cursor_execute", _refuse_writes)
+        return self._add(participant)
+
+    def _borrow(self, connection: Connection) -> Connection:
+        """Use a connection of the program, whose later transactions begin as before."""
+        self._uses_dqlite = True
+        dialect: Any = connection.dialect
+        settings = dialect.transaction_settings(driver_connection(connection.connection))
+        for name in ("begin_mode", "read_only", "settle_timeout"):
+            self._at_end.callback(setattr, settings, name, getattr(settings, name))
+        return connection
+
+    def _add_uncontrolled(self, bind: Engine | Connection) -> Participant:
+        connection = bind if isinstance(bind, Connection) else self._open(bind)
+        participant = Participant(connection)
+        self._may_have_committed |= _is_dqlite(bind)  # its owner has to repeat the work
+
+        def note_write(_connection: Connection, _cursor: Any, statement: str, *_: Any) -> None:
+            if not participant.has_sent_writes and _is_write(statement):
+                self._require_one_writer(participant)
+                # It may commit each statement.
+                participant.has_sent_writes = self._may_have_committed = True
+
+        self._listen(connection, "before_cursor_execute", note_write)
+        return self._add(participant)
+
+    def _add(self, participant: Participant) -> Participant:
+        connection = participant.connection
+        self._participants.append(participant)
+        self._by_bind[connection] = participant
+        self._by_bind.setdefault(connection.engine, participant)
+        self._listen(connection, "commit", self._before_commit)
+        return participant
+
+    def _listen(self, connection: Connection, name: str, listener: Callable[..., None]) -> None:
+        event.listen(connection, name, listener)
+        self._at_end.callback(event.remove, connection, name, listener)
+
+    # -- commits
+
+    def _before_commit(self, connection: Connection) -> None:
+        """Leave one COMMIT that matters. The session has flushed, and commits in any order."""
+        try:
+            writers = self._require_one_writer()
+        except InvalidRequestError:
+            # After this event has failed, SQLAlchemy rolls back only the other connections.
+            connection.dialect.do_rollback(connection.connection)
+            raise
+        committing, needed = self._by_bind[connection], writers or self._participants[:1]
+        # The COMMIT of a mere token could fail after the work was applied, or prevent a repetition.
+        for each in self._participants:
+            if each.driver is not None and each not in needed:
+                with suppress(DriverError):
+                    each.driver.rollback()
+        if committing.driver is None:
+            self._may_have_committed = True  # in another kind of database a SELECT may have effects
+        elif committing not in needed:
+            # Else the session rolls it back if a later COMMIT fails, and warns that it has ended.
+            for key in (connection, connection.engine):
+                self._known_to_session.pop(key, None)
+
+    def _require_one_writer(self, about_to_write: Participant | None = None) -> list[Participant]:
+        """Return the participants that write; `InvalidRequestError` if they are too many."""
+        writers = [each for each in self._participants if each.has_work or each is about_to_write]
+        if self._exactly_once and len(writers) > 1 and any(each.driver for each in writers):
+            names = " and ".join(repr(each.connection.engine.url.database) for each in writers)
+            raise InvalidRequestError(
+                f"run_transaction cannot apply writes to several databases ({names}) exactly once,"
+                " since they commit separately. Call it once for each database, or pass"
+                " exactly_once=False to accept that only some of them may commit"
+            )
+        return writers
+
+
+def _is_dqlite(bind: Engine | Connection) -> bool:
+    return bool(getattr(bind.dialect, "is_dqlite", False))
+
+
+def _has_owner(connection: Connection) -> bool:
+    """Whether the program decides when this connection of its own commits.
+
+    Test suites bind sessions to a connection whose transaction they roll back in the end. An
+    AUTOCOMMIT connection keeps its mode, since its owner would not commit later writes.
+    """
+    return connection.in_transaction() or connection.get_isolation_level() == "AUTOCOMMIT"
+
+
+def _translate_alike(bind: Engine | Connection, other: Participant) -> bool:
+    """Whether a statement names the same tables on both."""
+    one, two = bind.get_execution_options(), other.connection.get_execution_options()
+    return bool(one.get("schema_translate_map") == two.get("schema_translate_map"))
+
+
+def _is_same_database(one: Any, other: Any) -> bool:
+    """Whether two connections of the driver have the same database, and a member in common."""
+    first, second = ({each.server.address, *each.options.addresses} for each in (one, other))
+    return one.options.database == other.options.database and not first.isdisjoint(second)
+
+
+def _is_write(sql: str) -> bool:
+    """Whether a statement, in any dialect of SQL, is more than a read or a setting."""
+    try:
+        statement = classify(sql)
+    except DriverError:
+        return True
+    is_setting = statement.verb in ("SET", "SHOW")
+    return not (statement.is_read or statement.kind in _ORGANIZES or is_setting)
+
+
+def _refuse_writes(connection: Connection, _cursor: Any, statement: str, *_: Any) -> None:
+    if _is_write(statement):
+        raise InvalidRequestError(
+            f"the session uses two engines for the database {connection.engine.url.database!r}"
+            " that differ in PRAGMAs (such as foreign_keys) or in schema_translate_map, and"
+            " run_transaction has given the write lock to the other one. Give both the same"
+            " settings, or make the reading one with execution_options(dqlite_read_only=True)"
+        )
