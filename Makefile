@@ -12,7 +12,7 @@ run := $(VENV)/bin/python
 spread := --numprocesses 3 --dist worksteal
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test programs browser faults matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test ready-dev ready-site ready-browser ready-fuzz
+.PHONY: help demo test programs browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages
 
 help: ## this list
 	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' Makefile
@@ -29,8 +29,11 @@ programs: ready-test ## tests of installs, services and whole programs (not part
 browser: ready-test ready-browser ## the status page in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 
-faults: ready-test ## long trials on clusters that lose and freeze members (not part of test)
+faults: ready-test ready-outages ## long trials on clusters that lose and freeze members (not part of test)
 	@$(run) -m pytest $(if $(findstring tests/,$(ARGS)),,tests/faults) -s -p no:randomly $(ARGS)
+
+outages: ready-test ready-outages ## kills between any two file operations, and power cuts (ARGS=--quick: a minute)
+	@$(run) -m tests.faults.outages $(ARGS)
 
 matrix: ready-test ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
 	@$(run) -m tests.faults.matrix $(ARGS)
@@ -115,3 +118,6 @@ ready-site: ready-test
 
 ready-browser:
 	@sh .ci/bootstrap.sh browser
+
+ready-outages:
+	@sh .ci/bootstrap.sh outages

@@ -1,8 +1,9 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test|dev|fuzz|site|environment|browser
+# Usage: sh .ci/bootstrap.sh demo|test|dev|fuzz|site|environment|browser|outages
 # Makes what `make` needs: Debian packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
-# installs the Chromium that the tests of the status page open (54 MB on a bare Debian).
+# installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
+# only installs FUSE's library and the programs that make file systems.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
 # compares file times.
 set -eu
@@ -49,6 +50,14 @@ missing_packages() {
             echo chromium-headless-shell
         return
     fi
+    if [ "$extra" = outages ]; then
+        [ -e /usr/include/fuse3/fuse.h ] || echo libfuse3-dev
+        command -v mount >/dev/null || echo mount
+        for each in ext4:e2fsprogs xfs:xfsprogs btrfs:btrfs-progs; do
+            PATH=$PATH:/usr/sbin:/sbin command -v "mkfs.${each%:*}" >/dev/null || echo "${each#*:}"
+        done
+        return
+    fi
     [ -n "$python" ] || [ -n "${PYTHON:-}" ] || echo python3 python3-venv python3-dev
     command -v cc >/dev/null || echo gcc libc6-dev
     [ -e /usr/share/zoneinfo/zone1970.tab ] || echo tzdata
@@ -88,7 +97,7 @@ make_venv() {
     fi
 }
 
-if [ "$extra" = browser ]; then
+if [ "$extra" = browser ] || [ "$extra" = outages ]; then
     install_packages
     exit 0
 fi

@@ -13,6 +13,7 @@ import pytest
 from dqlite_node import LocalCluster
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.workloads import WORKLOADS
+from tests.faults.outages.situations import SITUATIONS
 
 ROOT = Path(__file__).resolve().parent.parent
 #: Those of maintainers' tools stand beside the tools.
@@ -86,7 +87,7 @@ def test_links_between_pages_lead_somewhere(page: Path) -> None:
 
 def test_the_page_on_faults_names_what_can_be_chosen() -> None:
     page = (ROOT / "tests" / "faults" / "README.md").read_text(encoding="utf-8")
-    assert [name for name in (*WORKLOADS, *FAULTS) if f"`{name}`" not in page] == []
+    assert [name for name in (*WORKLOADS, *FAULTS, *SITUATIONS) if f"`{name}`" not in page] == []
 
 
 def _sources() -> list[Path]:

@@ -1,0 +1,1 @@
+"""Kills between any two file operations, and power cuts, in each situation of a member."""

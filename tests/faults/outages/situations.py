@@ -1,0 +1,385 @@
+"""The situations in which a member changes its directory. Each is played once, and recorded.
+
+A situation only says what happens, and when to watch. It names no file operation: these are found
+in the recording. It asserts that what it is about has taken place.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import shutil
+import sqlite3
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from dqlite_dbapi import Error
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.restore import restore_file, restore_member
+from dqlite_node.data.base import Base
+from dqlite_node.data.log import closed_segments
+from tests.faults.outages.judge import MISSING, Wrong, read_rows, require
+from tests.faults.outages.recording import run
+from tests.faults.outages.stage import DATABASES, PATIENCE, Stage
+from tests.support.pools import wait_until
+
+LARGE = 900_000  #: bytes of padding; a segment of the log has room for nine of them
+DONE = "the command has succeeded"
+
+
+class Situation:
+    """`play` is recorded. After each outage the judge calls `resume`, and at the end `check`."""
+
+    members = 1
+    spare_disks = 0
+
+    def options(self, stage: Stage) -> dict[str, Any]:
+        """Return the options of the members."""
+        return {}
+
+    def play(self, stage: Stage) -> None:
+        """Lead up to the situation, and go through it in `stage.watch`."""
+        raise NotImplementedError
+
+    def resume(self, stage: Stage) -> None:
+        """Do what a user does after an outage: start all members."""
+        stage.start(*range(self.members), **self.options(stage))
+
+    def check(self, stage: Stage) -> None:
+        """Raise Wrong if something is amiss that only this situation has."""
+
+
+def _write_until(stage: Stage, condition: Callable[[], object]) -> None:
+    """Fill the log until `condition()` is true."""
+    give_up = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < give_up, "the condition did not come true"
+        stage.write(LARGE)
+        time.sleep(0.05)  # members look at their logs five times a second; keep the recording short
+
+
+def _cut_logs(stage: Stage, entry: int = 1) -> None:
+    """Write until no running member has this entry in its log any more."""
+
+    def is_cut(number: int) -> bool:
+        segments = closed_segments(stage.directory(number))
+        return bool(segments) and segments[0].first > entry
+
+    _write_until(stage, lambda: all(map(is_cut, stage.members)))
+
+
+class Founding(Situation):
+    """Members with empty directories found a cluster."""
+
+    def __init__(self, members: int, **options: Any) -> None:
+        self.members, self._options = members, options
+
+    def options(self, stage: Stage) -> dict[str, Any]:
+        return self._options
+
+    def play(self, stage: Stage) -> None:
+        with stage.watch(*range(self.members)):
+            self.resume(stage)
+            stage.settle()
+
+
+class Writing(Situation):
+    """Segments are closed, the base follows the log, and the log is cut and goes to the history."""
+
+    def __init__(self, members: int) -> None:
+        self.members = members
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        history = stage.directory(0) / "history"
+        with stage.watch(*range(self.members)):
+            for _ in range(40):  # the history keeps a segment of small entries in another form
+                stage.write()
+            _write_until(stage, lambda: any(history.glob("*.segment")))
+        assert any(history.glob("*.log"))
+        assert any(history.glob("*.before"))
+
+
+class Restarting(Situation):
+    """A member starts with a base that is behind its log, stops in order, and starts again."""
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        _cut_logs(stage)
+        stage.kill(0)
+        with stage.watch(0):
+            for _ in range(2):
+                self.resume(stage)
+                stage.write()
+                stage.stop(0)
+
+
+class Adopting(Situation):
+    """A member makes its base from a snapshot, as plain libdqlite leaves one."""
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        _cut_logs(stage)
+        stage.stop(0)
+        base = Base(stage.directory(0))
+        base.repair()
+        base.write_snapshot()
+        shutil.rmtree(base.folder)
+        run("sync", "--file-system", stage.directory(0))
+        with stage.watch(0):
+            self.resume(stage)
+            stage.write()
+        assert base.mark.index
+
+
+class Electing(Situation):
+    """The leader is lost, the others vote in a new term, and it comes back."""
+
+    members = 3
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        stage.settle()
+        with stage.watch(0, 1, 2):
+            leader = stage.leader()
+            stage.kill(leader)
+            stage.write()
+            stage.start(leader)
+            stage.settle()
+
+
+class TakingBack(Situation):
+    """A former leader returns with entries that no other member has, in two segments."""
+
+    members = 3
+    _MARK = b"was never committed"
+
+    def play(self, stage: Stage) -> None:
+        stage.start(0, 1, 2, network_latency_ms=100)  # the leader stays one for seconds when alone
+        stage.settle()
+        leader = stage.leader()
+        others = [number for number in stage.members if number != leader]
+        with ExitStack() as stack, ThreadPoolExecutor() as pool:
+            connections = [stack.enter_context(closing(stage.connect(each))) for each in DATABASES]
+            for connection, size in zip(connections, (0, 10 * LARGE), strict=True):
+                row = [bytes(size) + self._MARK * 2]  # one of them may span two pages
+                connection.execute("INSERT INTO aborted VALUES (1, ?)", row)
+            stage.kill(*others)
+            for count, connection in enumerate(connections, 1):
+                pool.submit(connection.commit)
+                wait_until(lambda count=count: self._segments(stage, leader) == count)
+            stage.kill(leader)
+            stage.start(*others)
+        stage.write()
+        with stage.watch(leader):
+            stage.start(leader)
+            stage.settle()
+        assert not self._segments(stage, leader)
+
+    def _segments(self, stage: Stage, number: int) -> int:
+        """Count the segments of a member that have an entry which was never committed."""
+        while True:
+            with suppress(FileNotFoundError):  # it was closed meanwhile
+                paths = stage.directory(number).glob("[0o]*-*")
+                return sum(self._MARK in path.read_bytes() for path in paths)
+
+
+class Copying(Situation):
+    """A member with an empty directory joins, and copies the data of another one."""
+
+    members = 3
+
+    def play(self, stage: Stage) -> None:
+        stage.start(0, bootstrap=True)
+        stage.start(1)
+        _cut_logs(stage)
+        with stage.watch(2):
+            stage.start(2)
+            stage.settle()
+        assert stage.has_said(f"{stage.addresses[2]} has copied")
+
+
+class Exchanging(Situation):
+    """A member returns after the others have cut their logs, and exchanges its data for a copy."""
+
+    members = 3
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        _cut_logs(stage)
+        stage.stop(2)
+        _cut_logs(stage, Base(stage.directory(2)).last_entry + 1)
+        stage.messages.clear()
+        with stage.watch(2):
+            stage.start(2)
+            wait_until(lambda: stage.has_said(f"{stage.addresses[2]} has copied"), PATIENCE)
+            stage.settle()
+
+
+class Rejoining(Situation):
+    """A member that was removed starts again, puts its data aside and joins as a new one."""
+
+    members = 2
+
+    def play(self, stage: Stage) -> None:
+        stage.start(0, bootstrap=True)
+        stage.start(1)
+        _cut_logs(stage)
+        with stage.client() as client:
+            client.remove(stage.members[1].id)
+        stage.stop(1)
+        with stage.watch(1):
+            stage.start(1)
+            stage.settle()
+        assert stage.has_said("joins as a new member")
+
+    def resume(self, stage: Stage) -> None:
+        # It finds out that it was removed only if the cluster has a leader when it starts.
+        stage.start(0)
+        stage.start(1)
+
+
+class Recovering(Situation):
+    """`recover` goes on with the newer of two survivors. If it was interrupted, it is run again."""
+
+    members = 3
+
+    def play(self, stage: Stage) -> None:
+        super().resume(stage)
+        _cut_logs(stage)
+        stage.stop(2)
+        stage.settle()
+        stage.kill(0, 1)
+        shutil.copytree(stage.directory(0), stage.disks / "1" / "expected")
+        run("sync", "--file-system", *stage.disks.iterdir())
+        with stage.watch(0, 2):
+            self.resume(stage)
+            stage.write()
+
+    def resume(self, stage: Stage) -> None:
+        if DONE not in stage.facts:
+            stage.command("recover", *filter(Path.exists, map(stage.directory, (0, 2))))
+            stage.note(DONE)
+        stage.start(0)
+
+    def check(self, stage: Stage) -> None:
+        """The first backup has the directory as it was, and the other survivor stays away."""
+        expected = stage.disks / "1" / "expected"
+        names = [path.relative_to(expected) for path in expected.rglob("*") if path.is_file()]
+        backup = min(stage.disks.glob("0/member.backup-*Z"), default=stage.disks / "no backup")
+        _, different, absent = filecmp.cmpfiles(expected, backup, names, shallow=False)
+        if different or absent:
+            raise Wrong(MISSING, f"{backup} lacks {', '.join(map(str, different + absent))}")
+        if stage.directory(2).exists():
+            raise Wrong(MISSING, "the directory of the other survivor is back")
+
+
+class Archiving(Situation):
+    """A member begins an archive in a folder on another disk, with a copy of its databases."""
+
+    spare_disks = 1
+
+    def options(self, stage: Stage) -> dict[str, Any]:
+        return {"archive": stage.disks / "1", "archive_interval": 0.1}
+
+    def play(self, stage: Stage) -> None:
+        stage.start(0)
+        _cut_logs(stage)
+        stage.stop(0)
+        with stage.watch(1):
+            self.resume(stage)
+            for _ in range(3):
+                stage.write()
+                self._wait(stage)
+
+    def _wait(self, stage: Stage) -> None:
+        """Wait until the member says that the archive has all rows, and note that."""
+        began = time.monotonic()
+
+        def has_all() -> bool:
+            waited = time.monotonic() - began
+            with stage.client() as client:
+                age = client.health().members[0].archive_age
+            return age is not None and age < waited and self._archive(stage).survey(0).spans != []
+
+        wait_until(has_all, PATIENCE)
+        for number in stage.acknowledged:
+            stage.note(("archived", number))
+
+    def resume(self, stage: Stage) -> None:
+        """First look at the archive as it is: the member might have been lost for good."""
+        if archived := [fact[1] for fact in stage.facts if isinstance(fact, tuple)]:
+            require(archived, self._rows(stage), "the archive")
+        super().resume(stage)
+
+    def check(self, stage: Stage) -> None:
+        """The archive has gone on."""
+        self._wait(stage)
+        require(stage.acknowledged, self._rows(stage), "the archive that has gone on")
+
+    def _archive(self, stage: Stage) -> Archive:
+        return Archive(str(stage.disks / "1"))
+
+    def _rows(self, stage: Stage) -> set[int]:
+        found: set[int] = set()
+        archive = self._archive(stage)
+        try:
+            archive.check()
+            with TemporaryDirectory() as folder:
+                for database in DATABASES:
+                    path = Path(folder, database)
+                    restore_file(archive.location, database, path, time.time(), check=True)
+                    with closing(sqlite3.connect(path)) as connection:
+                        found.update(read_rows(connection, MISSING, "the archive").rows)
+        except Error as error:
+            raise Wrong(MISSING, str(error)) from error
+        return found
+
+
+class Restoring(Situation):
+    """`restore` makes a member from an archive. If it was interrupted, it is run again."""
+
+    spare_disks = 1
+
+    def play(self, stage: Stage) -> None:
+        stage.start(0, archive=stage.disks / "1")
+        _cut_logs(stage)
+        wait_until(lambda: Archive(str(stage.disks / "1")).first_at(1))
+        stage.stop(0)
+        shutil.rmtree(stage.directory(0))
+        run("sync", "--file-system", *stage.disks.iterdir())
+        with stage.watch(0):
+            self.resume(stage)
+            stage.write()
+
+    def resume(self, stage: Stage) -> None:
+        if DONE not in stage.facts:
+            shutil.rmtree(stage.directory(0), ignore_errors=True)
+            restore_member(
+                str(stage.disks / "1"), stage.directory(0), stage.addresses[0], time.time()
+            )
+            stage.note(DONE)
+        super().resume(stage)
+
+
+SITUATIONS: dict[str, Situation] = {
+    "founding": Founding(3),
+    "founding-alone": Founding(1),
+    "founding-by-id": Founding(1, node_id=1),
+    "single": Writing(1),
+    "three": Writing(3),
+    "restart": Restarting(),
+    "snapshot": Adopting(),
+    "new-term": Electing(),
+    "take-back": TakingBack(),
+    "copy": Copying(),
+    "exchange": Exchanging(),
+    "rejoin": Rejoining(),
+    "recover": Recovering(),
+    "archive": Archiving(),
+    "restore": Restoring(),
+}
