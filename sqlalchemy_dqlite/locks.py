@@ -19,11 +19,12 @@ from contextlib import (
 )
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, overload
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.exc import ArgumentError, DBAPIError
+from sqlalchemy.orm.session import Session, _sessions
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
@@ -40,8 +41,21 @@ _log = logging.getLogger("sqlalchemy_dqlite.locks")
 class _Held:
     """The locks that were acquired through one `Connection`, and the driver's connection."""
 
-    driver: Any = None
+    driver: Any
+    engine: Engine
+    session: ref[Session] | None  #: that has opened the `Connection`, and will replace it
     counts: Counter[str] = field(default_factory=Counter)
+
+    def guard(self, connection: Connection) -> None:
+        """Let the statements of `connection` fail while the locks are lost and not released."""
+        if connection not in _held:
+            event.listen(connection, "before_cursor_execute", _require_locks)
+        _held[connection] = self
+
+    def guard_next(self, _session: Session, _transaction: object, connection: Connection) -> None:
+        """Guard the connection that a session takes after a commit: a listener of `after_begin`."""
+        if self.counts and connection.engine is self.engine:
+            self.guard(connection)
 
 
 _held: WeakKeyDictionary[Connection, _Held] = WeakKeyDictionary()
@@ -105,11 +119,12 @@ def acquire_lock(
     driver: Any = connection.connection.dbapi_connection
     if not _call(connection, driver.acquire_lock, name, blocking=blocking, timeout=timeout):
         return False
-    if connection not in _held:
-        _held[connection] = _Held()
-        event.listen(connection, "before_cursor_execute", _require_locks)
-    held = _held[connection]
-    held.driver = driver
+    held = _held.get(connection)
+    if held is None or not held.counts:
+        held = _Held(driver, connection.engine, _session_of(connection))
+        held.guard(connection)
+        if held.session is not None:
+            event.listen(held.session(), "after_begin", held.guard_next)
     held.counts[name] += 1
     return True
 
@@ -129,6 +144,8 @@ def release_lock(connection: Any, name: str) -> Any:
     if held is None or name not in held.counts:
         raise _wrapped(ProgrammingError(f"this connection does not hold the lock {name!r}"))
     held.counts -= Counter([name])
+    if not held.counts and held.session is not None and (session := held.session()) is not None:
+        event.remove(session, "after_begin", held.guard_next)
     if held.driver.closed:
         raise _lost([name])
     return _call(connection, held.driver.release_lock, name)
@@ -225,6 +242,18 @@ def _call(connection: Connection, method: Callable[..., Any], name: str, **optio
     except DriverError as error:
         raise _wrapped(error) from error
     return result
+
+
+def _session_of(connection: Connection) -> ref[Session] | None:
+    """Find the session that closes `connection` when it commits; SQLAlchemy has no call for it."""
+    for reference in _sessions.valuerefs():
+        session = reference()
+        transaction = None if session is None else session.get_transaction()
+        if session is not None and transaction is not None:
+            *_, is_closed_by_session = transaction._connections.get(connection, (False,))
+            if is_closed_by_session:
+                return ref(session)
+    return None
 
 
 def _require_locks(connection: Connection, *_: object) -> None:

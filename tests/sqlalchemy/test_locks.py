@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from contextlib import contextmanager
 
 import pytest
@@ -76,6 +77,34 @@ def test_the_pool_does_not_lend_a_connection_with_a_lock(make_engine, db, caplog
             assert not is_free(engine)
         with raises(LockLost):
             release_lock(connection, "job")
+
+
+def test_a_session_does_not_go_on_after_its_commit_has_ended_the_lock(db):
+    with Session(db) as session:
+        with lock(session.connection(), "job"):
+            session.execute(sa.text("CREATE TABLE t (a)"))
+        session.commit()
+        acquire_lock(session.connection(), "job")
+        for end in (session.commit, session.rollback):
+            end()
+            with raises(LockLost):
+                session.execute(SELECT)
+        with raises(LockLost):
+            release_lock(session.connection(), "job")
+        assert session.scalar(SELECT) == 1
+        assert not session.dispatch.after_begin
+
+
+def test_a_forgotten_connection_releases_its_lock(cluster, url_for):
+    engine = sa.create_engine(url_for(cluster.addresses))
+    acquire_lock(engine.connect(), "job")
+    gc.collect()
+    assert engine.pool.checkedout() == 0
+    with engine.connect() as first, engine.connect() as second:
+        for each in (first, second):
+            with lock(each, "job", timeout=30):
+                pass
+    engine.dispose()
 
 
 def test_a_reconnect_does_not_hide_a_lost_lock(create, url_for, victims, scheme, kill_leader):
