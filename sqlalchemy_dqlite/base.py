@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, MutableMapping
 from contextlib import closing, contextmanager
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
@@ -12,7 +13,6 @@ from weakref import WeakKeyDictionary
 from sqlalchemy import event
 from sqlalchemy.dialects.sqlite.base import (
     DATETIME,
-    SQLiteCompiler,
     SQLiteDialect,
     SQLiteExecutionContext,
 )
@@ -29,6 +29,7 @@ from dqlite_dbapi.sql import split
 
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
+from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
 from .reflection import InlineKeys
@@ -42,17 +43,6 @@ if TYPE_CHECKING:
 _LEVELS: tuple[IsolationLevel, ...] = ("SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 #: Keys that SQLite counts up within one statement span less than this, random ones do not.
 _WIDEST_KEY_RANGE = 2**32
-
-
-class DqliteCompiler(SQLiteCompiler):
-    """SQLite's SQL, which also notes SELECT ... FOR UPDATE."""
-
-    locks_rows = False
-
-    def for_update_clause(self, select: Any, **kw: Any) -> str:
-        """Return nothing: SQLite has no row locks. The dialect locks the database instead."""
-        self.locks_rows = True
-        return ""
 
 
 class _DateTime(DATETIME):
@@ -225,6 +215,15 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
             mode = "deferred" if settings.read_only else settings.begin_mode
             driver.execute(f"BEGIN {mode}").close()
 
+    def do_savepoint(self, connection: Connection, name: str) -> None:
+        """Set a savepoint, and note if that begins the transaction on the server."""
+        driver = driver_connection(connection.connection)
+        if not driver.in_transaction:
+            self.transaction_settings(
+                driver
+            ).begun_by_savepoint = driver.executor.transaction.serial
+        super().do_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit. If the answer is lost and the transaction has a token, find out what happened.
 
@@ -250,14 +249,18 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         """
         wanted = read_consistency(context.execution_options) if context is not None else None
         connection = cursor.connection
-        locks_rows = getattr(getattr(context, "compiled", None), "locks_rows", False)
-        if locks_rows:
-            _lock_database(driver_connection(context.root_connection.connection))
+        locks_rows = getattr(getattr(context, "compiled", None), "if_locked", None)
         consistency = wanted[0] if wanted else connection.options.consistency
-        if consistency in FROM_COPIES and (locks_rows or connection.in_transaction):
+        if consistency in FROM_COPIES and connection.in_transaction:
             wanted = "leader", None
         try:
-            if wanted is None:
+            if locks_rows:
+                driver = driver_connection(context.root_connection.connection)
+                # A linearizable read outside of a transaction waits for the lock by itself.
+                is_kept = consistency == "linearizable" and locks_rows == {"wait"}
+                execute = partial(cursor.execute, consistency=consistency if is_kept else "leader")
+                execute_locked(driver, context, execute, statement, parameters)
+            elif wanted is None:
                 cursor.execute(statement, parameters)
             else:
                 _execute_with_consistency(cursor, statement, parameters, *wanted)
@@ -303,12 +306,6 @@ def read_row(driver: Any, sql: str) -> Any:
     with driver.executor.reading_alone(), closing(driver.cursor()) as cursor:
         cursor.execute(sql, (), consistency="leader")
         return cursor.fetchone()
-
-
-def _lock_database(driver: Any) -> None:
-    """Take the write lock, for SELECT ... FOR UPDATE, unless a transaction is open already."""
-    if not driver.autocommit and not driver.in_transaction:
-        driver.execute("BEGIN IMMEDIATE").close()
 
 
 def _execute_with_consistency(

@@ -33,6 +33,8 @@ class TransactionSettings:
     query_only: bool = False
     #: Seconds to find out whether a lost COMMIT was applied; None without `dqlite_exactly_once`.
     settle_timeout: float | None = None
+    #: The driver's number of the last transaction that a SAVEPOINT has begun.
+    begun_by_savepoint: int | None = None
 
     def send_read_only(self, dbapi_connection: Any) -> None:
         """Have the server refuse writes, or allow them again, if that has changed."""

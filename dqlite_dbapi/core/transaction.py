@@ -6,6 +6,7 @@ savepoint. So only a lost response to one of these leaves the outcome unknown (p
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from enum import Enum
 from typing import TYPE_CHECKING
@@ -56,6 +57,7 @@ def implied_by(
 _ORGANIZES = frozenset(
     {Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO}
 )
+_LOCKS = re.compile(rb"\s(immediate|exclusive)\b", re.IGNORECASE)
 
 
 class TransactionState(Enum):
@@ -71,7 +73,7 @@ class Transaction:
 
     __slots__ = (
         *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
-        *("commits_sent", "has_work", "serial", "state", "token", "writes"),
+        *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
     )
 
     def __init__(self) -> None:
@@ -82,6 +84,7 @@ class Transaction:
         self.savepoints: list[str] = []  #: names of the open ones, the outermost first
         self.may_have_written = False
         self.has_work = False  #: the same, apart from its token
+        self.has_write_lock = False  #: whether its BEGIN or a write is known to have taken that
         self.token: TransactionToken | None = None  #: by which a lost COMMIT is settled
         self.commits_sent = 0  #: number of statements that may have made work durable
         self.is_committing = False  #: whether its COMMIT, or the like, was sent and not answered
@@ -125,6 +128,9 @@ class Transaction:
         if kind is Kind.BEGIN:
             self.state, self.opening = TransactionState.OPEN, statement
             self.may_have_written = self.has_work = self.is_committing = False
+            self.has_write_lock = _LOCKS.search(statement.encoded) is not None
+        elif kind is Kind.WRITE:
+            self.has_write_lock = self.is_open
         elif kind in (Kind.COMMIT, Kind.ROLLBACK):
             self.ended()
         elif kind is Kind.SAVEPOINT:
@@ -145,7 +151,7 @@ class Transaction:
         self.state, self.opening = TransactionState.IDLE, None
         self.savepoints.clear()
         self.may_have_written = self.has_work = self.is_drivers = False
-        self.token = None
+        self.token, self.has_write_lock = None, False
         self.serial += 1
 
     def lost(self) -> None:

@@ -87,7 +87,7 @@ class StatementRetries(Retries):
         """All times are seconds of `clock`."""
         super().__init__(deadline, clock, chance)
         self.started = started
-        self._busy_timeout = busy_timeout
+        self.busy_timeout = busy_timeout
         self._busy_pauses = delays(0.001, 0.05, chance)
         self._give_up: float | None = None
 
@@ -98,5 +98,5 @@ class StatementRetries(Retries):
         """
         now = self._clock()
         if self._give_up is None:
-            self._give_up = min(since + self._busy_timeout, self.deadline)
+            self._give_up = min(since + self.busy_timeout, self.deadline)
         return None if now >= self._give_up else min(next(self._busy_pauses), self._give_up - now)

@@ -1,10 +1,20 @@
 """Analyses SQL text: the kind of a statement, its parameters, and whether it may harm a member."""
 
 from dqlite_dbapi.sql.script import Line, advice, is_begun, numbered, shown, split
-from dqlite_dbapi.sql.statement import Kind, Pragma, Statement, bind, classify
+from dqlite_dbapi.sql.statement import (
+    BEGIN_BRIEFLY,
+    BRIEFLY,
+    Kind,
+    Pragma,
+    Statement,
+    bind,
+    classify,
+)
 from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens, tokens
 
 __all__ = [
+    "BEGIN_BRIEFLY",
+    "BRIEFLY",
     "Kind",
     "Line",
     "Pragma",

@@ -74,6 +74,9 @@ class Statement(NamedTuple):
 #: name (native/member/types.c). Others ignore it.
 ASKS_TYPES = "/*types*/"
 _BEFORE_TYPE = "\x1f"
+#: This statement waits at most `BRIEFLY` seconds for another writer. Our members know it by its
+#: text (native/member/waiting.c).
+BEGIN_BRIEFLY, BRIEFLY = "BEGIN /*briefly*/ IMMEDIATE", 0.1
 
 _READS = {"SELECT", "VALUES", "EXPLAIN"}
 _MAIN = {"SELECT", "VALUES", "INSERT", "REPLACE", "UPDATE", "DELETE"}

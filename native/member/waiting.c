@@ -6,6 +6,10 @@
 #include "engine.h"
 #include "member.h"
 
+/* For NOWAIT and SKIP LOCKED: this statement waits only for as long as a short write takes. */
+#define BEGIN_BRIEFLY "BEGIN /*briefly*/ IMMEDIATE"
+#define BRIEF_MS 100
+
 static _Thread_local unsigned asked_ms; /* by the request to open a database */
 static _Thread_local sqlite3_stmt *next;
 static _Thread_local struct connection *first; /* in the list of those that wait */
@@ -73,7 +77,11 @@ int __wrap_raft_timer_start(struct raft *r, struct raft_timer *timer, uint64_t m
 		return RAFT_NOTLEADER;
 	}
 	struct connection *c = connection_of(sqlite3_db_handle(next));
-	int rc = raft_timer_start(r, timer, c != NULL && c->patience != 0 ? c->patience : ms, repeat_ms, done);
+	uint64_t patience = c != NULL && c->patience != 0 ? c->patience : ms;
+	if (c != NULL && patience > BRIEF_MS && strcmp(sqlite3_sql(next), BEGIN_BRIEFLY) == 0) {
+		patience = BRIEF_MS;
+	}
+	int rc = raft_timer_start(r, timer, patience, repeat_ms, done);
 	if (rc == 0 && c != NULL) {
 		c->wait = (struct wait){ .timer = timer, .end = done, .next = first };
 		first = c;

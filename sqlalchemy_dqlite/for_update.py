@@ -1,0 +1,144 @@
+"""SELECT ... FOR UPDATE, by the write lock of the whole database: SQLite has no row locks.
+
+While another connection holds that lock, all rows count as locked. So NOWAIT fails, and SKIP LOCKED
+finds no rows. Both wait a moment first, since an ordinary short write holds the lock too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from sqlalchemy import CompoundSelect
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
+
+from dqlite_dbapi import Busy, BusySnapshot, OperationalError
+from dqlite_dbapi.sql import BEGIN_BRIEFLY, Kind, quoted
+
+#: Stands in the LIMIT of each SELECT with SKIP LOCKED, and is replaced if all rows are locked.
+_LIMIT, _NO_ROWS = "LIMIT /* SKIP LOCKED */", "LIMIT 0 AND"
+_SQLITE_ERROR = 1
+Execute = Callable[[str, Any], None]
+
+
+class DqliteCompiler(SQLiteCompiler):
+    """SQLite's SQL, which also notes SELECT ... FOR UPDATE."""
+
+    #: What the statement's clauses want if rows are locked: "wait", "fail" or "skip".
+    if_locked: frozenset[str] = frozenset()
+    #: What the SELECTs with SKIP LOCKED read.
+    skips_in: tuple[Any, ...] = ()
+
+    def for_update_clause(self, select: Any, **kw: Any) -> str:
+        """Note the clause, which SQLite lacks."""
+        if not self._skips(select):
+            self.if_locked |= {"fail" if select._for_update_arg.nowait else "wait"}
+            return ""
+        self.if_locked |= {"skip"}
+        self.skips_in += tuple(self.stack[-1]["asfrom_froms"])
+        return "" if select._has_row_limiting_clause else f"\n {_LIMIT} -1"
+
+    def limit_clause(self, select: Any, **kw: Any) -> str:
+        """Compile LIMIT and OFFSET."""
+        text: str = super().limit_clause(select, **kw)  # type: ignore[no-untyped-call]
+        return text.replace("LIMIT", _LIMIT, 1) if self._skips(select) else text
+
+    def _skips(self, select: Any) -> bool:
+        """Whether a SELECT has SKIP LOCKED, and may have a LIMIT: a part of a UNION may not."""
+        if select._for_update_arg is None or not select._for_update_arg.skip_locked:
+            return False
+        return not any(isinstance(each["selectable"], CompoundSelect) for each in self.stack[-2:-1])
+
+
+def execute_locked(
+    driver: Any, context: Any, execute: Execute, statement: str, parameters: Any
+) -> None:
+    """Take the write lock, and `execute` a statement that has FOR UPDATE."""
+    wanted = context.compiled.if_locked
+    skips = wanted == {"skip"} and _can_skip(context)
+    is_brief = skips or "fail" in wanted
+    begins = not driver.in_transaction
+    autocommits = begins and not driver.executor.implied
+    if autocommits and not is_brief:  # the lock would end with the statement
+        execute(statement, parameters)
+        return
+    try:
+        _lock(driver, context, BEGIN_BRIEFLY if is_brief else "BEGIN IMMEDIATE")
+    except Busy as error:
+        if not skips or isinstance(error, BusySnapshot):
+            error.hint = "FOR UPDATE needs the write lock of the whole database"
+            raise
+        with driver.executor.reading_alone():
+            _find_nothing(context, execute, statement, parameters)
+        return
+    if autocommits:
+        try:
+            execute(statement, parameters)
+            driver.commit()
+        except Exception:
+            driver.rollback()
+            raise
+        return
+    execute(statement, parameters)
+    # A worker that finds no job locks nothing in PostgreSQL, and may sleep without a commit.
+    if skips and begins and not context.is_crud and Kind.READ not in driver.executor.implied:
+        if context.cursor.fetchone() is None:
+            driver.commit()
+        else:
+            execute(statement, parameters)  # a cursor cannot go back to its first row
+
+
+def _lock(driver: Any, context: Any, begin: str) -> None:
+    """Take the write lock by the statement `begin`, whether a transaction is open or not."""
+    transaction = driver.executor.transaction
+    # A write to a temporary table does not lock the database.
+    if transaction.is_open and transaction.has_write_lock and not driver.executor.is_altered:
+        return
+    try:
+        _begin(driver, begin)
+    except BusySnapshot:
+        # Another connection has committed since this one has read. If only a savepoint has begun
+        # the transaction, the program has not asked for one snapshot: begin again with a new one.
+        settings = context.dialect.transaction_settings(driver)
+        if transaction.has_work or settings.begun_by_savepoint != transaction.serial:
+            raise
+        savepoints = list(transaction.savepoints)
+        driver.commit()  # unlike a rollback, this keeps results that are still being read
+        settings.begun_by_savepoint = transaction.serial
+        for name in savepoints:
+            driver.execute(f"SAVEPOINT {quoted(name)}").close()
+        _begin(driver, begin)
+
+
+def _begin(driver: Any, begin: str) -> None:
+    was_open = driver.in_transaction
+    try:
+        driver.execute(begin).close()
+    except OperationalError as error:
+        # SQLite takes the lock, and keeps it, before it notices that a transaction is open.
+        if not (was_open and error.code == _SQLITE_ERROR and "within a transaction" in str(error)):
+            raise
+        driver.executor.transaction.has_write_lock = True
+
+
+def _can_skip(context: Any) -> bool:
+    """Whether the statement's result is known if all rows are locked; else it has to wait.
+
+    An UPDATE or DELETE that picks its own table's rows by SKIP LOCKED changes none.
+    """
+    if not context.is_crud:
+        return True
+    table = context.compiled.dml_compile_state.dml_table._deannotate()
+    picks_rows = any(each.is_derived_from(table) for each in context.compiled.skips_in)
+    return picks_rows and not context.isinsert
+
+
+def _find_nothing(context: Any, execute: Execute, statement: str, parameters: Any) -> None:
+    """Give the result of a statement whose SELECTs with SKIP LOCKED find no rows."""
+    if not context.is_crud:
+        execute(statement.replace(_LIMIT, _NO_ROWS), parameters)
+        return
+    context._rowcount = 0
+    returned = [f"NULL AS {quoted(each.keyname)}" for each in context.compiled._result_columns]
+    if returned:
+        execute(f"SELECT {', '.join(returned)} LIMIT 0", ())
