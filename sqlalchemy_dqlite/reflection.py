@@ -10,7 +10,7 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.engine import Connection, reflection
 
-from .schema_changes.definition import Clause, Definition
+from .schema_changes.definition import Clause, Column, Definition, columns_of
 from .schema_changes.text import fold
 
 
@@ -25,11 +25,12 @@ class InlineKeys(SQLiteDialect):
         found = super().get_foreign_keys(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
         keys = [dict(key) for key in found]
         bare = [key for key in keys if key["name"] is None and not key["options"]]
-        inline = self._inline("FOREIGN", connection, table_name, schema, kw) if bare else []
-        for clause, column in inline:
-            for key in bare:
-                is_of_column = key["constrained_columns"] == [column]
-                if is_of_column and fold(key["referred_table"]) == fold(clause.parent[0]):
+        named = {key["name"] for key in keys} - {None}
+        stored = self._stored("FOREIGN", connection, table_name, schema, kw) if bare else []
+        for clause, column in stored:
+            subject = [*map(fold, columns_of(clause, column)), fold(clause.parent[0])]
+            for key in bare if clause.name not in named else ():
+                if [*map(fold, key["constrained_columns"]), fold(key["referred_table"])] == subject:
                     key.update(name=clause.name, options=_options(clause))
                     bare.remove(key)
                     break
@@ -42,24 +43,25 @@ class InlineKeys(SQLiteDialect):
         """List UNIQUE constraints, including those like `mail VARCHAR(80) UNIQUE`."""
         found = super().get_unique_constraints(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
         keys = [dict(key) for key in found]
-        for clause, column in self._inline("UNIQUE", connection, table_name, schema, kw):
-            same = next((key for key in keys if key["column_names"] == [column]), None)
+        for clause, column in self._stored("UNIQUE", connection, table_name, schema, kw):
+            if column is None:
+                continue
+            same = next((key for key in keys if key["column_names"] == [column.name]), None)
             if same is None:
-                keys.append({"name": clause.name, "column_names": [column]})
+                keys.append({"name": clause.name, "column_names": [column.name]})
             elif same["name"] is None:
                 same["name"] = clause.name
         return keys
 
-    def _inline(
+    def _stored(
         self, kind: str, connection: Connection, table: str, schema: str | None, kw: dict[str, Any]
-    ) -> list[tuple[Clause, str]]:
-        """The clauses of one kind that stand within a column, each with the column's name."""
+    ) -> list[tuple[Clause, Column | None]]:
+        """The constraints of one kind, each with the column in which it stands."""
         sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""  # type: ignore[no-untyped-call]
         word = "REFERENCES" if kind == "FOREIGN" else kind
         if not sql.startswith("CREATE TABLE") or word not in sql.upper():
             return []
-        found = Definition.parse(table, sql).clauses(kind)
-        return [(clause, column.name) for clause, column in found if column is not None]
+        return list(Definition.parse(table, sql).clauses(kind))
 
 
 def _options(key: Clause) -> dict[str, Any]:

@@ -67,6 +67,7 @@ nav:
       - how-to/exactly-once.md
       - how-to/sqlalchemy.md
       - how-to/alembic.md
+      - how-to/change-tables.md
       - how-to/locks.md
       - how-to/pool.md
       - how-to/read-near.md

@@ -7,8 +7,6 @@ from collections.abc import Sequence
 import sqlalchemy as sa
 from sqlalchemy.engine import Dialect
 
-from dqlite_dbapi.sql import quoted
-
 from . import compiled
 from .columns import Operation
 from .definition import Clause, Column, Definition
@@ -25,7 +23,7 @@ _BODIES = {
 def assumed(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Definition:
     """Return a table that has what the operations change or drop, so that each has an effect."""
     table = Definition(name, [Column(_UNKNOWN, "", [], source=_UNKNOWN)])
-    made = set()
+    made, quote = set(), dialect.identifier_preparer.quote
     for operation in operations:
         column_name, options = operation.column_name, operation.options
         if operation.method == "drop_constraint":
@@ -39,7 +37,7 @@ def assumed(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Def
         elif column_name is not None:
             column = table.column(column_name)
             if column is None and fold(column_name) not in made:
-                column = Column(quoted(column_name), _UNKNOWN, [], source=column_name)
+                column = Column(quote(column_name), _UNKNOWN, [], source=column_name)
                 table.columns.append(column)
                 if options.get("existing_type") is not None and options.get("type_") is not None:
                     existing = compiled.attributes(dialect, options["existing_type"])
@@ -48,5 +46,29 @@ def assumed(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Def
                 column.put("NOT NULL", [Clause("NOT NULL")])
             if column is not None and options.get("server_default", False) is not False:
                 column.put("DEFAULT", [Clause(f"DEFAULT {_UNKNOWN}")])
-            made.add(fold(options.get("name") or ""))
+            if not _is_swapped(operation, operations):
+                made.add(fold(options.get("name") or ""))
     return table
+
+
+def rounds(operations: Sequence[Operation]) -> list[list[Operation]]:
+    """Split a batch before each operation that renames or drops a name that the batch has given.
+
+    The table may have another column of that name. In two rounds, SQLite then refuses the first
+    rename; in one, the wrong column would change.
+    """
+    found: list[list[Operation]] = [[]]
+    for operation in operations:
+        given = {fold(each.options.get("name") or "") for each in found[-1]}
+        takes_name = operation.method == "drop_column" or operation.options.get("name")
+        is_doubtful = takes_name and fold(operation.column_name or "") in given
+        if is_doubtful and not _is_swapped(operation, operations):
+            found.append([])
+        found[-1].append(operation)
+    return found
+
+
+def _is_swapped(operation: Operation, operations: Sequence[Operation]) -> bool:
+    """Whether another operation makes the opposite rename, so that both columns must exist."""
+    opposite = operation.options.get("name"), operation.column_name
+    return any((each.column_name, each.options.get("name")) == opposite for each in operations)

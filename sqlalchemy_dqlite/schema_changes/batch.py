@@ -12,7 +12,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
 from dqlite_dbapi import errors
 
 from . import arguments, in_place
-from .assumed import assumed
+from .assumed import assumed, rounds
 from .catalog import Catalog, message_of
 from .change import Change
 from .columns import Operation
@@ -64,8 +64,14 @@ class Batch:
 
     def run(self) -> None:
         """Make all changes, or none."""
+        stored = self._catalog.definition(self._name)
+        has_copy = self._options and self._options.copy_from is not None
+        for operations in [self._operations] if stored or has_copy else rounds(self._operations):
+            self._operations = operations
+            self._apply(stored)
+
+    def _apply(self, stored: Definition | None) -> None:
         catalog = self._catalog
-        stored = catalog.definition(self._name)
         table, indexes = self._starting_point(stored)
         change = Change(self._impl.dialect, table, indexes, self._operations)
         if self._options:

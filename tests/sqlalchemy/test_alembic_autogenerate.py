@@ -219,3 +219,65 @@ def test_batch_mode_can_be_left_out(migrations, db):
     migrations.use(metadata)
     script = command.revision(migrations.config, "m", autogenerate=True)
     assert "batch_alter_table" not in text_of(script)
+
+
+def notes(*more, body=sa.Text):
+    metadata = sa.MetaData()
+    for name in ("p", "q"):
+        sa.Table(name, metadata, sa.Column("id", sa.Integer, primary_key=True))
+    key = sa.Column("id", sa.Integer, primary_key=True)
+    sa.Table("notes", metadata, key, sa.Column("body", body), *more)
+    return metadata
+
+
+def test_render_as_batch_is_respected(migrations):
+    migrations.configure("render_as_batch=False")
+    migrations.use(notes())
+    change(migrations)
+    migrations.use(notes(sa.Column("n", sa.Integer, unique=True), body=sa.String(9)))
+    assert "batch" not in text_of(change(migrations, "more"))
+    command.downgrade(migrations.config, "base")
+
+
+def test_virtual_tables_are_left_alone(migrations, db):
+    migrations.use(notes())
+    change(migrations)
+    with db.begin() as connection:
+        for rest in ("words USING fts5 (body)", "old USING fts4", "box USING rtree (id, a, b)"):
+            connection.exec_driver_sql(f"CREATE VIRTUAL TABLE {rest}")
+    command.check(migrations.config)
+    described = notes()
+    sa.Table("words", described, sa.Column("body", sa.Text), sa.Column("rank", sa.Float))
+    migrations.use(described)
+    command.check(migrations.config)
+
+
+def test_its_output_runs_as_a_script(migrations, db):
+    migrations.use(notes(sa.Column("old", sa.Text, index=True), sa.Column("n", sa.Integer)))
+    first = change(migrations)
+    migrations.use(
+        notes(
+            sa.Column("n", sa.Integer, nullable=False),
+            sa.Column("seen", sa.Boolean, nullable=False, server_default=sa.false()),
+            sa.Column("up", sa.ForeignKey("p.id", ondelete="CASCADE"), index=True),
+        )
+    )
+    command.revision(migrations.config, "more", autogenerate=True)
+    migrations.output.seek(0)
+    migrations.output.truncate()
+    command.upgrade(migrations.config, f"{first.revision}:head", sql=True)
+    with db.connect() as connection:
+        connection.connection.driver_connection.executescript(migrations.output.getvalue())
+    command.check(migrations.config)
+    command.downgrade(migrations.config, "base")
+
+
+def test_two_keys_of_one_column_get_two_names(migrations, db):
+    def use(*parents):
+        migrations.use(notes(sa.Column("up", *(sa.ForeignKey(f"{name}.id") for name in parents))))
+        change(migrations)
+        return sorted(key["referred_table"] for key in sa.inspect(db).get_foreign_keys("notes"))
+
+    for parents in ("p", "pq", "q", "qp", "p"):
+        assert use(*parents) == sorted(parents)
+    command.downgrade(migrations.config, "base")

@@ -200,3 +200,18 @@ def test_full_text_tables(db):
     reflected.reflect(db)
     reflected.drop_all(db)
     assert sa.inspect(db).get_table_names() == []
+
+
+def test_keys_within_a_column(db):
+    with db.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE p (id INTEGER PRIMARY KEY)")
+        connection.exec_driver_sql(
+            "CREATE TABLE t (mail VARCHAR(80) UNIQUE, n INT CONSTRAINT uq UNIQUE, up INT CONSTRAINT"
+            " fk REFERENCES p ON DELETE SET NULL ON UPDATE NO ACTION DEFERRABLE INITIALLY DEFERRED)"
+        )
+    found = sa.inspect(db)
+    (key,) = found.get_foreign_keys("t")
+    assert (key["name"], key["referred_columns"]) == ("fk", ["id"])
+    assert key["options"] == {"ondelete": "SET NULL", "deferrable": True, "initially": "DEFERRED"}
+    unique = {key["name"]: key["column_names"] for key in found.get_unique_constraints("t")}
+    assert unique == {None: ["mail"], "uq": ["n"]}

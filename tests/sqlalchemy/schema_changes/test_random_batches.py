@@ -36,11 +36,6 @@ ABOUT = [
 ]
 
 
-@pytest.fixture
-def scheme():
-    return "dqlite"
-
-
 def rows(connection, sql, parameters=()):
     """The rows of a statement, with their types and in any order; or the code of its error."""
     try:
