@@ -6,8 +6,8 @@ content of a file and its name in a folder are synced separately.
 
 from __future__ import annotations
 
+import errno
 import os
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -18,11 +18,17 @@ def sync(path: Path) -> None:
     """Write the content of a file to disk, or the names in a folder."""
     if os.name == "nt":  # it cannot open folders, and syncs only what is open for writing
         return
-    descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        # A user may write to a folder without the right to read it, and some network file systems
+        # cannot sync folders. Nothing more can be done there.
+        if error.errno not in (errno.EACCES, errno.EINVAL) or not path.is_dir():
+            raise
 
 
 def sync_tree(path: Path) -> None:
@@ -40,8 +46,7 @@ def make_folder(path: Path, mode: int = 0o777) -> None:
     missing = [each for each in (path, *path.parents) if not each.exists()]
     path.mkdir(mode=mode, parents=True, exist_ok=True)
     for each in missing:
-        with suppress(PermissionError):  # a user may write to a folder, and not read it
-            sync(each.parent)
+        sync(each.parent)
 
 
 def write_file(path: Path, content: bytes, *, is_shared: bool = False) -> None:

@@ -34,7 +34,6 @@ def exchange(directory: Path, copy: Path, committed: int) -> bool:
     (copy / _OLD_IS_THERE).touch()
     sync_tree(copy)
     copy.rename(directory / _NEXT)
-    sync(directory)
     finish_exchange(directory)
     return True
 
@@ -45,6 +44,7 @@ def finish_exchange(directory: Path) -> None:
     if not new.exists():
         return
     if (new / _OLD_IS_THERE).exists():
+        sync(directory)  # for the name `next`, also if the member was killed after the renaming
         segments = closed_segments(new)
         terms = [entry.term for segment in segments[-1:] for entry in read_segment(segment)]
         _raise_term(directory, max([Base(new).mark.term, *terms]))

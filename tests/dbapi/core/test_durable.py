@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
+from contextlib import closing, nullcontext
 
 import pytest
 
-from dqlite_dbapi.core.durable import clear_flag, make_folder, set_flag, sync_tree, write_file
+from dqlite_dbapi import connect
+from dqlite_dbapi.core.durable import clear_flag, make_folder, set_flag, sync, sync_tree, write_file
 from dqlite_dbapi.nodestore import write_yaml
+from dqlite_dbapi.snapshot import dump
 from tests.support.syncs import syncs
 
 
@@ -44,6 +48,31 @@ def test_a_tree_with_a_link_and_a_pipe(tmp_path, monkeypatch):
     with syncs(monkeypatch) as synced:
         sync_tree(tmp_path)
     assert not synced.lacking(tmp_path, tmp_path / "a", tmp_path / "a" / "file")
+
+
+@pytest.mark.parametrize(
+    ("name", "code", "is_raised"),
+    [(".", errno.EINVAL, False), (".", errno.EIO, True), ("file", errno.EINVAL, True)],
+)
+def test_only_a_folder_that_cannot_be_synced_is_no_error(
+    tmp_path, monkeypatch, name, code, is_raised
+):
+    def refuse(_descriptor):
+        raise OSError(code, "refused")
+
+    (tmp_path / "file").touch()
+    monkeypatch.setattr(os, "fsync", refuse)
+    with pytest.raises(OSError, match="refused") if is_raised else nullcontext():
+        sync(tmp_path / name)
+
+
+def test_a_dump_and_its_name(single, database, tmp_path, monkeypatch):
+    with closing(connect(single.addresses, database, autocommit=True)) as connection:
+        connection.execute("CREATE TABLE t (a)")
+    with syncs(monkeypatch) as synced:
+        dump(single.addresses, tmp_path / "dump.db", database)
+    assert not synced.lacking(tmp_path / "dump.db")
+    assert "dump.db" in synced.names[-1]
 
 
 def test_a_flag_comes_after_earlier_changes(tmp_path, monkeypatch):

@@ -22,12 +22,15 @@ class Wrong(Exception):
     """The arguments are one of VERDICTS, and the details."""
 
 
-def judge(stage: Stage, situation: Situation, watched: Iterable[int]) -> Wrong | None:
+def judge(
+    stage: Stage, situation: Situation, watched: Iterable[int], is_staggered: bool
+) -> Wrong | None:
     """Bring the members back after an outage; return the first thing that is wrong.
 
     The watched members start twice: some damage gets into the base at one start, and is read from
     there at the next.
     """
+    stage.is_staggered = is_staggered
     with crashes() as crashed:
         try:
             with stage.watch(*watched):

@@ -152,10 +152,21 @@ class Electing(Situation):
             stage.settle()
 
 
-class TakingBack(Situation):
-    """A former leader returns with entries that no other member has, in two segments."""
+class OneOfThree(Situation):
+    """One member is watched. In turn, it comes back with the others, or finds their leader."""
 
     members = 3
+
+    def resume(self, stage: Stage) -> None:
+        if stage.is_staggered:
+            stage.start(*(each for each in range(3) if each not in stage.watched))
+            stage.leader()
+        stage.start(*(each for each in range(3) if each not in stage.members))
+
+
+class TakingBack(OneOfThree):
+    """A former leader returns with entries that no other member has, in two segments."""
+
     _MARK = b"was never committed"
 
     def play(self, stage: Stage) -> None:
@@ -188,10 +199,8 @@ class TakingBack(Situation):
                 return sum(self._MARK in path.read_bytes() for path in paths)
 
 
-class Copying(Situation):
+class Copying(OneOfThree):
     """A member with an empty directory joins, and copies the data of another one."""
-
-    members = 3
 
     def play(self, stage: Stage) -> None:
         stage.start(0, bootstrap=True)
@@ -203,10 +212,8 @@ class Copying(Situation):
         assert stage.has_said(f"{stage.addresses[2]} has copied")
 
 
-class Exchanging(Situation):
+class Exchanging(OneOfThree):
     """A member returns after the others have cut their logs, and exchanges its data for a copy."""
-
-    members = 3
 
     def play(self, stage: Stage) -> None:
         self.resume(stage)

@@ -57,6 +57,7 @@ class Stage(logging.Handler):
         self.facts: dict[object, int] = dict.fromkeys(known, 0)
         self.window = range(0)
         self.watched: Sequence[int] = ()
+        self.is_staggered = False  #: whether the other members come back before the watched ones
         self.members: dict[int, Node] = {}  #: those that were started, and not ended since
         self.started: dict[int, int] = {}  #: the position at which each one's first start ended
         self.messages: list[str] = []

@@ -102,7 +102,12 @@ class _Trial:
     def _judge(self, earlier: Run, moment: Moment, state: Path, text: str) -> Run:
         """Judge the `state` that an outage of the `earlier` run has left."""
         known = [fact for fact, since in earlier.stage.facts.items() if since <= moment.position]
-        action = partial(judge, situation=self._situation, watched=earlier.stage.watched)
+        action = partial(
+            judge,
+            situation=self._situation,
+            watched=earlier.stage.watched,
+            is_staggered=bool(self._counts[TRIED] % 2),
+        )
         run = self._run(state, known, action)
         self._counts[TRIED] += 1
         name = f"{self._plan.situation}, {self._plan.outage}"
