@@ -106,10 +106,12 @@ class DqliteImpl(SchemaImpl):
 
     def _supervise(self) -> None:
         """Have foreign keys suspended and the result checked, as in a run, also without one."""
-        if self.run is None and self.connection is not None and not self.as_sql:
+        if self.connection is not None and not self.as_sql:
             driver = DriverConnection(self.connection)
-            if driver.is_usable:
+            if driver.is_usable and self.run is None:
                 driver.supervise_operations()
+            if driver.is_usable and driver.raw.executor.supervisor is not None:
+                driver.raw.executor.supervisor.drop_for = self.recreated.drop_for
 
     def _exec(self, *args: Any, **kwargs: Any) -> Any:
         self._supervise()

@@ -90,10 +90,9 @@ def extend(batch: BatchOperationsImpl, change: Change) -> None:
     if batch.partial_reordering:
         change.reorder(batch.partial_reordering)
     if batch.table_args:
-        names = {slot.key: None for slot in change.columns.final}
-        names.update({slot.name: None for slot in change.columns.final})
-        for item in batch.table_args:
-            names.pop(getattr(item, "name", "") if isinstance(item, sa.Column) else "", None)
+        # Stand-ins for the columns that the arguments may name, by an old name or a new one.
+        names = {name for slot in change.columns.final for name in (slot.key, slot.name)}
+        names -= {item.name for item in batch.table_args if isinstance(item, sa.Column)}
         columns = [sa.Column(name, sa.Integer) for name in names]
         stand_in = sa.Table(table.name, sa.MetaData(), *columns, schema=batch.schema)
         more, indexes = compiled.table(batch.impl, stand_in, batch.table_args)

@@ -52,7 +52,7 @@ class Change:
         self._order: list[tuple[Column, Column]] = []
 
         # A column that is to be dropped gives up its name at once, since another one may take it.
-        again = {fold(slot.name) for slot in self.columns.final if slot.is_new}
+        again = {fold(s.key) for s in self.columns.final if s.is_new and s.name == s.key}
         self._names = {
             slot: f"{slot.key} (dropped {number})" if slot.is_dropped else slot.name
             for number, slot in enumerate(self.columns.slots)

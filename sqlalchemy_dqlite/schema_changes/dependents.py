@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache
 from itertools import count, pairwise
 from typing import Any, NamedTuple
 
@@ -48,6 +49,7 @@ class Dependents:
         self._objects: dict[tuple[str, str], _Object] = {}
         #: For each object that works, the double-quoted names that SQLite takes for strings.
         self._strings: dict[tuple[str, str], set[str]] = {}
+        self._names_in = cache(names_in)
         self.check()
 
     def check(self) -> None:
@@ -58,7 +60,7 @@ class Dependents:
         objects = {(row[0], fold(row[1])): _Object(*row) for row in self._run(_SCHEMA)}
         strings = {key: found for key, found in self._strings.items() if key in objects}
         broken = []
-        for key in _affected(self._objects, objects):
+        for key in _affected(self._objects, objects, self._names_in):
             now, before = objects[key], strings.pop(key, None)
             try:
                 strings[key] = self._try(now)
@@ -136,7 +138,9 @@ def is_refusal(error: BaseException | None) -> bool:
 
 
 def _affected(
-    before: dict[tuple[str, str], _Object], after: dict[tuple[str, str], _Object]
+    before: dict[tuple[str, str], _Object],
+    after: dict[tuple[str, str], _Object],
+    names_of: Callable[[str], set[str]],
 ) -> list[tuple[str, str]]:
     """The objects to try: those that changed, or use what changed, directly or through others."""
     changed = {found for _, found in before.items() ^ after.items()}
@@ -145,7 +149,7 @@ def _affected(
     users = defaultdict(list)
     for key, found in after.items():
         if found.kind in ("view", "trigger") or _has_content_table(found):
-            for name in names_in(found.sql):
+            for name in names_of(found.sql):
                 users[name].append(key)
     affected: set[tuple[str, str]] = set()
     names = [fold(found.table) for found in changed]

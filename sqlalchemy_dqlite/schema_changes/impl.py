@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import cache, cached_property, wraps
+from functools import cache, wraps
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import DDL, PrimaryKeyConstraint, TextClause
@@ -35,15 +35,12 @@ class SchemaImpl(AutogenerateImpl):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         _wrap_batch_mode()
+        #: The triggers and indexes that batches have kept, and that a revision may create again.
+        self.recreated = Recreated()
         self._added_with_column: list[Constraint] = []
 
     def before_rebuild(self, table: str) -> None:
         """Prepare for the DROP of a table that is about to be rebuilt; not called offline."""
-
-    @cached_property
-    def recreated(self) -> Recreated:
-        """The triggers and indexes that batches have kept, and that a revision may create again."""
-        return Recreated(None if self.as_sql else self.connection)
 
     def requires_recreate_in_batch(self, batch_op: BatchOperationsImpl) -> bool:
         """Return whether the arguments of a batch that describe the table take effect.

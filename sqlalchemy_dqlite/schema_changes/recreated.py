@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Any, NamedTuple
-
-from sqlalchemy import event
-from sqlalchemy.engine import Connection
+from typing import NamedTuple
 
 from dqlite_dbapi.sql import quoted, single_tokens
 
@@ -32,12 +29,9 @@ class _Creation(NamedTuple):
 class Recreated:
     """The triggers and indexes that a CREATE may replace, once."""
 
-    def __init__(self, connection: Connection | None) -> None:
+    def __init__(self) -> None:
         self._names: set[tuple[str, str]] = set()
         self._tables: set[str] = set()
-        if connection is not None:
-            # An event, since revisions also send statements by `op.get_bind()`.
-            event.listen(connection, "before_cursor_execute", self._before_execute)
 
     def allow(self, objects: Iterable[tuple[str, str]]) -> None:
         """Add objects, each as its kind and name."""
@@ -56,11 +50,6 @@ class Recreated:
             return None
         self._names.discard((found.kind, found.name))
         return found.drop
-
-    def _before_execute(self, _: Connection, cursor: Any, statement: str, *_more: Any) -> None:
-        drop = self.drop_for(statement)
-        if drop is not None:
-            cursor.execute(drop)
 
 
 def _creation(sql: str) -> _Creation | None:

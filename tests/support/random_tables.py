@@ -294,6 +294,8 @@ class Changes:
 
     def _drop_column(self) -> int | None:
         keys = {n for part in self.schema.parts if part.kind == "PRIMARY" for n in part.columns}
+        # Without a column oid, SQLite takes that name for the rowid, and its users still work.
+        keys |= {n for n, name in self._keys.items() if name == "oid"}
         numbers = [n for n in self.schema.columns if n not in self._touched | keys]
         if not numbers or len(self.schema.plain) - len(self._doomed) < 3:
             return None

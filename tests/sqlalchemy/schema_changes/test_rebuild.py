@@ -88,6 +88,19 @@ def test_a_revision_may_create_triggers_and_indexes_again(site, change):
     assert "'new'" in site.sql("Feed")
 
 
+def test_a_script_of_the_driver_may_create_a_trigger_again(site):
+    site.script(SEARCH)
+
+    def upgrade(op):
+        with op.batch_alter_table("t") as batch:
+            widen(batch)
+        script = "CREATE TRIGGER feed AFTER INSERT ON t BEGIN SELECT 'new'; END;"
+        op.get_bind().connection.driver_connection.executescript(script)
+
+    site.migrate(upgrade)
+    assert "'new'" in site.sql("feed")
+
+
 def test_a_view_follows_a_column_that_is_renamed_and_changed(site):
     site.script('CREATE TABLE t (a, b); CREATE VIEW v AS SELECT "b" FROM t')
     site.script("INSERT INTO t VALUES (1, 2)")
