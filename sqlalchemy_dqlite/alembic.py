@@ -134,7 +134,7 @@ def _choose_for_sqlite(before: type[DefaultImpl]) -> None:
 
 @cache
 def _wrap_migration_context() -> None:
-    """Let `Run` take over two methods of Alembic's that offer no hook for it.
+    """Let `Run` take over methods of Alembic's that offer no hook for it.
 
     This runs when dqlite is first used: `MigrationContext` does not exist yet when Alembic loads
     its plugins.
@@ -142,6 +142,17 @@ def _wrap_migration_context() -> None:
     from alembic.runtime.migration import MigrationContext
 
     run, block = MigrationContext.run_migrations, MigrationContext.autocommit_block
+
+    begin = MigrationContext.begin_transaction
+
+    @wraps(begin)
+    def begin_transaction(self: MigrationContext, _per_migration: bool = False) -> Any:
+        impl, connection = self.impl, self.connection
+        is_before_run = isinstance(impl, DqliteImpl) and not (impl.only_reads or impl.run)
+        if not is_before_run or connection is None or self._migrations_fn is None:
+            return begin(self, _per_migration)
+        with DriverConnection(connection).deferring_begin():
+            return begin(self, _per_migration)
 
     @wraps(run)
     def run_migrations(self: MigrationContext, **kw: Any) -> None:
@@ -161,6 +172,7 @@ def _wrap_migration_context() -> None:
             return self.impl.run.autocommit_block()
         return block(self)
 
+    MigrationContext.begin_transaction = begin_transaction  # type: ignore[method-assign]
     MigrationContext.run_migrations = run_migrations  # type: ignore[method-assign]
     MigrationContext.autocommit_block = autocommit_block  # type: ignore[method-assign,assignment]
 

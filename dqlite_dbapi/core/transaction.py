@@ -60,6 +60,13 @@ _ORGANIZES = frozenset(
 _LOCKS = re.compile(rb"\s(immediate|exclusive)\b", re.IGNORECASE)
 
 
+def may_change_data(statement: Statement) -> bool:
+    """False for reads, BEGIN and the like, and for PRAGMAs that only change a setting."""
+    if statement.is_read or statement.kind in _ORGANIZES:
+        return False
+    return statement.pragma is None or statement.pragma.name in _DURABLE_PRAGMAS
+
+
 class TransactionState(Enum):
     """Whether the server holds a transaction for this connection."""
 
@@ -102,11 +109,7 @@ class Transaction:
             return self.is_open and self.may_have_written
         if statement.kind is Kind.RELEASE:
             return self.may_have_written and self._releases_all(statement)
-        if self.is_open or statement.is_read:
-            return False
-        if statement.pragma is not None:
-            return statement.pragma.name in _DURABLE_PRAGMAS
-        return statement.kind not in (Kind.BEGIN, Kind.SAVEPOINT, Kind.ROLLBACK, Kind.ROLLBACK_TO)
+        return not self.is_open and may_change_data(statement)
 
     def _releases_all(self, statement: Statement) -> bool:
         """True if RELEASE names the outermost savepoint, which ends the transaction."""
@@ -119,7 +122,7 @@ class Transaction:
         """Record that `statement`, which is not a plain read, is about to be sent."""
         self.writes += 1
         self.commits_sent += self.commits(statement)
-        if statement.kind not in _ORGANIZES:
+        if may_change_data(statement):
             self.may_have_written = self.has_work = True
 
     def succeeded(self, statement: Statement) -> None:

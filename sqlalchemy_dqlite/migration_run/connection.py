@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -53,7 +53,7 @@ class DriverConnection:
 
     def run_steps(self, steps: Steps[T]) -> T:
         """Run steps of the supervisor. Errors are the driver's, not SQLAlchemy's."""
-        return _run(self.raw, steps, is_async=self._connection.dialect.is_async)
+        return run_on(self.raw, steps, is_async=self._connection.dialect.is_async)
 
     def supervise(self) -> MigrationSupervisor:
         """Return the connection's supervisor. It stays until SQLAlchemy's transaction ends."""
@@ -70,6 +70,22 @@ class DriverConnection:
         supervisor.is_leaving = False
         return supervisor
 
+    @contextmanager
+    def deferring_begin(self) -> Iterator[None]:
+        """Leave a BEGIN in this block to the run that follows, which can wait for another run.
+
+        Applications send BEGIN IMMEDIATE in an event of SQLAlchemy, or by `dqlite_begin`.
+        """
+        supervisor = self.supervise()
+        supervisor.defers_begin = True
+        try:
+            yield
+        finally:
+            supervisor.defers_begin = False
+            if not supervisor.has_transaction and self.is_usable:
+                supervisor.is_leaving = True
+                self.run_steps(supervisor.after_end())
+
     def supervise_operations(self) -> None:
         """Supervise the connection for an operation of Alembic's, in a run or without one."""
         supervisor = self.supervise()
@@ -77,7 +93,8 @@ class DriverConnection:
             supervisor.check_dependents = Dependents(self.run).check
 
 
-def _run(raw: Any, steps: Steps[T], *, is_async: bool) -> T:
+def run_on(raw: Any, steps: Steps[T], *, is_async: bool) -> T:
+    """Run `steps` on a blocking or an asyncio connection of the driver."""
     outcome = run_steps(raw, steps)
     result: T = concurrency.await_only(outcome) if is_async else outcome
     return result
@@ -119,4 +136,4 @@ def _reset(raw: Any, supervisor: MigrationSupervisor, _: object, *, is_async: bo
         steps.append(set_pragma(raw.executor, "PRAGMA foreign_keys = 1"))
     with suppress(Error):
         for each in steps:
-            _run(raw, each, is_async=is_async)
+            run_on(raw, each, is_async=is_async)

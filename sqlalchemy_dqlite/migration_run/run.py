@@ -18,7 +18,7 @@ from dqlite_dbapi.errors import Busy, Error, IntegrityError
 from dqlite_dbapi.options import Options
 
 from ..schema_changes.dependents import Dependents
-from .connection import DriverConnection
+from .connection import DriverConnection, run_on
 from .lock import MigrationLock, log
 
 if TYPE_CHECKING:
@@ -219,7 +219,7 @@ class Run:
             return
         if not raw.closed:
             with suppress(Error):
-                self._driver.run_steps(supervisor.abort())
+                run_on(raw, supervisor.abort(), is_async=self._connection.dialect.is_async)
         if not raw.is_usable:
             with suppress(Error, SQLAlchemyError):
                 self._connection.invalidate()  # which also frees its place in the pool

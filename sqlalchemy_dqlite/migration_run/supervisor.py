@@ -20,15 +20,16 @@ from alembic.util import CommandError
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.supervision import PROCEED, Steps, set_pragma
-from dqlite_dbapi.core.transaction import TransactionState
+from dqlite_dbapi.core.transaction import TransactionState, may_change_data
 from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
-from dqlite_dbapi.sql import Kind, Statement, quoted
+from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
 from .key_check import KeyCheck
 from .lock import NAME, MigrationLock, log
 from .progress import Progress
 
-_CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA})
+_CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
+_BEGIN = classify("BEGIN")
 _TRUE = frozenset({"on", "yes", "true"})
 
 
@@ -46,6 +47,7 @@ class MigrationSupervisor:
         self.statement_timeout: float | None = None
         self.progress = Progress()
         self.is_running = False  #: whether a run is under way
+        self.defers_begin = False  #: whether Alembic is beginning the transaction for one
         self.has_work = False  #: whether the run has needed the write lock
         self.has_committed = False  #: whether it has committed before its end
         self.last_error: Error | None = None  #: of a statement on this connection
@@ -71,6 +73,11 @@ class MigrationSupervisor:
         self._is_explicit = False  # whether a revision has begun it by a statement
         self._must_be_kept = False  # whether its rollback fails the run
         self._vacuum: str | None = None  # the VACUUM that follows its commit
+
+    @property
+    def has_transaction(self) -> bool:
+        """Whether a transaction is supervised, or waits to be begun."""
+        return self._serial is not None or self._aside is not None
 
     # -- a run
 
@@ -183,11 +190,11 @@ class MigrationSupervisor:
         elif self._ends_transaction(statement):
             yield from self._commit()
             yield from self.after_end()
-        elif kind is Kind.BEGIN and self.is_running:
-            yield from self._begin(statement)
+        elif kind is Kind.BEGIN and (self.is_running or self.defers_begin):
+            yield from self._begin()
         elif kind is Kind.VACUUM and transaction.is_open and "INTO" not in statement.text.upper():
             self._vacuum = statement.text  # SQLite refuses it in a transaction
-        elif kind in _CHANGES or kind is Kind.SAVEPOINT:
+        elif (kind in _CHANGES and may_change_data(statement)) or kind is Kind.SAVEPOINT:
             yield from self._change(statement, begins=begins)
         else:
             yield from self._pass(statement, begins=begins)
@@ -203,10 +210,10 @@ class MigrationSupervisor:
         if statement.kind is Kind.ROLLBACK_TO:
             self._check.forget_schema()
 
-    def _begin(self, statement: Statement) -> Steps[None]:
+    def _begin(self) -> Steps[None]:
         """Carry out a BEGIN in a run. With SQLite's driver, no transaction would be open now."""
-        if not self.has_work:
-            self._aside = _Unwritten(statement, ())
+        if not self.has_work:  # which needs no write lock, whatever the statement asks for
+            self._aside = _Unwritten(_BEGIN, ())
         elif not self._transaction.is_open:
             yield from self._enter()
             self._is_explicit = True
@@ -280,7 +287,7 @@ class MigrationSupervisor:
         if transaction.is_open and transaction.opening is not None:
             self._aside = _Unwritten(transaction.opening, tuple(transaction.savepoints))
             yield "ROLLBACK"
-            self._serial = None
+            self._serial, self._must_be_kept = None, False
 
     def _put_back(self) -> Steps[None]:
         """Begin the caller's transaction again, as it was."""

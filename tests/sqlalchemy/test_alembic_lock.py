@@ -322,6 +322,37 @@ def test_a_run_without_work_needs_no_write_lock(make_engine, suffix, options):
         assert not any("foreign_key_check" in sql for sql in sent)
 
 
+def begin_exclusive(db):
+    """As applications do that want SQLite to keep their workers apart."""
+
+    @sa.event.listens_for(db, "begin")
+    def begin(connection):
+        connection.exec_driver_sql("BEGIN EXCLUSIVE")
+        connection.exec_driver_sql("PRAGMA cache_size = 500")
+
+    return db
+
+
+def begin_by_option(db):
+    return db.execution_options(dqlite_begin="immediate")
+
+
+@pytest.mark.parametrize("options", WAYS)
+@pytest.mark.parametrize("recipe", [begin_exclusive, begin_by_option])
+def test_a_begin_of_the_application_waits_like_the_run(make_engine, recipe, options):
+    db = recipe(make_engine("&busy_timeout=0.05"))
+
+    def upgrade(_):
+        with pytest.raises(dqlite_dbapi.Timeout, match="another migration has locked"):
+            run(db, [create("second")], dqlite_lock_timeout=0, **options)
+
+    run(db, [create("a"), upgrade, outside], **options)
+    with make_engine().connect() as writer:
+        writer.exec_driver_sql("INSERT INTO a VALUES (1)")
+        run(db, [create("a"), upgrade, outside], dqlite_lock_timeout=0, **options)
+    assert tables(make_engine()) == {"a", "outside", "alembic_version"}
+
+
 @pytest.mark.parametrize("timeout", [-1, "soon", None])
 def test_a_wrong_lock_timeout(db, timeout):
     with pytest.raises(CommandError, match="dqlite_lock_timeout is"):

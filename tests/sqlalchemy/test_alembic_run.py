@@ -14,6 +14,7 @@ from alembic.operations import Operations
 from alembic.util import CommandError
 from sqlalchemy.orm import Session
 
+from sqlalchemy_dqlite import run_transaction
 from tests.support.migrations import Migrations, run_revisions
 from tests.support.recipes import begin_by_oneself
 
@@ -347,6 +348,31 @@ def test_several_databases(tmp_path, url, database, scheme):
     assert [stored(sa.create_engine(each, poolclass=sa.NullPool)) for each in urls] == [
         ("1", {"a": 0})
     ] * 2
+
+
+@pytest.mark.parametrize("is_in_transaction", [False, True])
+def test_several_runs_on_one_connection(db, is_in_transaction):
+    with db.connect() as connection:
+        if is_in_transaction:
+            connection.begin()
+        for name in "abb":
+            run_revisions(connection, [table(name)], version_table=f"version_{name}")
+        if is_in_transaction:
+            connection.commit()
+    assert stored(db) == (None, {"a": 0, "b": 0, "version_a": 1, "version_b": 1})
+
+
+def test_a_revision_that_closes_its_connection_fails_the_run(db):
+    with pytest.raises((sa.exc.ResourceClosedError, CommandError)):
+        run(db, table("a"), lambda op: op.get_bind().close())
+    run(db, table("b"), dqlite_lock_timeout=20)
+    assert stored(db) == ("1", {"b": 0})
+
+
+@blocking
+def test_a_run_inside_run_transaction(db):
+    run_transaction(db, lambda connection: run_revisions(connection, [table("a")]))
+    assert stored(db) == ("1", {"a": 0})
 
 
 def test_the_connection_is_as_before_afterwards(db):
