@@ -13,8 +13,9 @@ from dqlite_dbapi.sql import quoted
 
 from . import compiled
 from .change import Change
+from .columns import Operation
 from .definition import Clause, Column, Definition, Index, columns_of
-from .text import fold, normalized
+from .text import fold, normalized, unquoted
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
@@ -36,6 +37,24 @@ def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Defin
         if stored.is_autoincrement and _option(batch.copy_from.kwargs, "autoincrement") is None:
             _set_autoincrement(table, True)
     return table, [compiled.index(batch.dialect, index) for index in indexes]
+
+
+def index_operations(
+    batch: BatchOperationsImpl, stored: Definition, copy: Definition, indexes: list[Index]
+) -> list[Operation]:
+    """Drop the stored indexes of columns that `copy_from` lacks, and create its missing ones."""
+    gone = {fold(column.name) for column in stored.columns if copy.column(column.name) is None}
+    operations, kept = [], set()
+    for index in indexes:
+        if gone & {fold(unquoted(token)) for token in index.references}:
+            operations.append(Operation("drop_index", (sa.Index(index.name),), {}))
+        else:
+            kept.add(fold(index.name))
+    for item in batch.copy_from.indexes:
+        # As in Alembic, `Column(index=True)` creates none.
+        if fold(str(item.name)) not in kept and not item._column_flag:
+            operations.append(Operation("create_index", (item,), {}))
+    return operations
 
 
 def override(batch: BatchOperationsImpl, table: Definition) -> None:

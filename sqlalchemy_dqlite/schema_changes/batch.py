@@ -103,7 +103,10 @@ class Batch:
         options, indexes = self._options, self._catalog.indexes(self._name)
         if options and options.copy_from is not None and (stored or self._impl.as_sql):
             table, listed = arguments.copied(options, stored)
-            return table, indexes if stored else listed
+            if stored is None:
+                return table, listed
+            self._operations[:0] = arguments.index_operations(options, stored, table, indexes)
+            return table, indexes
         if stored is None:
             is_online = not self._impl.as_sql
             if (

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from alembic.util import CommandError
 
-from dqlite_dbapi.errors import Error
+from dqlite_dbapi.errors import Error, NotSupportedError, ProgrammingError
 from dqlite_dbapi.sql import Token, quoted, single_tokens
 
 from .text import closing, fold, is_double_quoted, names_in, replaced, unquoted
@@ -126,7 +126,8 @@ class Dependents:
         try:
             return self._run(statement)
         except Error as error:
-            if not is_refusal(error):
+            # The driver itself refuses some statements that would harm an older member.
+            if not (is_refusal(error) or isinstance(error, NotSupportedError | ProgrammingError)):
                 raise
             raise _BrokenError(error.message) from None
 

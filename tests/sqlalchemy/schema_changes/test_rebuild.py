@@ -210,7 +210,6 @@ def test_a_column_that_another_part_needs_is_not_dropped(site, rest, user):
 
 
 def test_indexes_of_a_renamed_column(site):
-    """Alembic's own batch mode fails on each of these."""
     site.script("CREATE TABLE t (a, b); CREATE INDEX old ON t (b)")
     site.batch(
         lambda batch: batch.alter_column("b", new_column_name="c"),
@@ -258,13 +257,15 @@ def test_recreate(site):
 @pytest.mark.parametrize("way", ["batch", "offline"])
 def test_copy_from_replaces_the_stored_definition(site, way):
     site.script("CREATE TABLE t (a TEXT UNIQUE, b INTEGER, c); CREATE INDEX ix ON t (a)")
-    site.script("INSERT INTO t VALUES ('x', 1, 2)")
+    site.script("INSERT INTO t VALUES ('x', 1, 2); CREATE INDEX gone ON t (a, c)")
     table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Text), sa.Column("b", sa.Integer))
     sa.Index("ix", table.c.a)
+    sa.Index("new", table.c.a)
     getattr(site, way)(widen, lambda b: b.alter_column("a", new_column_name="z"), copy_from=table)
     site.script("INSERT INTO t (z, b) VALUES ('x', 1)")
     assert site.rows("SELECT * FROM t") == [("x", 1)] * 2
-    assert site.rows("SELECT name FROM pragma_index_info('ix')") == [("z",)]
+    indexes = "SELECT i.name, c.name FROM pragma_index_list('t') i, pragma_index_info(i.name) c"
+    assert sorted(site.rows(indexes)) == [("ix", "z"), ("new", "z")]
 
 
 def test_copy_from_keeps_what_reflection_lacks(site):
