@@ -50,10 +50,11 @@ hazards: ready-test ## what members defend themselves against (not part of test)
 suites: ready-test ## test suites that others wrote, on a live member and beside SQLite (an hour)
 	@$(run) tests/suites/run.py $(ARGS)
 
-lint: ready-dev ## ruff: rules and format
+lint: ready-dev ## ruff: rules and format; the compiler's warnings for C
 	@$(run) -m ruff check .
 	@$(run) -m ruff format --check .
 	@$(run) .ci/blocking.py --check
+	@sh .ci/lint_c.sh
 
 types: ready-dev ## mypy, strict
 	@$(run) -m mypy

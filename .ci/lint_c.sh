@@ -1,0 +1,9 @@
+#!/bin/sh
+# Compiles the C parts with all warnings as errors. The tests do the same when they build their own C files.
+set -eu
+
+python_headers=$("${VENV:-.venv}/bin/python" -c 'import sysconfig; print(sysconfig.get_path("include"))')
+engine_headers=$(PYTHONPATH=native "${VENV:-.venv}/bin/python" -c 'import native_engine; print(native_engine.find_engine().headers)')
+# reads/pages.c is older than this check, and leaves out the last fields of a structure.
+find native/member native/rows -name '*.c' ! -path native/member/reads/pages.c -exec \
+    cc -fsyntax-only -Wall -Wextra -Werror -Inative/member -I"$engine_headers" -I"$python_headers" {} +
