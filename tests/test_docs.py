@@ -63,14 +63,29 @@ def test_the_code_of_a_page_runs_as_printed(page: Path, cluster: LocalCluster) -
         run_block(block, cluster)
 
 
-def run_block(block: Block, cluster: LocalCluster) -> None:
+def code_for(block: Block, cluster: LocalCluster) -> str:
     shown = {str(port): address for port, address in enumerate(cluster.addresses, start=9001)}
-    code = re.sub(r"127\.0\.0\.1:(\d+)", lambda found: shown[found[1]], block.code)
+    return re.sub(r"127\.0\.0\.1:(\d+)", lambda found: shown[found[1]], block.code)
+
+
+def run_block(block: Block, cluster: LocalCluster) -> None:
+    code = code_for(block, cluster)
     strict = ["-W", "error", "-W", "ignore::ResourceWarning"]  # so short a program may just end
     command = [sys.executable, *strict, "-c", QUIET + code]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert block.output is None or done.stdout == block.output
+
+
+def test_the_readmes_program_can_be_pasted_into_the_prompt() -> None:
+    """Before Python 3.13, only an empty line ends a block there."""
+    block = _blocks(PAGES[0])[0]
+    with LocalCluster(3) as cluster:
+        code, command = code_for(block, cluster), [sys.executable, "-i", "-q"]
+        done = subprocess.run(command, input=code, capture_output=True, text=True, check=False)
+    assert re.sub(r"(>>>|\.\.\.) ", "", done.stderr).strip() == ""
+    assert block.output is not None
+    assert done.stdout.endswith(block.output)
 
 
 def test_the_readme_has_its_ten_lines() -> None:
