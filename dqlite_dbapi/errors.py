@@ -298,7 +298,8 @@ _NAMES: dict[int, str] = {
     1005: "DQLITE_PARSE", 1034: "SQLITE_IOERR_FSYNC", 1299: "SQLITE_CONSTRAINT_NOTNULL",
     1555: "SQLITE_CONSTRAINT_PRIMARYKEY", 1811: "SQLITE_CONSTRAINT_TRIGGER",
     2067: "SQLITE_CONSTRAINT_UNIQUE", 2579: "SQLITE_CONSTRAINT_ROWID",
-    3091: "SQLITE_CONSTRAINT_DATATYPE", NOT_LEADER: "SQLITE_IOERR_NOT_LEADER",
+    3091: "SQLITE_CONSTRAINT_DATATYPE", 5386: "SQLITE_IOERR_SHMMAP",
+    NOT_LEADER: "SQLITE_IOERR_NOT_LEADER",
     LEADERSHIP_LOST: "SQLITE_IOERR_LEADERSHIP_LOST",
 }  # fmt: skip
 
@@ -325,6 +326,11 @@ _CLASSES: dict[int, type[Error]] = {
     1005: InternalError,
     DEADLOCK: Deadlock,
     NOT_LEADER: NotLeader,
+}
+
+_HINTS = {
+    5386: "the member has too many connections for its memory mappings: close some, end old read"
+    " transactions, or raise vm.max_map_count",
 }
 
 #: After these codes, a COMMIT or an autocommit write may still be applied (protocol.md, 6.2).
@@ -380,4 +386,4 @@ def from_failure(code: int, message: str, address: str | None = None) -> Error:
     if code == 1 and message == _QUEUED_RETURNING:
         return Busy(_LOCKED, code=_BUSY, address=address)
     kind = _CLASSES.get(code) or _CLASSES.get(code & 0xFF, OperationalError)
-    return kind(message, code=code, address=address)
+    return kind(message, code=code, address=address, hint=_HINTS.get(code))

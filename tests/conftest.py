@@ -15,6 +15,7 @@ import pytest
 from dqlite_node import LocalCluster
 from tests.support.certificates import Certificates
 from tests.support.crashes import crashes
+from tests.support.interposer import Interposer
 
 STDERR = pytest.StashKey[int]()  # not captured
 
@@ -72,6 +73,12 @@ def single(dqlite_session_node: LocalCluster) -> LocalCluster:
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     """An authority with pairs for members and clients, and some that must be refused."""
     return Certificates(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture(scope="session")
+def interposer(tmp_path_factory: pytest.TempPathFactory) -> Interposer:
+    """Causes faults in the members that have its `launcher`."""
+    return Interposer(tmp_path_factory.mktemp("interposer"))
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,9 @@ Changes go to the leader, which makes one at a time (protocol.md, 7.2).
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dqlite_dbapi.errors import (
@@ -108,6 +110,9 @@ _FILES = "SELECT dqlite_files()"
 _PART = "SELECT dqlite_part(?, ?)"
 #: The name to read when a copy is complete. Until then the member keeps its log for 20 seconds.
 DONE = ""
+#: The name to read at the leader, with a member's id as offset, to have its log kept for it.
+HOLD = "hold"
+MARK = "base/mark"  #: the one file that is replaced as a whole, and so has to be read as a whole
 _FETCHING = 0.005  #: seconds until the member asks again for what its disk has yet to read
 #: Databases whose sizes are asked for at a time. Each keeps a member busy for 0.06 ms, or 0.3 ms if
 #: its processors have other work; what takes 25 ms is refused.
@@ -189,8 +194,34 @@ def read_file(
 ) -> Flow[int]:
     """Pass a part of one of these files to `write`; return where it ended.
 
-    That is `end` or a little later, or earlier if the file ends there.
+    That is `end` or a little later, or earlier if the file ends there. MARK comes in one piece.
     """
+    if name != MARK:
+        return (yield from _read_parts(session, name, start, end, write))
+    if content := (yield from _read_mark(session))[start:]:
+        write(content)
+    return start + len(content)
+
+
+def _read_mark(session: Session) -> Flow[bytes]:
+    """Read one version of the file: another one may take its place between two requests."""
+    before = None
+    while True:
+        parts: list[bytes] = []
+        size = yield from _read_parts(session, MARK, 0, 1, parts.append)
+        with suppress(ValueError):
+            json.loads(b"".join(parts))
+            return parts[0]
+        # It is longer than a part, or damaged, or not there.
+        yield from _read_parts(session, MARK, size, sys.maxsize, parts.append)
+        if (content := b"".join(parts)) == before or not content:
+            return content
+        before = content
+
+
+def _read_parts(
+    session: Session, name: str, start: int, end: int, write: Callable[[bytes], object]
+) -> Flow[int]:
     while start < end:
         ((part,),) = yield from _read(session, _PART, name, start)
         if part == 0:

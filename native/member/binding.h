@@ -29,6 +29,10 @@ void member_call_at(int socket);
 /* Set the text that the SQL function dqlite_member() returns. Call it before the node starts. */
 void member_describe(const char *text);
 
+/* log_index.c: how many memory mappings connections may take, and how many they have. */
+void member_limit_mappings(long count);
+long member_mappings(void);
+
 /* base.c: the last entry of the log that is known to be committed. */
 unsigned long long member_committed(void);
 /* The last of these that is on this member's disk. */
@@ -57,6 +61,8 @@ long long member_lent_ms(void);
 
 /* parts.c: for how many ms the leader has told this member to copy files, since its log has a gap; 0: it does not. */
 long long member_gap_ms(void);
+/* The address of that leader; empty if there never was one. */
+const char *member_gap_leader(void);
 /* Whether the leader needs a snapshot for a member of another program; asked once for each time. */
 int member_wants_snapshot(void);
 /* There is a snapshot with the log up to this entry; 0: there is none. */

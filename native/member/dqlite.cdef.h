@@ -32,6 +32,8 @@ const char *member_add_extension(const char *file);
 int member_add_function(const char *name, int parameters, int kind, int is_deterministic);
 void member_call_at(int socket);
 
+void member_limit_mappings(long count);
+long member_mappings(void);
 unsigned long long member_committed(void);
 unsigned long long member_stored(void);
 const char *member_base_problem(void);
@@ -44,6 +46,7 @@ void member_note_archive(unsigned long long index, unsigned ago_ms);
 long long member_lag_ms(void);
 long long member_lent_ms(void);
 long long member_gap_ms(void);
+const char *member_gap_leader(void);
 int member_wants_snapshot(void);
 void member_offer_snapshot(unsigned long long index);
 

@@ -41,6 +41,7 @@ struct handle;
 struct leader;
 struct locker;
 struct raft;
+struct raft_configuration;
 struct raft_fsm;
 struct raft_io;
 struct raft_message;
@@ -78,6 +79,7 @@ struct connection {
 	bool never_spills;        /* the same */
 	sqlite3_int64 session;    /* random; whoever knows it may cancel the running statement */
 	atomic_int ends;          /* why the running statement has to end: enum ending */
+	bool is_deposed;          /* it was the writer when the member stepped down, and may not have ended yet */
 	atomic_bool waits;        /* for the client to read a part of its result */
 	atomic_llong idle_since;  /* ms; 0 while a statement runs, or if no transaction is open */
 	unsigned patience;        /* ms, for which a statement may wait for another writer; 0: the member's default */
@@ -190,6 +192,8 @@ void guard_index(struct sqlite3_io_methods *methods);
 
 /* leadership.c: whether Raft can take an entry for its log right now. */
 bool can_write_log(void);
+/* Whether the member stops to lead right now, and goes on to run. */
+bool is_stepping_down(void);
 /* The first entry whose write to this member's disk is under way; ULLONG_MAX if there is none. */
 unsigned long long first_unwritten(void);
 /* End the process for an error other than 0, unless Raft has yet to start; then return it. */
@@ -244,6 +248,8 @@ void list_locks(sqlite3_context *context, int count, sqlite3_value **values);
 /* requests.c */
 /* Whether the member leads a cluster of its own. */
 bool has_no_peers(void);
+/* The members of the cluster; NULL before the first election. */
+const struct raft_configuration *listed_members(void);
 /* Whether a client may give a database this name. */
 bool is_database_name(const char *name);
 
@@ -263,9 +269,28 @@ bool copies_files(unsigned long long member);
 void mark_message(const struct raft_message *message, void *header, size_t size);
 void read_mark(struct raft_message *message, const void *header, size_t size);
 
+/* followers.c */
+struct follower {
+	unsigned long long id;
+	long long sends_until;      /* ms, when the last message to it should have arrived */
+	long long awaited_until;    /* ms; 0 if no answer is awaited */
+	unsigned long long awaited; /* the last entry that was sent */
+	bool copies;                /* files, by itself */
+	bool has_gap;               /* the log no longer has what it needs next */
+	long long held_until;       /* ms, for which the log is kept from `needed` on */
+	unsigned long long needed;  /* the last entry that it has: the next message names its term */
+};
+/* The record of a member, by its id, or by its place in libdqlite's list. */
+struct follower *follower_of(unsigned long long id);
+struct follower *follower_at(unsigned place);
+/* Forget what this member knew of the others when it led them. */
+void forget_followers(void);
+/* Keep all further entries for a member that copies files, until it has them. `anew`: its copy has those kept so far. */
+void hold_log(struct follower *follower, bool anew);
+/* The first entry that is kept so; ULLONG_MAX for none. */
+unsigned long long first_held(void);
+
 /* parts.c */
-/* Whether a member copies what the log no longer had. It will need all that comes after its copy. */
-bool holds_log(void);
 /* Whether the message that is being made tells its receiver to copy files. */
 bool tells_to_copy(void);
 /* The leader has told this member to copy files, or has sent what was missing. */
@@ -275,8 +300,6 @@ void limit_message(struct raft_message *message);
 /* The last message was sent to member `i`, and may take so many ms; it could not be sent, or was answered. */
 void note_sent(struct raft *r, unsigned i, long long ms);
 void forget_sent(unsigned i);
-/* Forget what this member knew of the others when it led them. */
-void forget_others(void);
 /* Whether the member copies files whose answer is handled next. */
 void note_answerer(bool copies);
 
@@ -363,6 +386,8 @@ bool is_gone(struct connection *c);
 /* Whether the client no longer wants the rows of the running statement. */
 bool is_interrupted(struct connection *c);
 int note_commit(void *connection);
+/* Whether a statement still runs that could write when the member stepped down. */
+bool has_deposed_writer(void);
 /* The running statement is done, or waits until the client has read a part of its result. */
 void statement_rests(struct connection *c, bool waits);
 long long now_ms(void);

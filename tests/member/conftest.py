@@ -20,6 +20,7 @@ EXTENSION = """
 #include <sqlite3ext.h>
 #include <string.h>
 SQLITE_EXTENSION_INIT1
+%s
 int sqlite3_extension_init(sqlite3 *db, char **error, const sqlite3_api_routines *api)
 {
     SQLITE_EXTENSION_INIT2(api);
@@ -74,15 +75,15 @@ class Victim:
 
 
 @pytest.fixture
-def build_extension(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], Path]:
-    """Compile an extension from the statements of its entry function, which has `db`."""
+def build_extension(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Path]:
+    """Compile an extension from the body of its entry function, which has `db`, and others."""
     monkeypatch.syspath_prepend(ROOT / "native")
     monkeypatch.chdir(ROOT)
     import native_build
 
-    def build(body: str) -> Path:
+    def build(body: str, functions: str = "") -> Path:
         source, target = tmp_path / "extension.c", tmp_path / "extension.so"
-        source.write_text(EXTENSION % body)
+        source.write_text(EXTENSION % (functions, body))
         headers = native_build.find_engine().headers
         command = ["cc", "-shared", "-fPIC", f"-I{headers}", source, "-o", target]
         subprocess.run(command, check=True)

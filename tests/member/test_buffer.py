@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.raw import Refused
+from dqlite_dbapi.wire.constants import Request
+from dqlite_node import LocalCluster
+from tests.support.raw import RawClient, Refused
 
 TOO_BIG = 18
 ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 12)"
@@ -47,3 +49,25 @@ def test_a_read_of_a_copy_after_a_large_row(raw, database):
     raw.execute("INSERT INTO generate VALUES (1), (2), (3)")
     raw.query("SELECT zeroblob(50000)")
     assert len(raw.read_copy(database, large)) == 4
+
+
+def test_the_counts_of_many_rows_always_fit_behind_their_error(raw):
+    """So the answer needs no memory that could be missing."""
+    text = "x" * 100_000
+    raw.execute(f"CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT RAISE(FAIL, '{text}'); END")
+    progress = raw.execute_many(1, "INSERT INTO t (a) VALUES (?)", 1)
+    assert (progress.done, progress.changed) == (0, 0)
+    assert 100 < len(progress.failure.message) < 1024
+
+
+def test_the_error_of_a_read_needs_too_much_memory(interposer, database):
+    long_error = "SELECT json_extract('{}', printf('%.*c', 70000000, 'x'))"
+    with (
+        LocalCluster(1, launcher=interposer.launcher) as cluster,
+        RawClient(cluster.addresses[0], database) as client,
+        interposer("no memory", 128 << 20),
+    ):
+        client.execute("CREATE TABLE t (a)")
+        with pytest.raises(Refused, match="out of memory"):
+            client.read_copy(database, long_error, kind=Request.LONG_READ)
+        assert client.query("SELECT count(*) FROM t") == [(0,)]

@@ -8,6 +8,8 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+import pytest
+
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.wire.requests import HANDSHAKE
@@ -71,4 +73,20 @@ def test_entries_that_were_cut_from_the_log(database: str) -> None:
             leader.sendall(_connect(99, f"{host}:{number}") + _first_entries(COUNT))
             _wait(lambda: not takes_a_write())  # it follows the other one
             _wait(takes_a_write)
+        assert member.crash is None
+
+
+@pytest.mark.crashes
+def test_the_disk_fails_while_the_term_of_such_entries_is_stored(database: str, caplog) -> None:
+    """The member ends in order, and does not free the entries twice."""
+    with LocalCluster(1) as cluster, reserve_port() as port:
+        (member,), (address,) = cluster.members, cluster.addresses
+        with RawClient(address, database) as client:
+            client.execute("CREATE TABLE t (a)")
+        for name in ("metadata1", "metadata2"):
+            (member.data_dir / name).unlink(missing_ok=True)
+            (member.data_dir / name).mkdir()
+        with socket.create_connection(split_address(address)) as leader:
+            leader.sendall(_connect(99, f"127.0.0.1:{port.getsockname()[1]}") + _first_entries(1))
+            _wait(lambda: "Raft has ended" in caplog.text or member.crash is not None)
         assert member.crash is None

@@ -9,15 +9,28 @@ from functools import partial
 
 import pytest
 
+import dqlite_dbapi
 from dqlite_dbapi import Client
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_node import LocalCluster
+from tests.faults.replicas import replicas_agree
 from tests.support.pools import wait_until
 from tests.support.processes import wait_until_idle
 from tests.support.raw import RawClient, Refused
 
 ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {})"
+#: An SQL function that makes a file, and returns when that is gone.
+HELD_UP = """
+#include <fcntl.h>
+#include <unistd.h>
+static void held_up(sqlite3_context *context, int count, sqlite3_value **values) {
+    static const char path[] = "%s";
+    for (creat(path, 0600); access(path, F_OK) == 0;) usleep(10000);
+    sqlite3_result_text(context, "deposed leader", -1, SQLITE_STATIC);
+}
+"""
+ADD_HELD_UP = 'return sqlite3_create_function(db, "held_up", 0, SQLITE_UTF8, 0, held_up, 0, 0);'
 ENDLESS = ROWS.format(10**12) + " SELECT count(*) FROM c"
 LARGE = ROWS.format(20_000) + " SELECT hex(zeroblob(250)) FROM c"
 UNREAD = ROWS.format(6000) + " SELECT zeroblob(3000) FROM c"  #: more than sockets buffer
@@ -139,6 +152,33 @@ def test_a_member_that_no_longer_leads_ends_long_statements(cluster, database, s
         with pytest.raises(Refused, match="interrupted"):
             client.read()
         assert other.read_copy("", "SELECT dqlite_statements()") == [("[]",)]
+
+
+@pytest.mark.parametrize("verb", ["", "INSERT INTO t"])
+def test_a_member_steps_down_within_one_long_step_of_a_statement(
+    build_extension, database, tmp_path, verb
+):
+    """It follows and leads again meanwhile, and the statement has no effect."""
+    extension = build_extension(ADD_HELD_UP, HELD_UP % (tmp_path / "runs"))
+    with LocalCluster(3, extensions=[extension]) as cluster, Client(cluster.addresses) as manager:
+        first = cluster.leader_index()
+        other = (first + 1) % 3
+        with RawClient(cluster.addresses[first], database, timeout=60) as client:
+            client.execute("CREATE TABLE t (a)")
+            client.send(Request.EXEC_SQL, 0, f"{verb} SELECT held_up() FROM json_each('[1]')", ())
+            wait_until((tmp_path / "runs").exists)
+            try:
+                manager.transfer(cluster.members[other].id)
+                with closing(dqlite_dbapi.connect(cluster.addresses, database)) as writer, writer:
+                    writer.execute("INSERT INTO t VALUES ('next leader')")
+                manager.transfer(cluster.members[first].id)
+            finally:
+                (tmp_path / "runs").unlink()
+            with suppress(Refused):
+                client.read()
+        with closing(dqlite_dbapi.connect(cluster.addresses, database)) as reader:
+            assert reader.execute("SELECT a FROM t").fetchall() == [("next leader",)]
+        assert replicas_agree(cluster.addresses, database)
 
 
 @pytest.fixture(scope="module")

@@ -9,6 +9,16 @@ from pathlib import Path
 from dqlite_node.data.directory import damage_hint
 from dqlite_node.errors import NodeStartError
 
+SHORTAGE_HINT = "the data may be intact: mend the disk or this machine's limits, and start again"
+
+
+def unreadable_hint(directory: Path | str) -> str:
+    """Say what to do after an error of the disk."""
+    return (
+        f"{SHORTAGE_HINT}. If a file stays unreadable and other members have the data, move"
+        f" {directory} away: the member joins as a new one. A sole member needs a backup"
+    )
+
 
 def damaged(path: Path, how: str) -> NodeStartError:
     """Return the error for a data directory, a file in it, or one in its folder `base`."""

@@ -11,7 +11,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from dqlite_dbapi.wire.log import is_cut_short
+from dqlite_dbapi.wire.log import batch_end
 from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.log import closed_segments, intact, open_segments
 from dqlite_node.data.snapshots import newest_snapshot
@@ -23,11 +23,14 @@ _log = logging.getLogger("dqlite_node")
 
 
 class _Torn(NamedTuple):
-    """An open segment that has something else than zeros after its `size` intact bytes."""
+    """An open segment that has something else than zeros after its `size` intact bytes.
+
+    `was_growing`: it ends within a batch for which it had to become longer.
+    """
 
     path: Path
     size: int
-    is_cut_short: bool
+    was_growing: bool
 
     def error(self) -> Exception:
         return damaged(self.path, f"it has no intact entry after byte {self.size}")
@@ -40,28 +43,32 @@ def repair_log(directory: Path, saved: int, acknowledged: int) -> None:
     have been on the disk, or 0.
     """
     _drop_twins(directory, saved)
-    snapshot = (newest_snapshot(directory) or (0,))[0]
+    saved = max(saved, (newest_snapshot(directory) or (0,))[0])
     closed = closed_segments(directory)
-    saved = max(saved, snapshot)
-    for before, segment in pairwise(closed):
-        if segment.first > max(before.last, saved) + 1:
-            raise _lost(directory, before.last + 1, segment.first - 1)
+    if closed and closed[0].first > 1 and not saved:
+        raise damaged(directory, "the file base/mark is missing, or the beginning of its log")
+    last = saved
+    for segment in closed:
+        if segment.first > last + 1:
+            raise _lost(directory, last + 1, segment.first - 1)
+        last = max(last, segment.last)
     count, torn = _read_open_segments(directory)
-    last = max(saved, closed[-1].last if closed else 0) + count
-    # A file that ends within a batch was being made longer, so that write has not ended.
-    if 0 < last < acknowledged and not (torn and torn.is_cut_short):
-        raise torn.error() if torn else _lost(directory, last + 1, acknowledged)
+    if count:
+        last = (closed[-1].last if closed else saved) + count
+    needed = max(saved, 0 if torn and torn.was_growing else acknowledged)
+    if 0 < last < needed:
+        raise torn.error() if torn else _lost(directory, last + 1, needed)
     if torn:
         _log.warning("%s ends in an unfinished write, dropped from byte %d", torn.path, torn.size)
         os.truncate(torn.path, torn.size)
-    if closed and closed[-1].last < snapshot and not count:
-        for segment in closed:  # libdqlite was about to, when it had got the snapshot
+    if closed and closed[-1].last < saved and not count:
+        for segment in closed:  # as libdqlite does when a leader has sent it a snapshot
             segment.path.unlink()
 
 
 def _lost(directory: Path, first: int, last: int) -> Exception:
-    names = f"{first:016}-* or open-*"
-    return damaged(directory, f"no file of its log ({names}) has the entries {first} to {last}")
+    names = ", ".join([f"{first:016}-*", *(each.name for each in open_segments(directory))])
+    return damaged(directory, f"no file of its log has the entries {first} to {last}; see {names}")
 
 
 def _drop_twins(directory: Path, saved: int) -> None:
@@ -91,12 +98,16 @@ def _drop_twins(directory: Path, saved: int) -> None:
 def _read_open_segments(directory: Path) -> tuple[int, _Torn | None]:
     """Return the number of their entries, and where a write seems not to have ended."""
     entries, torn = 0, None
-    for path in open_segments(directory):
+    paths = open_segments(directory)
+    for path in paths:
         content = read_whole(path)
         size, count = intact(content)
         if count and torn:  # the next write begins when the last one has ended
             raise torn.error()
         entries += count
         if not torn and (content[size:] if count else content.removeprefix(_VERSION)).strip(b"\0"):
-            torn = _Torn(path, size if count else 0, is_cut_short(content, size, checksum))
+            # libdqlite makes them ahead, all of one size.
+            room = min((each.stat().st_size for each in paths if each != path), default=0)
+            was_growing = batch_end(content, size, checksum) > max(room, len(content))
+            torn = _Torn(path, size if count else 0, was_growing)
     return entries, torn

@@ -21,6 +21,7 @@ from dataclasses import asdict
 from typing import Any, TypeVar
 
 from dqlite_dbapi import NodeInfo
+from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.process.member import ALL, LEADERSHIP, HostedMember, disk_problem
 from dqlite_node.settings import Settings
@@ -153,8 +154,9 @@ def main(descriptor: int) -> int:
         channel.send("failed", **describe(error))
         return 1
     except OSError as error:
-        problem = disk_problem(settings, error)
-        channel.send("failed", **describe(NodeStartError(problem, address=settings.address)))
+        problem, hint = disk_problem(settings, error), unreadable_hint(settings.data_dir)
+        failure = NodeStartError(problem, address=settings.address, hint=hint)
+        channel.send("failed", **describe(failure))
         return 1
     channel.send("stopped")
     return int(channel.is_cut)

@@ -10,12 +10,14 @@ from pathlib import Path
 from dqlite_dbapi.options import split_address
 from dqlite_node.addresses import Dialer, numeric_address
 from dqlite_node.data.base import Base
+from dqlite_node.data.damage import SHORTAGE_HINT, unreadable_hint
 from dqlite_node.data.directory import damage_hint
 from dqlite_node.data.history import History
 from dqlite_node.errors import NodeError, NodeStartError, NodeStopError
 from dqlite_node.gate.gate import Gate, make_gate
 from dqlite_node.process.functions import start_functions
-from dqlite_node.process.libdqlite import Handle, keep_log, prepare_sql
+from dqlite_node.process.libdqlite import Handle, keep_log, limit_mappings, prepare_sql
+from dqlite_node.process.shortage import most_mappings
 from dqlite_node.process.waiting_room import WaitingRoom
 from dqlite_node.settings import Settings
 
@@ -26,7 +28,6 @@ _SHORTAGES = (
     "space",
     "memory",
     "open files",
-    "i/o error",
     "read-only",
 )
 
@@ -147,8 +148,11 @@ class Engine:
 
     def _hint(self, error: NodeError) -> str:
         """Say what to do; only damaged files are a reason to start without the directory."""
-        if any(words in error.message for words in _SHORTAGES):
-            return "the data may be intact: mend the disk or this machine's limits, and start again"
+        said = error.message.replace(self._settings.data_dir, "").lower()
+        if any(words in said for words in ("i/o error", "input/output error")):
+            return unreadable_hint(self._settings.data_dir)
+        if " is damaged: " not in said and any(words in said for words in _SHORTAGES):
+            return SHORTAGE_HINT
         return error.hint or damage_hint(self._settings.data_dir)
 
     def _create(self) -> Handle:
@@ -160,6 +164,7 @@ class Engine:
                 settings.idle_transaction_timeout,
                 *start_functions(tuple(settings.functions)),
             )
+            limit_mappings(most_mappings())
             keep_log(Base(Path(settings.data_dir), settings.kept_log).kept_log)
             handle = Handle(self._node_id, settings.address, settings.data_dir)
         except NodeError as error:

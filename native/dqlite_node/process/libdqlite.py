@@ -149,7 +149,17 @@ def unpack(path: Path, target: int) -> None:
     """Write what a compressed file of libdqlite has to an open one; NodeError if it is damaged."""
     _, lib = _binding()
     if lib.member_unpack(os.fsencode(path.parent), path.name.encode(), target):
-        raise NodeError(f"{path} cannot be read", hint="check the disk")
+        raise NodeError(f"{path} is damaged, or the disk has no room to unpack it")
+
+
+def limit_mappings(count: int) -> None:
+    """Refuse reads that need more memory mappings once connections have so many."""
+    _binding()[1].member_limit_mappings(count)
+
+
+def mappings() -> int:
+    """Return how many memory mappings the connections of this process have, at most."""
+    return _binding()[1].member_mappings()
 
 
 def committed() -> int:
@@ -194,6 +204,11 @@ def lent_ms() -> int:
 def gap_ms() -> int:
     """Return for how many ms the leader has lacked what this member needs of the log, or 0."""
     return _binding()[1].member_gap_ms()
+
+
+def gap_leader() -> str:
+    """Return the address of the last leader that lacked what this member needs, or ""."""
+    return _text(_binding()[1].member_gap_leader())
 
 
 def wants_snapshot() -> bool:

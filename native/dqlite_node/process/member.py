@@ -370,7 +370,7 @@ class HostedMember:
         own = NodeInfo(self._identity.id, self._settings.address, self._settings.join_role, False)
         # With its own id: the listed members may be removed before it looks at the list again.
         self._members.store([*(each for each in members if each.id != own.id), own])
-        if self._waits:
+        if self._waits or libdqlite.gap_ms() > LONGEST_GAP:  # the leader has changed since a copy
             self._copy(members)
         self._run()
 
@@ -386,14 +386,17 @@ class HostedMember:
     def _listed(self) -> list[NodeInfo]:
         """Ask the leader for the members."""
         options = self._settings.client_options
-        with Client(self._members.addresses, timeout=LEADER_LIMIT, **options) as client:
+        # A member that was added by its id, and has no log yet, knows only who has spoken to it.
+        addresses = self._members.addresses or [libdqlite.gap_leader()]
+        with Client(addresses, timeout=LEADER_LIMIT, **options) as client:
             return client.cluster()
 
     def _copy(self, members: Sequence[NodeInfo]) -> None:
         """Take over the data of another member, if one has files."""
         copy = BaseCopy(self._settings, self._members, self._report_copy)
         try:
-            if not copy.fetch(members):
+            is_spare = self._enters and self._settings.join_role == Role.SPARE  # it gets no log
+            if not copy.fetch(members, None if is_spare else self._identity.id):
                 return
             with self._engine_lock, self._base_keeper.lock:
                 self._close_engine()

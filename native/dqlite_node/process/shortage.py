@@ -1,4 +1,4 @@
-"""Notices that the member's process runs short of file descriptors or memory, before it fails."""
+"""Notices that a member runs short of file descriptors, mappings or memory, before it fails."""
 
 from __future__ import annotations
 
@@ -7,9 +7,13 @@ import os
 import resource
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
+from dqlite_node.process import libdqlite
+
 RESERVE = 0.05  #: the part that should be free
+MAPPED = 0.8  #: the part of the memory mappings that connections may take
 KIB, MIB = 2**10, 2**20
 
 
@@ -27,10 +31,25 @@ def shortage() -> str:
         return (
             f"nearly all of its {limit} file descriptors are in use: raise the limit (LimitNOFILE)"
         )
+    if libdqlite.mappings() > most_mappings() * (1 - RESERVE):
+        return (
+            f"its connections have nearly all of the {most_mappings()} memory mappings that they"
+            " may take: close some, or raise the limit (sysctl vm.max_map_count) and restart it"
+        )
     for total, free in sizes:
         if free < total * RESERVE:
             return f"nearly all of the {total // MIB} MiB of memory are in use"
     return ""
+
+
+@cache
+def most_mappings() -> int:
+    """Return how many memory mappings the member's connections may take."""
+    try:
+        granted = int(Path("/proc/sys/vm/max_map_count").read_text())
+    except FileNotFoundError:  # hidden, as by systemd's ProcSubset
+        granted = 65530
+    return int(granted * MAPPED)
 
 
 def lack_of_memory(size: int) -> str:

@@ -33,6 +33,7 @@ static struct registry *registry;
 static atomic_ullong committed, stored_entry, kept = KEPT;
 static size_t uncut; /* bytes that were applied since the log was cut */
 static unsigned long long cut_at; /* the last entry that was applied then; 0 before the first one */
+static size_t left;  /* bytes that it had then */
 
 unsigned long long member_committed(void)
 {
@@ -53,6 +54,9 @@ void member_keep_log(unsigned long long bytes)
 
 static int apply(struct raft_fsm *fsm, const struct raft_buffer *entry)
 {
+	if (has_deposed_writer()) {
+		return RAFT_BUSY; /* libdqlite would use its connection */
+	}
 	uncut += entry->len;
 	read_stamp(entry);
 	return engine.apply(fsm, entry);
@@ -75,7 +79,7 @@ static int begin_snapshot(struct raft_fsm *fsm, struct raft_buffer **parts, unsi
 	unsigned long long applied = atomic_load(&committed);
 	cut_at = cut_at == 0 || cut_at > applied ? applied : cut_at;
 	unsigned long long least = (applied - cut_at) * LEAST, size = uncut > least ? uncut : least;
-	if (size < atomic_load(&kept) / STEPS || (holds_log() && size < HELD)) {
+	if (size < atomic_load(&kept) / STEPS || size < left / STEPS) {
 		return RAFT_BUSY;
 	}
 	uncut = 0;
@@ -116,14 +120,18 @@ int __wrap_UvSnapshotPut(struct raft_io *io, unsigned trailing, struct raft_io_s
 void __wrap_logSnapshot(struct raft_log *log, unsigned long long last, unsigned trailing)
 {
 	const struct raft_entry *entry;
-	size_t size = 0;
-	trailing = 0;
-	while ((size < atomic_load(&kept) || last - trailing >= first_unwritten()) && last > trailing &&
-	       (entry = logGet(log, last - trailing)) != NULL) {
-		size += entry->content.len > LEAST ? entry->content.len : LEAST;
-		trailing++;
+	unsigned long long unwritten = first_unwritten(), held = first_held();
+	left = 0;
+	for (trailing = 0; last > trailing && (entry = logGet(log, last - trailing)) != NULL; trailing++) {
+		unsigned long long index = last - trailing;
+		if (left >= atomic_load(&kept) && index < unwritten && (index < held || left >= HELD)) {
+			break;
+		}
+		left += entry->content.len > LEAST ? entry->content.len : LEAST;
 	}
-	logSnapshot(log, last, trailing);
+	if (trailing < last) { /* else libdqlite would no longer send a new member the log, although it is whole */
+		logSnapshot(log, last, trailing);
+	}
 }
 
 /* --- when it starts ------------------------------------------------------------------------------- */
@@ -135,7 +143,7 @@ struct stored {
 	size_t size;
 };
 
-static char problem[MOST_PATH + 256];
+static char problem[2 * MOST_PATH + 256];
 
 const char *member_base_problem(void)
 {
@@ -176,8 +184,8 @@ static int read_next(const struct stored *stored, void *into, size_t size)
 
 static int not_whole(const char *name, const struct stored *pages)
 {
-	snprintf(problem, sizeof problem, "%s (database %.99s) is damaged: its size does not fit, or that of the file %s.sums",
-		 pages->path, name, strrchr(pages->path, '/') + 1);
+	snprintf(problem, sizeof problem, "%s (database %.99s) or %s.sums is damaged: their sizes do not fit", pages->path, name,
+		 pages->path);
 	return RAFT_CORRUPT;
 }
 
@@ -210,8 +218,8 @@ static int load(const char *name, sqlite3 *conn, const struct stored *pages, con
 			break;
 		}
 		if (expected[i] != __wrap_byteCrc32(content[i], PAGE, 0)) {
-			snprintf(problem, sizeof problem, "%s (database %.99s) is damaged: page %zu does not fit its checksum in %s.sums",
-				 pages->path, name, place + 1, strrchr(pages->path, '/') + 1);
+			snprintf(problem, sizeof problem, "%s (database %.99s) or %s is damaged: page %zu does not fit its checksum",
+				 pages->path, name, sums->path, place + 1);
 			rc = RAFT_CORRUPT;
 		} else if (place == 0 && listed_pages(content[0]) != 0 && listed_pages(content[0]) != count) {
 			rc = not_whole(name, pages);
@@ -292,7 +300,7 @@ void limit_segments(struct raft_io *io)
 
 void use_base(struct raft_fsm *fsm)
 {
-	uncut = 0;
+	uncut = left = 0;
 	problem[0] = '\0';
 	atomic_store(&committed, 0);
 	atomic_store(&stored_entry, 0);

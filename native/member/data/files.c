@@ -103,6 +103,14 @@ static ssize_t read_now(int file, void *part, off_t offset)
 	return size;
 }
 
+/* Without an error, the client would take the file for one that ends here. */
+static void fail_to_read(sqlite3_context *context, const char *path)
+{
+	char text[MOST_PATH + 256];
+	snprintf(text, sizeof text, "the member cannot read %s: %s; check its disk", path, strerror(errno));
+	sqlite3_result_error(context, text, -1);
+}
+
 void read_part(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
@@ -112,18 +120,26 @@ void read_part(sqlite3_context *context, int count, sqlite3_value **values)
 	if (folder == NULL || name == NULL || !is_lent(name)) {
 		if (name != NULL && name[0] == '\0') { /* the copy is complete */
 			atomic_store(&lent_at, 0);
+		} else if (name != NULL && strcmp(name, "hold") == 0 && raft_state(member_raft()) == RAFT_LEADER) {
+			hold_log(follower_of((unsigned long long)sqlite3_value_int64(values[1])), true);
 		}
 		return;
 	}
 	snprintf(path, sizeof path, "%s/%s", folder, name);
 	int file = open(path, O_RDONLY | O_CLOEXEC);
 	if (file < 0) {
+		if (errno != ENOENT) {
+			fail_to_read(context, path);
+		}
 		return;
 	}
 	atomic_store(&lent_at, now_ms());
 	void *part = sqlite3_malloc(MOST_PART);
 	ssize_t size = part == NULL ? -1 : read_now(file, part, offset);
 	bool is_to_come = size < 0 && errno == EAGAIN;
+	if (size < 0 && !is_to_come) {
+		fail_to_read(context, path);
+	}
 	posix_fadvise(file, offset, AHEAD, POSIX_FADV_WILLNEED);
 	if (size >= 0) {
 		sqlite3_result_blob(context, part, (int)size, sqlite3_free);

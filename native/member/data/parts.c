@@ -13,29 +13,22 @@
 #include "engine.h"
 #include "member.h"
 
+#include <pthread.h>
+#include <stdio.h>
+
 enum {
 	MOST_SENT = 8 << 20, /* bytes in a message, unless one entry has more */
 	MOST_ENTRIES = 4096, /* in a message */
 	PATIENCE = 3000,     /* ms, for the answer to entries that may not follow what the member has */
-	LAST_GAP = 2000,     /* ms, for which it counts that the leader saw a gap */
-	HELD = 120000,       /* ms after that for which the log is kept: the member copies, and starts again */
-	MOST_MEMBERS = 64
+	LAST_GAP = 2000      /* ms, for which it counts that the leader saw a gap */
 };
 
-/* Of the member that leads: the others, by their places in the list of members. */
-static _Thread_local struct {
-	long long awaited_until;    /* ms; 0 if no answer is awaited */
-	unsigned long long awaited; /* the last entry that was sent */
-	bool copies;                /* files, by itself */
-	bool has_gap;               /* the log no longer has what it needs next */
-} others[MOST_MEMBERS];
+/* Of the member that leads. */
 static _Thread_local bool asks; /* the next message has no entries, but asks for the answer to those before */
 static _Thread_local bool answerer_copies;
 static _Thread_local bool tells;
 static _Thread_local unsigned long long last_sent; /* entry of the last message */
 static _Thread_local unsigned sent;                /* number of its entries */
-
-static _Thread_local long long held_until; /* ms */
 
 static atomic_bool wants_snapshot;
 static atomic_ullong offered; /* last entry of the snapshot for other programs; 0: there is none */
@@ -44,6 +37,8 @@ static atomic_ullong offered; /* last entry of the snapshot for other programs; 
 static _Thread_local bool is_answering;
 static _Thread_local unsigned long long had; /* last entry of the message that is being answered */
 static atomic_llong gap_since, gap_at;
+static char gap_leader[1024]; /* its address */
+static pthread_mutex_t gap_lock = PTHREAD_MUTEX_INITIALIZER;
 
 int member_wants_snapshot(void)
 {
@@ -61,6 +56,15 @@ long long member_gap_ms(void)
 	return since == 0 || now - atomic_load(&gap_at) > LAST_GAP ? 0 : now - since;
 }
 
+const char *member_gap_leader(void)
+{
+	static _Thread_local char address[sizeof gap_leader];
+	pthread_mutex_lock(&gap_lock);
+	memcpy(address, gap_leader, sizeof address);
+	pthread_mutex_unlock(&gap_lock);
+	return address;
+}
+
 void note_gap(bool is_there)
 {
 	long long now = now_ms();
@@ -70,11 +74,6 @@ void note_gap(bool is_there)
 		atomic_store(&gap_since, is_there ? now : 0);
 	}
 	atomic_store(&gap_at, now);
-}
-
-bool holds_log(void)
-{
-	return now_ms() < held_until;
 }
 
 bool tells_to_copy(void)
@@ -150,6 +149,11 @@ int __wrap_recvAppendEntries(struct raft *r, unsigned long long id, const char *
 	struct raft_append_entries rest = without_applied(message, applied);
 	had = message->previous_index + message->count;
 	had = had > applied ? had : applied;
+	if (atomic_load(&gap_since) != 0) {
+		pthread_mutex_lock(&gap_lock);
+		snprintf(gap_leader, sizeof gap_leader, "%s", address);
+		pthread_mutex_unlock(&gap_lock);
+	}
 	is_answering = true;
 	int rc = recvAppendEntries(r, id, address, &rest);
 	is_answering = false;
@@ -161,14 +165,14 @@ int __wrap_recvAppendEntries(struct raft *r, unsigned long long id, const char *
 
 static bool is_awaited(struct raft *r, unsigned i)
 {
-	return i < MOST_MEMBERS && progressState(r, i) == PROGRESS_PROBE && now_ms() < others[i].awaited_until;
+	return progressState(r, i) == PROGRESS_PROBE && now_ms() < follower_at(i)->awaited_until;
 }
 
 void note_sent(struct raft *r, unsigned i, long long ms)
 {
-	if (i < MOST_MEMBERS && sent > 0 && progressState(r, i) == PROGRESS_PROBE) {
-		others[i].awaited_until = now_ms() + PATIENCE + ms;
-		others[i].awaited = last_sent;
+	if (sent > 0 && progressState(r, i) == PROGRESS_PROBE) {
+		follower_at(i)->awaited_until = now_ms() + PATIENCE + ms;
+		follower_at(i)->awaited = last_sent;
 	}
 	sent = 0;
 }
@@ -180,23 +184,16 @@ void note_sent(struct raft *r, unsigned i, long long ms)
 unsigned long long __wrap_progressNextIndex(struct raft *r, unsigned i)
 {
 	bool waits = is_awaited(r, i);
-	asks = waits && others[i].copies && others[i].awaited <= raft_last_index(r);
+	asks = waits && follower_at(i)->copies && follower_at(i)->awaited <= raft_last_index(r);
 	if (asks) {
-		return others[i].awaited + 1;
+		return follower_at(i)->awaited + 1;
 	}
 	return waits ? raft_last_index(r) + 1 : progressNextIndex(r, i);
 }
 
 void forget_sent(unsigned i)
 {
-	if (i < MOST_MEMBERS) {
-		others[i].awaited_until = 0;
-	}
-}
-
-void forget_others(void)
-{
-	memset(others, 0, sizeof others);
+	follower_at(i)->awaited_until = 0;
 }
 
 void note_answerer(bool copies)
@@ -206,18 +203,19 @@ void note_answerer(bool copies)
 
 void __wrap_progressMarkRecentRecv(struct raft *r, unsigned i)
 {
-	if (i < MOST_MEMBERS) {
-		others[i].copies = answerer_copies;
-	}
+	follower_at(i)->copies = answerer_copies;
 	progressMarkRecentRecv(r, i);
 }
 
 bool __wrap_progressMaybeUpdate(struct raft *r, unsigned i, unsigned long long last)
 {
-	if (is_awaited(r, i) && others[i].copies && last < others[i].awaited) {
+	if (is_awaited(r, i) && follower_at(i)->copies && last < follower_at(i)->awaited) {
 		return false; /* it has yet to write them */
 	}
 	forget_sent(i);
+	if (last > follower_at(i)->needed) {
+		follower_at(i)->needed = last;
+	}
 	return progressMaybeUpdate(r, i, last);
 }
 
@@ -225,11 +223,11 @@ bool __wrap_progressMaybeUpdate(struct raft *r, unsigned i, unsigned long long l
 bool __wrap_progressMaybeDecrement(struct raft *r, unsigned i, unsigned long long rejected, unsigned long long last)
 {
 	unsigned long long next = progressNextIndex(r, i);
-	if (rejected + 1 == next || (is_awaited(r, i) && rejected == others[i].awaited)) {
+	if (rejected + 1 == next || (is_awaited(r, i) && rejected == follower_at(i)->awaited)) {
 		forget_sent(i);
-	} else if (i < MOST_MEMBERS && others[i].has_gap && progressState(r, i) == PROGRESS_PROBE && last + 1 != next &&
+	} else if (follower_at(i)->has_gap && progressState(r, i) == PROGRESS_PROBE && last + 1 != next &&
 		   last <= raft_last_index(r)) {
-		others[i].has_gap = false;
+		follower_at(i)->has_gap = false;
 		progressOptimisticNextIndex(r, i, last + 1);
 		return true;
 	}
@@ -241,10 +239,10 @@ bool __wrap_progressGetRecentRecv(const struct raft *r, unsigned i)
 {
 	bool is_heard = progressGetRecentRecv(r, i);
 	if (is_heard) {
-		held_until = now_ms() + HELD;
+		hold_log(follower_at(i), false);
 	}
-	if (is_heard && i < MOST_MEMBERS && others[i].copies) {
-		others[i].has_gap = tells = true;
+	if (is_heard && follower_at(i)->copies) {
+		follower_at(i)->has_gap = tells = true;
 		return false;
 	}
 	if (is_heard && atomic_load(&offered) == 0) {

@@ -144,23 +144,51 @@ void statement_rests(struct connection *c, bool waits)
 	}
 }
 
+static _Thread_local bool may_have_deposed;
+
 static bool end_if(struct connection *c, void *db)
 {
-	if (c->db != db) {
+	if (c->db != *(sqlite3 **)db) {
 		return false;
 	}
 	atomic_store(&c->ends, ENDED_BY_ENGINE);
+	if (is_stepping_down()) {
+		c->is_deposed = c->leader->db->writer == c->leader;
+		may_have_deposed |= c->is_deposed;
+		drop_slow_reader(c);
+		*(sqlite3 **)db = NULL;
+	}
 	return true;
 }
 
-/* libdqlite removes its handler before each statement, and sets one to end a statement. When this function returns, the
- * statement must not go on to write, since the member may follow another leader by then. The real function waits for the
- * statement, too, but would end it only afterwards.
+static bool find_deposed(struct connection *c, void *unused)
+{
+	(void)unused;
+	return may_have_deposed = c->is_deposed;
+}
+
+bool has_deposed_writer(void)
+{
+	if (may_have_deposed) {
+		may_have_deposed = false;
+		each_connection(find_deposed, NULL);
+	}
+	return may_have_deposed;
+}
+
+/* libdqlite removes its handler before each statement, and sets one to end a statement. The real function waits for the
+ * statement, but would end it only afterwards.
+ *
+ * A member that steps down cannot wait: one step of SQLite's machine may take seconds. So a statement that writes may go on for
+ * a while. Until libdqlite has closed its connection the member applies nothing, and what it writes is never replicated.
  */
 void __wrap_sqlite3_progress_handler(sqlite3 *db, int steps, int (*handler)(void *), void *arg)
 {
 	if (steps > 0) { /* before connection_of(), which waits for the statement, too */
-		each_connection(end_if, db);
+		each_connection(end_if, &db);
+	}
+	if (db == NULL) {
+		return;
 	}
 	struct connection *c = connection_of(db);
 	if (c == NULL) {

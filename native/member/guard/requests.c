@@ -46,6 +46,11 @@ unsigned __wrap_configurationVoterCount(const struct raft_configuration *configu
 	return configurationVoterCount(configuration);
 }
 
+const struct raft_configuration *listed_members(void)
+{
+	return members;
+}
+
 bool has_no_peers(void)
 {
 	return members != NULL && members->n == 1;

@@ -38,12 +38,17 @@ bool can_write_log(void)
 	return !is_changing && !is_stopping;
 }
 
+bool is_stepping_down(void)
+{
+	return is_changing && !is_stopping;
+}
+
 void __wrap_convertToFollower(struct raft *r)
 {
 	is_changing = true;
 	note_leadership(false);
 	convertToFollower(r);
-	forget_others();
+	forget_followers();
 	is_changing = false;
 }
 

@@ -18,23 +18,22 @@ enum {
 	PAGES_PER_MS = 73,    /* of the election timeout: with the shortest one, 225 ms, 64 MB */
 	MOST_PAGES = 65536,   /* with any: 256 MB; members cannot receive messages of 500 MB */
 	PAGES_PER_MB = 256,
-	MOST_MEMBERS = 64,
 	RECONNECT_MS = 50
 };
 
 /* Each member's Raft has a thread of its own. Times are in ms. */
 static _Thread_local long long receives_until;
-static _Thread_local long long sends_until[MOST_MEMBERS];
 static _Thread_local size_t sent; /* bytes of the last message */
 static _Thread_local unsigned pages; /* of the transaction that is about to be replicated */
 static _Thread_local bool is_too_large;
+static _Thread_local bool is_deposed; /* it began when the member led in an earlier term */
 static _Thread_local bool is_heartbeat_due;
 
 static unsigned most_pages = MOST_PAGES;
 
 static bool is_sending(unsigned i)
 {
-	return i < MOST_MEMBERS && now_ms() < sends_until[i];
+	return now_ms() < follower_at(i)->sends_until;
 }
 
 /* The leader can do nothing else while it makes the message. Most of that time went into fresh memory. */
@@ -88,8 +87,9 @@ void __wrap_progressUpdateLastSend(struct raft *r, unsigned i)
 	note_heartbeat();
 	note_sent(r, i, (long long)(sent / BYTES_PER_MS));
 	long long until = now_ms() + (long long)(sent / BYTES_PER_MS);
-	if (i < MOST_MEMBERS && until > sends_until[i]) {
-		sends_until[i] = until;
+	struct follower *follower = follower_at(i);
+	if (until > follower->sends_until) {
+		follower->sends_until = until;
 	}
 }
 
@@ -131,9 +131,7 @@ int __wrap_raft_uv_init(struct raft_io *io, struct uv_loop_s *loop, const char *
  */
 void __wrap_progressToProbe(struct raft *r, unsigned i)
 {
-	if (i < MOST_MEMBERS) {
-		sends_until[i] = 0;
-	}
+	follower_at(i)->sends_until = 0;
 	forget_sent(i);
 	if (progressState(r, i) != PROGRESS_PROBE || progressMatchIndex(r, i) > 0) {
 		progressToProbe(r, i);
@@ -169,11 +167,13 @@ void __wrap_raft_set_election_timeout(struct raft *r, unsigned ms)
 uint64_t __wrap_VfsDatabaseSize(sqlite3 *db, unsigned changed)
 {
 	pages = changed;
-	take_rows(connection_of(db));
+	struct connection *c = connection_of(db);
+	is_deposed = c != NULL && c->is_deposed;
+	take_rows(c);
 	unsigned most = has_no_peers() ? MOST_PAGES : most_pages;
 	is_too_large = pages > most;
 	if (is_too_large) {
-		refuse(connection_of(db), SQLITE_FULL,
+		refuse(c, SQLITE_FULL,
 		       "the transaction is too large: it changes %u MB, and the limit is %u MB; commit more often",
 		       pages / PAGES_PER_MB, most / PAGES_PER_MB);
 	}
@@ -200,7 +200,7 @@ int __wrap_raft_apply(struct raft *r, struct raft_apply *request, const struct r
 	if (is_too_large) {
 		return RAFT_ERROR;
 	}
-	if (!can_write_log()) {
+	if (!can_write_log() || is_deposed) {
 		return RAFT_NOTLEADER;
 	}
 	if (pages > PAGES_PER_MB && raft_state(r) == RAFT_LEADER) { /* this takes a while */

@@ -68,6 +68,9 @@ static int fail(struct buffer *out, unsigned long long code, const char *text)
 {
 	size_t size = (strlen(text) / WORD + 1) * WORD;
 	char *body = buffer__advance(out, WORD + size);
+	if (body == NULL) { /* a short text fits into any buffer */
+		return fail(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
+	}
 	memcpy(body, &code, WORD);
 	memset(body + WORD, 0, size);
 	memcpy(body + WORD, text, strlen(text));

@@ -1,0 +1,77 @@
+/* What a leader knows about the other members, beyond libdqlite's own records; all in the thread of its event loop.
+ *
+ * libdqlite names members by their places in its list, which change when one is removed. Here they are kept by their ids.
+ */
+#include "engine.h"
+#include "member.h"
+
+#include <limits.h>
+
+enum {
+	MOST_FOLLOWERS = 64,
+	HELD_MS = 120000 /* for which the log is kept: the member ends its copy, and loads it */
+};
+
+static _Thread_local struct follower followers[MOST_FOLLOWERS];
+
+static bool is_listed(unsigned long long id)
+{
+	const struct raft_configuration *members = listed_members();
+	for (unsigned i = 0; members != NULL && i < members->n; i++) {
+		if (members->servers[i].id == id) {
+			return true;
+		}
+	}
+	return false;
+}
+
+static bool holds(const struct follower *follower)
+{
+	return follower->held_until != 0 && now_ms() < follower->held_until;
+}
+
+struct follower *follower_of(unsigned long long id)
+{
+	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
+		if (followers[i].id == id) {
+			return &followers[i];
+		}
+	}
+	/* If there is no room, they take turns in the last place, and each begins there as one that is not known. */
+	unsigned i = 0;
+	while (i < MOST_FOLLOWERS - 1 && (is_listed(followers[i].id) || holds(&followers[i]))) {
+		i++;
+	}
+	followers[i] = (struct follower){ .id = id };
+	return &followers[i];
+}
+
+struct follower *follower_at(unsigned place)
+{
+	const struct raft_configuration *members = listed_members();
+	return follower_of(members != NULL && place < members->n ? members->servers[place].id : 0);
+}
+
+void forget_followers(void)
+{
+	memset(followers, 0, sizeof followers);
+}
+
+void hold_log(struct follower *follower, bool anew)
+{
+	if (anew || !holds(follower)) {
+		follower->needed = raft_last_applied(member_raft());
+	}
+	follower->held_until = now_ms() + HELD_MS;
+}
+
+unsigned long long first_held(void)
+{
+	unsigned long long first = ULLONG_MAX;
+	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
+		if (followers[i].needed < first && holds(&followers[i])) {
+			first = followers[i].needed;
+		}
+	}
+	return first;
+}

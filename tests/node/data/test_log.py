@@ -1,0 +1,147 @@
+"""A log stays whole when its member ends at a bad moment."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+from contextlib import closing, suppress
+from itertools import pairwise
+
+import pytest
+
+from dqlite_dbapi import Error, connect
+from dqlite_node import LocalCluster, NodeError, NodeStartError
+from dqlite_node.data.log import closed_segments, intact, open_segments
+from dqlite_node.data.log_repair import repair_log
+from tests.faults.replicas import content, replicas_agree
+from tests.support.pools import wait_until
+
+LOST = ("one", "two", "three")  #: databases with a transaction that only the leader has
+
+
+def execute(cluster, database, *statements):
+    with closing(connect(cluster.addresses, database, autocommit=True)) as connection:
+        for statement in statements:
+            connection.execute(statement)
+
+
+def last_entry(directory):
+    closed = closed_segments(directory)[-1].last
+    return closed + sum(intact(path.read_bytes())[1] for path in open_segments(directory))
+
+
+def lose_the_leader(cluster):
+    """Kill all members, the leader with entries in two segments that no other has; return it."""
+    connections = [connect(cluster.addresses, name, autocommit=True) for name in LOST]
+    for each in connections:
+        each.execute("CREATE TABLE t (a)")
+    for each in connections:
+        each.execute("BEGIN IMMEDIATE")
+        each.execute("INSERT INTO t VALUES (randomblob(?))", [9 if each is connections[0] else 5e6])
+    leader = cluster.members[cluster.leader_index()]
+    before = last_entry(leader.data_dir)
+    for each in cluster.members:
+        if each is not leader:
+            each.kill()
+
+    def commit(connection):
+        with suppress(Error), closing(connection):
+            connection.execute("COMMIT")
+
+    def is_written(count):
+        with suppress(FileNotFoundError):  # a segment was closed
+            return last_entry(leader.data_dir) >= before + count
+
+    threads = [threading.Thread(target=commit, args=[each]) for each in connections]
+    for count, thread in enumerate(threads, 1):
+        thread.start()
+        wait_until(lambda count=count: is_written(count))
+    leader.kill()
+    for thread in threads:
+        thread.join()
+    return leader
+
+
+@pytest.mark.parametrize("removal", [1, 2])
+def test_a_kill_while_entries_are_taken_back(interposer, removal):
+    """The next starts neither apply them, nor number other entries wrongly."""
+    # With this latency the leader goes on for some seconds without the others.
+    with LocalCluster(3, launcher=interposer.launcher, network_latency_ms=200) as cluster:
+        member = lose_the_leader(cluster)
+        first, second = (each for each in cluster.members if each is not member)
+        first.start()
+        second.start()
+        execute(cluster, "one", "INSERT INTO t VALUES ('acknowledged')")
+        with interposer("kill at removal", removal), suppress(NodeError):
+            member.start()
+            wait_until(lambda: not member.is_running)
+        left = closed_segments(member.data_dir)
+        assert any(one.first == other.first for one, other in pairwise(left))
+        for _ in range(2):
+            member.start()
+            execute(cluster, "two", "INSERT INTO t VALUES ('acknowledged')")
+            assert all(replicas_agree(cluster.addresses, name) for name in LOST)
+            member.kill()
+        member.start()
+        own = [content(cluster.addresses, "three", each.address) for each in (member, first)]
+        assert own[0] == own[1]
+
+
+@pytest.mark.parametrize(
+    ("there", "kept"),
+    [
+        ("1-1 2-16 2-17", "1-1 2-16"),
+        ("1-1 2-16 2-17 18-20", "1-1 2-17 18-20"),  # nothing was removed yet
+        ("1-1 2-16 2-17 17-34", "1-1 2-16 17-34"),  # an earlier version has gone on
+        ("1-1 2-16 17-34", "1-1 2-16 17-34"),
+    ],
+)
+def test_one_of_two_twins_is_kept(tmp_path, there, kept):
+    make_segments(tmp_path, there)
+    repair_log(tmp_path, 0, 0)
+    assert " ".join(f"{each.first}-{each.last}" for each in closed_segments(tmp_path)) == kept
+
+
+def make_segments(directory, names):
+    for name in names.split():
+        (directory / "-".join(part.zfill(16) for part in name.split("-"))).touch()
+
+
+def test_databases_that_may_have_what_was_taken_back(tmp_path, caplog):
+    make_segments(tmp_path, "2-16 2-17 17-34")
+    repair_log(tmp_path, 34, 0)
+    assert [each.levelno for each in caplog.records] == [logging.ERROR]
+    assert "never committed" in caplog.text
+
+
+def test_a_gap_is_damage_and_nothing_is_removed(tmp_path):
+    make_segments(tmp_path, "1-10 21-30")
+    with pytest.raises(NodeStartError, match="no file of its log has the entries 11 to 20"):
+        repair_log(tmp_path, 5, 0)
+    assert len(closed_segments(tmp_path)) == 2
+
+
+def test_segments_before_a_snapshot_that_a_leader_has_sent(tmp_path):
+    """libdqlite removes them next. Beside an empty open segment it would refuse them."""
+    make_segments(tmp_path, "1-10 11-20")
+    for name in ("open-1", "snapshot-2-50-1", "snapshot-2-50-1.meta"):
+        (tmp_path / name).write_bytes(bytes(8))
+    repair_log(tmp_path, 0, 20)
+    assert not closed_segments(tmp_path)
+
+
+@pytest.mark.parametrize("tear", ["end", "beginning"])
+def test_a_large_write_that_did_not_end(make_node, tear):
+    """A disk may store any part of it."""
+    with make_node() as member, closing(connect(member.address, autocommit=True)) as connection:
+        connection.execute("CREATE TABLE t (a)")
+        connection.execute("INSERT INTO t VALUES (1)")
+        connection.execute("INSERT INTO t VALUES (randomblob(12000000))")
+        member.kill()
+        (member.data_dir / "base" / "committed").unlink(missing_ok=True)  # it was not, then
+        large = max(open_segments(member.data_dir), key=os.path.getsize)
+        with large.open("r+b") as file:
+            file.truncate(10_000_000) if tear == "end" else file.write(bytes(4096))
+        member.start()
+        assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]

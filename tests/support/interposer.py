@@ -1,0 +1,40 @@
+"""Lets single calls of members to the system fail, by a library that is loaded before all others.
+
+| fault | argument | what happens |
+|---|---|---|
+| `kill at removal` | n | SIGKILL, before the process removes its n-th closed segment |
+| `hanging log` | a pid | writes of this process to its log do not end |
+| `bad sectors` | a path | reads of this file fail |
+| `no memory` | bytes | `realloc` fails for exactly this size |
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+
+class Interposer:
+    """Give `launcher` to the members, and cause a fault in a `with` block."""
+
+    def __init__(self, folder: Path) -> None:
+        """Compile the library in an empty folder."""
+        self._folder = folder
+        library = folder / "interposer.so"
+        source = Path(__file__).with_suffix(".c")
+        flags = ["-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"]
+        subprocess.run(["cc", *flags, source, "-o", library, "-ldl"], check=True)
+        preload = f"{os.environ.get('LD_PRELOAD', '')} {library}"  # a sanitizer has to be first
+        self.launcher = ("env", f"LD_PRELOAD={preload}", f"INTERPOSER={folder}")
+
+    @contextmanager
+    def __call__(self, fault: str, argument: object) -> Iterator[None]:
+        """Cause one of the faults of the table."""
+        (self._folder / fault).symlink_to(str(argument))
+        try:
+            yield
+        finally:
+            (self._folder / fault).unlink()
