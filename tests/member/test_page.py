@@ -41,6 +41,6 @@ def test_each_replaced_function_is_listed():
 def test_each_mend_says_when_it_can_go():
     """By a test that is there."""
     mends = (ROOT / "native" / "member" / "mends").glob("*.c")
-    named = [re.findall(r"tests/member/test_\w+\.py", path.read_text()) for path in mends]
+    named = [re.findall(r"tests/[\w/]+/test_\w+\.py", path.read_text()) for path in mends]
     assert named
     assert all(tests and (ROOT / tests[0]).exists() for tests in named)
