@@ -142,10 +142,10 @@ def main(descriptor: int) -> int:
     signal.signal(signal.SIGHUP, channel.on_signal)
     settings, returns = channel.settings()
     set_pool_threads(settings.pool_threads)
-    member = HostedMember(settings, channel.send_phase, channel.send_roles, returns=returns)
+    member = HostedMember(settings, channel.send_phase, channel.send_roles)
     channel.listen()
     try:
-        facts = member.start()
+        facts = member.start(returns=returns)
         channel.send("running", facts=asdict(facts))
         while (order := channel.next_order(parent)) == RELOAD:
             member.reload_tls()

@@ -1,4 +1,4 @@
-"""What serves a member's address: libdqlite, or the waiting room in its place."""
+"""One start of libdqlite at a member's address, or of the waiting room in its place."""
 
 from __future__ import annotations
 

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import json
 import logging
-import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import replace
+from enum import Enum, auto
 from pathlib import Path
 
-from dqlite_dbapi import Client, NodeInfo, Role, connect
+from dqlite_dbapi import Client, NodeInfo, Role
 from dqlite_dbapi.errors import Error, NoLeader, details_of
-from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.cluster.base_copy import BaseCopy, lacks_log
@@ -43,9 +41,10 @@ from dqlite_node.errors import ClusterError, NodeStartError
 from dqlite_node.process import libdqlite
 from dqlite_node.process.base_keeper import BaseKeeper
 from dqlite_node.process.engine import Engine
-from dqlite_node.process.functions import start_functions
 from dqlite_node.process.role_thread import RoleThread
+from dqlite_node.process.server import Server
 from dqlite_node.process.shortage import lack_of_memory, shortage
+from dqlite_node.process.sql_check import compare_sql
 from dqlite_node.settings import Facts, Settings
 
 SERVING, JOINING, NO_SPACE = "serving", "joining", "no space"
@@ -55,7 +54,6 @@ PREDECESSOR = 5.0  #: seconds; the last member may still hand over, if its progr
 TICK = 0.25  #: seconds between checks of the disk
 RETRY = 0.5  #: seconds until the next attempt after a failure
 LOOK = 2.0  #: seconds between looks at the cluster's members
-LEADER_TIMEOUT = 30.0  #: seconds to find the leader after a start
 LEADER_LIMIT = 5.0  #: seconds to find it while another member's data is copied
 LONGEST_GAP = 1000  #: ms for which the leader may lack what the member needs of the log
 
@@ -67,11 +65,32 @@ def disk_problem(settings: Settings, error: OSError) -> str:
     return f"data directory {settings.data_dir} cannot be used: {type(error).__name__}: {error}"
 
 
+class Stage(Enum):
+    """How far a member has come since its start. A full disk suspends it in any stage.
+
+    It starts in one of the first three, and only moves forward:
+
+        ENTERING --founds or joins--+
+                                    +--> RUNNING --is in the leader's list--> LISTED
+        BEHIND --tries to copy------+
+    """
+
+    #: It has yet to found or join its cluster. While it has no data, the waiting room answers.
+    ENTERING = auto()
+    #: The leader's log no longer has what it lacks. The waiting room answers while it copies.
+    BEHIND = auto()
+    #: libdqlite runs; the role in the directory may be out of date.
+    RUNNING = auto()
+    #: Its cluster has listed it at some time since its start.
+    LISTED = auto()
+
+
 class HostedMember:
     """One start of one member: call `start`, then `stop`; the process has to exit after that.
 
-    `phase` is SERVING, JOINING or NO_SPACE. `trouble` says why the member still waits, or what it
-    is short of, or is "".
+    It decides by its `Stage` what to do next, and its `Server` answers at the address. Users see
+    `phase`, which is SERVING, JOINING or NO_SPACE, and `trouble`, which says why the member still
+    waits, or what it is short of, or is "".
     """
 
     def __init__(
@@ -79,91 +98,62 @@ class HostedMember:
         settings: Settings,
         report: Callable[[str, str, bool], None],
         report_roles: Callable[[list[NodeInfo], bool], None],
-        *,
-        returns: bool = False,
     ) -> None:
         """`report` is called with phase, trouble, and whether the member has caught up.
 
         `report_roles`: see `RoleThread`. Both are called at each change, from any thread.
-
-        returns: the member has run before and was not stopped, so it must not begin anew if its
-        directory is empty.
         """
         self.phase = SERVING
         self.trouble = ""
         self._settings = settings
         self._directory = Path(settings.data_dir)
         self._report = report
-        self._returns = returns
-        self._engine_lock = threading.RLock()
         self._stopping = threading.Event()
-        self._engine: Engine | None = None
         self._base_keeper = BaseKeeper(settings, self._stopping)
+        self._server = Server(self._new_engine, self._base_keeper, self._stopping)
         self._archive = ArchiveWriter(settings, self._base_keeper)
         self._role_thread = RoleThread(settings, lambda: self.phase == SERVING, report_roles)
         self._reported = ("", "", False)
         self._shortage = ""  # of descriptors or memory, or of a cluster that lists this member
         self._is_compared = False  # its extensions and functions with the leader's
-        self._copies_first = False  # before libdqlite loads what it has
-        self._has_started = False
-        self._is_listed = False  # in its cluster, at some time since its start
         self._next_look = 0.0  # at the cluster's members (monotonic)
 
-    def start(self) -> Facts:
+    def start(self, *, returns: bool = False) -> Facts:
         """Lock the directory, choose the identity and bind the port; run libdqlite if it may run.
 
         Otherwise the member waits for its cluster, or for free disk space. Raises NodeStartError,
         or NodeError if the C part is missing; the process has to exit then.
+
+        returns: the member has run before and was not stopped, so it must not begin anew if its
+        directory is empty.
         """
         self._archive.check()
-        if self._returns:
-            self._check_return()
-        prepare_directory(self._directory)
-        self._directory_lock = DirectoryLock(self._directory, PREDECESSOR)  # until the end
-        finish_putting_aside(self._directory)
-        if not self._settings.auto_recovery:
-            check_damage(self._directory)
-        undo_founding(self._directory)
-        finish_exchange(self._directory)
-        if problem := lack_of_memory(Base(self._directory).size):
-            raise NodeStartError(problem, address=self._settings.address)
+        if returns:
+            _check_return(self._settings)
+        self._directory_lock = _open_directory(self._settings)  # until the end
         self._members = MemberList(self._settings)
         if not self._settings.others and self._members.addresses:
             cluster = (self._settings.address, *self._members.addresses)
             self._settings = replace(self._settings, cluster=cluster)
-        self._identity, self._enters = choose_identity(self._settings)
-        if self._enters and self._settings.node_id not in (None, self._identity.id):
-            _log.warning(
-                "member %s: node_id=%d is replaced by the random id %d, which tells clusters apart",
-                self._settings.address,
-                self._settings.node_id,
-                self._identity.id,
-            )
-        self._catch_up = self._new_catch_up()
-        if not self._enters and (obstacle := self._catch_up.obstacle()):
-            self._begin_anew(obstacle)
-        leader = self._catch_up.leader
-        if not self._enters and leader and self._identity.role != Role.SPARE:
-            self._copies_first = lacks_log(self._settings, leader)
+        self._stage = self._first_stage()
         self.phase = self._first_phase()
         bound = self._settings.bind_address
         if self.phase != NO_SPACE:
-            self._engine = self._prepare(self._rests)
-            bound = self._engine.bind_address
+            bound = self._server.bind(waits=self._must_wait())
         # Only now, so that a start that fails leaves no identity in an empty directory.
-        if self._enters:
+        if self._stage is Stage.ENTERING:
             begin_join(self._directory)
             if not self._members.addresses:
                 self._members.store([])
         if read_identity(self._directory) != self._identity:
             write_identity(self._directory, self._identity)
-        if self._engine is not None:
-            self._run(waits=self._rests)
-            if self._waits and not self._settings.others:
+        if self.phase != NO_SPACE:
+            self._server.run(waits=self._must_wait())
+            if self._is_blank() and not self._settings.others:
                 self._found()
-            elif not self._enters:
+            elif self._stage is not Stage.ENTERING:
                 self._catch_up.begin()
-        self._has_started = True
+        self._server.exits_on_failure = True
         threading.Thread(target=self._watch, name="dqlite_node watch", daemon=True).start()
         self._base_keeper.start()
         self._archive.start()
@@ -179,53 +169,61 @@ class HostedMember:
         self._role_thread.stop()
         self._hand_over(giving, handover_timeout)
         self._archive.finish()
-        with self._engine_lock:
-            self._base_keeper.finish()
-            if self._engine is not None:
-                self._engine.stop(exits=True)
+        self._server.finish()
 
     def reload_tls(self) -> None:
         """Read the certificate's files again, if there are any, for new connections."""
-        engine = self._engine
-        if engine is not None:
-            engine.reload_tls()
+        self._server.reload_tls()
 
-    @property
-    def _waits(self) -> bool:
+    def _first_stage(self) -> Stage:
+        """Choose the identity, and compare the directory with what the other members have."""
+        settings = self._settings
+        self._identity, enters = choose_identity(settings)
+        if enters and settings.node_id not in (None, self._identity.id):
+            _log.warning(
+                "member %s: node_id=%d is replaced by the random id %d, which tells clusters apart",
+                settings.address,
+                settings.node_id,
+                self._identity.id,
+            )
+        self._catch_up = self._new_catch_up()
+        if not enters and (obstacle := self._catch_up.obstacle()):
+            aside = put_aside(self._directory)  # the others have more than this directory
+            _log.warning(
+                "member %s joins as a new member: %s; its old data is now in %s",
+                settings.address,
+                obstacle,
+                aside,
+            )
+            self._identity, enters = choose_identity(settings)
+            self._catch_up = self._new_catch_up()
+        if enters:
+            return Stage.ENTERING
+        leader = self._catch_up.leader
+        if leader and self._identity.role != Role.SPARE and lacks_log(settings, leader):
+            return Stage.BEHIND
+        return Stage.RUNNING
+
+    def _is_blank(self) -> bool:
         """Whether libdqlite must not run yet, because the member has no data and no cluster.
 
         A member with data runs even while it joins: it may be a voter whom the cluster waits for.
+        The directory is asked each time, because a copy or a founding can fail at any step.
         """
-        return self._enters and not has_data(self._directory)
+        return self._stage is Stage.ENTERING and not has_data(self._directory)
 
-    @property
-    def _rests(self) -> bool:
+    def _must_wait(self) -> bool:
         """Whether the waiting room runs in place of libdqlite."""
-        return self._waits or self._copies_first
+        return self._is_blank() or self._stage is Stage.BEHIND
 
-    def _check_return(self) -> None:
-        """Raise NodeStartError or OSError unless the disk is mounted and can be written."""
-        identity = read_identity(self._directory)
-        if identity is None:
-            raise NodeStartError(
-                f"data directory {self._directory} has lost the member's files",
-                address=self._settings.address,
-                hint="check that its disk is mounted; to begin with an empty directory, stop the"
-                " member and start it again",
-            )
-        write_identity(self._directory, identity)
+    def _new_engine(self, waits: bool) -> Engine:
+        mark = 0
+        if waits:
+            mark = waiting_mark(self._settings) if self._is_blank() else Mark.BEHIND << WEIGHT_BITS
+        return Engine(self._settings, self._identity.id, self._check_peer, mark)
 
-    def _begin_anew(self, reason: str) -> None:
-        """Join as a new member, since the others have more than this directory."""
-        aside = put_aside(self._directory)
-        _log.warning(
-            "member %s joins as a new member: %s; its old data is now in %s",
-            self._settings.address,
-            reason,
-            aside,
-        )
-        self._identity, self._enters = choose_identity(self._settings)
-        self._catch_up = self._new_catch_up()
+    def _check_peer(self, address: str) -> None:
+        self._catch_up.check(address)  # it is another one when the member has entered its cluster
 
     def _new_catch_up(self) -> CatchUp:
         return CatchUp(self._settings, self._members, self._identity.id, libdqlite.lag)
@@ -236,25 +234,18 @@ class HostedMember:
             self.trouble = space.shortage(self._directory)
             _log.error("member %s is waiting: %s", self._settings.address, self.trouble)
             return NO_SPACE
-        return JOINING if self._enters else SERVING
+        return JOINING if self._stage is Stage.ENTERING else SERVING
 
     def _hand_over(self, giving: str, timeout: float | None = None) -> None:
         """Hand over in a thread, because one call of the client can take longer than the limit."""
         if giving == NOTHING or self.phase != SERVING:
             return
-        thread = threading.Thread(target=self._try_hand_over, args=(giving == ALL,), daemon=True)
+        arguments = (self._settings, self._identity.id, giving == ALL)
+        thread = threading.Thread(target=_try_hand_over, args=arguments, daemon=True)
         thread.start()
         thread.join(self._settings.handover_timeout if timeout is None else timeout)
         if thread.is_alive():
             _log.warning("member %s did not hand over in time", self._settings.address)
-
-    def _try_hand_over(self, with_role: bool) -> None:
-        settings = self._settings
-        try:
-            with Client(settings.address, **settings.client_options) as client:
-                hand_over(client, self._identity.id, with_role=with_role)
-        except Error as error:
-            _log.info("member %s did not hand over: %s", settings.address, error.details)
 
     def _watch(self) -> None:
         """Call `_tick` until the member stops, whatever fails."""
@@ -275,39 +266,12 @@ class HostedMember:
                 self._enter(self.phase, f"unexpected error, trying again: {error!r}")
             self._stopping.wait(pause)
 
-    def _compare_sql(self) -> None:
-        """Log a warning if the leader has other extensions or functions than this member."""
-        settings = self._settings
-        try:
-            options = {"connect_timeout": LEADER_TIMEOUT, **settings.client_options}
-            with closing(connect(settings.address, MEMBERS_DATABASE, **options)) as connection:
-                server = connection.server
-        except Error as error:
-            reason = error.details
-            _log.info("cannot compare the SQLite extensions with those of the leader: %s", reason)
-            return
-        theirs = json.loads(server.description or "{}")
-        functions, _ = start_functions(tuple(settings.functions))
-        for kind, own in (
-            ("extensions", libdqlite.extension_names(settings.extensions)),
-            ("functions", libdqlite.function_names(functions)),
-        ):
-            if theirs.get(kind, own) != own:
-                _log.warning(
-                    "member %s has the %s %s, but the leader %s has %s: load the same ones",
-                    settings.address,
-                    kind,
-                    own,
-                    server.address,
-                    theirs[kind],
-                )
-
     def _tick(self) -> None:
-        if self._enters:
+        if self._stage is Stage.ENTERING:
             undo_founding(self._directory)  # if the last attempt has failed
         if self.phase == SERVING and self._settings.others and not self._is_compared:
             self._is_compared = True
-            threading.Thread(target=self._compare_sql, daemon=True).start()
+            threading.Thread(target=compare_sql, args=(self._settings,), daemon=True).start()
         space = disk_space(self._directory, self._settings.min_free)
         if self.phase == NO_SPACE:
             if space.is_enough:
@@ -317,7 +281,7 @@ class HostedMember:
         elif space.is_low:
             self._suspend(space)
         else:
-            self._run(waits=self._rests)  # again, if it could not run before
+            self._server.run(waits=self._must_wait())  # again, if it could not run before
             self._settle()
 
     def _settle(self) -> None:
@@ -325,16 +289,16 @@ class HostedMember:
 
         Later, keep the list of members up to date.
         """
-        if not self._enters:
-            if self._copies_first or libdqlite.gap_ms() > LONGEST_GAP:
+        if self._stage is not Stage.ENTERING:
+            if self._stage is Stage.BEHIND or libdqlite.gap_ms() > LONGEST_GAP:
                 self._copy_again()
             if time.monotonic() > self._next_look or not self._catch_up.is_done:
                 self._next_look = time.monotonic() + LOOK
                 self._look()
-        elif self._waits and may_found_now(self._settings):
+        elif self._is_blank() and may_found_now(self._settings):
             self._found()
         else:
-            join(self._settings, self._identity.id, self._run_in, is_blank=self._waits)
+            join(self._settings, self._identity.id, self._run_in, is_blank=self._is_blank())
             role = int(self._settings.join_role)
             write_identity(self._directory, replace(self._identity, role=role))
             end_join(self._directory)
@@ -343,7 +307,7 @@ class HostedMember:
     def _look(self) -> None:
         """Look whether the member takes part and what it is short of, and update its files."""
         # The directory may have the role of some time ago.
-        is_sure = self._is_listed or not self._members.addresses
+        is_sure = self._stage is Stage.LISTED or not self._members.addresses
         with suppress(Error):  # it does not answer; others see that
             self._catch_up.look(self._identity.role if is_sure else Role.VOTER)
         self._shortage = (
@@ -356,11 +320,11 @@ class HostedMember:
             role = self._members.update(self._identity.id)
             self._identity = replace(self._identity, role=role)
             self._catch_up.keep_token(role)
-            self._is_listed = True
+            self._stage = Stage.LISTED
             self.phase = SERVING
         except ClusterError as error:
             self._shortage = error.message
-            if not self._is_listed:
+            if self._stage is not Stage.LISTED:
                 self.phase = JOINING
         except (Error, OSError) as error:  # no leader; a full disk
             _log.debug("member %s looks again: %s", self._settings.address, details_of(error))
@@ -370,17 +334,19 @@ class HostedMember:
         own = NodeInfo(self._identity.id, self._settings.address, self._settings.join_role, False)
         # With its own id: the listed members may be removed before it looks at the list again.
         self._members.store([*(each for each in members if each.id != own.id), own])
-        if self._waits or libdqlite.gap_ms() > LONGEST_GAP:  # the leader has changed since a copy
+        # There is a gap if the leader has changed since a copy.
+        if self._is_blank() or libdqlite.gap_ms() > LONGEST_GAP:
             self._copy(members)
-        self._run()
+        self._server.run()
 
     def _copy_again(self) -> None:
         """Copy what the leader no longer has in its log; without a leader, go on as it is."""
         try:
             self._copy(self._listed())
         finally:
-            self._copies_first = False
-        self._run()
+            if self._stage is Stage.BEHIND:
+                self._stage = Stage.RUNNING
+        self._server.run()
         self._catch_up.begin()
 
     def _listed(self) -> list[NodeInfo]:
@@ -395,14 +361,15 @@ class HostedMember:
         """Take over the data of another member, if one has files."""
         copy = BaseCopy(self._settings, self._members, self._report_copy)
         try:
-            is_spare = self._enters and self._settings.join_role == Role.SPARE  # it gets no log
+            # A spare gets no log.
+            is_spare = self._stage is Stage.ENTERING and self._settings.join_role == Role.SPARE
             if not copy.fetch(members, None if is_spare else self._identity.id):
                 return
-            with self._engine_lock, self._base_keeper.lock:
-                self._close_engine()
+            with self._server.lock, self._base_keeper.lock:
+                self._server.close()
                 if exchange(self._directory, copy.folder, copy.committed):
                     _log.info("member %s has copied what it lacked", self._settings.address)
-                self._run(waits=False)
+                self._server.run(waits=False)
         finally:
             copy.discard()
 
@@ -411,83 +378,42 @@ class HostedMember:
             raise ClusterError("the member is being stopped", address=self._settings.address)
         if disk_space(self._directory, self._settings.min_free).is_low:
             raise ClusterError("the disk fills up while another member's data is copied")
-        if self._copies_first:
+        if self._stage is Stage.BEHIND:
             self._listed()  # or this member may be needed to elect a leader
         self._enter(self.phase, progress, quiet=True)
 
     def _found(self) -> None:
-        with self._engine_lock:
-            self._close_engine()
+        with self._server.lock:
+            self._server.close()
             self._identity = replace(self._identity, role=int(Role.VOTER))
             # First, since the list of another cluster would keep this member from its peers.
             self._members.store([NodeInfo(self._identity.id, self._settings.address, 0, True)])
             found(self._identity, self._directory)
-            self._run()
+            self._server.run()
             count = len(self._settings.others)
             waits = f", and waits for {count} more to join it" if count else ""
             self._note_entry(f"has founded a cluster{waits}")
 
     def _note_entry(self, how: str) -> None:
-        self._enters = False
+        self._stage = Stage.RUNNING
         self._catch_up = self._new_catch_up()
         _log.info("member %s %s", self._settings.address, how)
         self._enter(SERVING)
-
-    def _prepare(self, waits: bool) -> Engine:
-        """Bind the address for libdqlite, or for a waiting room in its place."""
-        mark = 0
-        if waits:
-            mark = waiting_mark(self._settings) if self._waits else Mark.BEHIND << WEIGHT_BITS
-        engine = Engine(self._settings, self._identity.id, self._check_peer, mark)
-        engine.prepare()
-        return engine
-
-    def _check_peer(self, address: str) -> None:
-        self._catch_up.check(address)  # it is another one when the member has entered its cluster
-
-    def _run(self, *, waits: bool = False) -> None:
-        """Let libdqlite run, or the waiting room, unless it does already."""
-        with self._engine_lock:
-            if self._stopping.is_set():
-                raise NodeStartError("the member is being stopped")
-            if self._engine is not None and self._engine.is_waiting is not waits:
-                self._close_engine()
-            if self._engine is None:
-                with self._base_keeper.lock:
-                    finish_exchange(self._directory)  # if a disk error has interrupted it
-                self._engine = self._prepare(waits)
-            if not self._engine.is_running:
-                try:
-                    with self._base_keeper.lock:
-                        self._engine.run()
-                except NodeStartError as error:
-                    self._engine = None
-                    if self._has_started:
-                        # libdqlite keeps the port, so the parent has to start a new process.
-                        _log.error("%s", error)
-                        os._exit(os.EX_IOERR)
-                    raise
-
-    def _close_engine(self) -> None:
-        with self._engine_lock:
-            if self._engine is not None:
-                self._engine.stop()
-                self._engine = None
 
     def _suspend(self, space: DiskSpace) -> None:
         """Hand over and stop libdqlite before the disk is full."""
         problem = space.shortage(self._directory)
         _log.error("member %s stops: %s", self._settings.address, problem)
         self._hand_over(LEADERSHIP)
-        self._close_engine()
+        self._server.close()
         self._enter(NO_SPACE, problem, quiet=True)
 
     def _resume(self, space: DiskSpace) -> None:
         _log.warning("member %s starts again: %s", self._settings.address, space)
-        self._run(waits=self._rests)
-        if not self._enters:
+        self._server.run(waits=self._must_wait())
+        if self._stage is not Stage.ENTERING:
             self._catch_up.begin()
-        self._enter(JOINING if self._enters else SERVING)
+        self._enter(JOINING if self._stage is Stage.ENTERING else SERVING)
 
     def _enter(self, phase: str, trouble: str = "", *, quiet: bool = False) -> None:
         """Report phase, trouble and whether it has caught up, if one of them has changed."""
@@ -500,3 +426,40 @@ class HostedMember:
             level = logging.INFO if quiet else logging.WARNING
             _log.log(level, "member %s, %s: %s", self._settings.address, phase, trouble)
         self._report(*news)
+
+
+def _check_return(settings: Settings) -> None:
+    """Raise NodeStartError or OSError unless the disk is mounted and can be written."""
+    directory = Path(settings.data_dir)
+    identity = read_identity(directory)
+    if identity is None:
+        raise NodeStartError(
+            f"data directory {directory} has lost the member's files",
+            address=settings.address,
+            hint="check that its disk is mounted; to begin with an empty directory, stop the"
+            " member and start it again",
+        )
+    write_identity(directory, identity)
+
+
+def _open_directory(settings: Settings) -> DirectoryLock:
+    """Lock the data directory, check it, and finish or undo what the last process left open."""
+    directory = Path(settings.data_dir)
+    prepare_directory(directory)
+    lock = DirectoryLock(directory, PREDECESSOR)
+    finish_putting_aside(directory)
+    if not settings.auto_recovery:
+        check_damage(directory)
+    undo_founding(directory)
+    finish_exchange(directory)
+    if problem := lack_of_memory(Base(directory).size):
+        raise NodeStartError(problem, address=settings.address)
+    return lock
+
+
+def _try_hand_over(settings: Settings, node_id: int, with_role: bool) -> None:
+    try:
+        with Client(settings.address, **settings.client_options) as client:
+            hand_over(client, node_id, with_role=with_role)
+    except Error as error:
+        _log.info("member %s did not hand over: %s", settings.address, error.details)
