@@ -19,15 +19,14 @@ from typing import Any
 
 import click
 
-from dqlite_dbapi import Role
 from dqlite_node.app import App
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
+from dqlite_node.flags import app_flag, member_flags
 from dqlite_node.gate.request_filter import ROLES
 from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.process.child import take
 from dqlite_node.process.member import SERVING
-from dqlite_node.settings import STRATEGIES
 
 CANNOT_START, ENDED, KILLED = 1, 3, 4
 TICK = 0.1
@@ -69,161 +68,40 @@ def _addresses(_context: object, _parameter: object, values: tuple[str, ...]) ->
     callback=_addresses,
     help="Addresses of all members, separated by commas; you can also repeat the option.",
 )
-@click.option(
-    "--bootstrap/--no-bootstrap",
-    default=None,
-    help="Found a new cluster without waiting for the other members, or never found one. By default"
-    " the members found it together. Do not use this option in unit files.",
-)
+@member_flags("bootstrap", before="failure_domain")
 @click.option("--node-id", type=int, help="Id of the member; random by default.")
 @click.option(
     "--bind", "bind_address", help="host:port to listen at, if it differs from --address."
 )
-@click.option(
-    "--voters", default=3, show_default=True, help="Target number of voters; must be odd."
+@app_flag("voters", "Target number of voters; must be odd.")
+@app_flag("standbys", "Target number of standbys.")
+@member_flags("failure_domain", before="network_latency_ms")
+@app_flag("weight", "Members with a lower weight become voters first.")
+@app_flag(
+    "adjust_interval",
+    "Seconds after which a member that does not answer loses its vote to another.",
 )
-@click.option("--standbys", default=3, show_default=True, help="Target number of standbys.")
-@click.option(
-    "--failure-domain",
-    default=0,
-    show_default=True,
-    help="Number of the rack or zone this member is in; voters are spread across zones.",
-)
-@click.option(
-    "--weight",
-    default=0,
-    show_default=True,
-    help="Members with a lower weight become voters first.",
-)
-@click.option(
-    "--adjust-interval",
-    default=10.0,
-    show_default=True,
-    help="Seconds after which a member that does not answer loses its vote to another.",
-)
-@click.option(
-    "--network-latency-ms",
-    default=15,
-    show_default=True,
-    help="One-way network latency between members, in ms. An election starts after 15-30 times"
-    " this value.",
-)
-@click.option(
-    "--snapshot-params",
-    nargs=2,
-    type=int,
-    metavar="ENTRIES KEPT",
-    help="Without effect: members take no snapshots any more.",
-)
-@click.option(
-    "--snapshot-strategy",
-    type=click.Choice(STRATEGIES),
-    help="Without effect: members take no snapshots any more.",
-)
-@click.option(
-    "--snapshot-compression/--no-snapshot-compression",
-    default=None,
-    help="Without effect: members take no snapshots any more.",
-)
-@click.option(
-    "--block-size", type=int, help="Block size of the log on disk, in bytes; a power of two."
-)
-@click.option(
-    "--busy-timeout-ms", type=int, help="Time that a writer waits for another one, in ms."
-)
-@click.option(
-    "--pool-threads",
-    type=int,
-    help="Number of threads for long statements and the disk, by default 64.",
-)
-@click.option(
-    "--auto-recovery",
-    is_flag=True,
-    help="If a file is damaged, start without the rows in it, instead of refusing to start.",
-)
-@click.option(
-    "--kept-log",
-    type=int,
-    metavar="BYTES",
-    help="How much of the log to keep for members that were away; by default an eighth of the"
-    " databases, from 32 to 256 MiB.",
-)
-@click.option(
-    "--kept-history",
-    type=int,
-    metavar="BYTES",
-    help="How much to keep on disk to go back in time; by default 1 GiB, or a tenth of a small"
-    " disk.",
-)
-@click.option(
-    "--archive",
-    metavar="PLACE",
-    help="Folder or bucket (s3://bucket/folder) to which the leader writes all that is committed."
-    " The same for all members.",
-)
-@click.option("--archive-key", metavar="FILE", help="File with the key that encrypts the archive.")
-@click.option(
-    "--archive-interval",
-    type=float,
-    help="Seconds of commits that the archive may lack if all machines are lost; 1 by default.",
-)
-@click.option(
-    "--archive-keep", type=float, help="Days for which the archive can be restored; 7 by default."
-)
-@click.option(
-    "--min-free",
-    type=int,
-    help="The member hands over and stops when less than this many bytes are free on disk; 0: no"
-    " limit. The default is 256 MiB, or a tenth of a small disk.",
-)
-@click.option(
-    "--join-role",
-    type=click.Choice([str(int(role)) for role in Role]),
-    help="Role of a new member until its cluster gives it one: 0 voter, 1 standby, 2 spare.",
-)
+@member_flags("network_latency_ms", before="connect_timeout")
 @click.option(
     "--restart",
     type=int,
     help="How often a crashed member is started again within a minute; 0: never.",
 )
-@click.option(
-    "--connect-timeout", type=float, help="Seconds to connect to one address of another member."
-)
+@member_flags("connect_timeout", before="handover_timeout")
 @click.option(
     "--start-timeout",
     type=float,
     help="Seconds that the member may take to load its data; no limit by default.",
 )
 @click.option("--stop-timeout", type=float, help="Seconds that the member may take to stop.")
-@click.option(
-    "--handover-timeout", type=float, help="Seconds to hand over leadership and role before that."
-)
+@member_flags("handover_timeout", before="extensions")
 @click.option(
     "--launcher",
     multiple=True,
     help="Command that starts the Python interpreter of the member's process, such as another"
     " loader; repeat the option for its arguments.",
 )
-@click.option(
-    "--extension",
-    "extensions",
-    multiple=True,
-    help="SQLite extension to load; repeat the option for more. Load the same ones on all members.",
-)
-@click.option(
-    "--functions",
-    multiple=True,
-    help="SQL functions written in Python: django, peewee, MODULE:REGISTER,"
-    " NAME/COUNT=MODULE:FUNCTION or, for a collation, NAME=MODULE:FUNCTION; repeat the option for"
-    " more. Load the same ones on all members.",
-)
-@click.option("--statement-timeout", type=float, help="Seconds that a client's statement may take.")
-@click.option(
-    "--idle-transaction-timeout",
-    type=float,
-    help="Seconds without a statement after which a client with an open transaction is"
-    " disconnected.",
-)
+@member_flags("extensions")
 @click.option("--tls-ca", help="PEM file with the trusted authorities; enables TLS.")
 @click.option("--tls-cert", help="PEM file with this member's certificate.")
 @click.option("--tls-key", help="PEM file with the key, if it is not in the file of --tls-cert.")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, TypedDict
+from typing import Annotated, Any, NamedTuple, TypedDict
 
-from dqlite_dbapi import Error
+from dqlite_dbapi import Error, Role
 from dqlite_dbapi.options import is_loopback
 from dqlite_node.addresses import check_advertised, numeric_address, same
 from dqlite_node.errors import NodeError
@@ -22,37 +22,145 @@ STRATEGIES = ("static", "dynamic")
 DIALERS = ("own", "engine")
 BLOCK_SIZES = tuple(2**power for power in range(9, 19))
 _PAIR = 2
+_NO_EFFECT = "Without effect: members take no snapshots any more."
+
+
+class Flag(NamedTuple):
+    """How `python -m dqlite_node run` offers an option; the option's type says the rest.
+
+    name: if the flag is not named like the option. choices: the only values that it accepts.
+    """
+
+    help: str
+    name: str = ""
+    metavar: str | None = None
+    choices: tuple[str, ...] = ()
+    shows_default: bool = False
 
 
 class NodeOptions(TypedDict, total=False):
-    """The keywords of `Node` that go to its process; `Node` says what they mean."""
+    """The keywords of `Node` that go to its process; `Node` says what they mean.
 
-    network_latency_ms: int
-    failure_domain: int
-    snapshot_params: tuple[int, int] | None
-    snapshot_strategy: str | None
-    snapshot_compression: bool | None
-    block_size: int | None
-    busy_timeout_ms: int | None
-    pool_threads: int | None
-    auto_recovery: bool
-    min_free: int | None
-    kept_log: int | None
-    kept_history: int | None
-    archive: str | os.PathLike[str] | None
-    archive_key: str | os.PathLike[str] | None
-    archive_interval: float
-    archive_keep: float
-    connect_timeout: float
-    handover_timeout: float
-    join_role: int
-    bootstrap: bool | None
+    Those with a `Flag` are also flags of the command, in this order. `Settings` has the defaults.
+    """
+
+    bootstrap: Annotated[
+        bool | None,
+        Flag(
+            "Found a new cluster without waiting for the other members, or never found one. By"
+            " default the members found it together. Do not use this option in unit files."
+        ),
+    ]
+    failure_domain: Annotated[
+        int,
+        Flag(
+            "Number of the rack or zone this member is in; voters are spread across zones.",
+            shows_default=True,
+        ),
+    ]
+    network_latency_ms: Annotated[
+        int,
+        Flag(
+            "One-way network latency between members, in ms. An election starts after 15-30 times"
+            " this value.",
+            shows_default=True,
+        ),
+    ]
+    snapshot_params: Annotated[tuple[int, int] | None, Flag(_NO_EFFECT, metavar="ENTRIES KEPT")]
+    snapshot_strategy: Annotated[str | None, Flag(_NO_EFFECT, choices=STRATEGIES)]
+    snapshot_compression: Annotated[bool | None, Flag(_NO_EFFECT)]
+    block_size: Annotated[
+        int | None, Flag("Block size of the log on disk, in bytes; a power of two.")
+    ]
+    busy_timeout_ms: Annotated[int | None, Flag("Time that a writer waits for another one, in ms.")]
+    pool_threads: Annotated[
+        int | None, Flag("Number of threads for long statements and the disk, by default 64.")
+    ]
+    auto_recovery: Annotated[
+        bool,
+        Flag("If a file is damaged, start without the rows in it, instead of refusing to start."),
+    ]
+    kept_log: Annotated[
+        int | None,
+        Flag(
+            "How much of the log to keep for members that were away; by default an eighth of the"
+            " databases, from 32 to 256 MiB.",
+            metavar="BYTES",
+        ),
+    ]
+    kept_history: Annotated[
+        int | None,
+        Flag(
+            "How much to keep on disk to go back in time; by default 1 GiB, or a tenth of a small"
+            " disk.",
+            metavar="BYTES",
+        ),
+    ]
+    archive: Annotated[
+        str | os.PathLike[str] | None,
+        Flag(
+            "Folder or bucket (s3://bucket/folder) to which the leader writes all that is"
+            " committed. The same for all members.",
+            metavar="PLACE",
+        ),
+    ]
+    archive_key: Annotated[
+        str | os.PathLike[str] | None,
+        Flag("File with the key that encrypts the archive.", metavar="FILE"),
+    ]
+    archive_interval: Annotated[
+        float,
+        Flag(
+            "Seconds of commits that the archive may lack if all machines are lost; 1 by default."
+        ),
+    ]
+    archive_keep: Annotated[
+        float, Flag("Days for which the archive can be restored; 7 by default.")
+    ]
+    min_free: Annotated[
+        int | None,
+        Flag(
+            "The member hands over and stops when less than this many bytes are free on disk; 0:"
+            " no limit. The default is 256 MiB, or a tenth of a small disk."
+        ),
+    ]
+    join_role: Annotated[
+        int,
+        Flag(
+            "Role of a new member until its cluster gives it one: 0 voter, 1 standby, 2 spare.",
+            choices=tuple(str(int(role)) for role in Role),
+        ),
+    ]
+    connect_timeout: Annotated[float, Flag("Seconds to connect to one address of another member.")]
+    handover_timeout: Annotated[
+        float, Flag("Seconds to hand over leadership and role before that.")
+    ]
+    extensions: Annotated[
+        tuple[str, ...] | list[str],
+        Flag(
+            "SQLite extension to load; repeat the option for more. Load the same ones on all"
+            " members.",
+            name="--extension",
+        ),
+    ]
+    functions: Annotated[
+        tuple[str, ...] | list[str],
+        Flag(
+            "SQL functions written in Python: django, peewee, MODULE:REGISTER,"
+            " NAME/COUNT=MODULE:FUNCTION or, for a collation, NAME=MODULE:FUNCTION; repeat the"
+            " option for more. Load the same ones on all members."
+        ),
+    ]
+    statement_timeout: Annotated[float | None, Flag("Seconds that a client's statement may take.")]
+    idle_transaction_timeout: Annotated[
+        float | None,
+        Flag(
+            "Seconds without a statement after which a client with an open transaction is"
+            " disconnected."
+        ),
+    ]
     tls: TLSFiles | None
     dialer: str
-    extensions: tuple[str, ...] | list[str]
-    functions: tuple[str, ...] | list[str]
-    statement_timeout: float | None
-    idle_transaction_timeout: float | None
     roles: RoleOptions | None
 
 

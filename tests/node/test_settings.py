@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
+import re
 import socket
+from dataclasses import astuple
+from typing import get_type_hints
 
-from dqlite_node.settings import Settings, layout_warnings
+from dqlite_node import App, Node
+from dqlite_node.settings import NodeOptions, RoleOptions, Settings, layout_warnings
 
 
 def test_a_name_that_is_a_loopback_address_here(monkeypatch):
@@ -22,3 +27,22 @@ def test_options_for_snapshots_are_accepted():
     settings = Settings("127.0.0.1:9001", "", "", None, 1, snapshot_params=(2_000, 260_000))
     (warning,) = layout_warnings(settings)
     assert "snapshot_params" in warning
+
+
+def test_each_option_is_a_setting_of_the_same_type():
+    own = {"fresh_id", *inspect.signature(Node).parameters}
+    settings = {name: kind for name, kind in get_type_hints(Settings).items() if name not in own}
+    assert get_type_hints(NodeOptions) == settings
+
+
+def test_each_option_is_explained():
+    words = set(re.findall(r"\w+", Node.__doc__))
+    assert NodeOptions.__annotations__.keys() - words == {"roles"}  # `App` sets it
+
+
+def test_an_app_has_the_defaults_of_the_settings():
+    defaults = {name: each.default for name, each in inspect.signature(App).parameters.items()}
+    roles = tuple(defaults[name] for name in ("voters", "standbys", "weight", "adjust_interval"))
+    assert roles == astuple(RoleOptions())
+    for name in defaults.keys() & NodeOptions.__annotations__.keys():
+        assert defaults[name] == getattr(Settings, name), name
