@@ -7,18 +7,16 @@ What follows is repeated at each start until it is done.
 from __future__ import annotations
 
 import shutil
-import struct
 from pathlib import Path
 
 from dqlite_dbapi.core.durable import clear_flag, sync, sync_tree, write_file
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import log_files
-from dqlite_node.data.log import closed_segments, read_segment
+from dqlite_node.data.log import METADATA, closed_segments, read_segment
 from dqlite_node.data.log_reader import HISTORY
 
 _NEXT = "next"
 _OLD_IS_THERE = "old-data"  #: a file in `next` until the old data is gone
-_METADATA = struct.Struct("<4Q")  #: format, version, term, vote
 
 
 def exchange(directory: Path, copy: Path, committed: int) -> bool:
@@ -67,11 +65,11 @@ def _raise_term(directory: Path, term: int) -> None:
     """Let the member be in `term` at least. It cannot have voted there if that is new to it."""
     paths = [directory / "metadata1", directory / "metadata2"]
     known = [
-        _METADATA.unpack(path.read_bytes())
+        METADATA.unpack(path.read_bytes())
         for path in paths
-        if path.exists() and path.stat().st_size == _METADATA.size
+        if path.exists() and path.stat().st_size == METADATA.size
     ]
     _, version, own, _ = max(known, key=lambda each: each[1], default=(1, 0, 0, 0))
     if own < term:
         # libdqlite writes the versions to the two files in turn, beginning with the first.
-        write_file(paths[version % 2], _METADATA.pack(1, version + 1, term, 0))
+        write_file(paths[version % 2], METADATA.pack(1, version + 1, term, 0))

@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping
 from dqlite_dbapi import InterfaceError
 from dqlite_dbapi.options import check_database
 from dqlite_dbapi.wire.constants import PROTOCOL_VERSION, WORD, Request
+from dqlite_dbapi.wire.requests import HEADER
 
 #: First word of a connection: the present version, and the one from before dqlite 1.0.
 VERSIONS = frozenset({PROTOCOL_VERSION, 0x86104DD760433FE5})
 MAX_WORDS = 2**27  #: 1 GiB; libdqlite counts sizes in 32 bits
 MAX_NAME = 255
-_HEADER = struct.Struct("<IBBH")
 _U64 = struct.Struct("<Q")
 
 #: The request with which a member takes over a connection for Raft. Clients never send it.
@@ -119,7 +119,7 @@ class RequestFilter:
         """
         if available < WORD:
             return 0
-        words, kind, schema, _ = _HEADER.unpack_from(chunk, at)
+        words, kind, schema, _ = HEADER.unpack_from(chunk, at)
         if not 0 < words <= MAX_WORDS:
             raise Malformed(f"a body of {words} words")
         if kind not in NAMES:
@@ -176,4 +176,4 @@ def failure(code: int, message: str) -> bytes:
     """Encode a FAILURE response."""
     text = message.encode() + b"\0"
     body = _U64.pack(code) + text + bytes(-len(text) % WORD)
-    return _HEADER.pack(len(body) // WORD, 0, 0, 0) + body
+    return HEADER.pack(len(body) // WORD, 0, 0, 0) + body

@@ -13,18 +13,17 @@ import threading
 from socketserver import BaseRequestHandler, TCPServer, ThreadingMixIn
 
 from dqlite_dbapi import Error
+from dqlite_dbapi.errors import NOT_LEADER
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.wire.constants import WORD, Request, Response
 from dqlite_dbapi.wire.frames import FrameBuffer
+from dqlite_dbapi.wire.requests import HEADER
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import failure
 
 PATIENCE = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
 POLL = 0.01  #: seconds until `stop` is noticed, at most
-NOT_LEADER = 10250  #: clients go on to another member after it
-
-_HEADER = struct.Struct("<IBBH")
 
 
 class _Talk(BaseRequestHandler):
@@ -49,6 +48,7 @@ class _Talk(BaseRequestHandler):
             return
 
 
+#: Clients go on to another member after it.
 _REFUSAL = failure(NOT_LEADER, "this member waits for its cluster")
 
 
@@ -65,7 +65,7 @@ class _Server(ThreadingMixIn, TCPServer):
             Request.DESCRIBE: (Response.METADATA, struct.pack("<QQ", failure_domain, mark)),
         }
         self.answers = {
-            int(request): _HEADER.pack(len(body) // WORD, kind, 0, 0) + body
+            int(request): HEADER.pack(len(body) // WORD, kind, 0, 0) + body
             for request, (kind, body) in known.items()
         }
         if isinstance(address, str):
