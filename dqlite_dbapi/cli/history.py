@@ -50,8 +50,9 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     """Show to which times you can go back, and large changes.
 
     URL is that of a cluster, whose members know the last hours; or the folder or bucket of an
-    archive; or a member's data directory. Large changes have removed or changed many rows, or
-    dropped a table. The time in front of each is the last moment before it, for `restore --at`.
+    archive; or a member's data directory. Large changes have removed or changed many rows,
+    dropped a table, or removed a database. The time in front of each is the last moment before it,
+    for `restore --at`.
     """
     from dqlite_node.archive.archive import Archive
     from dqlite_node.archive.restore import survey
@@ -82,7 +83,7 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
 
 
 def _what(rows: int, kind: int) -> tuple[str, str]:
-    names = ("deleted", "updated", "dropped a table")
+    names = ("deleted", "updated", "dropped a table", "removed the database")
     return str(rows or ""), ", ".join(name for bit, name in enumerate(names) if kind >> bit & 1)
 
 

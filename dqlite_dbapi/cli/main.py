@@ -19,6 +19,7 @@ COMMANDS = {
     "history": "history",
     "restore": "restore",
     "load": "load",
+    "drop-database": "drop",
     "doctor": "doctor",
     "link": "run",
     "run": "run",

@@ -105,6 +105,7 @@ _DATABASES = "SELECT dqlite_databases()"
 _SIZE = "SELECT dqlite_size(?)"
 _SIZES = "SELECT value, dqlite_size(value) FROM json_each(?)"
 _CANCEL = "SELECT dqlite_cancel(?)"
+_DISCONNECT = "SELECT dqlite_disconnect(?)"
 _ARCHIVE = "SELECT dqlite_archive()"
 _FILES = "SELECT dqlite_files()"
 _PART = "SELECT dqlite_part(?, ?)"
@@ -237,6 +238,11 @@ def _read_parts(
 def cancel(session: Session, number: int) -> Flow[None]:
     """End the statement that the connection with this number runs at the asked member, if any."""
     yield from _read(session, _CANCEL, number)
+
+
+def disconnect(session: Session, database: str) -> Flow[None]:
+    """Close the connections of all clients that have a database open at the asked member."""
+    yield from _read(session, _DISCONNECT, database)
 
 
 def end_statement(running: Session, clock: Callable[[], float], patience: float) -> Flow[None]:

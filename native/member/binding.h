@@ -48,6 +48,11 @@ void member_sum_pages(const char *pages, unsigned count, unsigned *sums);
 /* Write the content of a compressed file to an open one; 0, or -1 after an error. */
 int member_unpack(const char *folder, const char *name, int file);
 
+/* segments.c: how many pages the databases had that were removed since the start. */
+unsigned long long member_removed_pages(void);
+/* Close the open segment of the log soon. */
+void member_close_segment(void);
+
 /* archive.c: whether this member is the leader. */
 int member_leads(void);
 /* The archive has everything up to this entry, and so many ms ago that was all. */

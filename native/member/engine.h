@@ -138,6 +138,19 @@ int UvFsRemoveFile(const char *folder, const char *name, char *reason);
 int UvFsSyncDir(const char *folder, char *reason);
 int UvFsReadCompressedFile(const char *folder, const char *name, struct raft_buffer *content, char *reason);
 int uvSegmentTruncate(struct uv *uv, struct uvSegmentInfo *segment, unsigned long long index);
+struct raft_io_head { /* the beginning of struct raft_io */
+	int version;
+	void *data;
+	struct uv *uv;
+};
+struct UvBarrierReq { /* waits until the open segments of the log are closed */
+	bool is_blocking; /* later entries are written after UvUnblock() */
+	void *data;
+	void (*done)(struct UvBarrierReq *request);
+	void *queue[2];
+};
+int UvBarrier(struct uv *uv, unsigned long long next_index, struct UvBarrierReq *request);
+void UvUnblock(struct uv *uv);
 
 struct request_open {
 	const char *filename;
@@ -160,7 +173,7 @@ enum { /* errors */
 	RAFT_IOERR = 18,
 	RAFT_ERROR = 24
 };
-enum { RAFT_VOTER = 1 };
+enum { RAFT_VOTER = 1, RAFT_SPARE = 2 };
 struct raft_configuration {
 	struct raft_server {
 		unsigned long long id;
@@ -309,6 +322,7 @@ int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder);
 int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,
 			   handle_cb cb);
 int __wrap_raft_barrier(struct raft *r, struct raft_barrier *request, raft_barrier_cb done);
+void __wrap_gateway__close_leader(struct gateway *g);
 int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer);
 void __wrap_sqlite3_progress_handler(sqlite3 *db, int steps, int (*handler)(void *), void *arg);
 int __wrap_sqlite3_prepare_v2(sqlite3 *db, const char *sql, int size, sqlite3_stmt **out, const char **tail);

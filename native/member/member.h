@@ -31,11 +31,15 @@
 /* By the engine: for example when the member is no longer the leader. */
 enum ending { GOES_ON, CANCELLED, ENDED_BY_ENGINE };
 
+/* How far the open transaction is with PRAGMA delete_database. */
+enum removal_state { IS_NOT_ASKED, IS_ASKED, IS_COMMITTED };
+
 enum { MOST_SHOWN = 1000 }; /* bytes of a statement, for the list of those that run */
 
 struct buffer;
 struct connection;
 struct cursor;
+struct db;
 struct gateway;
 struct handle;
 struct leader;
@@ -48,6 +52,7 @@ struct raft_message;
 struct raft_timer;
 struct statement;
 struct tuple_decoder;
+struct vfsSnapshot;
 struct vfsTransaction;
 
 /* A statement that waits for another writer. */
@@ -85,6 +90,9 @@ struct connection {
 	unsigned patience;        /* ms, for which a statement may wait for another writer; 0: the member's default */
 	struct wait wait;
 	struct locker *locker;    /* its named locks; NULL until it asks for one */
+	enum removal_state removal;
+	atomic_bool is_removed;   /* its database, after it was opened */
+	bool is_closing;          /* for that reason */
 
 	/* The error of the running statement if it is not SQLite's own; `code` is 0 without one. */
 	int code;
@@ -153,7 +161,7 @@ int open_measuring(const char *name, sqlite3 **db, const char *vfs);
 int client_socket(void);
 
 /* authorizer.c */
-/* What a statement does: the last four are about rows of tables that it names, and about tables. */
+/* What a statement does: from ACTION_INSERT to ACTION_DROP, with rows of tables that it names, and with tables. */
 enum {
 	ACTION_WRITE = 1,
 	ACTION_OTHER = 2,
@@ -161,6 +169,8 @@ enum {
 	ACTION_DELETE = 8,
 	ACTION_UPDATE = 16,
 	ACTION_DROP = 32,
+	ACTION_TRANSACTION = 64, /* BEGIN, COMMIT or ROLLBACK */
+	ACTION_REMOVE = 128,     /* PRAGMA delete_database */
 };
 /* What a statement has to do. Of these, only the last can take long. */
 enum { WORK_CONSTANTS = 1, WORK_SCHEMA = 2, WORK_TRANSACTION = 4, WORK_ROWS = 8 };
@@ -168,6 +178,34 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	      const char *trigger);
 /* The running statement wants to write, or could have, although it was taken for one that only reads. */
 void refuse_write(struct connection *c);
+
+/* removal.c */
+/* Called before the first step of a statement, which is refused if the result is false. */
+bool allows_statement(struct connection *c, sqlite3_stmt *statement);
+/* Return what SQLite has returned for a step, or SQLITE_DONE for a COMMIT that removes the database. */
+int result_of_step(struct connection *c, int rc);
+/* Let other threads know whether the cluster has a member that keeps databases from being removed. */
+void note_older_members(void);
+
+/* databases.c */
+/* Whether something was written to a database, and it was not removed since. */
+bool database_exists(const char *name);
+void each_database(void (*visit)(const char *name, void *arg), void *arg);
+/* Whether a database with this first page was removed. */
+bool is_tombstone(const void *first_page);
+/* A transaction was applied to a database, or a snapshot has replaced it. */
+void note_transaction(sqlite3 *db, const struct vfsTransaction *transaction);
+void note_restored(sqlite3 *db, const struct vfsSnapshot *snapshot);
+void note_restores(struct raft_fsm *fsm);
+/* Close the connections to removed databases, and free the unused ones that do not exist. Called between libdqlite's work. */
+void free_databases(void);
+void disconnect_clients(const char *name);
+void forget_databases(void);
+
+/* segments.c */
+/* A database with so many pages was removed. */
+void note_removal(unsigned pages);
+void close_segment_if_wanted(struct raft *r);
 
 /* functions.c */
 int add_functions(struct connection *c);
@@ -246,6 +284,8 @@ void end_locks(struct connection *c);
 void list_locks(sqlite3_context *context, int count, sqlite3_value **values);
 
 /* requests.c */
+/* The members of the cluster, while this member leads it. */
+const struct raft_configuration *listed_members(void);
 /* Whether the member leads a cluster of its own. */
 bool has_no_peers(void);
 /* The members of the cluster; NULL before the first election. */
@@ -265,6 +305,8 @@ void forget_age(void);
 void note_lag(struct raft *r);
 /* Whether a member, by its id, takes the log in parts, and copies the files of others when the log does not reach back. */
 bool copies_files(unsigned long long member);
+/* Whether a member has answered as a release of ours does that cannot remove databases. */
+bool is_older_member(unsigned long long member);
 /* Write to, and read from, the spare bits of a message that goes from member to member. */
 void mark_message(const struct raft_message *message, void *header, size_t size);
 void read_mark(struct raft_message *message, const void *header, size_t size);
@@ -313,12 +355,18 @@ int hold_copy(const char *name, struct copy **copy);
 /* Open it in that thread, for the client with this socket. */
 int open_copy(struct copy *copy, int socket, sqlite3 **db);
 void drop_copy(struct copy *copy);
+bool is_copy_held(const char *name);
+/* Close what begin_look() keeps open for a database. */
+void forget_copy(const char *name);
 /* Bytes; 0 if it is empty or unknown. */
 sqlite3_int64 database_size(const char *name);
 void forget_copies(void);
 
 /* appliers.c */
 void note_applies(struct raft_fsm *fsm);
+/* Let libdqlite close the connection with which it applies the present transaction. */
+void drop_applier(void);
+void forget_applier(struct db *db);
 void forget_appliers(void);
 
 /* stamps.c */
@@ -413,6 +461,8 @@ enum pace { UNKNOWN, LONG, LOOPS, ENDS_TRANSACTION, SHORT };
 void prepare_to_measure(struct connection *c);
 /* Called in another one; UNKNOWN if that is not possible now. */
 enum pace measure_pace(struct connection *c, sqlite3_stmt *statement);
+/* Close the connection for a database; false if that is not possible now. */
+bool stop_measuring(const char *name);
 void forget_measuring(void);
 
 /* schemas.c */

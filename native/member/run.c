@@ -82,14 +82,14 @@ static int finish(struct connection *c, int rc)
 
 static int step(struct connection *c, sqlite3_stmt *statement)
 {
-	if (has_to_end(c) || c->code != 0) {
+	if (c->code != 0 || (!c->has_begun && !allows_statement(c, statement)) || has_to_end(c)) {
 		return end_own_transaction(c, SQLITE_ERROR);
 	}
 	if (!c->has_begun) {
 		begin(c, statement);
 	}
 	c->is_stepping = true;
-	int rc = sqlite3_step(statement);
+	int rc = result_of_step(c, sqlite3_step(statement));
 	c->is_stepping = false;
 	return rc == SQLITE_ROW ? rc : finish(c, rc);
 }

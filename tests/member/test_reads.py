@@ -171,13 +171,15 @@ def test_databases_with_long_names_and_names_that_are_not_text():
     with LocalCluster(1) as cluster, RawClient(cluster.addresses[0]) as client:
         names = [f"{number}{'n' * 240}" for number in range(140)]
         for name in names:
-            RawClient(cluster.addresses[0], name).close()
+            with RawClient(cluster.addresses[0], name) as other:
+                other.execute("PRAGMA user_version = 1")
         for name in ("\udcff\udcfe", "\udced\udca0\udc80", "\u00e9\u20ac\U0001f600"):
             body = encode(Request.OPEN, "NAME" + "N" * 11, 0, "")
             raw_name = name.encode(errors="surrogateescape").ljust(15, b"\0")
             with RawClient(cluster.addresses[0]) as other:
                 other.socket.sendall(body.replace(b"NAME" + b"N" * 11, raw_name))
                 other.read()
+                other.execute("PRAGMA user_version = 1")
         ((listed,),) = client.read_copy("", "SELECT dqlite_databases()")
         odd = ["\xff\xfe", "\xed\xa0\x80", "\u00e9\u20ac\U0001f600"]
         assert json.loads(listed) == [*names, *odd]

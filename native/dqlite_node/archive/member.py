@@ -14,7 +14,7 @@ from typing import Any
 from dqlite_dbapi import Client
 from dqlite_node.archive.copy import Copy, Reached, Survey
 from dqlite_node.data.base import Mark
-from dqlite_node.data.history import BEFORE, LANDMARKS, LOG, SEGMENT, landmarks
+from dqlite_node.data.history import BEFORE, LANDMARKS, LOG, REMOVED, SEGMENT, landmarks
 from dqlite_node.data.log_reader import ALL, HISTORY, Files, LogReader
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut
@@ -93,12 +93,14 @@ class MemberHistory:
     def _begin(self, until: int, copy: Copy) -> Mark:
         """Copy the files, and undo what they have made since a moment before `until`."""
         first = self._mark()
-        for place, name in enumerate(first.databases):
-            sink = copy.sink(name)
-            at = 0
-            while sink is not None and (piece := self._files.read(f"base/{place}", at, AT_ONCE)):
-                sink.write(piece)
-                at += len(piece)
+        for name, place in first.places.items():
+            try:
+                self._load(f"base/{place}", name, copy)
+            except FileNotFoundError:
+                now = self._mark()
+                # It may have been removed meanwhile, which a step and the log have.
+                if now.places.get(name) == place and now.begun == now.index == first.index:
+                    raise
         state = self._mark()
         if state.begun == state.index and state.at <= until:
             copy.begin(first.databases, Reached(first.transaction, first.at))
@@ -110,11 +112,23 @@ class MemberHistory:
             if step[1] != entry:
                 return self._from_the_start(until, copy)
             part = self._read(step[2])
+            for name, file in part.about.get(REMOVED, {}).items():
+                copy.remove(name)  # a later database may have had the name
+                self._load(f"{HISTORY}/{file}", name, copy)
             for each in part.transactions:
                 copy.write(each)
-            state, entry = _mark_of(part), step[0]
+            later, state, entry = state, _mark_of(part), step[0]
+            for name in later.places.keys() - state.places.keys():  # created in this step
+                copy.remove(name)
         copy.begin(state.databases, Reached(state.transaction, state.at))
         return state
+
+    def _load(self, file: str, database: str, copy: Copy) -> None:
+        """Copy a whole file, if its database is wanted."""
+        sink, at = copy.sink(database), 0
+        while sink is not None and (piece := self._files.read(file, at, AT_ONCE)):
+            sink.write(piece)
+            at += len(piece)
 
     def _from_the_start(self, until: int, copy: Copy) -> Mark:
         """Begin without files, if the log still has its first entry."""

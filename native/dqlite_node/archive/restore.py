@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -97,13 +99,15 @@ def restore_file(
             def open_sink(name: str) -> FileSink | None:
                 if name == MEMBERS_DATABASE or database not in (None, name):
                     return None
-                folder = place.path.with_name(str(len(sinks)))
-                folder.mkdir()
-                sinks[name] = FileSink(str(folder))
+                sinks[name] = FileSink(tempfile.mkdtemp(dir=place.path.parent))
                 stack.callback(sinks[name].close)
                 return sinks[name]
 
-            copy = Copy(open_sink)
+            def drop_sink(name: str) -> None:
+                sinks[name].close()
+                shutil.rmtree(sinks.pop(name).path.parent)
+
+            copy = Copy(open_sink, drop_sink)
             history.restore(_moment(until), copy)
             sink = sinks[_chosen(copy, database)]
             size = sink.finish(target.absolute(), check=check)
@@ -143,7 +147,15 @@ def _restore_all(history: History, directory: Path, address: str, until: float) 
     base = directory / "base"
     base.mkdir(mode=0o700, exist_ok=True)
     files: dict[str, PagedFile] = {}
-    copy = Copy(lambda name: files.setdefault(name, PagedFile(base / f"{len(files)}.part")))
+    numbers = itertools.count()
+
+    def drop_sink(name: str) -> None:
+        files[name].close()
+        files.pop(name).path.unlink()
+
+    copy = Copy(
+        lambda name: files.setdefault(name, PagedFile(base / f"{next(numbers)}.part")), drop_sink
+    )
     history.restore(_moment(until), copy)
     names = [name for name in files if name in copy.databases]
     for name, file in files.items():

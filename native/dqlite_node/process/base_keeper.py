@@ -10,6 +10,7 @@ from pathlib import Path
 
 from dqlite_node.data.base import Base
 from dqlite_node.data.history import History
+from dqlite_node.data.log import closed_segments
 from dqlite_node.data.snapshots import remove_snapshots
 from dqlite_node.process import libdqlite
 from dqlite_node.settings import Settings
@@ -18,6 +19,9 @@ FINISH = 3.0  #: seconds; what is left of a step is done again at the next start
 PAUSE = 0.2  #: seconds between looks at the log, to which a writer can add 10 MB meanwhile
 LENT = 20_000  #: ms after which somebody who has read parts of the files has given up
 OFFERED = 60.0  #: seconds for which a snapshot for members of other programs is kept
+CLOSING = 1.0  #: seconds, at least, between two segments that are closed before they are full
+MOST_SEGMENTS = 100  #: from which on that is done only for large databases: all are looked at often
+LARGE = 8 << 20  #: bytes of removed databases
 
 _log = logging.getLogger("dqlite_node")
 
@@ -38,6 +42,8 @@ class BaseKeeper:
         self._stopping = stopping
         self._offered_until = 0.0  # monotonic
         self._committed = 0  # the last committed entry at the last step
+        self._removed = 0  # bytes of removed databases, when a segment was last closed for them
+        self._closed_at = -CLOSING  # monotonic
 
     def start(self) -> None:
         """Begin to follow the log."""
@@ -79,8 +85,18 @@ class BaseKeeper:
         libdqlite.keep_log(self.base.kept_log)
         if not 0 <= libdqlite.lent_ms() < LENT:
             self.base.drop_segments()
+        self._hasten_removals()
         self._serve_others()
         return is_busy
+
+    def _hasten_removals(self) -> None:
+        """Have the open segment closed if a database was removed, so that the base follows it."""
+        removed, now = libdqlite.removed_bytes(), time.monotonic()
+        if removed == self._removed or now < self._closed_at + CLOSING:
+            return
+        if removed >= self._removed + LARGE or len(closed_segments(self.directory)) < MOST_SEGMENTS:
+            libdqlite.close_segment()
+            self._removed, self._closed_at = removed, now
 
     def _serve_others(self) -> None:
         """Write a snapshot when a member of another program needs one, and remove it later."""

@@ -125,6 +125,7 @@ def prepare_sql(
         "exec_many": True,  # whether this member knows that request
         "interrupt": True,  # whether INTERRUPT ends a result
         "locks": True,  # whether it knows the request LOCK
+        "delete_database": True,  # whether that PRAGMA has its effect
         "functions": function_names(functions),
     }
     lib.member_describe(json.dumps(facts).encode())
@@ -175,6 +176,16 @@ def stored() -> int:
 def keep_log(size: int) -> None:
     """Let the member keep so many bytes of the log in memory, for others that were away."""
     _binding()[1].member_keep_log(size)
+
+
+def removed_bytes() -> int:
+    """Return the total size of the databases that were removed since the member started."""
+    return _binding()[1].member_removed_pages() * PAGE
+
+
+def close_segment() -> None:
+    """Let the member close the open segment of its log soon, although it is not full."""
+    _binding()[1].member_close_segment()
 
 
 def leads() -> bool:

@@ -97,6 +97,17 @@ static const char *const long_functions[] = {
 /* Each LIKE or GLOB of a READ request takes up to 50 ms: see the limits in connection.c. */
 enum { MOST_SEARCHES = 4 };
 
+/* SQLite compiles a statement that does nothing; removal.c acts when that runs. */
+static int authorize_removal(struct connection *c, const char *value, const char *schema)
+{
+	if (value != NULL || (schema != NULL && sqlite3_stricmp(schema, "main") != 0)) {
+		refuse(c, SQLITE_ERROR, "PRAGMA delete_database takes no value or schema: it removes the database that is open");
+		return SQLITE_DENY;
+	}
+	c->actions |= ACTION_REMOVE;
+	return SQLITE_IGNORE;
+}
+
 static int authorize_pragma(struct connection *c, const char *name, const char *value)
 {
 	size_t i = 0;
@@ -219,6 +230,7 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	switch (action) {
 	case SQLITE_SAVEPOINT:
 	case SQLITE_TRANSACTION:
+		c->actions |= action == SQLITE_TRANSACTION ? ACTION_TRANSACTION : 0;
 		c->work |= WORK_TRANSACTION;
 		return SQLITE_OK;
 	case SQLITE_SELECT: /* a second one may be a table for the first */
@@ -226,7 +238,8 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 		return SQLITE_OK;
 	case SQLITE_PRAGMA:
 		c->actions |= ACTION_OTHER;
-		return authorize_pragma(c, a, b);
+		return sqlite3_stricmp(a, "delete_database") == 0 ? authorize_removal(c, b, schema)
+								  : authorize_pragma(c, a, b);
 	case SQLITE_ATTACH:
 		c->actions |= ACTION_OTHER;
 		c->work |= WORK_ROWS;

@@ -61,4 +61,7 @@ void __wrap_tickCb(struct raft_io *io)
 	if (raft_state(r) == RAFT_LEADER) {
 		replicationApply(r); /* if there is something */
 	}
+	note_older_members();
+	free_databases();
+	close_segment_if_wanted(r);
 }

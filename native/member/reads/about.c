@@ -6,7 +6,6 @@
 #include "member.h"
 
 #include <limits.h>
-#include <stdlib.h>
 
 enum { MOST_NAMES = 1 << 20 }; /* bytes, of all databases */
 
@@ -21,42 +20,9 @@ int __wrap_raft_init(struct raft *r, struct raft_io *io, struct raft_fsm *fsm, u
 	own_id = id;
 	note_applies(fsm);
 	use_base(fsm);
+	note_restores(fsm);
 	note_io(io);
 	return raft_init(r, io, fsm, id, address);
-}
-
-/* The databases that this member has, in the order in which it met them. */
-static struct {
-	char **names;
-	int count;
-} databases;
-
-static void note_database(const char *name)
-{
-	for (int i = 0; i < databases.count; i++) {
-		if (strcmp(databases.names[i], name) == 0) {
-			return;
-		}
-	}
-	char **names = realloc(databases.names, (size_t)(databases.count + 1) * sizeof *names);
-	char *copy = strdup(name);
-	if (names != NULL) {
-		databases.names = names;
-	}
-	if (names == NULL || copy == NULL) {
-		free(copy);
-		return;
-	}
-	names[databases.count++] = copy;
-}
-
-int __wrap_registry__get_or_create(struct registry *r, const char *name, struct db **db)
-{
-	int rc = registry__get_or_create(r, name, db);
-	if (rc == 0) {
-		note_database(name);
-	}
-	return rc;
 }
 
 /* dqlite_age(): for how many ms the copies here may lack what the leader has; NULL if that is not known. */
@@ -122,16 +88,19 @@ void return_array(sqlite3_context *context, sqlite3_str *out)
 	sqlite3_result_text(context, text, -1, sqlite3_free);
 }
 
+static void append_name(const char *name, void *out)
+{
+	sqlite3_str_appendchar(out, 1, ',');
+	append_json(out, name);
+}
+
 /* dqlite_databases(): a JSON array of the names. */
 static void list_databases(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
 	sqlite3_str *out = sqlite3_str_new(NULL);
 	sqlite3_str_appendchar(out, 1, '[');
-	for (int i = 0; i < databases.count; i++) {
-		sqlite3_str_appendchar(out, 1, ',');
-		append_json(out, databases.names[i]);
-	}
+	each_database(append_name, out);
 	return_array(context, out);
 }
 
@@ -175,12 +144,22 @@ static void cancel(sqlite3_context *context, int count, sqlite3_value **values)
 	cancel_wait(session);
 }
 
+/* dqlite_disconnect(database): close the sockets of all clients that have it open. */
+static void disconnect(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)context, (void)count;
+	const char *name = (const char *)sqlite3_value_text(values[0]);
+	if (name != NULL) {
+		disconnect_clients(name);
+	}
+}
+
 /* dqlite_size(database): in bytes; NULL if it is empty or unknown. */
 static void size(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
 	const char *name = (const char *)sqlite3_value_text(values[0]);
-	sqlite3_int64 found = name == NULL ? 0 : database_size(name);
+	sqlite3_int64 found = name == NULL || !database_exists(name) ? 0 : database_size(name);
 	if (found > 0) {
 		sqlite3_result_int64(context, found);
 	}
@@ -195,6 +174,7 @@ static const struct {
 	{ "dqlite_archive", 0, archive_age },
 	{ "dqlite_cancel", 1, cancel },
 	{ "dqlite_databases", 0, list_databases },
+	{ "dqlite_disconnect", 1, disconnect },
 	{ "dqlite_files", 0, list_files },
 	{ "dqlite_id", 0, id },
 	{ "dqlite_part", 2, read_part },
@@ -231,7 +211,5 @@ void forget_about(void)
 		__wrap_sqlite3_close_v2(about);
 	}
 	about = NULL;
-	while (databases.count > 0) {
-		free(databases.names[--databases.count]);
-	}
+	forget_databases();
 }

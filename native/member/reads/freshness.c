@@ -18,9 +18,10 @@
 #include <limits.h>
 #include <time.h>
 
-/* Bits of a mark that are no part of its time: the answering member copies files; it has to do so now. */
+/* Bits of a mark that are no part of its time: the answering member copies files; it has to do so now; it removes databases. */
 #define COPIES (1ULL << 63)
 #define HAS_TO_COPY (1ULL << 62)
+#define REMOVES (1ULL << 61)
 
 enum {
 	FEATURES = 8,          /* bits of the word that libdqlite may use */
@@ -40,6 +41,7 @@ static struct {
 	unsigned long long member;
 	uint64_t mark;
 	bool copies;
+	bool is_older; /* it runs a release of ours that does not remove databases */
 } marks[MOST_MEMBERS];
 
 /* The time, in ms, of which this copy has everything; and a later one that waits until `index` is applied. 0: none. */
@@ -94,7 +96,7 @@ void mark_message(const struct raft_message *message, void *header, size_t size)
 	char *last = (char *)header + size - WORD;
 	uint64_t word = 0;
 	if (message->type == APPEND_ENTRIES_RESULT) {
-		word = message->result.features | make_mark() | COPIES;
+		word = message->result.features | make_mark() | COPIES | REMOVES;
 	} else if (message->type == APPEND_ENTRIES) {
 		if (message->append.term != own_term) {
 			own_term = message->append.term;
@@ -122,7 +124,7 @@ void read_mark(struct raft_message *message, const void *header, size_t size)
 		if (word & HAS_TO_COPY) {
 			note_gap(true);
 		}
-		word &= ~(COPIES | HAS_TO_COPY); /* members of an older version return the first one as well */
+		word &= ~(COPIES | HAS_TO_COPY | REMOVES); /* members of an older version return those that they do not know */
 		long long at = (long long)(word >> FEATURES) - secret, age = elapsed_ms() - at;
 		/* The low bits of the time go with the message until it is handled. */
 		message->append.version = secret != 0 && age >= 0 && age < OLDEST ? (int)(at & INT_MAX) : 0;
@@ -137,8 +139,12 @@ int __wrap_recvAppendEntriesResult(struct raft *r, unsigned long long id, const 
 		i++;
 	}
 	marks[i].member = id;
-	marks[i].mark = (result->features & ~COPIES) >> FEATURES << FEATURES;
+	marks[i].mark = (result->features & ~(COPIES | REMOVES)) >> FEATURES << FEATURES;
 	marks[i].copies = (result->features & COPIES) != 0;
+	marks[i].is_older = marks[i].mark != 0 && (result->features & REMOVES) == 0;
+	if (marks[i].is_older) {
+		note_older_members();
+	}
 	note_answerer(marks[i].copies);
 	return recvAppendEntriesResult(r, id, address, result);
 }
@@ -148,6 +154,16 @@ bool copies_files(unsigned long long member)
 	for (int i = 0; i < MOST_MEMBERS && marks[i].member != 0; i++) {
 		if (marks[i].member == member) {
 			return marks[i].copies;
+		}
+	}
+	return false;
+}
+
+bool is_older_member(unsigned long long member)
+{
+	for (int i = 0; i < MOST_MEMBERS && marks[i].member != 0; i++) {
+		if (marks[i].member == member) {
+			return marks[i].is_older;
 		}
 	}
 	return false;

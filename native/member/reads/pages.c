@@ -29,6 +29,7 @@ struct file {
 };
 
 static struct copy *copies;
+static struct copy *held; /* for other threads */
 static _Thread_local struct copy *opening;
 static sqlite3_vfs pages_vfs = { .zName = "dqlite-pages" };
 
@@ -40,6 +41,9 @@ int __wrap_VfsApply(sqlite3 *conn, const struct vfsTransaction *transaction)
 	changes++;
 	int rc = apply_pages(conn, transaction);
 	note_pages(conn, transaction);
+	if (rc == SQLITE_OK) {
+		note_transaction(conn, transaction);
+	}
 	return rc;
 }
 
@@ -51,6 +55,9 @@ int __wrap_VfsRestore(sqlite3 *conn, const struct vfsSnapshot *snapshot)
 	hold_schema_reads(true);
 	int rc = VfsRestore(conn, snapshot);
 	hold_schema_reads(false);
+	if (rc == SQLITE_OK) {
+		note_restored(conn, snapshot);
+	}
 	return rc;
 }
 
@@ -169,6 +176,18 @@ void forget_copies(void)
 	}
 }
 
+void forget_copy(const char *name)
+{
+	for (struct copy **place = &copies; *place != NULL; place = &(*place)->next) {
+		struct copy *copy = *place;
+		if (strcmp(copy->name, name) == 0) {
+			*place = copy->next;
+			forget(copy);
+			return;
+		}
+	}
+}
+
 /* Return the database's copy as the first of the list, a new one if there is none. */
 static struct copy *find(const char *name)
 {
@@ -213,7 +232,7 @@ static const char *engine_vfs(void)
 static bool is_database(const struct vfsSnapshot *snapshot)
 {
 	return snapshot->count > 0 && snapshot->size <= LARGEST_PAGE &&
-	       memcmp(snapshot->pages[0], "SQLite format 3", 16) == 0;
+	       memcmp(snapshot->pages[0], "SQLite format 3", 16) == 0 && !is_tombstone(snapshot->pages[0]);
 }
 
 static void make_header(struct copy *copy)
@@ -282,7 +301,8 @@ int hold_copy(const char *name, struct copy **out)
 		return rc;
 	}
 	register_pages();
-	*out = copy;
+	copy->next = held;
+	*out = held = copy;
 	return SQLITE_OK;
 }
 
@@ -294,8 +314,22 @@ int open_copy(struct copy *copy, int socket, sqlite3 **db)
 	return rc;
 }
 
+bool is_copy_held(const char *name)
+{
+	struct copy *copy = held;
+	while (copy != NULL && strcmp(copy->name, name) != 0) {
+		copy = copy->next;
+	}
+	return copy != NULL;
+}
+
 void drop_copy(struct copy *copy)
 {
+	struct copy **place = &held;
+	while (*place != copy) {
+		place = &(*place)->next;
+	}
+	*place = copy->next;
 	end_look(copy);
 	forget(copy);
 }

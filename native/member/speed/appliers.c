@@ -16,11 +16,13 @@ static struct {
 } kept[MOST_KEPT];
 static unsigned next; /* the one to close if another database needs its place */
 static int (*apply)(struct raft_fsm *fsm, const struct raft_buffer *entry);
+static bool is_dropped; /* the connection that applies the present transaction is not to be kept */
 static _Thread_local bool is_applying; /* other threads open connections of their own */
 
 static int apply_entry(struct raft_fsm *fsm, const struct raft_buffer *entry)
 {
 	is_applying = true;
+	is_dropped = false;
 	int rc = apply(fsm, entry);
 	is_applying = false;
 	return rc;
@@ -58,10 +60,30 @@ int __wrap_sqlite3_close(sqlite3 *connection)
 {
 	for (int i = 0; is_applying && i < MOST_KEPT; i++) {
 		if (kept[i].connection == connection) {
-			return SQLITE_OK;
+			if (!is_dropped) {
+				return SQLITE_OK;
+			}
+			kept[i].db = NULL;
+			kept[i].connection = NULL;
 		}
 	}
 	return sqlite3_close(connection);
+}
+
+void drop_applier(void)
+{
+	is_dropped = true;
+}
+
+void forget_applier(struct db *db)
+{
+	for (int i = 0; i < MOST_KEPT; i++) {
+		if (kept[i].db == db) {
+			sqlite3_close(kept[i].connection);
+			kept[i].db = NULL;
+			kept[i].connection = NULL;
+		}
+	}
 }
 
 void forget_appliers(void)

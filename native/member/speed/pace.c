@@ -40,6 +40,21 @@ void prepare_to_measure(struct connection *c)
 	pthread_mutex_unlock(&lock);
 }
 
+bool stop_measuring(const char *name)
+{
+	if (pthread_mutex_trylock(&lock) != 0) {
+		return false;
+	}
+	for (int i = 0; i < MOST_KEPT; i++) {
+		if (kept[i] != NULL && strcmp(sqlite3_db_filename(kept[i], "main"), name) == 0) {
+			sqlite3_close(kept[i]);
+			kept[i] = NULL;
+		}
+	}
+	pthread_mutex_unlock(&lock);
+	return true;
+}
+
 void forget_measuring(void)
 {
 	pthread_mutex_lock(&lock);

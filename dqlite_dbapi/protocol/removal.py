@@ -1,0 +1,79 @@
+"""Removes a database at the leader, by `PRAGMA delete_database` (protocol.md, 2.4)."""
+
+from __future__ import annotations
+
+from dqlite_dbapi.errors import READ_FOR_LEADER, Busy, NotSupportedError, OperationalError
+from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.wire.constants import Request, Response
+from dqlite_dbapi.wire.requests import encode
+
+_BEGIN = encode(Request.EXEC_SQL, 0, "BEGIN IMMEDIATE", ())
+#: One request, since plain libdqlite aborts if the connection ends between the two statements.
+_REMOVE = encode(Request.EXEC_SQL, 0, "PRAGMA delete_database; COMMIT", ())
+_DESCRIBE = encode(Request.QUERY_SQL, 0, "SELECT dqlite_member()", ())
+_HAS_CONTENT = encode(
+    Request.QUERY_SQL,
+    0,
+    "SELECT page_count > 1 OR user_version OR application_id"
+    " FROM pragma_page_count, pragma_user_version, pragma_application_id",
+    (),
+)
+
+
+def lock(session: Session, database: str, patience: float, *, force: bool) -> Flow[bool]:
+    """Open a database and take its write lock; return whether it exists.
+
+    `patience`: seconds to wait for other writers. `force`: disconnect its clients first.
+    """
+    is_ours = yield from _is_ours(session)
+    if force and is_ours:
+        yield from _disconnect(session, database)
+    opening = encode(Request.OPEN, database, max(1, min(int(patience * 1000), 2**31 - 1)), "")
+    yield from session.call(opening, int(Response.DB))
+    if is_ours:
+        ((description,),) = (yield from session.query(_DESCRIBE)).rows
+        if '"delete_database": true' not in description:
+            raise _too_old(session)
+    try:
+        yield from session.call(_BEGIN)
+    except Busy as error:
+        error.message = f"the database {database!r} was not removed: a client is writing to it"
+        error.args = (error.message,)
+        error.hint = "end that client's transaction" + (", or use force=True" if is_ours else "")
+        raise
+    if is_ours:
+        return bool((yield from membership.size(session, database)))
+    return bool((yield from session.query(_HAS_CONTENT)).rows[0][0])
+
+
+def remove(session: Session) -> Flow[None]:
+    """Remove the database that `lock` has opened."""
+    yield from session.call(_REMOVE)
+
+
+def _is_ours(session: Session) -> Flow[bool]:
+    """Whether the member runs with dqlite_node, and not in another program."""
+    try:
+        yield from membership.has_applied(session, 0)
+    except NotSupportedError:
+        return False
+    return True
+
+
+def _disconnect(session: Session, database: str) -> Flow[None]:
+    try:
+        yield from membership.disconnect(session, database)
+    except OperationalError as error:
+        if error.code != READ_FOR_LEADER:  # the answer to an unknown function
+            raise
+        raise _too_old(session) from None
+
+
+def _too_old(session: Session) -> NotSupportedError:
+    return NotSupportedError(
+        f"no database can be removed while member {session.address} runs an older version of"
+        " dqlite-python: upgrade or remove it",
+        address=session.address,
+    )

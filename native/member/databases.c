@@ -1,0 +1,308 @@
+/* Knows which databases exist, and frees those that do not.
+ *
+ * libdqlite removes a database by a transaction with one page, whose header gives the size 0: a tombstone. It frees the
+ * database when the last connection is closed, unless a checkpoint came first. It also keeps each name that a client has
+ * opened, with a file descriptor. So this file closes the connections, and frees what is left.
+ *
+ * All of this happens in the thread of the event loop.
+ */
+#include "engine.h"
+#include "member.h"
+
+#include <malloc.h>
+#include <stdlib.h>
+#include <sys/socket.h>
+
+/* Offsets in the first page of a database (sqlite.org/fileformat2.html, 1.3 and 1.6). */
+enum { PAGES = 28, COOKIE = 40, USER_VERSION = 60, APPLICATION_ID = 68, TREE = 100, CELLS_BEGIN = 105 };
+
+enum {
+	PAGE = 4096,        /* libdqlite's databases have no other */
+	TABLE_LEAF = 0x0d,  /* a type of pages */
+	WORTH_RETURNING = 2048, /* pages that were freed, from which on the system gets their memory back */
+	MOST_AT_ONCE = 200  /* databases that are freed in one tick, 0.1 ms each */
+};
+
+struct database {
+	struct database *next;
+	struct db *db;    /* libdqlite's record; it may be freed if `pages` is 0 */
+	uint32_t pages;   /* 0 with a tombstone */
+	uint32_t freed;   /* pages that it had before its tombstone */
+	bool exists;      /* something was written to it, and it was not removed since */
+	bool is_replaced; /* connections may be open that know a schema which it had before */
+	bool is_restored; /* by the snapshot that is being read */
+	char name[];
+};
+
+static struct registry *registry;
+static struct database *all; /* in the order in which this member met them */
+static int (*restore)(struct raft_fsm *fsm, struct raft_buffer *content);
+
+/* Return where the list has a name, or its end. */
+static struct database **find(const char *name)
+{
+	struct database **place = &all;
+	while (*place != NULL && strcmp((*place)->name, name) != 0) {
+		place = &(*place)->next;
+	}
+	return place;
+}
+
+int __wrap_registry__get_or_create(struct registry *r, const char *name, struct db **db)
+{
+	struct database **place = find(name);
+	registry = r;
+	int rc = registry__get_or_create(r, name, db);
+	if (rc == 0 && *place == NULL && (*place = calloc(1, sizeof **place + strlen(name) + 1)) != NULL) {
+		strcpy((*place)->name, name);
+		(*place)->pages = 1;
+	}
+	if (rc == 0 && *place != NULL) {
+		(*place)->db = *db;
+	}
+	return rc;
+}
+
+bool database_exists(const char *name)
+{
+	struct database *d = *find(name);
+	return d != NULL && d->exists;
+}
+
+void each_database(void (*visit)(const char *name, void *arg), void *arg)
+{
+	for (struct database *d = all; d != NULL; d = d->next) {
+		if (d->exists) {
+			visit(d->name, arg);
+		}
+	}
+}
+
+void forget_databases(void)
+{
+	while (all != NULL) {
+		struct database *d = all;
+		all = d->next;
+		free(d);
+	}
+}
+
+/* --- what happens to them ------------------------------------------------------------------------- */
+
+static uint32_t number_at(const void *page, int offset)
+{
+	const unsigned char *at = (const unsigned char *)page + offset;
+	return (uint32_t)at[0] << 24 | (uint32_t)at[1] << 16 | (uint32_t)at[2] << 8 | at[3];
+}
+
+bool is_tombstone(const void *first_page)
+{
+	return number_at(first_page, PAGES) == 0;
+}
+
+/* Whether a database with this first page differs from a new one. */
+static bool has_content(const void *first)
+{
+	bool is_marked = number_at(first, COOKIE) || number_at(first, USER_VERSION) || number_at(first, APPLICATION_ID);
+	return number_at(first, PAGES) > 1 || (!is_tombstone(first) && is_marked);
+}
+
+static bool is_client_of(const struct connection *c, const char *name)
+{
+	return c->leader != NULL && strcmp(c->leader->db->name, name) == 0;
+}
+
+static bool end_if(struct connection *c, void *name)
+{
+	if (is_client_of(c, name) && !atomic_exchange(&c->is_removed, true)) {
+		atomic_store(&c->ends, ENDED_BY_ENGINE);
+	}
+	return false;
+}
+
+/* A new database of the same name counts the changes of its schema from 0 again. A connection that was kept open would not
+ * notice that it has other tables.
+ */
+static void note_replaced(struct database *d)
+{
+	d->is_replaced = true;
+	forget_copy(d->name);
+}
+
+static void note_first_page(struct database *d, const void *first)
+{
+	if (is_tombstone(first)) {
+		note_removal(d->pages);
+		d->freed += d->pages;
+		note_replaced(d);
+		each_connection(end_if, d->name);
+	}
+	d->pages = number_at(first, PAGES);
+	d->exists = has_content(first);
+}
+
+void note_transaction(sqlite3 *db, const struct vfsTransaction *transaction)
+{
+	for (uint32_t i = 0; i < transaction->count; i++) {
+		struct database *d = transaction->numbers[i] == 1 ? *find(sqlite3_db_filename(db, "main")) : NULL;
+		if (d != NULL) {
+			note_first_page(d, transaction->pages[i]);
+			if (d->pages == 0) {
+				drop_applier();
+			}
+		}
+	}
+}
+
+void note_restored(sqlite3 *db, const struct vfsSnapshot *snapshot)
+{
+	struct database *d = *find(sqlite3_db_filename(db, "main"));
+	if (d != NULL) {
+		d->is_restored = true;
+		note_replaced(d);
+		note_first_page(d, snapshot->pages[0]);
+	}
+}
+
+/* --- freeing them --------------------------------------------------------------------------------- */
+
+static void make_tombstone(unsigned char *page, const void *first)
+{
+	memset(page, 0, PAGE);
+	memcpy(page, first, TREE);
+	memset(page + PAGES, 0, COOKIE - PAGES); /* the size, and the list of free pages */
+	memset(page + USER_VERSION, 0, sizeof(uint32_t));
+	memset(page + APPLICATION_ID, 0, sizeof(uint32_t));
+	page[TREE] = TABLE_LEAF;
+	page[CELLS_BEGIN] = PAGE >> 8;
+}
+
+/* Apply a tombstone at this member alone, so that libdqlite frees the database. No client may have it open.
+ *
+ * The first page has the last word, unless the database `is_obsolete`: a mistake in our list must not cost data.
+ */
+static void discard(struct database *d, struct db *db, bool is_obsolete)
+{
+	unsigned char page[PAGE];
+	struct vfsTransaction tombstone = { 1, (uint64_t[]){ 1 }, (void *[]){ page } };
+	struct vfsSnapshot snapshot;
+	sqlite3 *connection = NULL;
+	forget_copy(d->name);
+	forget_applier(db);
+	/* That may have been the last connection. */
+	if (registry__get(registry, d->name) == NULL || db__open(db, &connection) != SQLITE_OK) {
+		return;
+	}
+	if (__wrap_VfsAcquireSnapshot(connection, &snapshot) == SQLITE_OK) {
+		bool is_needed = snapshot.count == 0 || (!is_obsolete && (snapshot.count > 1 || has_content(snapshot.pages[0])));
+		if (!is_needed) {
+			make_tombstone(page, snapshot.pages[0]);
+		}
+		VfsReleaseSnapshot(connection, &snapshot);
+		if (!is_needed && apply_pages(connection, &tombstone) == SQLITE_OK) {
+			d->freed += d->pages;
+			d->pages = 0;
+			d->exists = false;
+		}
+	}
+	sqlite3_close(connection);
+}
+
+/* libdqlite keeps the databases that a leader's snapshot does not have. They were removed while this member was away. */
+static int restore_all(struct raft_fsm *fsm, struct raft_buffer *content)
+{
+	for (struct database *d = all; d != NULL; d = d->next) {
+		d->is_restored = false;
+	}
+	int rc = restore(fsm, content);
+	for (struct database *d = all; rc == 0 && d != NULL; d = d->next) {
+		if (d->exists && !d->is_restored) {
+			note_replaced(d);
+			discard(d, d->db, true);
+		}
+	}
+	return rc;
+}
+
+void note_restores(struct raft_fsm *fsm)
+{
+	restore = fsm->restore;
+	fsm->restore = restore_all;
+}
+
+static bool find_idle(struct connection *c, void *found)
+{
+	if (!atomic_load(&c->is_removed) || c->is_closing) {
+		return false;
+	}
+	if (c->leader->pending > 0) {
+		if (atomic_load(&c->waits)) { /* for a client that may never read the rest of its result */
+			shutdown(c->socket, SHUT_RDWR);
+		}
+		return false;
+	}
+	*(struct connection **)found = c;
+	return true;
+}
+
+/* Close what clients had open when their database was removed, as libdqlite does when it loses its leadership. */
+static void close_clients(void)
+{
+	for (;;) {
+		struct connection *c = NULL;
+		each_connection(find_idle, &c);
+		if (c == NULL) {
+			return;
+		}
+		c->is_closing = true;
+		__wrap_gateway__close_leader(c->leader->data);
+	}
+}
+
+/* Free a database that does not exist, unless it is in use; return whether it is gone. */
+static bool free_unused(struct database *d)
+{
+	struct db *db = d->pages == 0 ? registry__get(registry, d->name) : d->db;
+	if (db != NULL && (db->leaders > 0 || is_copy_held(d->name))) {
+		return false;
+	}
+	/* The connection for measuring may be the last one. */
+	if (db != NULL && stop_measuring(d->name) && (db = registry__get(registry, d->name)) != NULL) {
+		discard(d, db, false);
+	}
+	return registry__get(registry, d->name) == NULL;
+}
+
+void free_databases(void)
+{
+	unsigned long long freed = 0;
+	int count = 0;
+	close_clients();
+	for (struct database **place = &all, *d; count < MOST_AT_ONCE && (d = *place) != NULL;) {
+		d->is_replaced = d->is_replaced && !stop_measuring(d->name);
+		if (d->exists || !free_unused(d)) {
+			place = &d->next;
+			continue;
+		}
+		count++;
+		freed += d->freed;
+		*place = d->next;
+		free(d);
+	}
+	if (freed >= WORTH_RETURNING) {
+		malloc_trim(0);
+	}
+}
+
+static bool disconnect_if(struct connection *c, void *name)
+{
+	if (is_client_of(c, name)) {
+		shutdown(c->socket, SHUT_RDWR);
+	}
+	return false;
+}
+
+void disconnect_clients(const char *name)
+{
+	each_connection(disconnect_if, (void *)name);
+}

@@ -1,0 +1,148 @@
+"""`drop_database` of the cluster clients, sync and asyncio, and what connections notice of it."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import (
+    Busy,
+    CommitUnknown,
+    ConnectionLost,
+    InterfaceError,
+    NotSupportedError,
+    OperationalError,
+    connect,
+)
+from dqlite_dbapi.protocol import removal
+from dqlite_node import LocalCluster
+from tests.dbapi.test_cluster import new_client  # noqa: F401 - a fixture
+from tests.support.plain import plain
+from tests.support.pools import wait_until
+
+
+@pytest.fixture
+def client(new_client, cluster):  # noqa: F811
+    return new_client(cluster.addresses)
+
+
+@pytest.fixture
+def tenant(cluster, database):
+    """A connection to a database with a table `t` of one row."""
+    with closing(connect(cluster.addresses, database)) as connection:
+        create(connection, "old")
+        yield connection
+
+
+def create(connection, value):
+    connection.execute("CREATE TABLE t (a)")
+    connection.execute("INSERT INTO t VALUES (?)", [value])
+    connection.commit()
+
+
+def test_it_is_gone_from_all_members(cluster, client, tenant, database):
+    assert client.drop_database(database) is True
+    assert database not in client.databases()
+    wait_until(lambda: all(database not in client.databases(each) for each in cluster.addresses))
+    with pytest.raises(OperationalError, match="no such table"):
+        tenant.execute("INSERT INTO t VALUES (1)")
+    tenant.rollback()
+    assert database not in client.databases()
+    create(tenant, "new")  # the name can be used again, also by a connection of before
+    assert tenant.execute("SELECT * FROM t").fetchall() == [("new",)]
+    assert client.databases()[database] == 8192
+
+
+def test_a_missing_database(client, database):
+    with pytest.raises(OperationalError, match=f"no database '{database}'") as caught:
+        client.drop_database(database)
+    assert caught.value.code == 1002
+    assert client.drop_database(database, missing_ok=True) is False
+    assert database not in client.databases()
+
+
+def test_names_that_are_refused(client):
+    with pytest.raises(InterfaceError):
+        client.drop_database("")
+    with pytest.raises(NotSupportedError, match="members need it"):
+        client.drop_database("dqlite-members")
+
+
+@pytest.mark.parametrize("consistency", ["leader", "linearizable", "session", "stale"])
+def test_a_select_creates_no_database(cluster, client, database, consistency):
+    with closing(connect(cluster.addresses, database, consistency=consistency)) as connection:
+        assert connection.execute("SELECT * FROM sqlite_schema").fetchall() == []
+        assert database not in client.databases()
+
+
+def test_an_open_transaction_is_lost(client, tenant, database):
+    tenant.execute("BEGIN")
+    tenant.execute("SELECT * FROM t").fetchall()
+    client.drop_database(database)
+    with pytest.raises(ConnectionLost, match="removed"):
+        tenant.execute("INSERT INTO t VALUES (1)")
+
+
+def test_a_writer_is_waited_for_or_disconnected(cluster, client, new_client, tenant, database):  # noqa: F811
+    tenant.execute("INSERT INTO t VALUES (1)")
+    with pytest.raises(Busy, match="was not removed") as caught:
+        new_client(cluster.addresses, timeout=2).drop_database(database)
+    assert "force=True" in caught.value.hint
+    assert client.drop_database(database, force=True)
+    with pytest.raises(OperationalError) as caught:
+        tenant.commit()
+    assert caught.value.is_disconnect
+    assert database not in client.databases()
+
+
+def lose_the_answer(monkeypatch, meanwhile):
+    remove = removal.remove
+
+    def lost(session):
+        yield from remove(session)
+        meanwhile()
+        raise ConnectionLost("the member closed the connection")
+
+    monkeypatch.setattr(removal, "remove", lost)
+
+
+def test_a_lost_answer(client, tenant, database, monkeypatch):
+    lose_the_answer(monkeypatch, lambda: None)
+    assert client.drop_database(database)
+
+
+def test_a_removal_is_never_repeated(client, tenant, database, monkeypatch):
+    """It would remove the database that has got the name meanwhile."""
+    lose_the_answer(monkeypatch, lambda: create(tenant, "new"))
+    with pytest.raises(CommitUnknown, match="remove it again"):
+        client.drop_database(database)
+    assert tenant.execute("SELECT * FROM t").fetchall() == [("new",)]
+
+
+def test_the_leader_is_lost_before_the_commit(new_client, victims, database, monkeypatch):  # noqa: F811
+    with closing(connect(victims.addresses, database)) as connection:
+        create(connection, "old")
+    lock, leaders = removal.lock, [victims.leader_index()]
+
+    def lock_and_kill(*arguments, **options):
+        exists = yield from lock(*arguments, **options)
+        while leaders:
+            victims.kill(leaders.pop())
+        return exists
+
+    monkeypatch.setattr(removal, "lock", lock_and_kill)
+    client = new_client(victims.addresses)
+    with pytest.raises(CommitUnknown):
+        client.drop_database(database)
+    assert client.drop_database(database)
+
+
+def test_a_leader_that_another_program_hosts(new_client):  # noqa: F811
+    with LocalCluster(1, launcher=plain()) as cluster:
+        client = new_client(cluster.addresses)
+        with closing(connect(cluster.addresses, "app")) as connection:
+            create(connection, "old")
+            assert client.drop_database("app")
+            assert not client.drop_database("app", missing_ok=True)
+            assert connection.execute("SELECT * FROM sqlite_schema").fetchall() == []
