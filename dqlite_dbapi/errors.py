@@ -341,6 +341,7 @@ AMBIGUOUS_CODES = frozenset({4, 10, 778, LEADERSHIP_LOST})
 #: was applied. The error then gets the text and the code that all other statements have.
 _QUEUED_RETURNING = "nonempty statement tail"
 _LOCKED, _BUSY = "database is locked", 5
+_NOT_OPEN = 12
 
 
 def details_of(error: BaseException) -> str:
@@ -385,5 +386,8 @@ def from_failure(code: int, message: str, address: str | None = None) -> Error:
         return ConnectionLost(message, code=code, address=address)
     if code == 1 and message == _QUEUED_RETURNING:
         return Busy(_LOCKED, code=_BUSY, address=address)
+    if code == _NOT_OPEN and message == "no database opened":
+        hint = "the member has lost its leadership, or the database was removed"
+        return NotLeader(message, code=code, address=address, hint=hint)
     kind = _CLASSES.get(code) or _CLASSES.get(code & 0xFF, OperationalError)
     return kind(message, code=code, address=address, hint=_HINTS.get(code))

@@ -21,6 +21,9 @@ DEFAULT_DATABASE = "main"
 LEGACY_TRANSACTION_CONTROL = -1
 #: A database of every cluster, in which members check that their copies are up to date.
 MEMBERS_DATABASE = "dqlite-members"
+#: What stands in the place of a removed database in a member's list of files. No client can open
+#: this name, and members of older versions, which copy the files, can load it.
+FREE_PLACE = "file:dqlite-free-place"
 #: Consistencies of reads that a member's copy may answer, and all there are.
 FROM_COPIES = ("session", "stale")
 CONSISTENCIES = ("leader", "linearizable", *FROM_COPIES)
@@ -50,7 +53,8 @@ class Options:
     """The options of a connection; times are in seconds.
 
     Cluster: `addresses` of members; name of the `database`; `node_store`, a file in go-dqlite's
-    YAML format, from which addresses are read, and which is kept up to date.
+    YAML format, from which addresses are read, and which is kept up to date; `create`: if False, a
+    database that does not exist is an error.
 
     Time limits: `connect_timeout` to find the leader; `timeout` for a call with all its retries
     (for a long result, for each part of it); `transaction_timeout` from BEGIN to COMMIT;
@@ -94,6 +98,7 @@ class Options:
     tls_key: str | None = field(default=None, repr=False)
     tls_key_password: str | None = field(default=None, repr=False)
     tls_server_name: str | None = None
+    create: bool = True
 
     @property
     def uses_tls(self) -> bool:
@@ -394,6 +399,7 @@ _FILE = "a path"
 
 #: For each option, the function that converts its value, and a description for error messages.
 _CONVERTERS: Mapping[str, tuple[Callable[[object], Any], str]] = {
+    "create": (_boolean, _SWITCH),
     "connect_timeout": (_seconds, _TIME),
     "timeout": (_seconds, _TIME),
     "transaction_timeout": (_optional(_seconds), _TIME),

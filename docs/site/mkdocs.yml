@@ -84,6 +84,7 @@ nav:
       - how-to/tls.md
       - how-to/backup.md
       - how-to/go-back.md
+      - how-to/databases.md
       - how-to/operate.md
       - how-to/observe.md
       - how-to/failures.md

@@ -20,7 +20,7 @@ from dqlite_dbapi.errors import (
     NotSupportedError,
     OperationalError,
 )
-from dqlite_dbapi.options import MEMBERS_DATABASE
+from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE
 from dqlite_dbapi.protocol.effects import Flow, Open, Sleep
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Request, Response, Role
@@ -144,7 +144,7 @@ def archive_age(session: Session) -> Flow[float | None]:
 def names(session: Session) -> Flow[list[str]]:
     """Names of the databases that the member has; `NotSupportedError` like `inspect`."""
     ((listed,),) = yield from _read(session, _DATABASES)
-    return sorted(set(json.loads(listed)) - {MEMBERS_DATABASE})
+    return sorted(set(json.loads(listed)) - {MEMBERS_DATABASE, FREE_PLACE})
 
 
 def databases(session: Session) -> Flow[dict[str, int]]:

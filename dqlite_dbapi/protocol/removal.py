@@ -1,14 +1,15 @@
-"""Removes a database at the leader, by `PRAGMA delete_database` (protocol.md, 2.4)."""
+"""Whether the leader has a database, and its removal (protocol.md, 2.4)."""
 
 from __future__ import annotations
 
-from dqlite_dbapi.errors import READ_FOR_LEADER, Busy, NotSupportedError, OperationalError
+from dqlite_dbapi.errors import READ_FOR_LEADER, Busy, Error, NotSupportedError, OperationalError
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import encode
 
+_REMOVES = '"delete_database": true'  #: in the description of a member
 _BEGIN = encode(Request.EXEC_SQL, 0, "BEGIN IMMEDIATE", ())
 #: One request, since plain libdqlite aborts if the connection ends between the two statements.
 _REMOVE = encode(Request.EXEC_SQL, 0, "PRAGMA delete_database; COMMIT", ())
@@ -33,8 +34,8 @@ def lock(session: Session, database: str, patience: float, *, force: bool) -> Fl
     opening = encode(Request.OPEN, database, max(1, min(int(patience * 1000), 2**31 - 1)), "")
     yield from session.call(opening, int(Response.DB))
     if is_ours:
-        ((description,),) = (yield from session.query(_DESCRIBE)).rows
-        if '"delete_database": true' not in description:
+        ((session.description,),) = (yield from session.query(_DESCRIBE)).rows
+        if _REMOVES not in session.description:
             raise _too_old(session)
     try:
         yield from session.call(_BEGIN)
@@ -43,7 +44,25 @@ def lock(session: Session, database: str, patience: float, *, force: bool) -> Fl
         error.args = (error.message,)
         error.hint = "end that client's transaction" + (", or use force=True" if is_ours else "")
         raise
-    if is_ours:
+    return (yield from _exists(session, database))
+
+
+def require(session: Session, database: str) -> Flow[None]:
+    """Raise `OperationalError` unless the database that the session has opened exists."""
+    if not (yield from _exists(session, database)):
+        hint = "check the name; without the option create=false, the first write creates it"
+        raise missing(session, database, hint)
+
+
+def missing(session: Session, database: str, hint: str | None = None) -> OperationalError:
+    """Return the error for a database that the cluster does not have."""
+    text = f"there is no database {database!r}"
+    return OperationalError(text, code=membership.NOT_FOUND, address=session.address, hint=hint)
+
+
+def _exists(session: Session, database: str) -> Flow[bool]:
+    """The session must have run a statement, before which a new leader applies its whole log."""
+    if _REMOVES in session.description:
         return bool((yield from membership.size(session, database)))
     return bool((yield from session.query(_HAS_CONTENT)).rows[0][0])
 
@@ -65,7 +84,7 @@ def _is_ours(session: Session) -> Flow[bool]:
 def _disconnect(session: Session, database: str) -> Flow[None]:
     try:
         yield from membership.disconnect(session, database)
-    except OperationalError as error:
+    except Error as error:
         if error.code != READ_FOR_LEADER:  # the answer to an unknown function
             raise
         raise _too_old(session) from None

@@ -11,6 +11,7 @@ from dqlite_dbapi import (
     CommitUnknown,
     ConnectionLost,
     InterfaceError,
+    LockLost,
     NotSupportedError,
     OperationalError,
     connect,
@@ -94,6 +95,26 @@ def test_a_writer_is_waited_for_or_disconnected(cluster, client, new_client, ten
         tenant.commit()
     assert caught.value.is_disconnect
     assert database not in client.databases()
+
+
+def test_a_connection_that_may_not_create_its_database(cluster, client, tenant, database):
+    with closing(connect(cluster.addresses, database, create=False)) as connection:
+        assert connection.execute("SELECT * FROM t").fetchall() == [("old",)]
+        client.drop_database(database)
+        for _ in range(2):
+            with pytest.raises(OperationalError, match="there is no database"):
+                connection.execute("CREATE TABLE u (a)")
+        with pytest.raises(OperationalError, match="there is no database"):
+            connect(cluster.addresses, database, create=False)
+        create(tenant, "new")
+        assert connection.execute("SELECT * FROM t").fetchall() == [("new",)]
+
+
+def test_a_lock_ends_with_its_database(client, tenant, database):
+    tenant.acquire_lock("job")
+    client.drop_database(database)
+    with pytest.raises(LockLost):
+        tenant.execute("CREATE TABLE u (a)")
 
 
 def lose_the_answer(monkeypatch, meanwhile):

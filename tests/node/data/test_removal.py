@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 
 from dqlite_dbapi import Client, OperationalError, connect
-from dqlite_dbapi.options import MEMBERS_DATABASE, parse
+from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE, parse
 from dqlite_dbapi.protocol import dump as dump_module
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.log import PAGE, Kind, Transaction
@@ -19,7 +19,7 @@ from dqlite_node import LocalCluster
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.data import base as base_module
 from dqlite_node.data import history as history_module
-from dqlite_node.data.base import FREE, Base
+from dqlite_node.data.base import Base
 from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
 from dqlite_node.errors import ArchiveError
@@ -71,7 +71,7 @@ def test_it_leaves_the_disk_without_further_writes(make_node, eventually):
         write([member.address], "next", "row of next")
     with make_node(node_id=None) as member, Client(member.address) as client:
         assert sorted(client.databases()) == ["first", "last", "next"]
-        assert FREE not in Base(member.data_dir).mark.databases  # its place was used again
+        assert FREE_PLACE not in Base(member.data_dir).mark.databases  # its place was used again
 
 
 def test_many_databases_come_and_go(make_node, eventually):
