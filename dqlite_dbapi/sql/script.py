@@ -61,9 +61,14 @@ def shown(statement: str) -> str:
 
 
 def advice(message: str) -> str | None:
-    """Return a hint if SQLite's message about a statement quotes a character that is no SQL."""
+    """Return a hint if SQLite's message about a statement quotes what is not SQLite's SQL."""
     if message.startswith('near "%"'):
         return PARAMETER_STYLE
+    if message.lower().startswith('near "database"'):
+        return (
+            "the first write creates a database; to remove one, use Client.drop_database() or"
+            " `dqlite-py drop-database`"
+        )
     found = _COPIED.search(message)
     if found is None:
         return None

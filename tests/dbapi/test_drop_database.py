@@ -77,6 +77,12 @@ def test_a_select_creates_no_database(cluster, client, database, consistency):
         assert database not in client.databases()
 
 
+def test_drop_database_in_sql_names_the_remedy(tenant, database):
+    with pytest.raises(OperationalError, match="syntax error") as caught:
+        tenant.execute(f"DROP DATABASE {database}")
+    assert "Client.drop_database()" in caught.value.hint
+
+
 def test_an_open_transaction_is_lost(client, tenant, database):
     tenant.execute("BEGIN")
     tenant.execute("SELECT * FROM t").fetchall()

@@ -71,6 +71,12 @@ def after_changes(raw):
     raw.execute(f"BEGIN; INSERT INTO t VALUES (2, 'y'); CREATE TABLE u (a); {STEPS[1]}; COMMIT")
 
 
+def as_juju_does(raw):
+    """Go's database/sql cannot begin an immediate transaction by itself."""
+    for text in ("BEGIN", "ROLLBACK; BEGIN IMMEDIATE", "PRAGMA delete_database", "COMMIT"):
+        raw.execute(text)
+
+
 def prepared(raw):
     for statement in [raw.ask(Request.PREPARE, 0, step) for step in STEPS]:
         raw.ask(Request.EXEC, 0, statement.id, ())
@@ -81,7 +87,7 @@ def in_one_request(raw):
 
 
 @pytest.mark.parametrize(
-    "way", [one_by_one, as_queries, twice, after_changes, prepared, in_one_request]
+    "way", [one_by_one, as_queries, twice, after_changes, as_juju_does, prepared, in_one_request]
 )
 def test_the_pragma_removes_the_database(victim, raw, connect, database, way):
     """Although the client that sent it stays connected."""
