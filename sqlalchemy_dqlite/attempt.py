@@ -75,8 +75,8 @@ class Attempt:
         return connection
 
     def watch(self, session: Session) -> None:
-        """Provide all connections of a new session from now on, whichever binds it chooses."""
-        event.listen(session, "after_transaction_create", self._intercept)
+        """Provide all connections of a new session until `end`, whichever binds it chooses."""
+        self._listen(session, "after_transaction_create", self._intercept)
 
     def _intercept(self, _session: Session, transaction: SessionTransaction) -> None:
         # Each statement and each flush gets its connection from this method. SQLAlchemy's event
@@ -175,12 +175,18 @@ class Attempt:
         self._participants.append(participant)
         self._by_bind[connection] = participant
         self._by_bind.setdefault(connection.engine, participant)
-        self._listen(connection, "commit", self._before_commit)
+        # One connection to dqlite needs no listener, which would slow each statement down.
+        if len(self._participants) > 1 or participant.driver is None:
+            for each in self._participants:
+                if not event.contains(each.connection, "commit", self._before_commit):
+                    self._listen(each.connection, "commit", self._before_commit)
         return participant
 
-    def _listen(self, connection: Connection, name: str, listener: Callable[..., None]) -> None:
-        event.listen(connection, name, listener)
-        self._at_end.callback(event.remove, connection, name, listener)
+    def _listen(
+        self, target: Connection | Session, name: str, listener: Callable[..., None]
+    ) -> None:
+        event.listen(target, name, listener)
+        self._at_end.callback(event.remove, target, name, listener)
 
     # -- commits
 

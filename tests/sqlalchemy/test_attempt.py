@@ -285,6 +285,13 @@ def test_a_connection_of_the_program_gets_its_settings_back(run, shop):
         assert not connection.connection.dbapi_connection.in_transaction
 
 
+def test_the_session_is_an_ordinary_one_afterwards(run, shop):
+    with run(session_class(bind=shop), lambda session: session) as session:
+        assert count(session, Order) == 0
+        assert not session.connection().connection.dbapi_connection.in_transaction
+    assert not shop.pool.checkedout()
+
+
 # -- functions that end the transaction
 
 
