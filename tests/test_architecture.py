@@ -231,6 +231,9 @@ def test_imports_follow_the_layers() -> None:
         ("sqlalchemy_dqlite.base", "import alembic.ddl", False),
         ("sqlalchemy_dqlite.alembic", "from alembic.ddl.sqlite import SQLiteImpl", True),
         ("sqlalchemy_dqlite.base", "from dqlite_dbapi.wire import constants", False),
+        ("dqlite_dbapi.cli.backup", "from dqlite_node.archive.restore import survey", False),
+        ("dqlite_dbapi.cli.backup", "from dqlite_node import engine_version", False),
+        ("dqlite_node.cli.history", "from dqlite_node.archive.restore import survey", True),
         ("dqlite_node.data.directory", "from dqlite_node._ffi import lib", False),
         ("dqlite_node.process.libdqlite", "from dqlite_node._ffi import lib", True),
     ],
@@ -240,6 +243,22 @@ def test_the_scanner_tells_good_from_bad(importer: str, statement: str, is_fine:
     assert layer is not None
     found = next(imports(importer.rpartition(".")[0], ast.parse(statement)))
     assert (breach(layer, importer, found) is None) is is_fine
+
+
+def test_no_layer_of_the_driver_may_import_the_members() -> None:
+    report([f"{PAGE.name}: layer {layer.label} may import {pattern}"
+            for layer in layers() if any(each.startswith("dqlite_dbapi") for each in layer.modules)
+            for pattern in layer.ours if pattern.startswith("dqlite_node")])  # fmt: skip
+
+
+def test_the_help_of_the_command_loads_only_commands_of_the_members() -> None:
+    code = (
+        "import sys; from dqlite_dbapi.cli.main import cli;"
+        " cli(['--help'], standalone_mode=False); print(*sys.modules, file=sys.stderr)"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    loaded = {name.split(".")[1] for name in done.stderr.split() if name.startswith("dqlite_node.")}
+    assert loaded == {"cli"}
 
 
 def test_importing_the_driver_loads_no_optional_part() -> None:

@@ -9,20 +9,21 @@ import click
 import dqlite_dbapi
 from dqlite_dbapi.cli.exit_status import Commands
 
-#: Names of the commands, in the order of the help, and the module of each.
+#: Names of the commands, in the order of the help, and the module of each. Commands that read a
+#: member's files belong to `dqlite_node`; the driver knows nothing of them but these names.
 COMMANDS = {
-    "shell": "shell",
-    "sql": "sql",
-    "cluster": "cluster",
-    "serve-status": "status_server.serve",
-    "dump": "backup",
-    "history": "history",
-    "restore": "restore",
-    "load": "load",
-    "drop-database": "drop",
-    "doctor": "doctor",
-    "link": "run",
-    "run": "run",
+    "shell": "dqlite_dbapi.cli.shell",
+    "sql": "dqlite_dbapi.cli.sql",
+    "cluster": "dqlite_dbapi.cli.cluster",
+    "serve-status": "dqlite_dbapi.cli.status_server.serve",
+    "dump": "dqlite_dbapi.cli.backup",
+    "history": "dqlite_node.cli.history",
+    "restore": "dqlite_node.cli.restore",
+    "load": "dqlite_dbapi.cli.load",
+    "drop-database": "dqlite_dbapi.cli.drop",
+    "doctor": "dqlite_node.cli.doctor",
+    "link": "dqlite_dbapi.cli.run",
+    "run": "dqlite_dbapi.cli.run",
 }
 
 
@@ -37,7 +38,7 @@ class LazyCommands(Commands):
         """Import and return a command; None for an unknown name."""
         if cmd_name not in COMMANDS:
             return None
-        module = import_module(f"dqlite_dbapi.cli.{COMMANDS[cmd_name]}")
+        module = import_module(COMMANDS[cmd_name])
         command: click.Command = getattr(module, cmd_name.replace("-", "_"))
         return command
 

@@ -12,8 +12,8 @@ from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.backup import copy_in, load_options
 from dqlite_dbapi.cli.formats import WRITERS
-from dqlite_dbapi.cli.history import key_option, restore_at, source_argument
 from dqlite_dbapi.cli.moment import read_moment
+from dqlite_node.cli.history import key_option, restore_at, source_argument
 
 
 def _back_options(command: Callable[..., None]) -> Callable[..., None]:
