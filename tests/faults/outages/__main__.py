@@ -8,6 +8,7 @@ import random
 import sys
 import time
 from collections import Counter
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -58,6 +59,12 @@ def _plans(given: argparse.Namespace) -> list[Plan]:
     ]
 
 
+def _in_a_process(plan: Plan) -> Counter[str]:
+    """Carry out a plan. The kernel kills its process when this thread ends, so wait for it."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        return process.submit(carry_out, plan).result()
+
+
 def _line(situation: str, outage: str, cells: list[object]) -> str:
     return f"{situation:16}{outage:6}" + "".join(f"{each:>15}" for each in cells)
 
@@ -67,8 +74,8 @@ def main() -> int:
     given = _arguments()
     plans, started, total = _plans(given), time.monotonic(), Counter[str]()
     print(f"seed {given.seed}\n{_line('situation', '', list(COLUMNS))}", flush=True)
-    with multiprocessing.get_context("spawn").Pool(given.lanes, maxtasksperchild=1) as pool:
-        for plan, counts in zip(plans, pool.imap(carry_out, plans), strict=True):
+    with ThreadPoolExecutor(given.lanes) as lanes:
+        for plan, counts in zip(plans, lanes.map(_in_a_process, plans), strict=True):
             total += counts
             print(
                 _line(plan.situation, plan.outage, [counts[each] for each in COLUMNS]), flush=True
