@@ -1,9 +1,8 @@
 """Loads CSV files into tables, for the shell and `dqlite-py load`.
 
 A file is read twice: to check it and to find types, then to insert its rows. They are inserted in
-batches, each in a transaction that also records the progress in the table `dqlite_csv_load`. So a
-load that was interrupted goes on where it ended, and a batch whose COMMIT had no answer is not
-inserted twice.
+batches by `core.resumable`, each exactly once. The table `dqlite_csv_load` records the progress, in
+a row for each file and target table.
 """
 
 # ruff: noqa: S608 - names cannot be parameters; they are quoted
@@ -23,16 +22,12 @@ from typing import Any, NamedTuple
 import click
 
 import dqlite_dbapi
-from dqlite_dbapi import (
-    CommitUnknown,
-    Connection,
-    Error,
-    IntegrityError,
-    Options,
-    run_transaction,
-)
+from dqlite_dbapi import Connection, Error, IntegrityError, Options
 from dqlite_dbapi.cli.csv_file import CsvFile, Report, RowReader
 from dqlite_dbapi.cli.csv_types import MISSING, ColumnTypes, as_blob, is_grouped, with_point
+from dqlite_dbapi.core.own_tables import CSV_LOAD_TABLE
+from dqlite_dbapi.core.resumable import BEGINNING, Place, Record, ResumableLoad
+from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
 
 #: The most rows and characters of one transaction. Members refuse too large ones.
@@ -45,12 +40,13 @@ _TEXT = re.compile("CHAR|CLOB|TEXT", re.IGNORECASE)
 _VALUE = re.compile("(?!(?:19|20)[0-9]{2}$)[-+]?[0-9][-+0-9.:/ ]*").fullmatch
 #: Types of columns that have numbers.
 _NUMERIC = re.compile("INT|REAL|FLOA|DOUB|NUM|DEC", re.IGNORECASE)
-_STATE = "dqlite_csv_load"
 _CREATE_STATE = (
-    f"CREATE TABLE IF NOT EXISTS {_STATE} (target TEXT, file TEXT, rows INTEGER NOT NULL,"
+    f"CREATE TABLE IF NOT EXISTS {CSV_LOAD_TABLE} (target TEXT, file TEXT, rows INTEGER NOT NULL,"
     " digest TEXT NOT NULL, PRIMARY KEY (target, file)) WITHOUT ROWID"
 )
-_HAS_TABLE = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
+_OWN_ROW = f"FROM {CSV_LOAD_TABLE} WHERE target = ? AND file = ?"
+_READ_STATE = f"SELECT rows, digest {_OWN_ROW}"
+_WRITE_STATE = f"REPLACE INTO {CSV_LOAD_TABLE} (rows, digest, target, file) VALUES (?, ?, ?, ?)"
 
 
 class CsvOptions(NamedTuple):
@@ -78,16 +74,6 @@ class Imported(NamedTuple):
     rows: int
     resumed: int
     notes: list[str]
-
-
-class Place(NamedTuple):
-    """The progress of a load: the number of rows that were inserted, and a hash of them."""
-
-    rows: int
-    digest: str
-
-
-_BEGINNING = Place(0, "")
 
 
 def import_csv(
@@ -132,6 +118,29 @@ class _Column(NamedTuple):
     declared: str
 
 
+class _Batches:
+    """Reads the rows that are to be inserted, and hashes them."""
+
+    def __init__(self, rows: RowReader) -> None:
+        self._rows = rows
+        self._hash = blake2b(digest_size=16)
+        self.place = BEGINNING
+
+    def take(self, count: int = _MOST_ROWS) -> list[list[str]]:
+        """Return up to `count` rows; none at the end."""
+        rows = self._rows.take(count, _MOST_TEXT)
+        if rows:
+            # A list is written as 5 bytes with its length, and then its items. Without these bytes
+            # the hash does not depend on where batches end.
+            self._hash.update(memoryview(marshal.dumps(rows, 2))[5:])
+            self.place = Place(self.place.position + len(rows), self._hash.hexdigest())
+        return rows
+
+    def skip(self, count: int) -> int:
+        """Read up to `count` rows without using them; returns how many there were."""
+        return len(self.take(count))
+
+
 class _Import:
     """One load of a file into a table."""
 
@@ -143,10 +152,10 @@ class _Import:
         self._table = table
         self._wanted = wanted
         self._key = (table.lower(), file.path.name)
-        self._place = _BEGINNING
+        record = Record(CSV_LOAD_TABLE, _READ_STATE, _WRITE_STATE, self._key)
+        self._load = ResumableLoad(connection.executor, record, self._conflict)
         self._header = 0  # rows before the first to be inserted
         self._taken = 0  # rows of the last batch before the one that a member has refused
-        self._hash = blake2b(digest_size=16)
         self._notes: list[str] = []
         self._grouped: list[bool] = []  # whether points separate thousands, for each column
 
@@ -175,10 +184,11 @@ class _Import:
         self._notes += self._number_notes(chosen, found, is_new)
         rows = self._file.rows("load")
         self._header = len(rows.take(int(has_header), _MOST_TEXT))
-        resumed = self._begin(rows)
-        self._insert_all(rows, chosen)
-        self._apply(self._forget)
-        return Imported(self._place.rows, resumed, self._notes)
+        batches = _Batches(rows)
+        resumed = self._connection._run(self._begin(batches))
+        self._insert_all(batches, chosen)
+        self._connection._run(self._load.transaction(self._forget))
+        return Imported(self._load.place.position, resumed, self._notes)
 
     # -- the file and the table
 
@@ -271,55 +281,44 @@ class _Import:
             )
         raise click.ClickException(f"{self._file.path}, line 1: {reason}")
 
-    def _number(self, query: str, *parameters: str) -> int:
-        found = self._connection.execute(query, parameters).fetchone()
-        return int(found[0]) if found else 0
-
     # -- progress
 
-    def _state(self) -> Place | None:
-        """Read the progress of this load; None if there is none."""
-        if not self._number(_HAS_TABLE, _STATE):
-            return None
-        query = f"SELECT rows, digest FROM {_STATE} WHERE target = ? AND file = ?"
-        found = self._connection.execute(query, self._key).fetchone()
-        return found and Place(*found)
-
-    def _begin(self, rows: RowReader) -> int:
+    def _begin(self, batches: _Batches) -> Flow[int]:
         """Skip the rows that an interrupted load has inserted already, and return their number."""
-        state = self._state()
+        load = self._load
+        state = yield from load.recorded()
         if state is None:
             return 0
-        count = self._number(f"SELECT count(*) FROM {quoted(self._table)}")
+        [(count,)] = yield from load.query(f"SELECT count(*) FROM {quoted(self._table)}")
         if not count or not self._wanted.resume:
-            self._forget()
+            yield from load.transaction(self._forget)
             return 0
-        known = _BEGINNING
-        while known.rows < state.rows:
-            part = rows.take(min(_MOST_ROWS, state.rows - known.rows), _MOST_TEXT)
-            if not part:
-                break
-            known = self._after(known, part)
-        if known != state or count < state.rows:
+        is_same = yield from load.resume(batches, state)
+        if not is_same or count < state.position:
             raise click.ClickException(
-                f"an interrupted load of {self._file.path.name} has inserted {state.rows} rows into"
-                f" {self._table}, and {'the file' if known != state else 'the table'} was changed"
+                f"an interrupted load of {self._file.path.name} has inserted {state.position} rows"
+                f" into {self._table}, and {'the table' if is_same else 'the file'} was changed"
                 " since; use --no-resume to insert all rows of the file"
             )
-        self._place = state
-        return state.rows
+        return state.position
 
-    def _forget(self) -> None:
+    def _forget(self) -> Flow[None]:
         """Delete the record of the progress, and its table if no other load uses it."""
-        if self._state() is None:
+        load = self._load
+        if (yield from load.recorded()) is None:
             return
-        self._connection.execute(f"DELETE FROM {_STATE} WHERE target = ? AND file = ?", self._key)
-        if not self._number(f"SELECT count(*) FROM {_STATE}"):
-            self._connection.execute(f"DROP TABLE {_STATE}")
+        yield from load.execute(f"DELETE {_OWN_ROW}", self._key)
+        if not (yield from load.query(f"SELECT 1 FROM {CSV_LOAD_TABLE} LIMIT 1")):
+            yield from load.execute(f"DROP TABLE {CSV_LOAD_TABLE}")
+
+    def _conflict(self) -> click.ClickException:
+        return click.ClickException(
+            f"another load of {self._file.path.name} is writing to {self._table}"
+        )
 
     # -- rows
 
-    def _insert_all(self, rows: RowReader, columns: list[_Column]) -> None:
+    def _insert_all(self, batches: _Batches, columns: list[_Column]) -> None:
         names = ", ".join(quoted(column.name) for column in columns)
         places = ", ".join("?" * len(columns))
         insert = f"INSERT INTO {quoted(self._table)} ({names}) VALUES ({places})"
@@ -328,57 +327,33 @@ class _Import:
             for column, has_groups in zip(columns, self._grouped, strict=True)
         ]
         empty = 0
-        while batch := rows.take(_MOST_ROWS, _MOST_TEXT):
+        while batch := batches.take():
             empty += len(batch) - sum(map(any, batch))
-            place = self._after(self._place, batch)
             # By columns, since most of them need no conversion.
             pairs = zip(conversions, zip(*batch, strict=True), strict=True)
             values = list(zip(*(convert(texts) for convert, texts in pairs), strict=True))
             try:
-                self._apply(partial(self._insert, insert, values, place))
+                self._connection._run(
+                    self._load.advance(batches.place, partial(self._insert, insert, values))
+                )
             except Error as error:
                 self._explain(error, len(batch))
                 raise
-            self._place = place
         if empty and len(columns) > 1:
             self._notes.append(f"{empty} of the rows have no values, as spreadsheets write them")
 
-    def _insert(self, insert: str, values: list[Any], place: Place) -> None:
-        """Insert a batch and record it, unless an earlier attempt has done so."""
-        self._connection.execute(_CREATE_STATE)
-        state = self._state() or _BEGINNING
-        if state == place:
-            return
-        if state != self._place:
-            raise click.ClickException(
-                f"another load of {self._file.path.name} is writing to {self._table}"
-            )
+    def _insert(self, insert: str, values: list[Any]) -> Flow[None]:
+        yield from self._load.execute(_CREATE_STATE)
         before = self._connection.total_changes
         try:
-            self._connection.executemany(insert, values)
+            yield from self._load.execute_many(insert, values)
         finally:
             self._taken = self._connection.total_changes - before
-        self._connection.execute(f"REPLACE INTO {_STATE} VALUES (?, ?, ?, ?)", (*self._key, *place))
-
-    def _after(self, place: Place, rows: list[list[str]]) -> Place:
-        """Return the progress after further rows. Its hash does not depend on where batches end."""
-        # A list is written as 5 bytes with its length, and then its items.
-        self._hash.update(memoryview(marshal.dumps(rows, 2))[5:])
-        return Place(place.rows + len(rows), self._hash.hexdigest())
-
-    def _apply(self, work: Callable[[], None]) -> None:
-        """Run `work` in a transaction until it is certainly committed.
-
-        `work` first checks what is done already, so it may run again after an unknown outcome.
-        """
-        try:
-            run_transaction(self._connection, lambda _: work(), exactly_once=False)
-        except CommitUnknown:
-            run_transaction(self._connection, lambda _: work(), exactly_once=False)
 
     def _explain(self, error: Error, count: int) -> None:
         """Name the line that a member has refused, or those that are not committed."""
-        begin, remedy = self._header + self._place.rows, ""
+        loaded = self._load.place.position
+        begin, remedy = self._header + loaded, ""
         if isinstance(error, IntegrityError) and self._taken < count:
             begin, count, remedy = begin + self._taken, 1, "correct the file, and "
         rows = islice(self._file.numbered_rows(), begin, begin + count)
@@ -386,7 +361,7 @@ class _Import:
         lines = f"line {first}" if first == last else f"lines {first} to {last}"
         error.message = f"{self._file.path}, {lines}: {error.message}"
         error.hint = (
-            f"{self._place.rows or 'no'} rows of the file are in {self._table}; to add the others,"
+            f"{loaded or 'no'} rows of the file are in {self._table}; to add the others,"
             f" {remedy}run the same command again"
         )
 

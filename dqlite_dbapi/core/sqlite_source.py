@@ -19,6 +19,7 @@ from math import isinf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dqlite_dbapi.core.own_tables import LOAD_TABLE, TOKEN_TABLE
 from dqlite_dbapi.core.snapshot import reading
 from dqlite_dbapi.core.text_file import require_database
 from dqlite_dbapi.errors import DataError, InterfaceError, NotSupportedError
@@ -28,10 +29,6 @@ from dqlite_dbapi.sql import quoted
 if TYPE_CHECKING:
     import sqlite3
 
-#: The table that records the progress of a load.
-STATE_TABLE = "dqlite_load"
-#: The table of `run_transaction`'s tokens (see core/retry.py), which a target may have already.
-TOKEN_TABLE = "dqlite_transactions"  # noqa: S105 - no secret
 _ROWID_NAMES = ("rowid", "_rowid_", "oid")
 #: The option of a full-text table that keeps the index but not the text.
 _CONTENTLESS = re.compile(r"""content\s*=\s*(?:''|""|``|\[\])""", re.IGNORECASE)
@@ -144,7 +141,7 @@ class Source:
                 for kind, name, sql in self._rows(
                     "SELECT type, name, sql FROM sqlite_master WHERE sql IS NOT NULL ORDER BY rowid"
                 )
-                if not name.lower().startswith("sqlite_") and name != STATE_TABLE
+                if not name.lower().startswith("sqlite_") and name != LOAD_TABLE
             ]
             self.tables = self._read_tables()
         except BaseException:

@@ -19,13 +19,14 @@ from contextlib import suppress
 
 from dqlite_dbapi.core import locks
 from dqlite_dbapi.core.executor import Executor
+from dqlite_dbapi.core.own_tables import MIGRATION_LOCK_TABLE
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Busy, Error, LockLost, NotSupportedError, OperationalError, Timeout
 
 #: Below Alembic's, as the files that `alembic init` writes switch off all other loggers.
 log = logging.getLogger("alembic.runtime.migration.dqlite")
 #: Of the named lock, and of the table with the lease.
-NAME = "dqlite_migration_lock"
+NAME = MIGRATION_LOCK_TABLE
 _LEASE_SECONDS = 60
 _RENEW_AFTER = 10.0  # seconds after which a read renews the lease, too
 _PAUSE = 0.25  # seconds between two attempts to begin a transaction

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.operations.ops import CreateForeignKeyOp, CreateUniqueConstraintOp
 
+from dqlite_dbapi.core.own_tables import OWN_TABLES
 from dqlite_dbapi.sql import single_tokens
 
-from ..migration_run import OWN_TABLES
 from .catalog import Catalog
 from .definition import columns_of
 from .names import default_name

@@ -383,6 +383,54 @@ def test_a_load_that_stopped_goes_on(run, url, tmp_path):
     assert read(url, "SELECT name FROM sqlite_master") == [("item",)]
 
 
+@pytest.fixture
+def items(tmp_path):
+    """A file of two batches."""
+    file = tmp_path / "item.csv"
+    lines = "".join(f"{n},item {n}\n" for n in range(12_000))
+    file.write_text(f"id,name\n{lines}", encoding="utf-8")
+    return file
+
+
+def test_a_load_that_an_earlier_release_began_goes_on(run, url, items):
+    """The record is the one that release f636ce9 leaves after the first batch."""
+    left = """
+        CREATE TABLE item (id INTEGER, name TEXT);
+        WITH RECURSIVE c(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM c LIMIT 10000)
+        INSERT INTO item SELECT n, 'item ' || n FROM c;
+        CREATE TABLE dqlite_csv_load (target TEXT, file TEXT, rows INTEGER NOT NULL,
+            digest TEXT NOT NULL, PRIMARY KEY (target, file)) WITHOUT ROWID;
+        INSERT INTO dqlite_csv_load
+        VALUES ('item', 'item.csv', 10000, '9dcad8746859b0bf2bdc76bd9ee07724')"""
+    run("sql", url, left)
+    assert "10000 of them before an interruption" in run("load", url, items).output
+    assert read(url, "SELECT count(*), count(DISTINCT id) FROM item") == [(12_000, 12_000)]
+
+
+@pytest.mark.parametrize(
+    "mishaps", [["answer"], ["request"], ["request", "answer", "answer"]], ids="-".join
+)
+def test_a_batch_whose_commit_is_lost_is_inserted_once(run, proxy, database, items, mishaps):
+    url = f"dqlite://{proxy.address}/{database}"
+    proxy.mishaps[:] = mishaps
+    done = run("load", url, items)
+    assert (done.exit_code, proxy.mishaps) == (exit_status.DONE, []), done.stderr
+    assert read(url, "SELECT count(*), count(DISTINCT id) FROM item") == [(12_000, 12_000)]
+    assert read(url, "SELECT name FROM sqlite_master") == [("item",)]
+
+
+def test_a_load_stops_when_another_one_has_passed_it(url, items):
+    options, others = dqlite_dbapi.parse_options(url), []
+
+    def overtake(_done, _total, title):
+        if title.startswith("load") and not others and read(url, "SELECT 1 FROM item LIMIT 1"):
+            others.append(import_csv(options, items, "item"))
+
+    with pytest.raises(click.ClickException, match=r"another load of item\.csv"):
+        import_csv(options, items, "item", report=overtake)
+    assert read(url, "SELECT count(*), count(DISTINCT id) FROM item") == [(12_000, 12_000)]
+
+
 def test_rows_that_were_deleted_are_loaded_again(run, url, tmp_path):
     file = tmp_path / "item.csv"
     text = "id\n" + "".join(f"{n}\n" for n in range(12_000))

@@ -1,0 +1,163 @@
+"""Applies the batches of a load exactly once, and resumes a load that was interrupted.
+
+Each batch is a transaction, which also records the progress in a table of the target. If the
+response to a COMMIT is lost, the next transaction reads there whether the batch was applied. The
+answer is final: the reader holds the write lock, and the Raft log is ordered, so that the older
+COMMIT cannot be applied later.
+
+`core.restore` loads databases and scripts with this, and `cli.csv_import` CSV files.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+from dqlite_dbapi.core.executemany import execute_many
+from dqlite_dbapi.core.executor import Executor
+from dqlite_dbapi.core.rows import RowBuffer
+from dqlite_dbapi.errors import Error
+from dqlite_dbapi.protocol.backoff import Retries, draw
+from dqlite_dbapi.protocol.effects import Flow, Sleep
+from dqlite_dbapi.sql.statement import lookup
+
+T = TypeVar("T")
+_log = logging.getLogger("dqlite_dbapi.load")
+_BEGIN = lookup("BEGIN IMMEDIATE")
+_HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
+#: Rows of the source that are read before other tasks of the event loop may run.
+PIECE = 1000
+#: Seconds that one transaction may take, with failovers.
+DEADLINE = 60.0
+
+
+class Place(NamedTuple):
+    """The progress of a load: the number of items that were read, and a hash of them."""
+
+    position: int
+    digest: str
+
+
+BEGINNING = Place(0, "")
+
+
+class Record(NamedTuple):
+    """Where a load records its progress: the row of `table` that belongs to `key`.
+
+    `read` takes the key as parameters and gives a `Place`; `write` takes a `Place` and the key.
+    """
+
+    table: str
+    read: str
+    write: str
+    key: tuple[str, ...] = ()
+
+
+class HashingReader(Protocol):
+    """Reads the items of a source in the same order each time, and hashes them."""
+
+    @property
+    def place(self) -> Place:
+        """The progress after all items that were read so far."""
+
+    def skip(self, count: int) -> int:
+        """Read up to `count` items without using them; returns how many there were."""
+
+
+class ResumableLoad:
+    """The transactions of one load. It needs a connection of its own, with autocommit."""
+
+    def __init__(
+        self,
+        executor: Executor,
+        record: Record,
+        conflict: Callable[[], Exception],
+        deadline: float = DEADLINE,
+    ) -> None:
+        """`conflict` makes the error for a record that another load has changed."""
+        self._executor = executor
+        self._record = record
+        self._conflict = conflict
+        self._deadline = deadline
+        #: Where this load has left the record; None while there is none.
+        self._left: Place | None = None
+
+    @property
+    def place(self) -> Place:
+        """The progress that is certainly committed."""
+        return self._left or BEGINNING
+
+    def recorded(self) -> Flow[Place | None]:
+        """Read the progress from the target; None if it has no record of this load."""
+        record = self._record
+        if not (yield from self.query(_HAS_TABLE, (record.table,))):
+            return None
+        rows = yield from self.query(record.read, record.key)
+        return Place(*rows[0]) if rows else None
+
+    def resume(self, reader: HashingReader, place: Place) -> Flow[bool]:
+        """Go on from the recorded `place`: skip what is loaded. False if the source is another."""
+        while (missing := place.position - reader.place.position) > 0:
+            if not reader.skip(min(PIECE, missing)):
+                break
+            yield Sleep(0)  # lets other tasks run
+        self._left = place
+        return reader.place == place
+
+    def advance(self, place: Place | None, job: Callable[[], Flow[None]]) -> Flow[None]:
+        """Apply `job` exactly once, and record `place` with it. For None, `job` removes the record.
+
+        Raises the error of `conflict` if the record is not as this load has left it.
+        """
+
+        def unless_applied() -> Flow[None]:
+            found = yield from self.recorded()
+            if found == place:
+                return  # the last attempt was applied; only its response was lost
+            if found != self._left:
+                raise self._conflict()
+            yield from job()
+            if place is not None:
+                yield from self.execute(self._record.write, (*place, *self._record.key))
+
+        yield from self.transaction(unless_applied)
+        self._left = place
+
+    def transaction(self, job: Callable[[], Flow[T]]) -> Flow[T]:
+        """Run `job` in a write transaction, and repeat it until it is certainly committed.
+
+        `job` must first check what is done already, as it may run again after an unknown outcome.
+        """
+        executor = self._executor
+        attempts = Retries(time.monotonic() + self._deadline, time.monotonic, draw)
+        while True:
+            try:
+                yield from executor.execute(_BEGIN, ())
+                value = yield from job()
+                yield from executor.commit()
+                return value
+            except Error as error:
+                yield from executor.rollback()
+                pause = attempts.pause(error, is_harmless=True)
+                if pause is None:
+                    raise
+                _log.info("retrying a batch after: %s", error.details)
+            yield Sleep(pause)
+
+    def execute(self, sql: str, params: Sequence[Any] = ()) -> Flow[None]:
+        """Run a statement that gives no rows."""
+        yield from self._executor.execute(lookup(sql), params)
+
+    def execute_many(self, sql: str, rows: Sequence[Sequence[Any]]) -> Flow[None]:
+        """Run a statement once for each row."""
+        yield from execute_many(self._executor, lookup(sql), rows)
+
+    def query(self, sql: str, params: Sequence[Any] = ()) -> Flow[list[Any]]:
+        """Run a statement, and return all of its rows."""
+        reply = yield from self._executor.execute(lookup(sql), params)
+        if not isinstance(reply, RowBuffer):
+            return []
+        yield from self._executor.stream.read_rest(reply)
+        return reply.take_all()
