@@ -14,7 +14,14 @@ import griffe
 
 PACKAGES = {"dqlite_dbapi": ".", "sqlalchemy_dqlite": ".", "dqlite_node": "native"}
 #: Parts that others are not meant to import.
-INTERNAL = ("dqlite_dbapi.wire.", "dqlite_dbapi.protocol.", "dqlite_dbapi.cli.", "dqlite_node.cli.")
+INTERNAL = (
+    "dqlite_dbapi.wire.",
+    "dqlite_dbapi.protocol.",
+    "dqlite_dbapi.cli.",
+    "dqlite_node.cli.",
+    "sqlalchemy_dqlite.migration_run.",
+    "sqlalchemy_dqlite.schema_changes.",
+)
 
 
 def load(root: Path, package: str) -> griffe.Object | griffe.Alias:
