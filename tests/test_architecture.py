@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from functools import cache
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,6 +29,25 @@ DOCUMENTED = [*PACKAGES.values(), "native", "tests/support"]
 LIMITED = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples", "benchmarks", "tests"]
 
 FUNCTION_LINES = 60
+#: Accesses to private names of other objects in `dqlite_dbapi/core`.
+PRIVATE_ACCESSES = 10
+#: Imports that close a circle and may stay, as (importer, imported). None of them runs while the
+#: importer is loaded: it is for annotations, or stands in a function.
+BACK_IMPORTS = {
+    # A connection makes cursors and copies, which in turn use a connection.
+    ("dqlite_dbapi.cursor", "dqlite_dbapi.connection"),
+    ("dqlite_dbapi.connection", "dqlite_dbapi.snapshot"),
+    ("dqlite_dbapi.aio.cursor", "dqlite_dbapi.aio.connection"),
+    ("dqlite_dbapi.aio.connection", "dqlite_dbapi.aio.snapshot"),
+    ("dqlite_dbapi.aio.awaitables", "dqlite_dbapi.aio.connection"),
+    # A part names the type of what it works on.
+    ("dqlite_dbapi.core.supervision", "dqlite_dbapi.core.executor"),
+    ("dqlite_dbapi.core.transaction", "dqlite_dbapi.core.retry"),
+    ("sqlalchemy_dqlite.schema_changes.batch", "sqlalchemy_dqlite.schema_changes.impl"),
+    # Support for asyncio and for Alembic is loaded only when it is used.
+    ("sqlalchemy_dqlite.locks", "sqlalchemy_dqlite.aio"),
+    ("sqlalchemy_dqlite.alembic_plugin", "sqlalchemy_dqlite.alembic"),
+}
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -261,6 +281,40 @@ def test_the_help_of_the_command_loads_only_commands_of_the_members() -> None:
     assert loaded == {"cli"}
 
 
+@cache
+def arrows() -> frozenset[tuple[str, str]]:
+    """Each (importer, imported) among our modules, also of annotations and inside of functions."""
+    return frozenset(
+        (module, found.module)
+        for module, path in modules().items()
+        for found in imports(
+            module if path.stem == "__init__" else module.rpartition(".")[0], source(path).tree
+        )
+        if found.module in modules() and found.module != module
+    )
+
+
+def circle(pairs: frozenset[tuple[str, str]]) -> list[str]:
+    """The modules of a circle, each of which imports the next; none if there is no circle."""
+    sorter = TopologicalSorter[str]()
+    for importer, imported in sorted(pairs):
+        sorter.add(imported, importer)
+    try:
+        sorter.prepare()
+    except CycleError as error:
+        return list(error.args[1])
+    return []
+
+
+def test_imports_form_no_circle() -> None:
+    assert not (found := circle(arrows() - BACK_IMPORTS)), " imports ".join(found)
+
+
+def test_each_allowed_import_closes_a_circle() -> None:
+    report([f"{pair} can be taken out of BACK_IMPORTS" for pair in sorted(BACK_IMPORTS)
+            if not circle(arrows() - (BACK_IMPORTS - {pair}))])  # fmt: skip
+
+
 def test_importing_the_driver_loads_no_optional_part() -> None:
     code = "import sys, dqlite_dbapi; print(*{name.partition('.')[0] for name in sys.modules})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
@@ -280,6 +334,24 @@ def test_functions_are_short() -> None:
     report([file.at(node, f"{node.name} has {length} lines, more than {FUNCTION_LINES}")
             for file in sources(LIMITED) for node in functions(file.tree)
             if (length := (node.end_lineno or 0) - node.lineno + 1) > FUNCTION_LINES])  # fmt: skip
+
+
+def private_accesses(tree: ast.AST) -> list[ast.Attribute]:
+    """Each `x._name` where `x` is another object than `self`, `cls` or `super()`."""
+    return [node for node in ast.walk(tree) if isinstance(node, ast.Attribute)
+            and node.attr.startswith("_") and not node.attr.endswith("__")
+            and ast.unparse(node.value) not in ("self", "cls", "super()")]  # fmt: skip
+
+
+def test_the_scanner_finds_private_accesses() -> None:
+    tree = ast.parse("self._a; super()._b; x.__name__; x.y; x._c; self._a._d = 1")
+    assert {node.attr for node in private_accesses(tree)} == {"_c", "_d"}
+
+
+def test_the_core_uses_few_private_names_of_other_objects() -> None:
+    found = [file.at(node, ast.unparse(node)) for file in sources(["dqlite_dbapi/core"])
+             for node in private_accesses(file.tree)]  # fmt: skip
+    assert len(found) <= PRIVATE_ACCESSES, "\n".join(found)
 
 
 def _decorators(node: Function) -> set[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import sqlite3
 import sys
@@ -17,28 +16,15 @@ import click
 import litecli.main
 from litecli.completion_refresher import CompletionRefresher
 from litecli.main import LiteCli, TabularOutputFormatter
-from litecli.packages.special.main import (
-    COMMANDS,
-    parse_special_command,
-    register_special_command,
-)
+from litecli.packages.special.main import COMMANDS, parse_special_command, register_special_command
 from litecli.sqlcompleter import SQLCompleter
-from litecli.sqlexecute import SQLExecute
 from prompt_toolkit.application import get_app
 from prompt_toolkit.filters import Condition, Filter
 
-import dqlite_dbapi
-from dqlite_dbapi import (
-    Client,
-    Connection,
-    Error,
-    Options,
-    ProgrammingError,
-    parse_options,
-)
+from dqlite_dbapi import Error
 from dqlite_dbapi.cli.formats import WRITERS, printable
 from dqlite_dbapi.cli.shell_commands import Output, register_cluster_commands, split_words
-from dqlite_dbapi.sql import split
+from dqlite_dbapi.cli.shell_session import ShellSession
 
 _log = logging.getLogger("dqlite_dbapi.cli")
 PROMPT = "\\d \\L\\x> "
@@ -46,75 +32,6 @@ PROMPT = "\\d \\L\\x> "
 #: Formats that sqlite3's `.mode` knows by another name.
 _MODES = {"box": "psql_unicode", "column": "simple", "line": "vertical", "table": "ascii",
           "tabs": "tsv"}  # fmt: skip
-
-
-class ShellSession(SQLExecute):  # type: ignore[misc]
-    """Runs litecli's statements and commands on a connection of this driver."""
-
-    def __init__(self, options: Options) -> None:
-        self.options = options
-        self.conn: Connection[Any] | None = None
-        super().__init__(options.database)
-
-    def connect(self, database: str | None = None) -> None:
-        """Reconnect: to another database of the cluster or, given a URL, to another cluster."""
-        options = self.options
-        if database is not None and "://" in database:
-            options = parse_options(database)
-        elif database is not None:
-            options = parse_options(options, database)
-        if self.conn is not None and self.conn.in_transaction:
-            raise ProgrammingError("a transaction is open", hint="COMMIT or ROLLBACK it first")
-        connection = dqlite_dbapi.connect(options, isolation_level=None)
-        connection.text_factory = lambda data: data.decode("utf-8", "backslashreplace")
-        if self.conn is not None:
-            self.conn.close()
-        self.conn, self.options, self.dbname = connection, options, options.database
-
-    def run(self, statement: str) -> Iterable[tuple[Any, ...]]:
-        """Run a statement. If an error ends an open transaction, its hint says so."""
-        was_open = self.conn is not None and self.conn.in_transaction
-        statement = statement.strip()
-        word = parse_special_command(statement)[0]
-        if word.startswith("."):
-            if word.lower() not in COMMANDS:
-                raise click.ClickException(f"there is no {word} here; \\? lists the commands")
-            statement = statement.replace(word, word.lower(), 1)
-        try:
-            if word.lower() in COMMANDS or statement.endswith("\\G") or self.conn is None:
-                yield from super().run(statement)
-                return
-            for each in split(statement):  # litecli's own way takes long for long statements
-                yield self.get_result(self.conn.execute(each))
-        except (TypeError, RuntimeError) as error:  # as litecli's commands refuse arguments
-            raise click.ClickException(f"{word}: {str(error) or 'it needs a terminal'}") from error
-        except Error as error:
-            if was_open and error.is_disconnect and error.hint is None:
-                error.hint = "the transaction was lost: enter ROLLBACK, then start it again"
-            raise click.ClickException(error.details) from error
-
-    def functions(self) -> Iterable[tuple[str]]:
-        """Return no function names: litecli's query for them works on another database only."""
-        return ()
-
-    def client(self) -> Client:
-        """Return a client of the cluster that the shell is connected to."""
-        return Client(self.options)
-
-    def leader(self) -> str:
-        """The leader that the connection uses; `?` while the connection is lost."""
-        if self.conn is None or not self.conn.is_usable:
-            return "?"
-        return self.conn.server.address
-
-    def version(self) -> str:
-        """The versions of the leader's libdqlite and SQLite, as far as it tells them."""
-        told = json.loads(self.conn.server.description or "{}") if self.conn is not None else {}
-        return f"dqlite {told['libdqlite']}, SQLite {told['sqlite']}" if told else "dqlite"
-
-    def transaction_mark(self) -> str:
-        """`*` while a transaction is open."""
-        return "*" if self.conn is not None and self.conn.in_transaction else ""
 
 
 class Refresher(CompletionRefresher):  # type: ignore[misc]

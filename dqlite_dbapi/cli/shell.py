@@ -30,7 +30,8 @@ def shell(url: Options) -> None:
     text = "" if sys.stdin.isatty() else decoded(sys.stdin.buffer.read(), "stdin")
     if not (text.strip() or sys.stdin.isatty()):
         raise click.UsageError("the shell needs a terminal, or statements on stdin")
-    from dqlite_dbapi.cli.interactive import Shell, ShellSession
+    from dqlite_dbapi.cli.interactive import Shell
+    from dqlite_dbapi.cli.shell_session import ShellSession
 
     executor = ShellSession(url)
     if text:

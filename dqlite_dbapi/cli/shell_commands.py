@@ -6,7 +6,7 @@ import shlex
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from litecli.packages.special.main import (
@@ -21,15 +21,13 @@ from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli import members
 from dqlite_dbapi.cli.csv_import import import_csv
 from dqlite_dbapi.cli.load import csv_options, csv_wanted, encoding_option
+from dqlite_dbapi.cli.shell_session import ShellSession
 from dqlite_dbapi.cli.status import STATES, state_of
 from dqlite_dbapi.core.text_file import decoded
 from dqlite_dbapi.sql import Line, is_begun, numbered
 
-if TYPE_CHECKING:
-    from dqlite_dbapi.cli.interactive import ShellSession
-
 #: A command, which gets the shell's connection and its own arguments.
-_Command = Callable[["ShellSession", str], Iterable[tuple[Any, ...]]]
+_Command = Callable[[ShellSession, str], Iterable[tuple[Any, ...]]]
 #: What litecli prints for a command: title, rows, column names and a line of text.
 Output = tuple[None, list[tuple[Any, ...]] | None, list[str] | None, str]
 

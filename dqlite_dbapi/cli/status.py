@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import io
 import itertools
 import json
+import shutil
+import sys
 import time
+from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack
 from typing import Any
 
 import click
 
 from dqlite_dbapi import Change, Client, Health, MemberHealth, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
+from dqlite_dbapi.cli.formats import WRITERS, printable, width
+from dqlite_dbapi.protocol.health import changes
 
 HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3
 STATES = ("healthy", "degraded", "down", "unknown")
+_COLOURS = ("green", "yellow", "red", "magenta")
+_EVENTS = 8  # changes that --watch shows below the table
+_HEAD = 3  # lines of a table above its first row
 
 
 def state_of(health: Health) -> int:
@@ -81,6 +89,52 @@ def describe_change(change: Change) -> str:
     )
 
 
+def table_lines(health: Health) -> list[str]:
+    """Return a table of the members, followed by the cluster's state and warnings."""
+    has_weights = any(member.weight or member.failure_domain for member in health.members)
+    names = ["address", "role", "state", "round trip", "id", *["weight", "domain"] * has_weights]
+    rows = []
+    for member in health.members:
+        trip = "" if member.round_trip is None else f"{member.round_trip:.1f} ms"
+        cells = [member.address, member.role_name, describe_member(member), trip, member.id]
+        cells += [member.weight, member.failure_domain] * has_weights
+        rows.append(["" if cell is None else cell for cell in cells])
+    table = io.StringIO()
+    WRITERS["table"](names, rows, table)
+    lines = table.getvalue().splitlines()
+    for number, member in enumerate(health.members, start=_HEAD):
+        colour = None if member.reachable else "red"
+        lines[number] = click.style(lines[number], fg=colour, bold=member.is_leader)
+    state = state_of(health)
+    reached = f": {health.voters_reachable} of {health.voters} voters, {health.quorum} needed"
+    reached += f", survives the loss of {health.survives}"
+    lines.append(click.style(STATES[state] + reached * health.is_known, fg=_COLOURS[state]))
+    return lines + [f"- {printable(warning)}" for warning in health.warnings]
+
+
+class StatusDisplay:
+    """Shows successive states: on a terminal in place, otherwise one below the other."""
+
+    def __init__(self) -> None:
+        self._events: deque[str] = deque(maxlen=_EVENTS)
+        self._before: Health | None = None
+        self._shown: list[str] = []
+
+    def show(self, health: Health) -> None:
+        """Show a state, and what has changed since the previous one."""
+        if self._before is not None:
+            now = time.strftime("%H:%M:%S")
+            found = changes(self._before, health)
+            self._events += [f"{now} {printable(describe_change(change))}" for change in found]
+        self._before = health
+        if self._shown and sys.stdout.isatty():
+            columns = shutil.get_terminal_size().columns
+            height = sum(max(1, -(-width(click.unstyle(line)) // columns)) for line in self._shown)
+            click.echo(f"\x1b[{height}F\x1b[J", nl=False)  # to the first of these lines, and clear
+        self._shown = [*table_lines(health), *self._events]
+        click.echo("\n".join(self._shown))
+
+
 def _print_json(health: Health) -> None:
     click.echo(json.dumps(as_json(health)))
 
@@ -120,14 +174,8 @@ def status(
     the last check.
     """
     state = UNKNOWN
-    with ExitStack() as stack:
-        client = stack.enter_context(Client(url))
-        if as_lines:
-            show = _print_json
-        else:
-            from dqlite_dbapi.cli.status_display import StatusDisplay
-
-            show = stack.enter_context(StatusDisplay()).show
+    show = _print_json if as_lines else StatusDisplay().show
+    with Client(url) as client:
         checks = _poll(client, timeout, url.database if read else None)
         try:
             for number, health in enumerate(itertools.islice(checks, count if watch else 1)):

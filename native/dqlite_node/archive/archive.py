@@ -47,6 +47,16 @@ class Start(NamedTuple):
     transaction_at: int
 
 
+class Place(NamedTuple):
+    """How far the archive is: the generation, the next entry, and what the generation has."""
+
+    generation: int
+    start: Start
+    next: int
+    bytes: int = 0
+    parts: int = 0
+
+
 @dataclass(frozen=True)
 class StoredBase:
     """A copy of the databases' files, which has everything up to entry `index`.

@@ -10,10 +10,9 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from typing import NamedTuple
 
 from dqlite_dbapi import Error
-from dqlite_node.archive.archive import Archive, Start
+from dqlite_node.archive.archive import Archive, Place, Start
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
 from dqlite_node.data.base import Mark
@@ -33,16 +32,6 @@ FINISH = 3.0  #: seconds for the last part, when the member stops
 LOOK = 60.0  #: seconds between looks for another cluster that writes there, too
 
 _log = logging.getLogger("dqlite_node")
-
-
-class Place(NamedTuple):
-    """How far the archive is: the generation, the next entry, and what the generation has."""
-
-    generation: int
-    start: Start
-    next: int
-    bytes: int = 0
-    parts: int = 0
 
 
 class ArchiveWriter:

@@ -8,9 +8,8 @@ from itertools import repeat
 import pytest
 
 from dqlite_node.archive import upkeep
-from dqlite_node.archive.archive import Archive, Start, StoredBase
+from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
 from dqlite_node.archive.upkeep import Replaced, Upkeep, remove_older
-from dqlite_node.archive.writer import Place
 from dqlite_node.data.base import Mark
 from dqlite_node.errors import ArchiveError
 from dqlite_node.process import libdqlite

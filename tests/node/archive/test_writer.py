@@ -9,8 +9,8 @@ import time
 import pytest
 
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_node.archive.archive import Archive, Start
-from dqlite_node.archive.writer import ArchiveWriter, Place
+from dqlite_node.archive.archive import Archive, Place, Start
+from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
 from dqlite_node.process import libdqlite
