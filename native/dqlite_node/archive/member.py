@@ -7,62 +7,22 @@ made meanwhile are undone, and then as many as it takes: see `dqlite_node.data.h
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Mapping
 from typing import Any
 
-from dqlite_dbapi import Client
 from dqlite_node.archive.copy import Copy, Reached, Survey
 from dqlite_node.data.base import Mark
 from dqlite_node.data.history import BEFORE, LANDMARKS, LOG, REMOVED, SEGMENT, landmarks
-from dqlite_node.data.log_reader import ALL, HISTORY, Files, LogReader
+from dqlite_node.data.log_reader import HISTORY, Files, LogReader
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut
 
 AT_ONCE = 1 << 25  #: bytes that are read at a time
-PATIENCE, PAUSE = 2.0, 0.01  #: seconds for which a member may be behind, and between looks
 TOO_OLD = "the history of this member does not reach back so far"
 SEE = "`dqlite-py history` shows from when on it does"
 _STEP = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{BEFORE}")
 _PART = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.(?:{LOG}|{SEGMENT})")
 _LANDMARKS = re.compile(rf"{HISTORY}/\d+-\d+\.{LANDMARKS}")
-
-
-class RemoteFiles:
-    """Implements `Files` for a running member."""
-
-    def __init__(self, client: Client, address: str, least: int) -> None:
-        """`least`: the entry that the member must have, since the leader had it."""
-        self._client = client
-        self._address = address
-        self._least = least
-
-    def names(self) -> dict[str, int]:
-        """See `Files`."""
-        return self._client.files(self._address)
-
-    def read(self, name: str, start: int = 0, size: int | None = None) -> bytes:
-        """See `Files`."""
-        parts: list[bytes] = []
-        at, end = start, start + (ALL if size is None else size)
-        while at < end:
-            step = 1 if name.startswith("open-") else min(end - at, AT_ONCE)
-            before = at
-            at = self._client.read_file(self._address, name, at, at + step, parts.append)
-            if at < before + step or (step == 1 and not parts[-1].strip(b"\0")):
-                break
-        if not parts and name not in self.names():
-            raise FileNotFoundError(name)
-        return b"".join(parts)
-
-    def last_entry(self) -> int:
-        """See `Files`. ArchiveError if the member remains behind the leader."""
-        until = time.monotonic() + PATIENCE
-        while (last := self._client.inspect(self._address).entries) < self._least:
-            if time.monotonic() > until:
-                raise ArchiveError(f"the member {self._address} lacks the newest transactions")
-            time.sleep(PAUSE)
-        return last
 
 
 class MemberHistory:

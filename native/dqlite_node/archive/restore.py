@@ -17,11 +17,11 @@ from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node.addresses import check_advertised
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.copy import Copy, Survey
-from dqlite_node.archive.member import SEE, MemberHistory, RemoteFiles
+from dqlite_node.archive.member import SEE, MemberHistory
 from dqlite_node.data.base import DatabaseFile, Mark
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
 from dqlite_node.data.log import encode_members
-from dqlite_node.data.log_reader import LocalFiles
+from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
 from dqlite_node.data.recovery import make_alone, own_files
 from dqlite_node.errors import ArchiveError
 

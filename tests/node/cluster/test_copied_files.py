@@ -157,10 +157,10 @@ class Scripted:
     def inspect(self, _address):
         return SimpleNamespace(entries=self._committed)
 
-    def read_file(self, _address, name, start, _end, write):
+    def read_file(self, _address, name, start, end, write):
         if part := self._files.get(name, b"")[start:]:
             write(part)
-        else:
+        if not part or start + len(part) < end:
             self._files, self._committed = self._changes.pop(name, (self._files, self._committed))
         return start + len(part)
 
@@ -209,3 +209,19 @@ def test_an_open_segment_becomes_full_after_it_was_read(copy, segment):
     _, found = copied(copy, Scripted(before, 2, {"open-1": (after, 4)}))
     assert len(found) >= 2
     assert found == entries(segment(1, 2, 3, 4))[: len(found)]
+
+
+@pytest.mark.parametrize("closed", [1, 2])
+def test_open_segments_are_closed_while_they_are_read(copy, segment, closed):
+    before = {name(1, 1): segment(1), "open-4": segment(2, 3), "open-5": segment(4), "open-6": b""}
+    after = {name(1, 1): segment(1), name(2, 3): segment(2, 3), "open-6": segment(6)}
+    after[name(4, 5) if closed == 2 else "open-5"] = segment(4, 5)
+    _, found = copied(copy, Scripted(before, 4, {"open-5": (after, 6)}))
+    assert found == entries(segment(1, 2, 3, 4, 5, 6))
+
+
+def test_a_list_misses_the_segment_that_is_being_closed(copy, segment):
+    before = {name(1, 1): segment(1), "open-5": segment(4)}
+    after = {**before, name(2, 3): segment(2, 3)}
+    _, found = copied(copy, Scripted(before, 4, {"open-5": (after, 4)}))
+    assert found == entries(segment(1, 2, 3, 4))
