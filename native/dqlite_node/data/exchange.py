@@ -12,7 +12,7 @@ from pathlib import Path
 from dqlite_dbapi.core.durable import clear_flag, sync, sync_tree, write_file
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import log_files
-from dqlite_node.data.log import METADATA, closed_segments, read_segment
+from dqlite_node.data.log import METADATA, closed_segments, open_segments, read_segment
 from dqlite_node.data.log_reader import HISTORY
 
 _NEXT = "next"
@@ -27,7 +27,7 @@ def exchange(directory: Path, copy: Path, committed: int) -> bool:
     """
     if Base(directory).last_entry > min(committed, Base(copy).last_entry):
         return False
-    for path in copy.glob("open-*"):  # nothing tells which entries these have
+    for path in open_segments(copy):  # nothing tells which entries these have
         path.unlink()
     (copy / _OLD_IS_THERE).touch()
     sync_tree(copy)
