@@ -12,7 +12,7 @@ run := $(VENV)/bin/python
 spread := --numprocesses 3 --dist worksteal
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test programs browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages
+.PHONY: help demo test programs browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages
 
 help: ## this list
 	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' Makefile
@@ -20,31 +20,31 @@ help: ## this list
 demo: ready-demo ## a cluster that loses its leader (KEEP=1: keep it running)
 	@$(run) -m dqlite_node demo $(if $(KEEP),--keep)
 
-test: ready-test ## the tests, against real clusters
-	@$(run) -m pytest $(or $(ARGS),-m "not programs" $(spread))
+test: ready-test-core ## the tests, against real clusters
+	@$(run) -m pytest -m "not programs" $(or $(ARGS),$(spread))
 
-programs: ready-test ## tests of installs, services and whole programs (not part of test)
+programs: ready-test ## tests of installs, services, whole programs and large libraries (not part of test)
 	@$(run) -m pytest $(or $(ARGS),-m programs $(spread))
 
-browser: ready-test ready-browser ## the status page in a headless Chromium, which is installed if need be
+browser: ready-test-core ready-browser ## the status page in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 
-faults: ready-test ready-outages ## long trials on clusters that lose and freeze members (not part of test)
+faults: ready-test-core ready-outages ## long trials on clusters that lose and freeze members (not part of test)
 	@$(run) -m pytest $(if $(findstring tests/,$(ARGS)),,tests/faults) -s -p no:randomly $(ARGS)
 
-outages: ready-test ready-outages ## kills between any two file operations, and power cuts (ARGS=--quick: a minute)
+outages: ready-test-core ready-outages ## kills between any two file operations, and power cuts (ARGS=--quick: a minute)
 	@$(run) -m tests.faults.outages $(ARGS)
 
-matrix: ready-test ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
+matrix: ready-test-core ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
 	@$(run) -m tests.faults.matrix $(ARGS)
 
-slice: ready-test ## minutes of the matrix: each fault once, each workload several times
+slice: ready-test-core ## minutes of the matrix: each fault once, each workload several times
 	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
 
-upgrade: ready-test ## members that another program hosts are replaced by ours, one by one
+upgrade: ready-test-core ## members that another program hosts are replaced by ours, one by one
 	@$(run) -m pytest tests/faults/test_rolling.py -k replaced -s $(ARGS)
 
-hazards: ready-test ## what members defend themselves against (not part of test)
+hazards: ready-test-core ## what members defend themselves against (not part of test)
 	@$(run) -m pytest tests/member $(or $(ARGS),$(spread))
 
 suites: ready-test ## test suites that others wrote, on a live member and beside SQLite (an hour)
@@ -65,7 +65,7 @@ sanitize: ready-test ## the C parts under the sanitizers for addresses, undefine
 fuzz: ready-fuzz ## decoders, gate, options, classifier and members, MINUTES=10 each (ARGS=rows: one of them)
 	@$(run) -m tests.fuzz.run --minutes $(or $(MINUTES),10) $(ARGS)
 
-soak: ready-test ## MINUTES=30 of churn: memory, descriptors, threads and latency must stay flat
+soak: ready-test-core ## MINUTES=30 of churn: memory, descriptors, threads and latency must stay flat
 	@$(run) -m tests.soak.run --minutes $(or $(MINUTES),30) $(ARGS)
 
 audit: ready-dev ## known vulnerabilities in what is installed here (asks the network)
@@ -105,6 +105,9 @@ ready-environment:
 ready-demo:
 	@sh .ci/bootstrap.sh demo
 
+ready-test-core:
+	@sh .ci/bootstrap.sh test-core
+
 ready-test:
 	@sh .ci/bootstrap.sh test
 
@@ -114,7 +117,7 @@ ready-dev:
 ready-fuzz:
 	@sh .ci/bootstrap.sh fuzz
 
-ready-site: ready-test
+ready-site: ready-test-core
 	@sh .ci/bootstrap.sh site
 
 ready-browser:

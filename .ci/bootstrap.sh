@@ -1,5 +1,5 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test|dev|fuzz|site|environment|browser|outages
+# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|site|environment|browser|outages
 # Makes what `make` needs: Debian packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
@@ -115,8 +115,14 @@ make_venv
 [ "$extra" != environment ] || exit 0
 sh .ci/engine.sh
 say "pip install --editable .[$extra]"
-"$venv/bin/python" -m pip install --no-input --disable-pip-version-check \
+"$venv/bin/python" -m pip install --no-input --disable-pip-version-check --no-compile \
     --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}"
+# pip would compile on one processor. Like pip, ignore the files of a package that do not compile.
+"$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" 2>/dev/null || :
 echo "${SQLALCHEMY:-}" >"$venv/.sqlalchemy"
-[ "$extra" = demo ] || touch "$venv/.ready-test" # the others contain it
-touch "$venv/.ready-demo" "$stamp"
+# An extra also makes those ready that it contains.
+case $extra in
+test-core) touch "$venv/.ready-demo" ;;
+test | dev | fuzz) touch "$venv/.ready-demo" "$venv/.ready-test-core" "$venv/.ready-test" ;;
+esac
+touch "$stamp"

@@ -10,9 +10,10 @@ import pytest
 from dqlite_dbapi import OperationalError
 from tests.support.components import need
 
-pytestmark = pytest.mark.filterwarnings(
-    "ignore:pandas only supports SQLAlchemy connectable:UserWarning"
-)
+pytestmark = [
+    pytest.mark.programs,
+    pytest.mark.filterwarnings("ignore:pandas only supports SQLAlchemy connectable:UserWarning"),
+]
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ from decimal import Decimal
 
 import pytest
 import sqlite_vec
-from django.db.backends.sqlite3 import _functions
 
 from dqlite_dbapi import sqlite3
 from dqlite_dbapi.drop_in.cluster import ClusterConnection
 from dqlite_node import LocalCluster
+from tests.support.components import need
 
 ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
 
@@ -204,14 +204,16 @@ def test_a_function_that_members_lack(connection):
         connection.create_function("title", 1, lambda value: value)
     with pytest.raises(standard.NotSupportedError, match="--functions turned=json:loads"):
         connection.create_collation("turned", json.loads)
-    with pytest.raises(standard.NotSupportedError, match="--functions django"):
-        connection.create_function("django_date_extract", 2, _functions._sqlite_datetime_extract)
     connection.create_function("title", 1, None)
 
 
-def test_djangos_regexp_is_that_of_the_members(open_one):
+@pytest.mark.programs
+def test_members_have_djangos_regexp_and_lack_its_other_functions(connection, open_one):
+    functions = need("django.db.backends.sqlite3._functions", "'Django>=5.2'")
+    with pytest.raises(standard.NotSupportedError, match="--functions django"):
+        connection.create_function("django_date_extract", 2, functions._sqlite_datetime_extract)
     typed = open_one(detect_types=sqlite3.PARSE_DECLTYPES)
-    typed.create_function("regexp", 2, _functions._sqlite_regexp, deterministic=True)
+    typed.create_function("regexp", 2, functions._sqlite_regexp, deterministic=True)
 
 
 def test_sqlites_own_function_is_not_replaced_in_silence(connection):

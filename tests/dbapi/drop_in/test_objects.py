@@ -67,6 +67,7 @@ def test_install_replaces_later_imports():
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.programs
 def test_type_checkers_see_sqlite3(tmp_path):
     program = tmp_path / "program.py"
     program.write_text(

@@ -11,6 +11,8 @@ import pytest
 
 from dqlite_node import LocalCluster
 
+pytestmark = pytest.mark.programs
+
 PROGRAM = Path(__file__).with_name("green_program.py")
 LIBRARIES = ["gevent", "eventlet"]
 

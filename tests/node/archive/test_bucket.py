@@ -11,7 +11,6 @@ from types import SimpleNamespace
 from typing import ClassVar
 
 import pytest
-from moto.server import ThreadedMotoServer
 from obstore.exceptions import GenericError
 
 from dqlite_dbapi import connect
@@ -22,6 +21,7 @@ from dqlite_node.archive.bucket import Bucket
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import begin, check_chain, insert, last_number, numbers
+from tests.support.components import need
 
 KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "us-east-1"}
 
@@ -29,7 +29,8 @@ KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REG
 @pytest.fixture
 def bucket(monkeypatch):
     """The address of an empty bucket; members find its server by the environment."""
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    moto = need("moto.server", "'moto[server]>=5.1'")
+    server = moto.ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()
     host, port = server.get_host_and_port()
     for name, value in {**KEYS, "AWS_ENDPOINT_URL": f"http://{host}:{port}"}.items():
@@ -41,6 +42,7 @@ def bucket(monkeypatch):
     server.stop()
 
 
+@pytest.mark.programs
 def test_names_are_created_once(bucket):
     store = Bucket(bucket)
     assert store.create("a/2", b"first")
@@ -56,6 +58,7 @@ def test_names_are_created_once(bucket):
     assert store.names("a/") == ["a/2"]
 
 
+@pytest.mark.programs
 def test_missing_keys_are_named(bucket, monkeypatch):
     """Without keys, the store's client asks for those of a cloud's machine."""
 
@@ -110,6 +113,7 @@ def test_a_large_content_on_a_slow_line(monkeypatch):
         server.shutdown()
 
 
+@pytest.mark.programs
 def test_a_cluster_in_a_bucket(bucket, tmp_path, eventually):
     """Another member takes over, and each moment can be restored."""
     with LocalCluster(3, archive=bucket) as cluster:
@@ -124,6 +128,7 @@ def test_a_cluster_in_a_bucket(bucket, tmp_path, eventually):
     assert Archive(bucket).check() > 0
 
 
+@pytest.mark.programs
 def test_a_bucket_that_does_not_exist(bucket, eventually):
     """It is a warning, and the cluster works."""
     with pytest.raises(ArchiveError, match="NoSuchBucket"):
