@@ -1,15 +1,20 @@
-"""pandas reads and writes through a URL, an engine and a connection inside a transaction."""
+"""pandas reads and writes through SQLAlchemy, and through its code for `sqlite3` connections."""
 
 from __future__ import annotations
 
 import datetime
+import sqlite3
+from contextlib import closing
 
 import pytest
 import sqlalchemy as sa
 
+from dqlite_dbapi import OperationalError, connect
 from tests.support.components import need
 
 pytestmark = pytest.mark.programs
+
+MODES = [("append", 6), ("replace", 3), ("delete_rows", 3)]
 
 
 @pytest.fixture
@@ -80,13 +85,17 @@ def test_chunks(pandas, made_engine):
         assert sa.inspect(connection).get_indexes("numbers")[0]["column_names"] == ["i"]
 
 
-@pytest.mark.parametrize(("mode", "count"), [("append", 6), ("replace", 3)])
-def test_a_table_that_exists(pandas, frame, made_engine, mode, count):
-    frame.to_sql("frames", made_engine, index=False)
+def check_a_table_that_exists(pandas, frame, target, mode, count):
+    frame.to_sql("frames", target, index=False)
     with pytest.raises(ValueError, match="exists"):
-        frame.to_sql("frames", made_engine)
-    frame.to_sql("frames", made_engine, index=False, if_exists=mode)
-    assert len(pandas.read_sql_table("frames", made_engine)) == count
+        frame.to_sql("frames", target)
+    frame.to_sql("frames", target, index=False, if_exists=mode)
+    assert len(pandas.read_sql("SELECT * FROM frames", target)) == count
+
+
+@pytest.mark.parametrize(("mode", "count"), MODES)
+def test_a_table_that_exists(pandas, frame, made_engine, mode, count):
+    check_a_table_that_exists(pandas, frame, made_engine, mode, count)
 
 
 def test_in_a_transaction_of_the_caller(pandas, frame, made_engine):
@@ -114,3 +123,72 @@ def test_statements_parameters_and_types(pandas, frame, made_engine):
     assert pandas.read_sql(text, made_engine, params={"n": 1}, parse_dates=["at"])["at"][0] == (
         pandas.Timestamp("2026-11-24 10:00")
     )
+
+
+@pytest.fixture
+def connection(single, database):
+    with closing(connect(single.addresses, database)) as connection:
+        yield connection
+
+
+@pytest.fixture
+def theirs():
+    with closing(sqlite3.connect(":memory:")) as connection:
+        yield connection
+
+
+@pytest.mark.filterwarnings("ignore:pandas only supports SQLAlchemy connectable:UserWarning")
+class TestWithoutSqlalchemy:
+    def test_a_frame_goes_and_comes_as_with_sqlite3(self, pandas, frame, connection, theirs):
+        found = []
+        for each in (connection, theirs):
+            assert frame.to_sql("frames", each, index=False) == 3
+            found.append(pandas.read_sql_query("SELECT * FROM frames", each, parse_dates=["at"]))
+        pandas.testing.assert_frame_equal(*found)
+        assert list(found[0]["at"])[:2] == list(frame["at"])[:2]
+        assert connection.execute("SELECT sql FROM sqlite_schema").fetchone() == (
+            theirs.execute("SELECT sql FROM sqlite_schema").fetchone()
+        )
+
+    def test_chunks(self, pandas, connection):
+        frame = pandas.DataFrame({"n": range(1000)})
+        assert frame.to_sql("numbers", connection, index=False, chunksize=300) == 1000
+        chunks = list(pandas.read_sql_query("SELECT n FROM numbers", connection, chunksize=400))
+        assert [len(chunk) for chunk in chunks] == [400, 400, 200]
+        assert pandas.concat(chunks)["n"].sum() == 499500
+
+    @pytest.mark.parametrize(("mode", "count"), MODES)
+    def test_a_table_that_exists(self, pandas, frame, connection, mode, count):
+        check_a_table_that_exists(pandas, frame, connection, mode, count)
+
+    def test_others_see_the_frame(self, frame, connection, single, database):
+        frame.to_sql("frames", connection)
+        with closing(connect(single.addresses, database)) as other:
+            assert other.execute("SELECT count(*) FROM frames").fetchone() == (3,)
+
+    def test_parameters_index_and_types(self, pandas, frame, connection):
+        frame.to_sql("frames", connection, index_label="i", method="multi")
+        found = pandas.read_sql_query(
+            "SELECT i, share FROM frames WHERE number >= ?",
+            connection,
+            params=(2,),
+            index_col="i",
+            dtype={"share": "float32"},
+        )
+        assert list(found.index) == [1, 2]
+        assert found["share"].dtype == "float32"
+
+    def test_an_empty_result_keeps_its_columns(self, pandas, frame, connection):
+        frame.to_sql("frames", connection, index=False)
+        found = pandas.read_sql_query("SELECT * FROM frames WHERE 0", connection)
+        assert list(found.columns) == list(frame.columns)
+
+    def test_pandas_own_scalars_as_parameters(self, pandas, connection):
+        row = connection.execute("SELECT ?, ?", (pandas.Timestamp("2026-11-24 10:00"), pandas.NaT))
+        assert row.fetchone() == ("2026-11-24 10:00:00", None)
+
+    def test_errors_are_as_with_sqlite3(self, pandas, connection):
+        with pytest.raises(pandas.errors.DatabaseError, match="syntax error") as caught:
+            pandas.read_sql_query("SELECT * FROM nothing", connection)
+        assert isinstance(caught.value.__cause__, OperationalError)
+        assert len(pandas.read_sql_query("SELECT 1", connection)) == 1

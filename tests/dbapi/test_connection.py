@@ -12,6 +12,7 @@ import threading
 import time
 import weakref
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -87,8 +88,8 @@ def test_schema_changes_are_part_of_the_transaction(connection, table):
 
 
 def test_commit_and_rollback_without_a_transaction_do_nothing(connection):
-    connection.commit()
-    connection.rollback()
+    for end in (connection.commit, connection.rollback) * 2:
+        assert end() is None
     assert not connection.in_transaction
 
 
@@ -155,6 +156,7 @@ def test_switching_autocommit_on_commits(connect, connection, table):
     connection.execute("INSERT INTO t VALUES (4, 'four')")
     connection.autocommit = True
     assert connection.autocommit
+    assert not connection.in_transaction
     assert ids(connect()) == [1, 2, 3, 4]
 
 
@@ -163,6 +165,10 @@ def test_context_manager_commits_or_rolls_back(connect, connection, table):
         connection.execute("INSERT INTO t VALUES (4, 'four')")
     with pytest.raises(OperationalError), connection:
         connection.execute("INSERT INTO t SELECT 5, 'five' FROM t UNION SELECT 6, no FROM nothing")
+    connection.execute("INSERT INTO t VALUES (5, 'five')")
+    with pytest.raises(ZeroDivisionError), connection:
+        raise ZeroDivisionError
+    assert not connection.in_transaction
     assert ids(connect()) == [1, 2, 3, 4]
 
 
@@ -368,12 +374,16 @@ def test_a_large_temporary_table(connection):
     assert connection.execute("SELECT count(*) FROM big").fetchone() == (25,)
 
 
-def test_closed_connections_refuse(connect):
-    connection = connect()
-    cursor = connection.cursor()
+def test_closed_connections_refuse(connection):
+    cursor = connection.execute("SELECT 1")
     connection.close()
     connection.close()
-    calls = (connection.cursor, connection.commit, lambda: cursor.execute("SELECT 1"))
+    calls = [connection.cursor, connection.commit, connection.rollback]
+    calls += [cursor.fetchone, cursor.fetchmany, cursor.fetchall]
+    calls.append(partial(connection.__exit__, None, None, None))
+    for each in (connection, cursor):
+        calls += [partial(each.execute, "SELECT 1"), partial(each.executescript, "SELECT 1")]
+        calls.append(partial(each.executemany, "DELETE FROM t", [()]))
     for call in calls:
         with pytest.raises(ProgrammingError) as caught:
             call()
@@ -387,13 +397,6 @@ def test_closing_rolls_back(connect, connection, table):
     connection.execute("INSERT INTO t VALUES (4, 'four')")
     connection.commit()
     assert ids(connection) == [1, 2, 3, 4]
-
-
-def test_exceptions_are_attributes(connection):
-    assert connection.Error is dqlite_dbapi.Error
-    assert issubclass(connection.IntegrityError, connection.DatabaseError)
-    with pytest.raises(connection.OperationalError):
-        connection.execute("SELECT * FROM nothing")
 
 
 def test_operational_errors_carry_what_happened(connection):

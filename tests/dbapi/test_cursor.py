@@ -74,19 +74,12 @@ def test_every_way_to_fetch_gives_all_rows(connection, count, way):
     elif way == "one":
         rows = list(iter(cursor.fetchone, None))
     elif way == "many":
-        rows = [row for part in iter(lambda: cursor.fetchmany(700), []) for row in part]
+        rows = [row for part in iter(lambda: cursor.fetchmany(size=700), []) for row in part]
     else:
         rows = list(cursor)
     assert rows == [(i, f"row {i}") for i in range(1, count + 1)]
     assert cursor.fetchone() is None
     assert cursor.fetchmany(3) == cursor.fetchall() == []
-
-
-def test_fetchmany_uses_arraysize(connection, table):
-    cursor = connection.execute("SELECT id FROM t")
-    assert cursor.fetchmany() == [(1,)]
-    cursor.arraysize = 5
-    assert cursor.fetchmany() == [(2,), (3,)]
 
 
 ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n"
@@ -204,6 +197,8 @@ def test_description(connection, table):
     assert [column[0] for column in cursor.description] == ["id", "v", "1 + 1"]
     assert all(len(column) == 7 for column in cursor.description)
     assert cursor.execute("DELETE FROM t").description is None
+    assert cursor.execute("SELECT 1").description is not None
+    assert cursor.execute("CREATE TABLE u (a)").description is None
 
 
 @pytest.mark.parametrize(
@@ -218,6 +213,7 @@ def test_description(connection, table):
         ("DELETE FROM t WHERE id = 99", 0, None),
         ("CREATE TABLE u (a)", -1, None),
         ("SELECT * FROM t", -1, None),
+        ("SELECT * FROM t WHERE 0", -1, None),
         ("PRAGMA user_version = 4", -1, None),
     ],
 )
@@ -236,8 +232,9 @@ def test_executemany(connection, table):
     cursor = connection.cursor()
     cursor.executemany("INSERT INTO t VALUES (:id, :v)", ({"id": n, "v": n} for n in range(10, 60)))
     assert cursor.rowcount == 50
-    cursor.executemany("UPDATE t SET value = ? WHERE id = ?", [("a", 1), ("b", 2), ("c", 99)])
+    cursor.executemany("UPDATE t SET value = ? WHERE id = ?", [("a", 1), ["b", 2], ["c", 99]])
     assert cursor.rowcount == 2
+    assert cursor.execute("SELECT value FROM t WHERE id < 3").fetchall() == [("a",), ("b",)]
     cursor.executemany("DELETE FROM t WHERE id = ?", [])
     assert cursor.rowcount == 0
 
@@ -250,10 +247,12 @@ def test_executemany_keeps_the_rows_before_the_failing_one(connection, table):
     assert ids == [10, 11]
 
 
-@pytest.mark.parametrize("sql", [None, b"SELECT 1"])
+@pytest.mark.parametrize("sql", [None, 42, b"SELECT 1"])
 def test_sql_that_is_no_text_is_a_clear_error(connection, sql):
     with pytest.raises(TypeError, match=f"must be a str, not {type(sql).__name__}"):
         connection.execute(sql)
+    with pytest.raises(TypeError):
+        connection.cursor().executescript(sql)
 
 
 @pytest.mark.parametrize("sql", ["SELECT ?", "CREATE TABLE x (a)"])
@@ -277,6 +276,8 @@ def test_parameter_styles(connection, sql, params):
     [
         ("SELEC 1", (), OperationalError),
         ("SELECT * FROM nothing", (), OperationalError),
+        ("SELECT * FROM", (), OperationalError),
+        ("SELECT asdf", (), OperationalError),
         ("SELECT abs(-9223372036854775808)", (), OperationalError),
         ("SELECT ?", (), ProgrammingError),
         ("SELECT ?", (1, 2), ProgrammingError),
@@ -315,8 +316,14 @@ def test_constraints(connection, sql, name):
         connection.execute(sql)
     assert caught.value.name == caught.value.sqlite_errorname == name
     assert caught.value.sqlite_errorcode == caught.value.code
+    assert caught.value.code & 0xFF == 19
     assert caught.value.address == connection.server.address
     assert connection.in_transaction
+
+
+def test_a_table_is_not_created_twice(connection, table):
+    with pytest.raises(OperationalError, match="already exists"):
+        connection.execute("CREATE TABLE t (a)")
 
 
 def test_names_of_columns_that_are_too_long_are_an_error(connection):
@@ -347,19 +354,27 @@ def test_a_null_in_a_date_column_is_none(connection):
     ]
 
 
-def test_closed_cursors_refuse(connection):
+def test_closed_cursors_refuse(connection, table):
     cursor = connection.execute("SELECT 1")
     cursor.close()
     cursor.close()
-    for call in (cursor.fetchone, cursor.fetchall, lambda: cursor.execute("SELECT 1")):
+    for call in (
+        cursor.fetchone,
+        cursor.fetchall,
+        lambda: cursor.execute("SELECT 1"),
+        lambda: cursor.executemany("DELETE FROM t", [()]),
+        lambda: cursor.executescript("SELECT 1"),
+    ):
         with pytest.raises(ProgrammingError):
             call()
 
 
 def test_fetching_without_a_result_is_an_error(connection, table):
-    for cursor in (connection.cursor(), connection.execute("DELETE FROM t")):
-        with pytest.raises(ProgrammingError):
-            cursor.fetchone()
+    writes = ("DELETE FROM t", "INSERT INTO t VALUES (9, 'x')", "CREATE TABLE u (a)")
+    for cursor in (connection.cursor(), *map(connection.execute, writes)):
+        for fetch in (cursor.fetchone, cursor.fetchmany, cursor.fetchall):
+            with pytest.raises(ProgrammingError):
+                fetch()
 
 
 def test_threads_share_a_connection(connection, table):

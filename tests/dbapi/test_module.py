@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import pickle
 import subprocess
 import sys
@@ -10,7 +9,6 @@ import sys
 import pytest
 
 import dqlite_dbapi
-from dqlite_dbapi.wire.constants import ValueType
 
 
 def test_globals():
@@ -44,30 +42,6 @@ def test_errors_survive_pickling(kind):
     error.token = "of a transaction"
     copy = pickle.loads(pickle.dumps(error))  # noqa: S301
     assert (type(copy), str(copy), vars(copy)) == (kind, str(error), vars(error))
-
-
-def test_constructors():
-    assert dqlite_dbapi.Date(2026, 11, 24) == datetime.date(2026, 11, 24)
-    assert dqlite_dbapi.Time(1, 2, 3) == datetime.time(1, 2, 3)
-    assert dqlite_dbapi.Timestamp(2026, 11, 24, 1, 2, 3).hour == 1
-    assert dqlite_dbapi.DateFromTicks(0) == datetime.date.fromtimestamp(0)
-    assert dqlite_dbapi.TimestampFromTicks(5).second == 5
-    assert dqlite_dbapi.TimeFromTicks(5).second == 5
-    assert bytes(dqlite_dbapi.Binary(b"ab")) == b"ab"
-
-
-@pytest.mark.parametrize(
-    ("name", "codes"),
-    [
-        ("STRING", {ValueType.TEXT}),
-        ("BINARY", {ValueType.BLOB}),
-        ("NUMBER", {ValueType.INTEGER, ValueType.FLOAT, ValueType.BOOLEAN}),
-        ("DATETIME", {ValueType.ISO8601, ValueType.UNIXTIME}),
-    ],
-)
-def test_type_objects_equal_their_codes(name, codes):
-    type_object = getattr(dqlite_dbapi, name)
-    assert {code for code in ValueType if code == type_object} == codes
 
 
 def test_an_import_loads_little():

@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import product, starmap
 
 import pytest
 
@@ -24,6 +25,7 @@ from dqlite_dbapi.rowfactory import (
 )
 
 MADE_BY_MAKER = "maker"
+TEXT = "Österreich"
 
 
 @pytest.fixture
@@ -50,8 +52,10 @@ def fetch(request, library):
 class TestRow:
     def test_by_index_and_slice(self, fetch):
         row = fetch("SELECT 1 AS a, 2 AS b, 3 AS c")
-        assert [row[0], row[-1], row[1]] == [1, 3, 2]
-        assert [row[:2], row[::-1], row[5:], row[-2:-1]] == [(1, 2), (3, 2, 1), (), (2,)]
+        assert [row[0], row[-1], row[1], row[-3], row[True]] == [1, 3, 2, 1, 2]
+        ends = [None, *range(-2, 6)]
+        for part in starmap(slice, product(ends, ends, [None, 2, -1, -2])):
+            assert row[part] == (1, 2, 3)[part]
 
     def test_by_name_in_any_case(self, fetch):
         row = fetch("SELECT 1 AS a_1, 2 AS B, 3 AS 'ÿ'")
@@ -60,15 +64,22 @@ class TestRow:
     def test_the_first_of_equal_names_is_meant(self, fetch):
         assert fetch("SELECT 1 AS a, 2 AS A, 3 AS a")["a"] == 1
 
-    @pytest.mark.parametrize("key", ["c", "a ", "a\x11", "b1", "", "Ÿ", 2, -3, 2**100, 1.0, None])
+    @pytest.mark.parametrize(
+        "key",
+        [
+            *("c", "a ", "a\x11", "b1", "", "Ÿ", "ß", "a_\x11", "a\x7f1"),
+            *(3, -4, 2**100, 2**1000, 1.0, 1j, None),
+        ],
+    )
     def test_other_keys_are_index_errors(self, fetch, key):
         with pytest.raises(IndexError):
-            fetch("SELECT 1 AS a, 2 AS 'ÿ'")[key]
+            fetch("SELECT 1 AS a, 2 AS 'ÿ', 3 AS a_1")[key]
 
     def test_as_a_sequence(self, fetch):
         row = fetch("SELECT 1 AS a, 'x' AS b, NULL AS c")
         assert isinstance(row, Sequence)
         assert (len(row), tuple(row), list(reversed(row))) == (3, (1, "x", None), [None, "x", 1])
+        assert list(row) == list(row) == [1, "x", None]
         assert "x" in row
         assert "a" not in row
         assert row.keys() == ["a", "b", "c"]
@@ -78,9 +89,11 @@ class TestRow:
         row, same = fetch("SELECT 1 AS a, 2 AS b"), fetch("SELECT 1 AS a, 2 AS b")
         assert row == same
         assert hash(row) == hash(same)
-        assert row != fetch("SELECT 1 AS a, 3 AS b")
-        assert row != fetch("SELECT 1 AS a, 2 AS c")
-        assert row != (1, 2)
+        others = ("1 AS a, 3 AS b", "1 AS a, 2 AS c", "1 AS b, 2 AS a", "2 AS b, 1 AS a")
+        for other in (*(fetch(f"SELECT {each}") for each in others), (1, 2), object()):
+            assert (row == other, row != other) == (False, True)
+        for compare in (row.__lt__, row.__le__, row.__gt__, row.__ge__):
+            assert compare(same) is NotImplemented
         with pytest.raises(TypeError):
             _ = row < same
 
@@ -256,14 +269,18 @@ def test_dataclass_row_takes_dataclasses(wrong):
 
 
 @pytest.mark.parametrize(
-    ("factory", "row"), [*FACTORIES[:-1], (sqlite3.Row, Row.maker(("x", "y"))((1, 2)))]
+    ("factory", "row"),
+    [*FACTORIES[:-1], (None, (1, 2)), (sqlite3.Row, Row.maker(("x", "y"))((1, 2)))],
 )
-def test_a_connection_s_factory(connect, factory, row):
-    connection = connect(row_factory=factory)
-    assert connection.execute(QUERY).fetchone() == row
-    cursor = connection.execute(f"{QUERY} UNION ALL SELECT 1, 2")
-    assert [*cursor.fetchmany(1), *cursor.fetchall()] == [row, row]
-    assert list(connection.execute(QUERY)) == [row]
+def test_a_factory_as_an_option_or_an_attribute(connect, factory, row):
+    connection = connect()
+    own = connection.cursor()
+    own.row_factory = connection.row_factory = factory
+    for owner in (connect(row_factory=factory), connection, own):
+        assert owner.execute(QUERY).fetchone() == row
+        cursor = owner.execute(f"{QUERY} UNION ALL SELECT 1, 2")
+        assert [*cursor.fetchmany(1), *cursor.fetchall()] == [row, row]
+        assert list(owner.execute(QUERY)) == [row]
 
 
 def test_a_factory_can_be_set_later(connection):
@@ -294,3 +311,37 @@ def test_a_class_that_does_not_fit_leaves_the_connection_usable(connect):
     with pytest.raises(ProgrammingError):
         connection.execute("SELECT 1 AS z").fetchall()
     assert connection.execute(QUERY).fetchone() == Point(1, 2)
+
+
+def test_a_cursor_keeps_the_factory_it_was_made_with(connection):
+    old = connection.cursor()
+    connection.row_factory = dict_row
+    assert old.execute("SELECT 1").fetchone() == (1,)
+    assert connection.execute("SELECT 1 AS a").fetchone() == {"a": 1}
+
+
+def test_a_factory_that_fails(connection):
+    connection.row_factory = lambda cursor, row: 1 // 0
+    cursor = connection.execute("SELECT 1")
+    with pytest.raises(ZeroDivisionError):
+        cursor.fetchone()
+    connection.row_factory = None
+    assert connection.execute("SELECT 1").fetchone() == (1,)
+
+
+@pytest.mark.parametrize(
+    ("factory", "expected"),
+    [
+        (str, TEXT),
+        (bytes, TEXT.encode()),
+        (bytearray, bytearray(TEXT.encode())),
+        (lambda data: data, TEXT.encode()),
+        (lambda data: str(data, "ascii", "ignore"), "sterreich"),
+    ],
+)
+def test_text_factory(connection, factory, expected):
+    assert connection.text_factory is str
+    connection.text_factory = factory
+    (text, blob, number, null) = connection.execute("SELECT ?, x'00', 1, NULL", (TEXT,)).fetchone()
+    assert (text, type(text)) == (expected, type(expected))
+    assert (blob, number, null) == (b"\0", 1, None)

@@ -35,7 +35,7 @@ def count(connection):
 def test_a_script_runs_statement_by_statement(connection, table):
     connection.executescript(
         """-- a comment; with a semicolon
-        CREATE TABLE u (a); INSERT INTO u VALUES ('x;y');
+        /* another */ CREATE TABLE u (a); INSERT INTO u VALUES ('x;y');
         CREATE TRIGGER g AFTER INSERT ON u BEGIN DELETE FROM t; SELECT 1; END;
         INSERT INTO u VALUES (2); SELECT * FROM u"""
     )
@@ -64,11 +64,13 @@ def test_isolation_level_none_is_autocommit(connect, connection, table):
     connection.execute("DELETE FROM t WHERE id = 1")
     connection.isolation_level = None
     assert (connection.isolation_level, connection.autocommit) == (None, True)
+    assert count(connect()) == 2
     connection.execute("DELETE FROM t WHERE id = 2")
     assert count(connect()) == 1
     connection.isolation_level = "IMMEDIATE"
     connection.execute("DELETE FROM t WHERE id = 3")
     assert (connection.in_transaction, connection.autocommit) == (True, False)
+    assert count(connect()) == 1
 
 
 @pytest.mark.parametrize(
@@ -113,24 +115,16 @@ def test_description_tells_types(connection):
     assert [column[:2] for column in empty] == [("1", None)]
 
 
-def test_rownumber(connection):
-    cursor = connection.cursor()
-    assert cursor.rownumber is None
-    cursor.execute(SERIES.format(9))
-    assert cursor.fetchmany(3) == [(0,), (1,), (2,)]
-    assert cursor.rownumber == 3
-
-
 # -- watching
 
 
 def test_statements_are_traced(connection, table):
     seen = []
     connection.set_trace_callback(seen.append)
-    connection.execute("SELECT ? AS x", (1,))
+    connection.execute("SELECT ? AS öä€", (1,))
     connection.set_trace_callback(None)
     connection.execute("SELECT 2")
-    assert seen == ["SELECT ? AS x"]
+    assert seen == ["SELECT ? AS öä€"]
 
 
 def test_slow_statements_are_logged_without_their_values(connect, caplog):

@@ -28,6 +28,11 @@ class Conforming:
         return "1;2" if protocol is PrepareProtocol else None
 
 
+class ConformingToSqlite3:
+    def __conform__(self, protocol):
+        return "1|2" if protocol is sqlite3.PrepareProtocol else None
+
+
 class Level(enum.IntEnum):
     HIGH = 3
 
@@ -108,6 +113,7 @@ def test_nan_is_null(connection):
         (types.Time(1, 2, 3), ("01:02:03", "text")),
         (types.Timestamp(2026, 11, 24, 1, 2, 3), ("2026-11-24 01:02:03", "text")),
         (Conforming(), ("1;2", "text")),
+        (ConformingToSqlite3(), ("1|2", "text")),
         (b"", (b"", "blob")),
         ("", ("", "text")),
     ],

@@ -1,28 +1,7 @@
-"""Ports of CPython's tests of `sqlite3`, and the table that they share.
+"""The published suite for PEP 249, ports of CPython's tests of `sqlite3`, and their table.
 
-Of test_dbapi:
-- ModuleTests, ConstructorTests, without constants, `complete_statement` and deprecations;
-- ConnectionTests, without limits, config, re-initialisation and positional arguments;
-- CursorTests, without `fetchone` before a statement, limits, VACUUM and cursor factories;
-- ThreadTests, reversed: threads may share a connection;
-- ExtensionTests, ClosedConTests, ClosedCurTests, without functions and the limit of a script;
-- SqliteOnConflictTests;
-- MultiprocessTests, with a deferred constraint, because here COMMIT does not wait for readers.
-
-Of test_types: SqliteTypeTests (NUL and too large values are `DataError`), DeclTypesTests and
-DateTimeTests for dates and booleans, ColNamesTests, BinaryConverterTests,
-CommonTableExpressionTests, and ObjectAdaptationTests for `register_adapter` of a connection.
-
-Of test_factory: RowFactoryTests (`Row` replaces `sqlite3.Row`), TextFactoryTests.
-
-Of test_transactions: all. DDL runs without BEGIN only under legacy control. With
-`autocommit=False`, BEGIN is sent before the next write, not right after COMMIT.
-
-Not ported, because dqlite has no such thing: UninitialisedConnectionTests, SerializeTests,
-BlobTests, OpenTests, the factories of connections and cursors, and text with NUL.
-
-dbapi-compliance runs unchanged, except for two checks: a second `close()` must fail, and a result
-without rows must have type codes.
+A port is here only if no other test in tests/dbapi checks the same. CPython's own tests run in
+`make suites`, and docs/reference/differences-from-sqlite3.md says where the driver differs.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What CPython's tests of `sqlite3` (test_dbapi, test_regression) ask that dqlite can answer.
 
-conftest.py lists all, and docs/reference/differences-from-sqlite3.md has the reasons.
+docs/reference/differences-from-sqlite3.md says where the driver differs.
 """
 
 from __future__ import annotations
@@ -12,32 +12,10 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi import (
-    IntegrityError,
     OperationalError,
-    ProgrammingError,
 )
 
 # -- connection
-
-
-def test_a_result_dies_with_its_connection(connection, people):
-    cursor = connection.execute("SELECT 1")
-    connection.close()
-    for call in (
-        cursor.fetchall,
-        lambda: cursor.executescript("SELECT 1"),
-        lambda: connection.execute("SELECT 1"),
-        lambda: connection.executemany("DELETE FROM people", [()]),
-        lambda: connection.executescript("SELECT 1"),
-        lambda: connection.__exit__(None, None, None),
-    ):
-        with pytest.raises(ProgrammingError):
-            call()
-
-
-def test_closing_twice_is_fine(connection):
-    connection.close()
-    connection.close()
 
 
 @pytest.mark.parametrize("name", ["in_transaction", "total_changes"])
@@ -46,17 +24,6 @@ def test_attributes_that_only_tell(connection, name):
         setattr(connection, name, 1)
     with pytest.raises(AttributeError):
         del connection.isolation_level
-
-
-def test_in_transaction(connection, people):
-    connection.commit()
-    assert connection.in_transaction is False
-    connection.execute("INSERT INTO people (name) VALUES ('a')")
-    connection.execute("SELECT name FROM people").fetchone()
-    assert connection.in_transaction is True
-    connection.commit()
-    connection.execute("SELECT name FROM people").fetchone()
-    assert connection.in_transaction is False
 
 
 def test_many_abandoned_cursors(connection):
@@ -83,21 +50,6 @@ def test_isolation_levels(connect, level):
     connection = connect()
     connection.isolation_level = level and level.capitalize()
     assert connection.isolation_level == level
-
-
-@pytest.mark.parametrize(
-    ("sql", "name"),
-    [
-        ("INSERT INTO c VALUES (-1)", "SQLITE_CONSTRAINT_CHECK"),
-        ("INSERT INTO c VALUES (NULL)", "SQLITE_CONSTRAINT_NOTNULL"),
-    ],
-)
-def test_extended_error_codes(connection, sql, name):
-    connection.execute("CREATE TABLE c (t INTEGER NOT NULL CHECK (t > 0))")
-    with pytest.raises(IntegrityError) as caught:
-        connection.execute(sql)
-    assert caught.value.sqlite_errorname == name
-    assert caught.value.sqlite_errorcode & 0xFF == 19
 
 
 def test_threads_may_share(connection, people):
@@ -149,22 +101,7 @@ def test_a_table_may_go_while_its_rows_are_read(connection, cursor):
     assert cursor.fetchall() == [(1,)]
 
 
-def test_fetchmany_by_keyword(cursor):
-    cursor.execute("SELECT name FROM people")
-    assert cursor.fetchmany(size=100) == [("foo",)]
-    assert cursor.fetchmany(size=100) == []
-
-
-def test_an_empty_blob_is_empty_bytes(connection):
-    assert connection.execute("SELECT x''").fetchone() == (b"",)
-
-
 # -- scripts
-
-
-def test_a_script_with_comments(cursor):
-    cursor.executescript("-- bla\n/* a comment */ CREATE TABLE a (i); INSERT INTO a VALUES (5);")
-    assert cursor.execute("SELECT i FROM a").fetchone() == (5,)
 
 
 @pytest.mark.parametrize(
@@ -186,14 +123,6 @@ def test_a_script_commits_an_open_transaction(connection):
     assert connection.in_transaction
     connection.executescript("SELECT 1")
     assert not connection.in_transaction
-
-
-@pytest.mark.parametrize("name", ["execute", "executemany", "executescript"])
-def test_closed_cursors_run_nothing(cursor, name):
-    cursor.close()
-    arguments = ("DELETE FROM people", [()]) if name == "executemany" else ("SELECT 1",)
-    with pytest.raises(ProgrammingError):
-        getattr(cursor, name)(*arguments)
 
 
 # -- ON CONFLICT

@@ -9,7 +9,6 @@ import pytest
 from dqlite_dbapi import (
     DataError,
     IntegrityError,
-    OperationalError,
     ProgrammingError,
 )
 
@@ -19,7 +18,6 @@ from dqlite_dbapi import (
 @pytest.mark.parametrize(
     "sql",
     [
-        "SELECT 1; SELECT 2",
         "SELECT 1; // no comment in SQL",
         "SELECT 1; *not a comment",
         "SELECT 1; -*not a comment",
@@ -47,19 +45,6 @@ def test_more_than_one_statement_is_refused(cursor, sql):
 )
 def test_comments_behind_a_statement(cursor, sql):
     assert cursor.execute(sql).fetchall() == [(9,)]
-
-
-@pytest.mark.parametrize("sql", ["SELECT asdf", "SELECT * FROM", "CREATE TABLE people (a)"])
-def test_bad_sql(cursor, sql):
-    with pytest.raises(OperationalError):
-        cursor.execute(sql)
-
-
-@pytest.mark.parametrize("call", ["execute", "executescript"])
-@pytest.mark.parametrize("sql", [42, b"SELECT 1", None])
-def test_sql_must_be_text(cursor, call, sql):
-    with pytest.raises(TypeError):
-        getattr(cursor, call)(sql)
 
 
 @pytest.mark.parametrize("sql", ["\0SELECT 1", "SELECT 1\0", "SELECT '\ud8ff'"])
@@ -147,8 +132,6 @@ def test_numbered_parameters(cursor, parameters, expected):
 @pytest.mark.parametrize(
     ("sql", "parameters", "error"),
     [
-        ("?", (17, "Egon"), ProgrammingError),
-        ("?", (), ProgrammingError),
         ("?", 42, ProgrammingError),
         ("?", {1}, ProgrammingError),
         ("?", "a", ProgrammingError),
@@ -164,13 +147,6 @@ def test_wrong_parameters(cursor, sql, parameters, error):
     with pytest.raises(error):
         cursor.execute(f"SELECT {sql}", parameters)
     assert cursor.execute("SELECT 1").fetchone() == (1,)
-
-
-@pytest.mark.parametrize(("value", "column"), [(42, "id"), (2500.32, "income"), ("Hugo", "name")])
-def test_each_type_as_a_parameter(cursor, value, column):
-    cursor.execute(f"INSERT INTO people ({column}) VALUES (?)", (value,))
-    row = cursor.execute(f"SELECT {column} FROM people WHERE {column} = ?", (value,)).fetchone()
-    assert row == (value,)
 
 
 # -- executemany
@@ -192,13 +168,9 @@ class Counter:
         return (self.value,)
 
 
-@pytest.mark.parametrize(
-    ("make", "count"),
-    [(lambda: [(x,) for x in range(10)], 10), (Counter, 5), (lambda: ((x,) for x in "ab"), 2)],
-)
-def test_executemany_takes_any_iterable(cursor, make, count):
-    cursor.executemany("INSERT INTO people (income) VALUES (?)", make())
-    assert cursor.rowcount == count
+def test_executemany_takes_any_iterator(cursor):
+    cursor.executemany("INSERT INTO people (income) VALUES (?)", Counter())
+    assert cursor.rowcount == 5
 
 
 @pytest.mark.parametrize(
@@ -206,23 +178,12 @@ def test_executemany_takes_any_iterable(cursor, make, count):
     [
         (42, [(3,)], TypeError),
         ("INSERT INTO people (income) VALUES (?)", 42, TypeError),
-        ("SELECT ?", [(3,)], ProgrammingError),
         ("INSERT INTO people (income) VALUES (?)", [(3,), (3, 4)], ProgrammingError),
     ],
 )
 def test_executemany_refuses(cursor, sql, items, error):
     with pytest.raises(error):
         cursor.executemany(sql, items)
-
-
-def test_executemany_passes_an_iterable_s_own_error_on(connection, cursor):
-    def items():
-        yield (1,)
-        raise LookupError
-
-    with pytest.raises(LookupError):
-        cursor.executemany("INSERT INTO people (income) VALUES (?)", items())
-    assert connection.execute("SELECT count(*) FROM people").fetchone() == (2,)
 
 
 # -- lastrowid, rowcount

@@ -9,7 +9,6 @@ import pytest
 
 from dqlite_dbapi import (
     LEGACY_TRANSACTION_CONTROL,
-    Busy,
     IntegrityError,
     OperationalError,
 )
@@ -65,9 +64,7 @@ def test_dml_opens_a_transaction(one, two, sql, after):
     assert rows(two) == after
 
 
-@pytest.mark.parametrize(
-    "sql", ["SELECT * FROM t", "PRAGMA user_version", "EXPLAIN SELECT * FROM t"]
-)
+@pytest.mark.parametrize("sql", ["PRAGMA user_version", "EXPLAIN SELECT * FROM t"])
 def test_reading_opens_none(one, sql):
     one.execute(sql).fetchall()
     assert not one.in_transaction
@@ -82,10 +79,9 @@ def test_ddl_does_not_commit(one, two):
         rows(one, "other")
 
 
-@pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN IMMEDIATE"])
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE"])
 def test_ddl_is_rolled_back(one, begin):
-    if begin:
-        one.execute(begin)
+    one.execute(begin)
     one.execute("CREATE TABLE other (i)")
     one.rollback()
     with pytest.raises(OperationalError):
@@ -99,27 +95,6 @@ def test_a_dropped_table_and_a_pragma_inside(one):
     one.commit()
     with pytest.raises(OperationalError):
         rows(one)
-
-
-def test_switching_by_isolation_level(one, two):
-    one.execute(INSERT)
-    one.isolation_level = None
-    assert rows(two) == [1]
-    one.execute(INSERT)
-    assert rows(two) == [1, 1]
-    one.isolation_level = "DEFERRED"
-    one.execute(INSERT)
-    assert rows(two) == [1, 1]
-
-
-def test_a_second_writer_is_busy_and_needs_no_rollback(one, two):
-    one.execute(INSERT)
-    with pytest.raises(Busy):
-        two.execute(INSERT)
-    one.commit()
-    two.execute(INSERT)
-    two.commit()
-    assert rows(one) == [1, 1]
 
 
 def test_writers_in_turn_see_what_was_committed(one, two):
@@ -153,17 +128,6 @@ def test_a_rollback_repeats_no_rows(one, how):
 
 
 # -- context manager
-
-
-def test_the_context_manager(one, two):
-    with one:
-        one.execute(INSERT)
-    assert rows(two) == [1]
-    one.execute(INSERT)
-    with pytest.raises(ZeroDivisionError), one:
-        raise ZeroDivisionError
-    assert not one.in_transaction
-    assert rows(two) == [1]
 
 
 def test_the_context_manager_rolls_back_when_its_commit_fails(one, two):
@@ -204,14 +168,6 @@ def test_isolation_level_chooses_begin(one, connect, level, begin, when):
     ]
 
 
-def test_a_trace_callback_can_be_taken_away(one):
-    seen = traced(one)
-    one.execute("SELECT 'öä€'")
-    one.set_trace_callback(None)
-    one.execute("SELECT 2")
-    assert seen == ["SELECT 'öä€'"]
-
-
 # -- autocommit
 
 
@@ -239,13 +195,6 @@ def test_autocommit_on(one, connect):
     connection.commit()
     connection.rollback()
     assert seen == [INSERT]
-
-
-def test_autocommit_switched_on_commits(one, two):
-    one.execute(INSERT)
-    one.autocommit = True
-    assert not one.in_transaction
-    assert rows(two) == [1]
 
 
 def test_autocommit_switched_off_keeps_an_open_transaction(one, two):
@@ -293,12 +242,3 @@ def test_isolation_level_steers_legacy_control(legacy, two):
     legacy.execute(INSERT)
     assert (legacy.autocommit, legacy.in_transaction) == (LEGACY_TRANSACTION_CONTROL, True)
     assert rows(two) == [1]
-
-
-def test_a_savepoint_is_inside_a_transaction_otherwise(one, two):
-    one.execute("SAVEPOINT a")
-    one.execute(INSERT)
-    one.execute("RELEASE a")
-    assert one.in_transaction
-    one.rollback()
-    assert rows(two) == []

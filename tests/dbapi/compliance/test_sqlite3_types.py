@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import datetime
 import sqlite3
-import zlib
 
 import pytest
 
@@ -31,25 +30,6 @@ def one(connection, sql, *parameters):
 
 
 # -- storage classes
-
-
-@pytest.mark.parametrize(
-    ("column", "value", "expected"),
-    [
-        ("s", "Österreich", "Österreich"),
-        ("i", 42, 42),
-        ("i", 123456789123456789, 123456789123456789),
-        ("f", 3.14, 3.14),
-        ("b", memoryview(b"Guglhupf"), b"Guglhupf"),
-        ("b", bytearray(b"Guglhupf"), b"Guglhupf"),
-        ("b", b"", b""),
-        ("s", None, None),
-    ],
-)
-def test_values_come_back(connection, column, value, expected):
-    connection.execute("CREATE TABLE test (i INTEGER, s VARCHAR, f NUMBER, b BLOB)")
-    connection.execute(f"INSERT INTO test ({column}) VALUES (?)", (value,))
-    assert one(connection, f"SELECT {column} FROM test") == expected
 
 
 def test_text_in_the_statement(connection):
@@ -93,11 +73,6 @@ class Unknown:
     """Stored by nothing."""
 
 
-@pytest.mark.parametrize("protocol", [PrepareProtocol, sqlite3.PrepareProtocol])
-def test_conform(connection, protocol):
-    assert one(connection, "SELECT ?", Conforming("bla", [protocol])) == "bla"
-
-
 @pytest.mark.parametrize("parameters", [lambda x: (x,), lambda x: {"v": x}])
 @pytest.mark.parametrize(
     ("value", "error"),
@@ -120,11 +95,6 @@ def test_an_adapter_of_a_native_type(connect):
     connection.register_adapter(int, float)
     assert type(one(connection, "SELECT ?", 4)) is float
     assert type(one(other, "SELECT ?", 4)) is int
-
-
-def test_an_adapter_serves_subclasses(connection):
-    connection.register_adapter(Unknown, lambda value: "adapted")
-    assert one(connection, "SELECT ?", type("Derived", (Unknown,), {})()) == "adapted"
 
 
 def test_an_adapter_may_change_the_parameters_meanwhile(connection):
@@ -153,7 +123,6 @@ def named(connect):
     """A connection with converters by name, and a table with one row of three values."""
     connection = connect(detect_types=PARSE_COLNAMES)
     connection.register_converter("BAR", lambda value: f"<{value.decode()}>")
-    connection.register_converter("bin", zlib.decompress)
     connection.register_converter("exc", lambda value: 5 / 0)
     connection.execute("CREATE TABLE test (x bar, n, d DATE)")
     connection.execute("INSERT INTO test VALUES ('xxx', NULL, '2004-02-14')")
@@ -181,11 +150,6 @@ def test_converters_by_column_name(named, column, value, name):
     assert cursor.fetchone() == (value,)
 
 
-def test_a_converter_is_given_the_bytes(named):
-    data = b"abcdefg" * 10
-    assert one(named, 'SELECT ? AS "x [bin]"', memoryview(zlib.compress(data))) == data
-
-
 def test_a_converter_that_fails(named):
     cursor = named.execute('SELECT 1 AS "x [exc]"')
     with pytest.raises(ZeroDivisionError):
@@ -196,11 +160,6 @@ def test_a_converter_that_fails(named):
 def test_names_without_rows(named):
     assert named.execute("SELECT * FROM test WHERE 0").description[0][0] == "x"
     assert named.execute("INSERT INTO test (x) VALUES (1)").description is None
-
-
-def test_names_in_brackets_mean_nothing_by_default(connection):
-    cursor = connection.execute('SELECT 1 AS "x [bar]"')
-    assert cursor.description[0][0] == "x [bar]"
 
 
 @pytest.mark.parametrize(
@@ -225,38 +184,6 @@ def dated(connect):
     return connection
 
 
-@pytest.mark.parametrize(
-    ("column", "value"),
-    [
-        ("d", DAY),
-        ("ts", MOMENT),
-        ("ts", MOMENT.replace(microsecond=500000)),
-        ("ts", MOMENT.replace(microsecond=510241)),
-        ("ts", MOMENT.replace(tzinfo=datetime.timezone.utc)),
-        ("b", True),
-        ("b", False),
-        ("ts", None),
-    ],
-)
-def test_dates_and_booleans_come_back(dated, column, value):
-    dated.execute(f"INSERT INTO test ({column}) VALUES (?)", (value,))
-    found = one(dated, f"SELECT {column} FROM test")
-    assert (found, type(found)) == (value, type(value))
-
-
-@pytest.mark.parametrize(
-    ("stored", "expected"),
-    [
-        ("'2012-04-04 15:06:00.456'", datetime.datetime(2012, 4, 4, 15, 6, 0, 456000)),
-        ("'2012-04-04 15:06:00.123456789'", datetime.datetime(2012, 4, 4, 15, 6, 0, 123456)),
-        ("'2012-04-04T15:06:00'", datetime.datetime(2012, 4, 4, 15, 6)),
-    ],
-)
-def test_timestamps_as_others_write_them(dated, stored, expected):
-    dated.execute(f"INSERT INTO test (ts) VALUES ({stored})")
-    assert one(dated, "SELECT ts FROM test") == expected
-
-
 def test_the_server_s_own_clock(dated):
     dated.execute("INSERT INTO test (ts) VALUES (current_timestamp)")
     found = one(dated, "SELECT ts FROM test")
@@ -278,11 +205,3 @@ def test_the_declared_type_is_looked_at_anew(dated):
     dated.execute("CREATE TABLE test (ts INTEGER)")
     dated.execute("INSERT INTO test VALUES (5)")
     assert one(dated, "SELECT ts FROM test") == 5
-
-
-def test_dates_are_text_by_default(connection):
-    connection.execute("CREATE TABLE test (d DATE, ts TIMESTAMP, t TIME)")
-    row = (DAY, MOMENT, datetime.time(7, 15))
-    connection.execute("INSERT INTO test VALUES (?, ?, ?)", row)
-    found = connection.execute("SELECT * FROM test").fetchone()
-    assert found == ("2004-02-14", "2004-02-14 07:15:00", "07:15:00")
