@@ -1,4 +1,4 @@
-"""What the cancellation trials run and count: operations for both drivers, jobs, the ledger."""
+"""What the cancellation trials run and count: operations for both drivers, and their jobs."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from typing import Any, TypeAlias
 
 from dqlite_dbapi import Error, NotSupportedError, connect
 from dqlite_node import LocalCluster
+from tests.faults.matrix.checkers.sets import check_elements
+from tests.faults.matrix.history import FAIL, OK, UNKNOWN
 
 SEED = int(os.environ.get("DQLITE_CANCEL_SEED", str(random.SystemRandom().getrandbits(32))))
 FROZEN = 0.03  #: seconds for which the member stands still
@@ -34,27 +36,21 @@ class Job:
         self.is_deciding = False  #: a call has begun that makes rows durable
         self.keeps = True  #: success means that the rows are there
         self.is_whole = True  #: all rows are there or none is
-        self.verdict = "absent"
+        self.verdict = FAIL
 
     def judge(self, error: BaseException | None) -> None:
-        """Say what must have become of the rows: `present`, `absent` or `unknown`."""
+        """Say what must have become of the rows: OK (present), FAIL (absent) or UNKNOWN."""
         is_certain = isinstance(error, Error) and not error.is_ambiguous and self.is_whole
         if error is None:
-            self.verdict = "present" if self.keeps else "absent"
+            self.verdict = OK if self.keeps else FAIL
         elif self.is_deciding and not is_certain:
-            self.verdict = "unknown"
+            self.verdict = UNKNOWN
 
     def check(self, counts: Counter[int]) -> None:
-        """Compare with how often each row is in the table."""
+        """The rows are there as a whole, or else the first ones of them."""
         found = [counts[row] for row in self.rows]
-        present = sum(found)
-        assert max(found) <= 1, f"{self.rows} are there {found} times"
-        if self.verdict == "present":
-            assert present == len(found), f"{self.rows}: acknowledged, and {found} are there"
-        elif self.verdict == "absent":
-            assert present == 0, f"{self.rows}: not applied for certain, and {found} are there"
-        elif self.is_whole:
-            assert present in (0, len(found)), f"{self.rows}: {found} are there, a part"
+        if self.is_whole:
+            assert sum(found) in (0, len(found)), f"{self.rows}: {found} are there, a part"
         else:
             assert found == sorted(found, reverse=True), f"{self.rows}: {found}, with a gap"
 
@@ -223,9 +219,11 @@ class Fuzz:
         with closing(connect(self.addresses, self.database)) as connection:
             rows = connection.execute("SELECT id, count(*) FROM t GROUP BY id").fetchall()
         counts = Counter(dict(rows))
+        outcomes = {row: job.verdict for job in self.jobs for row in job.rows}
+        findings = check_elements(outcomes, counts.elements())
+        assert not findings, findings
         for job in self.jobs:
             job.check(counts)
-        assert set(counts) <= {row for job in self.jobs for row in job.rows}
 
     def show(self, seconds: float) -> None:
         print(f"{self.driver}: {self.hits} of {len(self.jobs)} operations hit in {seconds:.1f} s")

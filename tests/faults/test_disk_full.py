@@ -19,11 +19,11 @@ from dqlite_node import LocalCluster
 from dqlite_node.data.directory import MIB
 from dqlite_node.node import NodeState
 from dqlite_node.process.member import NO_SPACE, SERVING
-from tests.faults.ledger import Ledger
+from tests.faults.matrix.workloads import Target
+from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree
 from tests.support.disks import Disks
 
-WRITERS = 8
 BULK = 20_000
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 SEED = int(os.environ.get("SEED", str(random.SystemRandom().getrandbits(32))))
@@ -47,57 +47,45 @@ def wait_for(statuses, members):
     return time.monotonic() - began
 
 
-def fill_and_free(cluster, disks, ledger, victims, left):
+def fill_and_free(cluster, disks, writers, victims, left):
     """One round; gives what it measured, in seconds."""
-    ledger.wait_for_more(200)
+    writers.wait_for_more(200)
     began = time.monotonic()
     for number in victims:
         disks.fill(number, left)
     members = [cluster.members[number] for number in victims]
     out = wait_for(AWAY, members)
     if len(victims) == 1:
-        ledger.wait_for_more(100)
+        writers.wait_for_more(100)
     time.sleep(FULL)
     freed = time.monotonic()
     for number in victims:
         disks.free(number)
     back = wait_for([SERVING], members)
-    ledger.wait_for_more(200)
+    writers.wait_for_more(200)
     return began, freed, out, back
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("left", [0, 20 * MIB], ids=["full", "nearly_full"])
 @pytest.mark.parametrize("victims", ["leader", "follower", "two"])
-def test_full_disks_under_writers(disks, tmp_path, database, capsys, victims, left):
+def test_full_disks_under_writers(disks, tmp_path, database, victims, left):
     choose = random.Random(SEED)
     moments, spans = [], []
     with LocalCluster(3, directory=tmp_path, restart=3) as cluster:
-        ledger = Ledger(cluster.addresses, database, WRITERS, BULK)
-        ledger.start("sync")
-        try:
+        with Writers(Target(cluster.addresses, database), bulk=BULK) as writers:
             for _ in range(ROUNDS):
                 leader = cluster.leader_index()
                 follower = (leader + choose.choice([1, 2])) % 3
                 chosen = {"leader": [leader], "follower": [follower], "two": [leader, follower]}
-                began, freed, *took = fill_and_free(cluster, disks, ledger, chosen[victims], left)
+                began, freed, *took = fill_and_free(cluster, disks, writers, chosen[victims], left)
                 moments += [began, freed]
                 spans.append([round(each, 2) for each in took])
-        finally:
-            ledger.join()
-        lost, doubled = ledger.verdict()
-        agree = replicas_agree(cluster.addresses, database)
+        writers.verify(f"seed {SEED}: {victims}, {left // MIB} MiB left", moments)
+        print(f"  left after and back after (s): {spans}")
+        assert replicas_agree(cluster.addresses, database)
         with Client(cluster.addresses) as client:
             health = client.health(2.0)
-        crashes = [str(member.crash) for member in cluster.members if member.crash]
-        with capsys.disabled():
-            print(
-                f"\nseed {SEED}: {victims}, {left // MIB} MiB left:"
-                f" {ledger.report(moments)}\n  left after and back after (s): {spans}; replicas"
-                f" {'agree' if agree else 'DIFFER'}; crashes: {crashes}"
-            )
-    assert (lost, doubled, ledger.errors) == ([], [], [])
-    assert agree
     assert health.is_healthy, health
 
 

@@ -10,7 +10,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_node import LocalCluster
-from tests.faults.ledger import figures
+from tests.faults.matrix.history import figures
 from tests.faults.watch import LeaderWatch
 
 TRIALS = 20

@@ -17,7 +17,9 @@ import pytest
 
 from dqlite_dbapi import Client, Error, Role
 from dqlite_node.local_cluster import reserve_port
-from tests.faults.ledger import Ledger
+from tests.faults.matrix.history import figures
+from tests.faults.matrix.workloads import Target
+from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree
 from tests.support.manager import Manager
 
@@ -73,7 +75,7 @@ def start(service, address, *arguments):
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("load", ["idle", "busy"])
-def test_restarts_in_a_loop(load, tmp_path, database, capsys):
+def test_restarts_in_a_loop(load, tmp_path, database):
     with ExitStack() as stack:
         ports = [stack.enter_context(reserve_port()).getsockname()[1] for _ in range(3)]
         addresses = [f"127.0.0.1:{port}" for port in ports]
@@ -87,28 +89,20 @@ def test_restarts_in_a_loop(load, tmp_path, database, capsys):
             )
         if load == "busy":
             keep_busy(stack)
-        ledger = Ledger(addresses, database, WRITERS)
-        ledger.start("sync")
-        stack.callback(ledger.join)
+        writers = Writers(Target(addresses, database), clients=WRITERS)
         until_ready, moments = [], []
-        with MemberWatch(addresses) as watch:
+        with writers, MemberWatch(addresses) as watch:
             for number in range(RESTARTS):
                 service, address = services[number % 3], addresses[number % 3]
-                ledger.wait_for_more(10)
+                writers.wait_for_more(10)
                 moments.append(time.monotonic())
                 assert service.stop() == 0
                 until_ready.append(start(service, address))
-            ledger.wait_for_more(10)
-        ledger.join()
-        lost, doubled = ledger.verdict()
-        with capsys.disabled():
-            print(
-                f"\n{RESTARTS} restarts, {load} processors: longest time until ready"
-                f" {max(until_ready):.1f} s (median {sorted(until_ready)[RESTARTS // 2]:.1f}),"
-                f" longest wait of a writer {max(ledger.gaps(moments)):.1f} s; looks without a"
-                f" member: {watch.absent}, without a vote: {watch.without_vote};"
-                f" {ledger.report(moments)}"
-            )
-        assert (lost, doubled, ledger.errors) == ([], [], [])
+            writers.wait_for_more(10)
+        writers.verify(f"{RESTARTS} restarts, {load} processors", moments)
+        print(
+            f"  time until ready: {figures(until_ready)}; looks without a member:"
+            f" {watch.absent}, without a vote: {watch.without_vote}"
+        )
         assert not watch.absent
         assert replicas_agree(addresses, database)

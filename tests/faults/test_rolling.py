@@ -17,11 +17,11 @@ import pytest
 
 from dqlite_dbapi import Client
 from dqlite_node import LocalCluster, Node
-from tests.faults.ledger import Ledger
+from tests.faults.matrix.workloads import Target
+from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree
 from tests.support.plain import plain
 
-WRITERS = 8
 ROUNDS = int(os.environ.get("ROUNDS", "2"))
 SEED = int(os.environ.get("SEED", str(random.SystemRandom().getrandbits(32))))
 LONGEST_GAP = 0.5
@@ -42,72 +42,61 @@ def replaced(cluster, number):
     return node
 
 
-def lacking(node, ledger):
+def lacking(node, writers):
     """How many rows that were acknowledged a moment ago the member's own copy does not have."""
-    then = len(ledger.acknowledged)
+    then = writers.history.acknowledged
     time.sleep(MOMENT)
-    (row,) = node.query("SELECT count(*) AS present FROM ledger", consistency="stale")
+    (row,) = node.query("SELECT count(*) AS present FROM elements", consistency="stale")
     return max(then - row["present"], 0)
 
 
-def step(cluster, ledger, number, database):
+def step(cluster, writers, number, database):
     """Stop one member, start ours in its place, wait until it has caught up.
 
     Gives the moments of the stop and of the start, and how it caught up.
     """
-    ledger.wait_for_more(100)
+    writers.wait_for_more(100)
     stopped = time.monotonic()
     cluster.stop(number)
-    ledger.wait_for_more(100)
+    writers.wait_for_more(100)
     node = replaced(cluster, number)
     started = time.monotonic()
     node.start()
     node.wait_caught_up()
     level = time.monotonic() - started
     node.open_db(database)
-    lag = lacking(node, ledger)
+    lag = lacking(node, writers)
     with Client(cluster.addresses) as client:
         assert client.health(2.0).is_healthy
-    ledger.wait_for_more(100)
+    writers.wait_for_more(100)
     return stopped, started, f"waited {level:.1f} s, lacked {lag} rows then"
 
 
 def run(cluster, database, driver, rounds):
-    """Restart every member `rounds` times; gives the ledger, and a line and moments a step."""
+    """Restart every member `rounds` times; gives the writers, and a line and moments a step."""
     choose = random.Random(SEED)
-    ledger = Ledger(cluster.addresses, database, WRITERS)
-    ledger.start(driver)
     names, moments = [], []
-    try:
+    with Writers(Target(cluster.addresses, database), driver) as writers:
         for _ in range(rounds):
             for number in around(choose):
                 led = "leader" if number == cluster.leader_index() else "follower"
-                *both, level = step(cluster, ledger, number, database)
+                *both, level = step(cluster, writers, number, database)
                 moments += both
                 names.append(f"member {number} ({led}), {level}")
-    finally:
-        ledger.join()
-    return ledger, names, moments
+    return writers, names, moments
 
 
 @pytest.fixture
-def check(capsys, database):
+def check(database):
     """Runs writers while members restart, prints the figures and compares them."""
 
     def run_and_check(title, cluster, driver, rounds):
-        ledger, names, moments = run(cluster, database, driver, rounds)
-        lost, doubled = ledger.verdict()
-        agree = replicas_agree(cluster.addresses, database)
-        gaps = ledger.gaps(moments)
-        with capsys.disabled():
-            print(
-                f"\n{title}, {driver}, seed {SEED}: {ledger.report(moments)};"
-                f" replicas {'agree' if agree else 'DIFFER'}"
-            )
-            for name, off, on in zip(names, gaps[::2], gaps[1::2], strict=True):
-                print(f"  {name}: gap {off:.2f} s at the stop, {on:.2f} s at the start")
-        assert (lost, doubled, ledger.errors) == ([], [], [])
-        assert agree
+        writers, names, moments = run(cluster, database, driver, rounds)
+        writers.verify(f"{title}, {driver}, seed {SEED}", moments)
+        gaps = writers.history.gaps(moments)
+        for name, off, on in zip(names, gaps[::2], gaps[1::2], strict=True):
+            print(f"  {name}: gap {off:.2f} s at the stop, {on:.2f} s at the start")
+        assert replicas_agree(cluster.addresses, database)
         assert max(gaps) < LONGEST_GAP
 
     return run_and_check

@@ -12,10 +12,10 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_node import LocalCluster
-from tests.faults.ledger import Ledger
+from tests.faults.matrix.workloads import Target
+from tests.faults.matrix.workloads.writers import Writers
 from tests.support.rotation import NOTICED, Rotation
 
-WRITERS = 8
 ROUNDS = int(os.environ.get("ROUNDS", "6"))
 
 
@@ -34,11 +34,11 @@ def secured(tmp_path_factory):
         yield cluster, rotation
 
 
-def pairs_under_load(cluster, rotation, ledger):
+def pairs_under_load(cluster, rotation, writers):
     """New pairs and a restart of a member in each round; gives when the rounds began."""
     moments = []
     for number in range(ROUNDS):
-        ledger.wait_for_more(100)
+        writers.wait_for_more(100)
         moments.append(time.monotonic())
         rotation.new_pairs()
         time.sleep(NOTICED)
@@ -47,38 +47,32 @@ def pairs_under_load(cluster, rotation, ledger):
         member.start()
         member.wait_caught_up()
         fresh_connection(cluster, rotation.clients.files.client_options)
-    ledger.wait_for_more(100)
+    writers.wait_for_more(100)
     return moments
 
 
-def authority_under_load(cluster, rotation, ledger):
+def authority_under_load(cluster, rotation, writers):
     """Writers stay connected while the authority changes; they know the old one only."""
     moments = [time.monotonic()]
     rotation.new_authority()
     time.sleep(NOTICED)
     fresh_connection(cluster, rotation.clients.files.client_options)
-    ledger.wait_for_more(100)
+    writers.wait_for_more(100)
     return moments
 
 
-def pairs_of_the_new_authority(cluster, rotation, ledger):
+def pairs_of_the_new_authority(cluster, rotation, writers):
     """Members and clients that start now know the new authority only."""
-    return pairs_under_load(cluster, rotation, ledger)
+    return pairs_under_load(cluster, rotation, writers)
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "change", [pairs_under_load, authority_under_load, pairs_of_the_new_authority]
 )
-def test_rotation_under_load(secured, database, capsys, change):
+def test_rotation_under_load(secured, database, change):
     cluster, rotation = secured
-    ledger = Ledger(cluster.addresses, database, WRITERS, **rotation.clients.files.client_options)
-    ledger.start("sync")
-    try:
-        moments = change(cluster, rotation, ledger)
-    finally:
-        ledger.join()
-    lost, doubled = ledger.verdict()
-    with capsys.disabled():
-        print(f"\n{change.__name__}: {ledger.report(moments)}")
-    assert (lost, doubled, ledger.errors) == ([], [], [])
+    target = Target(cluster.addresses, database, rotation.clients.files.client_options)
+    with Writers(target) as writers:
+        moments = change(cluster, rotation, writers)
+    writers.verify(change.__name__, moments)

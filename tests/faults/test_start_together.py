@@ -17,7 +17,7 @@ import pytest
 
 from dqlite_node import Client, Node
 from dqlite_node.local_cluster import reserve_port
-from tests.faults.ledger import figures
+from tests.faults.matrix.history import figures
 
 SIDE_BY_SIDE = 4
 LONGEST_DELAY = 3.0

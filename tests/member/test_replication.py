@@ -11,7 +11,8 @@ import pytest
 
 from dqlite_dbapi import Client, OperationalError, connect
 from dqlite_node import LocalCluster
-from tests.faults.ledger import Ledger
+from tests.faults.matrix.workloads import Target
+from tests.faults.matrix.workloads.writers import Writers
 from tests.support.raw import RawClient, Refused
 
 FILL = "INSERT INTO t SELECT randomblob(1000000) FROM json_each(?)"
@@ -109,21 +110,17 @@ def test_writers_go_on_while_members_restart_in_turn(database):
     The leader then has to ask again; it waited for 3 s.
     """
     with LocalCluster(3) as cluster, Client(cluster.addresses) as client:
-        ledger = Ledger(cluster.addresses, database, 3)
-        ledger.start("sync")
         restarts = []
-        try:
+        with Writers(Target(cluster.addresses, database), clients=3) as writers:
             for number in range(12):
-                ledger.wait_for_more(10)
+                writers.wait_for_more(10)
                 restarts.append(time.monotonic())
                 cluster.restart(number % 3)
                 while not client.health().is_healthy:
                     time.sleep(0.02)
-            ledger.wait_for_more(10)
-        finally:
-            ledger.join()
-        assert (ledger.verdict(), ledger.errors) == (([], []), [])
-        assert max(ledger.gaps(restarts)) < 2
+            writers.wait_for_more(10)
+        writers.verify("restarts", restarts)
+        assert max(writers.history.gaps(restarts)) < 2
 
 
 def test_rows_that_are_too_much_for_one_transaction(database):

@@ -20,6 +20,7 @@ from tests.faults.matrix.runner import chosen_slice, pairs, plan, run_all
 from tests.faults.matrix.workloads import WORKLOADS
 
 SECONDS, SLICE_SECONDS = 60.0, 10.0
+NAMESPACES = f"in network namespaces; {HOW}"
 
 
 def _arguments() -> argparse.Namespace:
@@ -32,7 +33,15 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--clients", type=int, default=8)
     parser.add_argument("--lanes", type=int, default=1, help="pairs at a time")
     parser.add_argument("--report", type=Path, metavar="DIR", help="for page, histories and logs")
-    return parser.parse_args()
+    parser.add_argument("--local", action="store_true", help="on loopback, without root rights")
+    given = parser.parse_args()
+    possible = [name for name, fault in FAULTS.items() if not (given.local and fault.needs_root)]
+    if refused := [name for name in given.fault or () if name not in possible]:
+        parser.error(f"--local cannot cause {', '.join(refused)}: run as root, without --local")
+    if not given.local and os.geteuid() != 0:
+        parser.error("network namespaces need root rights; --local runs the faults that do not")
+    given.possible = possible
+    return given
 
 
 def main() -> int:
@@ -43,6 +52,8 @@ def main() -> int:
     folder.mkdir(parents=True, exist_ok=True)
     chosen = chosen_slice() if given.slice else pairs(given.workload or WORKLOADS,
                                                       given.fault or FAULTS)  # fmt: skip
+    chosen = [(workload, fault) for workload, fault in chosen if fault in given.possible]
+    place = "on loopback; no faults of links or disks" if given.local else NAMESPACES
     seconds = given.seconds or (SLICE_SECONDS if given.slice else SECONDS)
     trials = plan(
         chosen,
@@ -50,12 +61,13 @@ def main() -> int:
         clients=given.clients,
         seed=given.seed,
         folder=folder.absolute(),
+        is_local=given.local,
     )
     header = (
         f"libdqlite {engine_version()}, seed {given.seed}, {len(trials)} pairs of {seconds:g} s,"
         f" {given.clients} clients, {given.lanes} at a time on {os.cpu_count()} processors;"
         f" Python {platform.python_version()}, Linux {platform.release()}\n"
-        f"members in network namespaces; {HOW}"
+        f"members {place}"
     )
     print(header, flush=True)
     started, results = time.monotonic(), []

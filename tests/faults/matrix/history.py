@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import statistics
 import threading
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
@@ -36,6 +37,7 @@ class History:
     def __init__(self, operations: Iterable[Operation] = ()) -> None:
         self._operations = list(operations)
         self._lock = threading.Lock()
+        self.acknowledged = sum(each.outcome == OK for each in self._operations)
 
     @property
     def operations(self) -> list[Operation]:
@@ -50,6 +52,7 @@ class History:
         """Add an operation that has ended."""
         with self._lock:
             self._operations.append(operation)
+            self.acknowledged += operation.outcome == OK
 
     def save(self, path: str | Path) -> None:
         """Write one JSON array a line."""
@@ -82,3 +85,9 @@ def longest_gaps(answers: Iterable[float], moments: Sequence[float]) -> list[flo
         window = [*times[first : bisect_right(times, end)], end]
         found.append(max(later - sooner for sooner, later in pairwise([start, *window])))
     return found
+
+
+def figures(seconds: Iterable[float]) -> str:
+    """Median and maximum."""
+    values = list(seconds)
+    return f"median {statistics.median(values):.2f} s, max {max(values):.2f} s of {len(values)}"

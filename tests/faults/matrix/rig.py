@@ -1,17 +1,18 @@
-"""Hosts of an application, each in a network namespace of its own, which faults can hurt."""
+"""Hosts of an application that faults can hurt: each in a network namespace, or on loopback."""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
 
 from dqlite_dbapi import Client, Error, Role
 from dqlite_node import App, Node, NodeError, NodeNotRunningError
+from dqlite_node.local_cluster import reserve_port
 from dqlite_node.process.member import SERVING
 from tests.faults.matrix.links import Links
 from tests.support.disks import Disks
@@ -63,7 +64,7 @@ class Host:
             restart=RESTARTS,
             **rig.node_options,
         )
-        with rig.network.inside(self._number + 1):
+        with rig.inside(self._number):
             app.start()
         self._app = app
 
@@ -124,33 +125,43 @@ class Host:
             return
         app, self._app = self._app, None
         try:
-            with self._rig.network.inside(self._number + 1):
+            with self._rig.inside(self._number):
                 app.close(handover_timeout)
         except NodeError as error:
             self._rig.failed_stops.append(str(error))
 
 
 class Rig:
-    """`count` hosts, and the links between them and to the clients.
+    """Hosts and, if they have a network, the links between them and to the clients.
 
     Hosts are numbered from 0 here, and from 1 in network and links.
     """
 
     def __init__(
-        self, network: Network, folder: Path, *, count: int, voters: int, port: int
+        self, network: Network | None, folder: Path, addresses: list[str], voters: int
     ) -> None:
-        self.network = network
-        self.links = Links(network, count)
+        self._network = network
+        self._links = network and Links(network, len(addresses))
         self.voters = voters
         self.disks: Disks | None = None
         self.rotation: Rotation | None = None
         self.node_options: dict[str, Any] = {}
         self.failed_stops: list[str] = []  #: of members that crashed while they stopped, or hung
-        self.addresses = [f"{network.host(number + 1)}:{port}" for number in range(count)]
+        self.addresses = addresses
         self.hosts = [
             Host(self, number, folder / f"host{number}", address)
             for number, address in enumerate(self.addresses)
         ]
+
+    @property
+    def links(self) -> Links:
+        """The links, which hosts on loopback do not have."""
+        assert self._links is not None, "the hosts are on loopback"
+        return self._links
+
+    def inside(self, number: int) -> AbstractContextManager[None]:
+        """Move this thread to the network of a host."""
+        return self._network.inside(number + 1) if self._network else nullcontext()
 
     @property
     def options(self) -> dict[str, Any]:
@@ -202,7 +213,8 @@ class Rig:
 
     def close(self) -> None:
         """Undo what is done to links and stop all hosts."""
-        self.links.heal()
+        if self._links is not None:
+            self._links.heal()
         self.together(Host.close, range(len(self.hosts)))
 
 
@@ -215,19 +227,28 @@ def running_rig(
     voters: int = 3,
     port: int = 9001,
     needs: Sequence[str] = (),
+    is_local: bool = False,
     **node_options: Any,
 ) -> Iterator[Rig]:
-    """A cluster that is well, reachable from this thread; `needs`: "disks", "certificates"."""
+    """A cluster that is well, reachable from this thread; `needs`: "disks", "certificates".
+
+    With `is_local` the hosts are on free ports of loopback, which needs no root rights.
+    """
     with ExitStack() as stack:
-        network = stack.enter_context(Network(count))
-        stack.enter_context(network.inside())
-        rig = Rig(network, folder, count=count, voters=voters, port=port)
+        if is_local:
+            network = None
+            places = [stack.enter_context(reserve_port()).getsockname() for _ in range(count)]
+        else:
+            network = stack.enter_context(Network(count))
+            stack.enter_context(network.inside())
+            places = [(network.host(number + 1), port) for number in range(count)]
+        rig = Rig(network, folder, ["{}:{}".format(*place) for place in places], voters)
         rig.node_options = node_options
         if "disks" in needs:
             rig.disks = Disks([host.directory for host in rig.hosts], stack, LARGE_DISK)
         if "certificates" in needs:
             (folder / "certificates").mkdir(parents=True)
-            hosts = [network.host(number + 1) for number in range(count)]
+            hosts = sorted({host for host, _ in places})
             rig.rotation = Rotation(folder / "certificates", hosts)
             rig.rotation.new_authority()
         for host in rig.hosts:

@@ -38,6 +38,7 @@ class Pair:
     seed: int
     port: int
     folder: Path
+    is_local: bool = False
 
     @property
     def name(self) -> str:
@@ -104,6 +105,7 @@ def plan(
     clients: int,
     seed: int,
     folder: Path,
+    is_local: bool = False,
 ) -> list[Pair]:
     """Trials with a seed of their own each, which depends on `seed` and their names only."""
     return [
@@ -115,6 +117,7 @@ def plan(
             random.Random(f"{seed} {workload} {fault}").getrandbits(32),
             FIRST_PORT + number,
             folder,
+            is_local,
         )
         for number, (workload, fault) in enumerate(chosen)
     ]
@@ -147,6 +150,7 @@ def run_pair(pair: Pair) -> Result:
                 count=fault_class.hosts,
                 voters=fault_class.voters,
                 port=pair.port,
+                is_local=pair.is_local,
                 needs=fault_class.needs,
                 **fault_class.node_options,
             ) as rig:

@@ -19,6 +19,7 @@ class Fault:
     hosts: ClassVar[int] = 3
     voters: ClassVar[int] = 3
     needs: ClassVar[tuple[str, ...]] = ()  #: see `running_rig`
+    needs_root: ClassVar[bool] = False  #: for network namespaces, or to mount something
     breaks_disks: ClassVar[bool] = False  #: so that members have to give up
     node_options: ClassVar[dict[str, Any]] = {}  #: for every `App`
     hold: ClassVar[tuple[float, float]] = (1.0, 2.5)  #: seconds that it lasts

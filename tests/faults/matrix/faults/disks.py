@@ -18,7 +18,7 @@ class DiskFull(Fault):
 
     name = "disk full"
     needs = ("disks",)
-    breaks_disks = True
+    needs_root = breaks_disks = True
 
     def inflict(self) -> str:
         victims = self.majority() if self.chance.random() < 0.3 else [self.often_the_leader()]
@@ -41,7 +41,7 @@ class DiskError(Fault):
     """The disk of one member fails under it: a write, all writes, or everything."""
 
     name = "disk error"
-    breaks_disks = True
+    needs_root = breaks_disks = True
     hold = (2.0, 5.0)
 
     def __init__(self, *arguments: object) -> None:

@@ -10,6 +10,7 @@ from tests.faults.matrix.faults.base import Fault
 class _Cut(Fault):
     """Some directed links between members lose everything."""
 
+    needs_root = True
     hold = (1.5, 3.0)
 
     def lost(self) -> list[tuple[int, int]]:
@@ -77,6 +78,7 @@ class SlowNetwork(Fault):
     """Every packet, of members and clients alike, takes some hundredths of a second."""
 
     name = "slow network"
+    needs_root = True
     hold = (2.0, 4.0)
 
     def inflict(self) -> str:

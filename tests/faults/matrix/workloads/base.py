@@ -126,6 +126,10 @@ class Workload:
         """Compare the history with what is stored in the end."""
         raise NotImplementedError
 
+    def is_excused(self, error: BaseException) -> bool:
+        """Whether a fault may cause this error; any other is an anomaly."""
+        return isinstance(error, OperationalError)
+
     # -- helpers
 
     def _create(self, connection: Any) -> None:
@@ -154,13 +158,10 @@ class Workload:
     def failed(
         self, process: int, function: str, value: Any, started: float, error: BaseException
     ) -> str:
-        """Record an operation that ended with an error; faults excuse `OperationalError` only.
-
-        Returns the outcome.
-        """
+        """Record an operation that ended with an error, and return the outcome."""
         known = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's errors
         outcome = FAIL if isinstance(known, Error) and not known.is_ambiguous else UNKNOWN
-        if not isinstance(known, OperationalError):
+        if not self.is_excused(known):
             self.surprises.append(f"{function} by client {process}: {error!r}")
         name = type(known).__name__
         ended = time.monotonic()

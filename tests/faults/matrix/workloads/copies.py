@@ -7,6 +7,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from dqlite_dbapi import Error, parse_options
@@ -15,9 +16,7 @@ from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.workloads.base import Workload
 from tests.faults.matrix.workloads.clients import Client, Target
 
-WRITERS = 2
 AGE = 1.0  #: seconds that a copy may be old
-KEPT = 1000  #: rows
 LOOK = """
 SELECT version, count, sum, (SELECT count(*) FROM t NOT INDEXED),
     (SELECT coalesce(sum(n), 0) FROM t INDEXED BY by_n WHERE n >= 0)
@@ -63,6 +62,9 @@ class CopiesWorkload(Workload):
     """Each read finds a whole state, no older than promised, and no member goes back."""
 
     name = "copies"
+    writers = 2  #: the other clients read
+    largest, kept = 300, 1000  #: rows that a transaction inserts, and leaves
+    pad = 500  #: bytes in a row
     schema = (
         "CREATE TABLE state (version INTEGER, count INTEGER, sum INTEGER)",
         "INSERT INTO state VALUES (0, 0, 0)",
@@ -72,8 +74,14 @@ class CopiesWorkload(Workload):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        self._begun: list[int] = []  # sizes; threads may append at the same time
         self._done: list[tuple[float, int]] = []  # when a version was acknowledged
         self._seen: dict[int, int] = defaultdict(int)  # the newest version, by client
+
+    @property
+    def begun(self) -> int:
+        """How many transactions have begun."""
+        return len(self._begun)
 
     def setup(self) -> None:
         """Make the tables, and wait until no copy may be without them."""
@@ -86,22 +94,27 @@ class CopiesWorkload(Workload):
 
     def step(self, process: int, client: Tools, chance: random.Random) -> None:
         """Change rows, or look at the copy of one member, always the same."""
-        if process < WRITERS:
+        if process < self.writers:
             self._write(process, client, chance)
         else:
             self._look(process, client)
 
+    def size(self, chance: random.Random) -> int:
+        """Choose how many rows a transaction inserts."""
+        return int(self.largest ** chance.random())
+
+    def change(self, db: Any, size: int, low: int) -> int:
+        """Insert, update and delete rows; returns the new version."""
+        rows = [(low + each, b"x" * self.pad) for each in range(size)]
+        db.executemany("INSERT INTO t (n, pad) VALUES (?, ?)", rows)
+        db.execute("UPDATE t SET n = n + 1 WHERE id % 97 = ?", (low % 97,))
+        db.execute("DELETE FROM t WHERE id < (SELECT max(id) FROM t) - ?", (self.kept,))
+        db.execute(NOTE)
+        return int(db.execute("SELECT version FROM state").fetchone()[0])
+
     def _write(self, process: int, client: Tools, chance: random.Random) -> None:
-        size, low = int(300 ** chance.random()), chance.randrange(100_000)
-
-        def work(db: Any) -> int:
-            rows = [(low + each, b"x" * 500) for each in range(size)]
-            db.executemany("INSERT INTO t (n, pad) VALUES (?, ?)", rows)
-            db.execute("UPDATE t SET n = n + 1 WHERE id % 97 = ?", (low % 97,))
-            db.execute("DELETE FROM t WHERE id < (SELECT max(id) FROM t) - ?", (KEPT,))
-            db.execute(NOTE)
-            return int(db.execute("SELECT version FROM state").fetchone()[0])
-
+        work = partial(self.change, size=(size := self.size(chance)), low=chance.randrange(100_000))
+        self._begun.append(size)
         version = self.attempt(process, "write", size, lambda: client.write(work))
         if version is not None:
             self._done.append((time.monotonic(), version))
@@ -119,6 +132,8 @@ class CopiesWorkload(Workload):
         version, count, total, counted, summed = found
         if (count, total) != (counted, summed):
             self.surprises.append(f"{address} has a torn state: {found}")
+        if version > self.begun:
+            self.surprises.append(f"{address} had {version} before that was written")
         if version < self._seen[process]:
             self.surprises.append(f"{address} went back from {self._seen[process]} to {version}")
         self._seen[process] = version
