@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -32,17 +33,18 @@ def index_of(cluster, connection):
     return cluster.addresses.index(connection.server.address)
 
 
-@pytest.mark.parametrize("autocommit", [False, True])
-def test_an_idle_connection_finds_the_new_leader(victims, connect, autocommit):
-    connection = connect(autocommit=autocommit)
-    connection.execute("CREATE TABLE t (a)")
-    connection.commit()
+def test_an_idle_connection_finds_the_new_leader(victims, connect):
+    connections = {"manual": connect(), "automatic": connect(autocommit=True)}
+    for name, connection in connections.items():
+        connection.execute(f"CREATE TABLE {name} (a)")
+        connection.commit()
     old = index_of(victims, connection)
     victims.kill(old)
-    connection.execute("INSERT INTO t VALUES (1)")
-    connection.commit()
-    assert connection.execute("SELECT * FROM t").fetchall() == [(1,)]
-    assert index_of(victims, connection) != old
+    for name, connection in connections.items():
+        connection.execute(f"INSERT INTO {name} VALUES (1)")
+        connection.commit()
+        assert connection.execute(f"SELECT * FROM {name}").fetchall() == [(1,)]
+        assert index_of(victims, connection) != old
 
 
 def test_members_are_learned_from_the_first_one_that_is_asked(victims, connect):
@@ -86,6 +88,10 @@ def test_a_commit_to_a_dead_leader_is_known_to_be_lost(victims, connect):
 
 
 def test_settings_survive_a_reconnect(victims, connect):
+    """Also those that members ignore, which many programs send to each new connection."""
+    other = connect(autocommit=True)
+    for pragma in ("journal_mode = WAL", "synchronous = NORMAL", "temp_store = 2", "optimize"):
+        other.execute(f"PRAGMA {pragma}")
     connection = connect(foreign_keys=False)
     connection.execute("PRAGMA recursive_triggers = 1")
     connection.execute("BEGIN")
@@ -94,6 +100,8 @@ def test_settings_survive_a_reconnect(victims, connect):
     victims.kill(index_of(victims, connection))
     assert connection.execute("PRAGMA foreign_keys").fetchone() == (0,)
     assert connection.execute("PRAGMA recursive_triggers").fetchone() == (1,)
+    assert other.execute("SELECT 1").fetchall() == [(1,)]
+    assert other.execute("PRAGMA temp_store").fetchall() == [(2,)]
 
 
 def test_a_transfer_of_leadership_goes_unnoticed(victims, connect):
@@ -159,18 +167,23 @@ def test_a_connection_to_a_leader_that_freezes_goes_on_with_the_next(
         victims.resume(frozen)
 
 
-@pytest.mark.parametrize("sql", ["SELECT * FROM t", "INSERT INTO t VALUES (1)"])
-def test_without_a_quorum_nothing_hangs(victims, connect, sql):
-    connection = connect(timeout=2, autocommit=True)
-    connection.execute("CREATE TABLE t (a)")
-    victims.kill(index_of(victims, connection))
+def test_without_a_quorum_nothing_hangs(victims, connect):
+    reader, writer = (connect(timeout=2, autocommit=True) for _ in range(2))
+    writer.execute("CREATE TABLE t (a)")
+    victims.kill(index_of(victims, writer))
     other = next(n for n, member in enumerate(victims.members) if member.is_running)
     victims.kill(other)
     start = time.monotonic()
-    with pytest.raises(Error) as caught:
-        connection.execute(sql)
+    with ThreadPoolExecutor() as threads:
+        calls = [
+            threads.submit(reader.execute, "SELECT * FROM t"),
+            threads.submit(writer.execute, "INSERT INTO t VALUES (1)"),
+        ]
     assert time.monotonic() - start < 10
-    assert caught.value.is_disconnect
+    for call in calls:
+        with pytest.raises(Error) as caught:
+            call.result()
+        assert caught.value.is_disconnect
     with pytest.raises(NoLeader):
         connect(connect_timeout=0.5)
     victims.restart(other)
@@ -230,52 +243,39 @@ time.sleep(0.5)
     subprocess.run([sys.executable, "-c", code], check=True, timeout=20)
 
 
-@pytest.mark.parametrize(
-    "make",
-    [
+def test_a_session_that_cannot_be_replaced_is_not_replaced_in_silence(victims, connect):
+    """Else a statement for a temporary table runs on the real one."""
+    connect().executescript("CREATE TABLE price (amount); INSERT INTO price VALUES (100)")
+    makes = (
         "CREATE TEMP TABLE price AS SELECT 100 AS amount",
         "CREATE TABLE temp.price (amount)",
         "ATTACH '' AS scratch",
-    ],
-)
-def test_a_session_that_cannot_be_replaced_is_not_replaced_in_silence(victims, connect, make):
-    """Else a statement for a temporary table runs on the real one."""
-    connection = connect(autocommit=True)
-    connection.execute("CREATE TABLE price (amount)")
-    connection.execute("INSERT INTO price VALUES (100)")
-    connection.execute(make)
+    )
+    connections = {make: connect(autocommit=True) for make in makes}
+    for make, connection in connections.items():
+        connection.execute(make)
     victims.kill(index_of(victims, connection))
-    with pytest.raises(ConnectionLost) as caught:
-        connection.execute("UPDATE price SET amount = amount * 2")
-    assert caught.value.is_disconnect
-    assert connection.execute("SELECT amount FROM price").fetchall() == [(100,)]
+    for make, connection in connections.items():
+        with pytest.raises(ConnectionLost) as caught:
+            connection.execute("UPDATE price SET amount = amount * 2")
+        assert caught.value.is_disconnect, make
+        assert connection.execute("SELECT amount FROM price").fetchall() == [(100,)], make
 
 
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "SELECT last_insert_rowid()",
-        "SELECT changes() AS n",
-        "INSERT INTO t (a) VALUES (last_insert_rowid())",
-    ],
-)
-def test_the_last_write_of_a_lost_session_is_not_known(victims, connect, statement):
-    connection = connect(autocommit=True)
-    connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, a, temp)")
-    connection.execute("INSERT INTO t VALUES (42, 1, 2)")
+def test_the_last_write_of_a_lost_session_is_not_known(victims, connect):
+    statements = {
+        "t": "SELECT last_insert_rowid()",
+        "u": "SELECT changes() AS n",
+        "v": "INSERT INTO v (a) VALUES (last_insert_rowid())",
+    }
+    connections = {table: connect(autocommit=True) for table in statements}
+    for table, connection in connections.items():
+        connection.execute(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, a, temp)")
+        connection.execute(f"INSERT INTO {table} VALUES (42, 1, 2)")
     victims.kill(index_of(victims, connection))
-    assert connection.execute("SELECT id FROM t").fetchall() == [(42,)]
-    with pytest.raises(ConnectionLost):
-        connection.execute(statement)
-    connection.execute("INSERT INTO t (a) VALUES (2)")
-    assert connection.execute("SELECT last_insert_rowid(), changes()").fetchall() == [(43, 1)]
-
-
-def test_pragmas_that_members_ignore_do_not_end_a_connection(victims, connect):
-    """Many programs send them to each new connection."""
-    connection = connect(autocommit=True)
-    for pragma in ("journal_mode = WAL", "synchronous = NORMAL", "temp_store = 2", "optimize"):
-        connection.execute(f"PRAGMA {pragma}")
-    victims.kill(index_of(victims, connection))
-    assert connection.execute("SELECT 1").fetchall() == [(1,)]
-    assert connection.execute("PRAGMA temp_store").fetchall() == [(2,)]
+    for table, connection in connections.items():
+        assert connection.execute(f"SELECT id FROM {table}").fetchall() == [(42,)]
+        with pytest.raises(ConnectionLost):
+            connection.execute(statements[table])
+        connection.execute(f"INSERT INTO {table} (a) VALUES (2)")
+        assert connection.execute("SELECT last_insert_rowid(), changes()").fetchall() == [(43, 1)]

@@ -15,12 +15,14 @@ def count_rows(pool: Any) -> int:
         return connection.execute("SELECT count(*) FROM t").fetchone()[0]
 
 
-def wait_until(condition: Callable[[], object], seconds: float = 30.0) -> None:
+def wait_until(
+    condition: Callable[[], object], seconds: float = 30.0, pause: float = 0.005
+) -> None:
     """Wait until `condition()` is true, for at most so many seconds."""
     give_up = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < give_up, "the condition did not come true"
-        time.sleep(0.005)
+        time.sleep(pause)
 
 
 def sockets() -> int:

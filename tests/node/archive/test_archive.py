@@ -20,9 +20,11 @@ from dqlite_node.archive.upkeep import remove_older
 from dqlite_node.errors import ArchiveError
 from dqlite_node.local_cluster import reserve_port
 from tests.node.data.test_history import rows, write_and_read
+from tests.support.pools import wait_until
 from tests.support.processes import file_sizes
 
 KEPT = 1 << 20
+SOON = 0.1  #: `archive_interval` of tests that only wait for the archive
 
 
 @pytest.fixture
@@ -31,6 +33,12 @@ def folder(tmp_path):
     path = tmp_path / "archive"
     path.mkdir()
     return path
+
+
+@pytest.fixture
+def eventually():
+    """Looks less often than elsewhere: most conditions here restore a database."""
+    return lambda condition, seconds=10.0: wait_until(condition, seconds, pause=0.05)
 
 
 def numbers(path):
@@ -104,15 +112,17 @@ def test_each_moment_comes_back(folder, tmp_path, eventually):
 
 def test_all_is_there_a_second_after_a_commit(folder, tmp_path, eventually):
     """It always comes; only on a busy machine may it take longer than the second."""
-    found = []
     with LocalCluster(1, archive=folder) as cluster:
         begin(cluster.addresses)
-        for number in range(10, 50, 10):
+        insert(cluster.addresses, 10)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 10)
+        for number in range(20, 60, 10):
             insert(cluster.addresses, 10)
             time.sleep(1.0)
-            found.append(last_number(folder, tmp_path / "then") == number)
+            if last_number(folder, tmp_path / "then") == number:
+                return
             eventually(lambda number=number: last_number(folder, tmp_path / "then") == number)
-    assert any(found)
+    pytest.fail("the archive was late each time")
 
 
 def test_an_archive_for_a_database_that_nobody_writes_to(make_node, folder, tmp_path, eventually):
@@ -186,7 +196,7 @@ def test_another_cluster_gets_a_generation(folder, tmp_path, eventually):
     """One that was founded anew does not go on in the archive of the lost one."""
     moments = []
     for count in (10, 20):
-        with LocalCluster(1, archive=folder) as cluster:
+        with LocalCluster(1, archive=folder, archive_interval=SOON) as cluster:
             begin(cluster.addresses)
             moments.append(insert(cluster.addresses, count))
             eventually(lambda count=count: last_number(folder, tmp_path / "then") == count)
@@ -197,7 +207,7 @@ def test_another_cluster_gets_a_generation(folder, tmp_path, eventually):
 
 def test_the_first_member_of_a_new_cluster(folder, tmp_path, eventually):
     (tmp_path / "new" / "lost+found").mkdir(parents=True)  # it gets a volume of its own
-    with LocalCluster(1, archive=folder) as cluster:
+    with LocalCluster(1, archive=folder, archive_interval=SOON) as cluster:
         begin(cluster.addresses)
         insert(cluster.addresses, 10)
         moment = insert(cluster.addresses, 10)
@@ -206,7 +216,7 @@ def test_the_first_member_of_a_new_cluster(folder, tmp_path, eventually):
     with reserve_port() as reservation:
         address = f"127.0.0.1:{reservation.getsockname()[1]}"
         restore_member(str(folder), tmp_path / "new", address, moment)
-        with Node(address, tmp_path / "new", archive=folder) as member:
+        with Node(address, tmp_path / "new", archive=folder, archive_interval=SOON) as member:
             member.wait_ready()
             with closing(connect([address], "app", autocommit=True)) as connection:
                 assert connection.execute("SELECT count(*) FROM t").fetchone() == (20,)
@@ -218,17 +228,17 @@ def test_the_first_member_of_a_new_cluster(folder, tmp_path, eventually):
 
 def test_an_older_copy_of_the_machine(make_node, folder, tmp_path, eventually):
     """The archive keeps what the copy lacks, and lists nothing twice."""
-    with make_node(archive=folder) as member:
+    with make_node(archive=folder, archive_interval=SOON) as member:
         begin([member.address])
         insert([member.address], 30)
         with closing(connect([member.address], "app", autocommit=True)) as connection:
             connection.execute("DELETE FROM t")
     shutil.copytree(member.data_dir, tmp_path / "copy")
-    with make_node(archive=folder) as member:
+    with make_node(archive=folder, archive_interval=SOON) as member:
         lost_at = insert([member.address], 10)
     shutil.rmtree(member.data_dir)
     (tmp_path / "copy").rename(member.data_dir)
-    with make_node(archive=folder) as member:
+    with make_node(archive=folder, archive_interval=SOON) as member:
         insert([member.address], 3)
         eventually(lambda: last_number(folder, tmp_path / "then") == 3)
     restore_file(str(folder), "app", tmp_path / "then", lost_at)
@@ -242,7 +252,7 @@ def test_encryption(folder, tmp_path, eventually):
     key, other = tmp_path / "key", tmp_path / "other"
     key.write_text("0f" * 32 + "\n")
     other.write_text("1f" * 32)
-    with LocalCluster(1, archive=folder, archive_key=key) as cluster:
+    with LocalCluster(1, archive=folder, archive_interval=SOON, archive_key=key) as cluster:
         begin(cluster.addresses)
         with closing(connect(cluster.addresses, "app", autocommit=True)) as connection:
             connection.execute("INSERT INTO t VALUES (1, 'a secret text')")
@@ -277,7 +287,7 @@ def test_a_key_without_cryptography(monkeypatch, tmp_path, folder):
 
 
 def test_damage_is_found(folder, tmp_path, eventually):
-    with LocalCluster(1, archive=folder) as cluster:
+    with LocalCluster(1, archive=folder, archive_interval=SOON) as cluster:
         begin(cluster.addresses)
         for number in range(3):
             insert(cluster.addresses, 10)
@@ -300,7 +310,7 @@ def test_damage_is_found(folder, tmp_path, eventually):
 
 def test_an_older_state_is_not_given_for_a_newer_one(folder, tmp_path, eventually):
     """The archive has what was written since it began again, but not yet the databases."""
-    with LocalCluster(1, archive=folder) as cluster:
+    with LocalCluster(1, archive=folder, archive_interval=SOON) as cluster:
         begin(cluster.addresses)
         moment = insert(cluster.addresses, 10)
         eventually(lambda: last_number(folder, tmp_path / "then") == 10)
@@ -404,7 +414,7 @@ def test_older_parts_are_removed(folder, tmp_path, eventually, monkeypatch):
 
 def test_a_moment_before_there_was_a_database(folder, tmp_path, eventually):
     """No new cluster begins empty by mistake, and the directory stays usable."""
-    with LocalCluster(1, archive=folder) as cluster:
+    with LocalCluster(1, archive=folder, archive_interval=SOON) as cluster:
         eventually(lambda: list(folder.rglob("generation/*")))
         begin(cluster.addresses)
         eventually(lambda: list(folder.rglob("log/*")))

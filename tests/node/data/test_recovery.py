@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
@@ -13,8 +14,10 @@ from dqlite_dbapi import Client
 from dqlite_node import ClusterJoinError, Node, NodeStartError
 from dqlite_node.data import recovery
 from dqlite_node.data.recovery import Recovery
-from tests.support.hosts import read, write
+from tests.support.crashes import crashes
+from tests.support.hosts import Hosts, read, write
 from tests.support.killed import killed_at
+from tests.support.pools import wait_until
 from tests.support.syncs import syncs
 
 
@@ -31,18 +34,34 @@ def recover():
     return call
 
 
+@pytest.fixture(scope="module")
+def prepared(tmp_path_factory):
+    """Three hosts, all stopped; the last missed a write. Their ports stay reserved."""
+    with ExitStack() as stack:
+        three = Hosts(3, tmp_path_factory.mktemp("lost"), stack)
+        with crashes() as found:
+            three.start()
+            with Client(three.addresses) as client:
+                wait_until(lambda: three.roles() == [0, 0, 0] and client.health().is_healthy)
+                client.transfer()  # the founder may have led in term 1 so far
+                write(three.apps[0], "early")
+                last = three.addresses[2]  # the other two may have confirmed it alone
+                wait_until(lambda: client.inspect(last).entries >= client.inspect().entries)
+            three.apps[2].close(0)
+            write(three.apps[1], "late")
+            for app in three.apps[:2]:
+                app.close(0)
+        assert not found
+        yield three
+
+
 @pytest.fixture
-def lost(hosts, eventually):
-    """Three hosts, all stopped; the last missed a write."""
+def lost(hosts, prepared):
+    """Hosts at the addresses of `prepared`, with copies of its directories."""
     three = hosts(3)
-    three.start()
-    write(three.apps[0], "early")
-    with Client(three.addresses) as client:  # the other two may have confirmed it alone
-        eventually(lambda: client.inspect(three.addresses[2]).entries >= client.inspect().entries)
-    three.apps[2].close(0)
-    write(three.apps[1], "late")
-    for app in three.apps[:2]:
-        app.close(0)
+    three.addresses = list(prepared.addresses)
+    for source, target in zip(prepared.directories, three.directories, strict=True):
+        shutil.copytree(source, target)
     return three
 
 
