@@ -23,6 +23,7 @@ from tests.faults.matrix.workloads import Target
 from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree
 from tests.support.disks import Disks
+from tests.support.pools import wait_until
 
 BULK = 20_000
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
@@ -85,8 +86,7 @@ def test_full_disks_under_writers(disks, tmp_path, database, victims, left):
         print(f"  left after and back after (s): {spans}")
         assert replicas_agree(cluster.addresses, database)
         with Client(cluster.addresses) as client:
-            health = client.health(2.0)
-    assert health.is_healthy, health
+            wait_until(lambda: client.health(2.0).is_healthy)  # the last one has caught up
 
 
 def test_a_start_on_a_full_disk_waits(disks, tmp_path):

@@ -135,7 +135,7 @@ def test_the_last_revision_may_commit(db, options):
         {"execution_options": {"dqlite_exactly_once": True}},
         {"recipe": begin_by_oneself},
     ],
-    ids=str,
+    ids=lambda setting: "recipe" if "recipe" in setting else str(setting),
 )
 def test_however_the_engine_begins_transactions(make_engine, setting, options):
     setting = dict(setting)
