@@ -1,8 +1,8 @@
 """One attempt of `run_transaction`: all connections that it uses, and what they have committed.
 
-Two databases cannot commit together, so an attempt may read several and write one. A database has
-one write lock, so the engines of one database share a connection: else they would wait for each
-other.
+Two databases cannot commit together, so an attempt that has committed in one is never repeated. A
+database has one write lock, so the engines of one database share a connection: else they would wait
+for each other.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from typing import Any
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.orm import Session, SessionTransaction
 
+from dqlite_dbapi import CommitUnknown
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi.sql import Kind, classify
 
@@ -48,13 +49,13 @@ class Participant:
 class Attempt:
     """Controls the transaction of each connection of an attempt, and watches their commits."""
 
-    def __init__(self, options: Callable[[], dict[str, Any]], *, exactly_once: bool) -> None:
+    def __init__(self, options: Callable[[], dict[str, Any]]) -> None:
         """`options` returns the execution options for a connection to dqlite."""
         self._options = options
-        self._exactly_once = exactly_once
         self._participants: list[Participant] = []
         self._by_bind: dict[Engine | Connection, Participant] = {}
         self._uses_dqlite = self._may_have_committed = False
+        self._writers: list[Participant] = []  # when the first commit began
         self._known_to_session: dict[Any, Any] = {}
         self._at_end = ExitStack()
 
@@ -62,6 +63,19 @@ class Attempt:
     def may_repeat(self) -> bool:
         """After `end`: whether the attempt has certainly committed nothing."""
         return self._uses_dqlite and not self._may_have_committed
+
+    def explain(self, error: DBAPIError) -> None:
+        """After `end`: let an error say if it may have left only some databases committed."""
+        if len(self._writers) > 1 and self._may_have_committed:
+            names = " and ".join(
+                repr(each.connection.engine.url.database) for each in self._writers
+            )
+            error.add_detail(
+                f"the databases {names} commit one after the other, and only some may have"
+                " committed; the function was not run again, so look at each before you repeat it"
+            )
+            if isinstance(error.orig, DriverError) and error.orig.is_retryable:
+                error.orig = CommitUnknown(error.orig.message, address=error.orig.address)
 
     def end(self) -> None:
         """Note what was committed, and close the connections that the attempt has opened."""
@@ -163,7 +177,6 @@ class Attempt:
 
         def note_write(_connection: Connection, _cursor: Any, statement: str, *_: Any) -> None:
             if not participant.has_sent_writes and _is_write(statement):
-                self._require_one_writer(participant)
                 # It may commit each statement.
                 participant.has_sent_writes = self._may_have_committed = True
 
@@ -191,14 +204,9 @@ class Attempt:
     # -- commits
 
     def _before_commit(self, connection: Connection) -> None:
-        """Leave one COMMIT that matters. The session has flushed, and commits in any order."""
-        try:
-            writers = self._require_one_writer()
-        except InvalidRequestError:
-            # After this event has failed, SQLAlchemy rolls back only the other connections.
-            connection.dialect.do_rollback(connection.connection)
-            raise
-        committing, needed = self._by_bind[connection], writers or self._participants[:1]
+        """Leave only COMMITs that matter. The session has flushed, and commits in any order."""
+        self._writers = self._writers or [each for each in self._participants if each.has_work]
+        committing, needed = self._by_bind[connection], self._writers or self._participants[:1]
         # The COMMIT of a mere token could fail after the work was applied, or prevent a repetition.
         for each in self._participants:
             if each.driver is not None and each not in needed:
@@ -210,18 +218,6 @@ class Attempt:
             # Else the session rolls it back if a later COMMIT fails, and warns that it has ended.
             for key in (connection, connection.engine):
                 self._known_to_session.pop(key, None)
-
-    def _require_one_writer(self, about_to_write: Participant | None = None) -> list[Participant]:
-        """Return the participants that write; `InvalidRequestError` if they are too many."""
-        writers = [each for each in self._participants if each.has_work or each is about_to_write]
-        if self._exactly_once and len(writers) > 1 and any(each.driver for each in writers):
-            names = " and ".join(repr(each.connection.engine.url.database) for each in writers)
-            raise InvalidRequestError(
-                f"run_transaction cannot apply writes to several databases ({names}) exactly once,"
-                " since they commit separately. Call it once for each database, or pass"
-                " exactly_once=False to accept that only some of them may commit"
-            )
-        return writers
 
 
 def _is_dqlite(bind: Engine | Connection) -> bool:

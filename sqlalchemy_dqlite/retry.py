@@ -66,7 +66,7 @@ class RetryState:
 
     def attempt(self) -> Attempt:
         """Start the next attempt."""
-        return Attempt(self._execution_options, exactly_once=self.exactly_once)
+        return Attempt(self._execution_options)
 
     def _execution_options(self) -> dict[str, Any]:
         # An engine with AUTOCOMMIT would otherwise commit each statement by itself.
@@ -78,6 +78,7 @@ class RetryState:
     def pause(self, attempt: Attempt, error: DBAPIError) -> float | None:
         """Seconds to wait before the next attempt; None if the caller has to get `error`."""
         if not (attempt.may_repeat and isinstance(error.orig, DriverError)):
+            attempt.explain(error)
             return None
         seconds = self._repeats.pause(error.orig)
         if seconds is not None and self.on_retry is not None:
@@ -125,10 +126,9 @@ def run_transaction(
     as `dqlite_dbapi.run_transaction` does. If that fails within the deadline, the error's `orig` is
     a `CommitUnknown` with the transaction's `token`. `exactly_once=False` raises it at once.
 
-    A session may have several binds. Those of one database share a connection. The function may
-    read several databases, but write only one: else all is rolled back, and `InvalidRequestError`
-    is raised (not with `exactly_once=False`). It never runs again after one of its connections has
-    committed.
+    A session may have several binds. Those of one database share a connection. Several databases
+    commit one after the other, and the function never runs again after one of them has committed.
+    If a later commit fails, the error says so, and its `orig` never has `is_retryable`.
 
     On another database than dqlite the function runs once, in a plain transaction. It also runs
     once if the sessionmaker is bound to a connection with an open transaction, which then decides

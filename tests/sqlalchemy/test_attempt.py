@@ -167,28 +167,31 @@ def test_one_database_is_written_and_another_read(run, shop, audit, proxy, calls
 
 
 @pytest.mark.parametrize("pair", ["shop audit", "shop foreign", "foreign shop"])
-def test_writes_to_two_databases_are_refused(run, request, calls, pair):
+def test_two_databases_are_written(run, request, calls, pair):
     first, second = map(request.getfixturevalue, pair.split())
-    with pytest.raises(InvalidRequestError, match="several databases"):
-        run(session_class(bind=first, binds={Entry: second}), add_both)
-    assert (count(first, Order), count(second, Entry), len(calls)) == (0, 0, 1)
+    run(session_class(bind=first, binds={Entry: second}), add_both)
+    assert (count(first, Order), count(second, Entry), len(calls)) == (1, 1, 1)
 
 
 def test_a_write_in_an_event_of_the_commit_counts(run, shop, audit):
     made = session_class(bind=shop, binds={Entry: audit})
     sa.event.listen(made, "before_commit", lambda session: session.add(Entry()))
-    with pytest.raises(InvalidRequestError, match="several databases"):
-        run(made, lambda session: session.add(Order()))
-    assert (count(shop, Order), count(audit, Entry)) == (0, 0)
-
-
-def test_without_exactly_once_both_are_written(run, shop, audit):
-    run(session_class(binds={Order: shop, Entry: audit}), add_both, exactly_once=False)
+    run(made, lambda session: session.add(Order()))
     assert (count(shop, Order), count(audit, Entry)) == (1, 1)
 
 
+@pytest.mark.parametrize(
+    ("mishaps", "runs"), [(["answer", "answer"], 1), (["request"], 2)], ids=["answers", "request"]
+)
+def test_lost_commits_of_two_databases_are_settled(run, shop, audit, proxy, calls, mishaps, runs):
+    proxy.mishaps += mishaps
+    run(session_class(binds={Order: shop, Entry: audit}), add_both)
+    assert (count(shop, Order), count(audit, Entry), len(calls)) == (1, 1, runs)
+
+
 @ENDED_ALREADY
-def test_no_repetition_between_two_commits(run, shop, audit, calls):
+@pytest.mark.parametrize("exactly_once", [True, False])
+def test_no_repetition_between_two_commits(run, shop, audit, calls, exactly_once):
     commits = []
 
     def fail_the_second(_connection):
@@ -198,8 +201,9 @@ def test_no_repetition_between_two_commits(run, shop, audit, calls):
 
     for engine in (shop, audit):
         sa.event.listen(engine, "commit", fail_the_second)
-    with pytest.raises(OperationalError):
-        run(session_class(binds={Order: shop, Entry: audit}), add_both, exactly_once=False)
+    with pytest.raises(OperationalError, match="only some may have committed") as caught:
+        run(session_class(binds={Order: shop, Entry: audit}), add_both, exactly_once=exactly_once)
+    assert (caught.value.orig.is_retryable, caught.value.orig.is_ambiguous) == (False, True)
     assert (count(shop, Order) + count(audit, Entry), len(calls)) == (1, 1)
 
 
