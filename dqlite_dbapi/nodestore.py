@@ -5,7 +5,6 @@ A store in a file has go-dqlite's form: a YAML list of mappings with the keys ID
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import threading
@@ -15,6 +14,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from dqlite_dbapi.core.durable import write_file
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
 from dqlite_dbapi.protocol.session import Session
@@ -24,7 +24,7 @@ from dqlite_dbapi.wire.responses import ListedMember
 if TYPE_CHECKING:
     from pathlib import Path
 
-_log = logging.getLogger("dqlite_dbapi.nodestore")
+_log = get_logger("dqlite_dbapi.nodestore")
 # Seconds until the list of members is requested again; in less no member joins another cluster.
 _FRESH = 1.0
 

@@ -5,7 +5,6 @@ Members are always verified; that cannot be switched off. `ssl` is imported on f
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 import socket
@@ -14,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError, OperationalError
 from dqlite_dbapi.options import Options, split_address
 from dqlite_dbapi.protocol.effects import timed_out
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import ssl
 
 Path = str | os.PathLike[str]
-_log = logging.getLogger("dqlite_dbapi.connection")
+_log = get_logger("dqlite_dbapi.connection")
 #: Versions that are refused, as `ssl.SSLSocket.version` returns them.
 _OLD = None, "SSLv2", "SSLv3", "TLSv1", "TLSv1.1"
 _HOSTNAME_MISMATCH, _IP_MISMATCH = 62, 64  # X509_V_ERR_ of OpenSSL's x509_vfy.h

@@ -6,7 +6,6 @@ lends it to others when it is back in the pool. This module keeps both from goin
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
@@ -28,13 +27,14 @@ from sqlalchemy.orm.session import Session, _sessions
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import lock_lost, lock_timeout
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
     from sqlalchemy.pool import ConnectionPoolEntry
 
-_log = logging.getLogger("sqlalchemy_dqlite.locks")
+_log = get_logger("sqlalchemy_dqlite.locks")
 
 
 @dataclass

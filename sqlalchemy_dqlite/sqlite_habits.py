@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, Any
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.options import Options
 
 from .base import DqliteDialectBase, driver_connection, read_row
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import URL
     from sqlalchemy.engine.interfaces import ConnectArgsType
 
-_log = logging.getLogger("sqlalchemy_dqlite.foreign_keys")
+_log = get_logger("sqlalchemy_dqlite.foreign_keys")
 _HAS_KEYS = (
     "SELECT (SELECT foreign_keys FROM pragma_foreign_keys), EXISTS (SELECT 1 FROM sqlite_master"
     " WHERE type = 'table' AND sql LIKE '% REFERENCES %')"

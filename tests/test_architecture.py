@@ -28,6 +28,8 @@ PACKAGES = {
 DOCUMENTED = [*PACKAGES.values(), "native", "tests/support"]
 LIMITED = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples", "benchmarks", "tests"]
 
+#: Each layer from 4 on may import it.
+ESCAPING = "dqlite_dbapi.core.escaping"
 FUNCTION_LINES = 60
 #: Accesses to private names of other objects in `dqlite_dbapi/core`.
 PRIVATE_ACCESSES = 10
@@ -188,7 +190,8 @@ def breach(layer: Layer, importer: str, found: Import) -> str | None:
         if layer.allowed is not None and top not in (*layer.allowed, "__future__"):
             return f"layer {layer.label} may import only {', '.join(layer.allowed)}; not {target}"
         return None
-    if target != importer and not matches(target, layer.ours):
+    is_for_all = target == ESCAPING and layer.label >= "4"
+    if target != importer and not matches(target, layer.ours) and not is_for_all:
         return f"layer {layer.label} may not import {target}"
     is_foreign = target.partition(".")[0] != importer.partition(".")[0]
     if is_foreign and name is not None and re.match(r"_(?!_)", name):

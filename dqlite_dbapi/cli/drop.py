@@ -8,7 +8,8 @@ import click
 
 from dqlite_dbapi import Client, NotSupportedError, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
-from dqlite_dbapi.cli.formats import printable, say
+from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.core.escaping import printable
 from dqlite_dbapi.options import DEFAULT_DATABASE
 
 

@@ -14,6 +14,8 @@ from typing import Any, TextIO
 
 import click
 
+from dqlite_dbapi.core.escaping import CONTROL, printable
+
 Rows = Iterable[Sequence[Any]]
 
 
@@ -25,32 +27,6 @@ def unique(names: Iterable[str]) -> list[str]:
         seen[name] = seen.get(name, 0) + 1
         found.append(name if seen[name] == 1 else f"{name}:{seen[name]}")
     return found
-
-
-#: Controls that turn text round: \u202e and the like.
-_TURNS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})
-
-
-def _is_control(char: str) -> bool:
-    """Whether a terminal would obey the character, or draw what follows elsewhere.
-
-    Joiners and blanks of all widths are text: Persian, French, Japanese and emoji need them.
-    """
-    kind = unicodedata.category(char)
-    return kind in ("Cc", "Cs", "Zl", "Zp") or unicodedata.bidirectional(char) in _TURNS
-
-
-def printable(text: str, keep: str = "") -> str:
-    """Write control characters as escape sequences, such as `\\x1b`, to show text in a terminal.
-
-    `keep`: control characters that stay, such as line ends.
-    """
-    if text.isprintable():
-        return text
-    return "".join(
-        char.encode("unicode_escape").decode() if _is_control(char) and char not in keep else char
-        for char in text
-    )
 
 
 def say(text: str, *, err: bool = False) -> None:
@@ -148,7 +124,7 @@ def _object(keys: Sequence[str], row: Sequence[Any]) -> str:
     text = json.dumps(item, ensure_ascii=False, default=str)
     if text.isprintable():
         return text
-    return "".join(f"\\u{ord(char):04x}" if _is_control(char) else char for char in text)
+    return CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def _write_json(names: Sequence[str], rows: Rows, out: TextIO) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable
@@ -22,11 +21,12 @@ from prompt_toolkit.application import get_app
 from prompt_toolkit.filters import Condition, Filter
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.cli.formats import WRITERS, printable
+from dqlite_dbapi.cli.formats import WRITERS
 from dqlite_dbapi.cli.shell_commands import Output, register_cluster_commands, split_words
 from dqlite_dbapi.cli.shell_session import ShellSession
+from dqlite_dbapi.core.escaping import get_logger, printable
 
-_log = logging.getLogger("dqlite_dbapi.cli")
+_log = get_logger("dqlite_dbapi.cli")
 PROMPT = "\\d \\L\\x> "
 
 #: Formats that sqlite3's `.mode` knows by another name.

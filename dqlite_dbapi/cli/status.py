@@ -16,7 +16,8 @@ import click
 
 from dqlite_dbapi import Change, Client, Health, MemberHealth, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
-from dqlite_dbapi.cli.formats import WRITERS, printable, width
+from dqlite_dbapi.cli.formats import WRITERS, width
+from dqlite_dbapi.core.escaping import printable
 from dqlite_dbapi.protocol.health import changes
 
 HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3

@@ -10,11 +10,11 @@ COMMIT cannot be applied later.
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.core.executemany import execute_many
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import RowBuffer
@@ -24,7 +24,7 @@ from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql.statement import lookup
 
 T = TypeVar("T")
-_log = logging.getLogger("dqlite_dbapi.load")
+_log = get_logger("dqlite_dbapi.load")
 _BEGIN = lookup("BEGIN IMMEDIATE")
 _HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
 #: Rows of the source that are read before other tasks of the event loop may run.

@@ -6,20 +6,20 @@ when a machine does not answer, and it knows numeric IPv4 addresses only.
 
 from __future__ import annotations
 
-import logging
 import socket
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from dqlite_dbapi import InterfaceError
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.options import parse_address, split_address
 from dqlite_node.errors import NodeError
 
 MAX_THREADS = 16
 ANY_HOSTS = frozenset({"0.0.0.0", "::", "*"})  # noqa: S104 - names to refuse
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 def check_address(address: str) -> str:

@@ -19,6 +19,7 @@ from typing import Any
 
 import click
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.app import App
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
@@ -31,7 +32,7 @@ from dqlite_node.process.member import SERVING
 CANNOT_START, ENDED, KILLED = 1, 3, 4
 TICK = 0.1
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 def notify(message: str) -> None:

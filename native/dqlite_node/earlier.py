@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Any
 
 import click
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.errors import NodeError
 from dqlite_node.process.libdqlite import engine_version
 from dqlite_node.settings import NodeOptions
@@ -19,7 +19,7 @@ _FEATURES = (
     "describe_last_entry",
 )
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 def check_options(options: dict[str, Any]) -> None:

@@ -12,19 +12,19 @@ another run has taken over, so a run that was only slow cannot continue beside i
 # ruff: noqa: S608 - the only name put into SQL is a constant
 from __future__ import annotations
 
-import logging
 import time
 import uuid
 from contextlib import suppress
 
 from dqlite_dbapi.core import locks
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.own_tables import MIGRATION_LOCK_TABLE
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Busy, Error, LockLost, NotSupportedError, OperationalError, Timeout
 
 #: Below Alembic's, as the files that `alembic init` writes switch off all other loggers.
-log = logging.getLogger("alembic.runtime.migration.dqlite")
+log = get_logger("alembic.runtime.migration.dqlite")
 #: Of the named lock, and of the table with the lease.
 NAME = MIGRATION_LOCK_TABLE
 _LEASE_SECONDS = 60

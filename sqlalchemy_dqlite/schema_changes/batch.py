@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -10,6 +9,7 @@ from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
 
 from dqlite_dbapi import errors
+from dqlite_dbapi.core.escaping import get_logger
 
 from . import arguments, in_place
 from .assumed import assumed, rounds
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from .impl import SchemaImpl
 
-_log = logging.getLogger("alembic.runtime.migration.dqlite")
+_log = get_logger("alembic.runtime.migration.dqlite")
 #: Refusals of ADD COLUMN that are about the rows, so that a rebuild would fail too.
 _FINAL = ("Cannot add a NOT NULL column", "CHECK constraint failed", "NOT NULL constraint failed")
 

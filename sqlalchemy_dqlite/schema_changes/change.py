@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
@@ -13,6 +12,7 @@ from sqlalchemy.engine import Dialect
 from sqlalchemy.types import TypeEngine, to_instance
 from sqlalchemy.util import topological
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.sql import quoted
 
 from . import compiled
@@ -21,7 +21,7 @@ from .definition import Clause, Column, Definition, Index, columns_of
 from .names import default_names, give_name, unique_only
 from .text import fold, items, normalized, parentheses, unquoted, with_names
 
-_log = logging.getLogger("alembic.runtime.migration.dqlite")
+_log = get_logger("alembic.runtime.migration.dqlite")
 _CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
 _DATES = (sa.Date, sa.DateTime, sa.Time, sa.Interval)
 

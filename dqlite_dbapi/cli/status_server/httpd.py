@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import socket
 import threading
 import time
@@ -12,10 +11,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import is_loopback
 
-_log = logging.getLogger("dqlite_dbapi.cli")
+_log = get_logger("dqlite_dbapi.cli")
 _IDLE_TIMEOUT = 5.0  # seconds
 _CONNECTIONS = 32  # at once
 _LONGEST_PATH = 1024

@@ -7,11 +7,11 @@ out. Only committed entries get there, and of these all members have the same.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 
 from dqlite_dbapi import Error
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.archive.archive import Archive, Place, Start
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
@@ -31,7 +31,7 @@ LATE = 5.0  #: seconds for which something may be missing before there is a warn
 FINISH = 3.0  #: seconds for the last part, when the member stops
 LOOK = 60.0  #: seconds between looks for another cluster that writes there, too
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class ArchiveWriter:

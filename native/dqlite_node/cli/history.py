@@ -13,9 +13,10 @@ import click
 
 from dqlite_dbapi import Options
 from dqlite_dbapi.cli.arguments import UrlCommand, read_url
-from dqlite_dbapi.cli.formats import WRITERS, printable
+from dqlite_dbapi.cli.formats import WRITERS
 from dqlite_dbapi.cli.moment import NEWEST, show_moment
 from dqlite_dbapi.cli.table_text import table_text
+from dqlite_dbapi.core.escaping import printable
 
 _MICROSECOND = 1e-6
 _STEPS = 1 << 20  #: of SQLite's machine, after which Ctrl-C can end a query

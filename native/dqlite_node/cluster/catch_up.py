@@ -11,7 +11,6 @@ leader, the number in front of a token tells which of two copies is older.
 
 from __future__ import annotations
 
-import logging
 import math
 import secrets
 import time
@@ -31,6 +30,7 @@ from dqlite_dbapi import (
     connect,
     parse_options,
 )
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.near import CopyReader
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.options import MEMBERS_DATABASE
@@ -54,7 +54,7 @@ _OLDER = (
 _LAGS = "it does not take part: it has no leader, or lacks what the leader has written for seconds"
 _TABLE = "CREATE TABLE IF NOT EXISTS token (member TEXT PRIMARY KEY, value TEXT)"
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class CatchUp:

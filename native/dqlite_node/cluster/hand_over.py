@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 import time
 
 from dqlite_dbapi import Client, Error, Role
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.role_keeper import FailureDetector
 from dqlite_node.cluster.roles import Assignment, MemberState
@@ -14,7 +14,7 @@ HEALTH_TIMEOUT = 1.0  #: seconds to answer: a member that takes longer is no goo
 PATIENCE = 3.0  #: seconds to wait for a voter that has just been started
 TICK = 0.05
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 def hand_over(client: Client, member_id: int, *, with_role: bool = True) -> None:

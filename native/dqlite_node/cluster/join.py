@@ -9,12 +9,12 @@ with the same list: silence never means that there is no cluster.
 from __future__ import annotations
 
 import hashlib
-import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from dqlite_dbapi import Client, Error, NodeInfo, Role
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.protocol.health import WAITING, WEIGHT_BITS, Mark, are_strangers
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
@@ -30,7 +30,7 @@ from dqlite_node.settings import Settings
 ANSWER_TIMEOUT = 1.0  #: seconds that another listed member has to answer
 LEADER_TIMEOUT = 5.0  #: seconds to find the leader in one attempt to join
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 def choose_identity(settings: Settings) -> tuple[Identity, bool]:

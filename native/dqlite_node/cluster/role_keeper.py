@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Sequence
 from dataclasses import replace
 
 from dqlite_dbapi import Client, Error, Health, MemberHealth, NodeInfo, Role
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.roles import Assignment, MemberState, Targets
@@ -18,7 +18,7 @@ CATCH_UP = 10.0  #: seconds that a member which answers may be behind, and keep 
 CHECKS = 4  #: of all members, in the time after which a silent one is replaced
 PATIENCE = 3.0  #: seconds after which a new member takes the role that no leader has given it
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class FailureDetector:

@@ -5,12 +5,12 @@ No entry goes that the member has acknowledged: what cannot be such a leftover i
 
 from __future__ import annotations
 
-import logging
 import os
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.wire.log import batch_end
 from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.log import closed_segments, intact, open_segments
@@ -19,7 +19,7 @@ from dqlite_node.process.libdqlite import checksum
 
 _VERSION = (1).to_bytes(8, "little")  #: the first bytes of a segment
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class _Torn(NamedTuple):

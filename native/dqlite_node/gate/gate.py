@@ -23,6 +23,7 @@ from contextlib import suppress
 from functools import partial
 
 from dqlite_dbapi import InterfaceError
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.options import split_address
 from dqlite_node.addresses import Dialer
 from dqlite_node.errors import NodeError
@@ -43,7 +44,7 @@ DESCRIPTORS = 3  #: descriptors of this process for one connection
 SPARE_DESCRIPTORS = 128
 NOT_AUTHORISED = 23  #: SQLITE_AUTH; clients do not retry after it
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class PeerLog:

@@ -5,7 +5,6 @@ All bytes of a member go through it, so a ready descriptor costs one function ca
 
 from __future__ import annotations
 
-import logging
 import os
 import select
 import threading
@@ -14,11 +13,13 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
+from dqlite_dbapi.core.escaping import get_logger
+
 IN, OUT = select.EPOLLIN, select.EPOLLOUT
 GONE = select.EPOLLHUP | select.EPOLLERR  #: always reported
 TICK = 1.0  #: seconds between two ticks
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class EventLoop:

@@ -7,7 +7,6 @@ each role may do. A member's certificate can also be limited to member ids: `dql
 from __future__ import annotations
 
 import ipaddress
-import logging
 import os
 import ssl
 import time
@@ -16,6 +15,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple
 
 from dqlite_dbapi import Error, tls_context
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.tls import PairFiles
 from dqlite_node.errors import NodeError, NodeStartError
@@ -30,7 +30,7 @@ _MAKE = "make a valid certificate with python -m dqlite_node certs"
 _DATES = (9, 10)  #: OpenSSL's errors for certificates that are not yet valid, or have expired
 _STEPS = 8  #: more than a handshake in memory takes
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 @dataclass(frozen=True)

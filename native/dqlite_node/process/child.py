@@ -21,6 +21,7 @@ from dataclasses import asdict
 from typing import Any, TypeVar
 
 from dqlite_dbapi import NodeInfo
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.process.member import ALL, LEADERSHIP, HostedMember, disk_problem
@@ -96,7 +97,7 @@ class Channel:
             with self._sending:
                 self._socket.sendall(json.dumps({"event": event, **facts}).encode() + b"\n")
         except OSError:
-            logging.getLogger("dqlite_node").debug("the parent is gone and cannot hear %r", event)
+            get_logger("dqlite_node").debug("the parent is gone and cannot hear %r", event)
 
     def send_phase(self, phase: str, trouble: str, has_caught_up: bool) -> None:
         """Send a change of what `HostedMember` reports."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import os
 import socket
 import subprocess
@@ -12,6 +11,7 @@ import threading
 import time
 from functools import cache
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.errors import NodeError
 from dqlite_node.process.libdqlite import Function
 
@@ -21,7 +21,7 @@ _SERVER = (
     " from dqlite_node.process.function_server import main; main()"
 )
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 @cache

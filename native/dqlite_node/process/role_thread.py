@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 from pathlib import Path
 
 from dqlite_dbapi import Client, Error, NodeInfo
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.cluster.role_keeper import RoleKeeper
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.directory import read_cluster
@@ -18,7 +18,7 @@ LEADER_TICK = 0.5
 FOLLOWER_TICK = 2.0
 CALL_TIMEOUT = 5.0
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class RoleThread:

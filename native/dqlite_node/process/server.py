@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 from collections.abc import Callable
 
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.data.exchange import finish_exchange
 from dqlite_node.errors import NodeStartError
 from dqlite_node.process.base_keeper import BaseKeeper
 from dqlite_node.process.engine import Engine
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 class Server:

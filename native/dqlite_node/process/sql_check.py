@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import logging
 from contextlib import closing
 
 from dqlite_dbapi import Error, connect
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node.process import libdqlite
 from dqlite_node.process.functions import start_functions
@@ -14,7 +14,7 @@ from dqlite_node.settings import Settings
 
 LEADER_TIMEOUT = 30.0  #: seconds to find the leader after a start
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 
 
 def compare_sql(settings: Settings) -> None:

@@ -27,6 +27,7 @@ from dataclasses import asdict
 from typing import Any
 
 from dqlite_dbapi import NodeInfo
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node import errors
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 from dqlite_node.settings import Facts, Settings
@@ -41,7 +42,7 @@ DISK_FAILED = os.EX_IOERR
 #: Runs the child with its owner's module path, whose folders follow the channel's descriptor.
 _CHILD = "import sys; sys.path[:] = sys.argv[2:]; from dqlite_node.process.child import run; run()"
 
-_log = logging.getLogger("dqlite_node")
+_log = get_logger("dqlite_node")
 _LEVEL = re.compile(r"<(\d+)>")
 
 
