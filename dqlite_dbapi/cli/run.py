@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import click
 
 import dqlite_dbapi
 from dqlite_dbapi.cli.arguments import read_url
+from dqlite_dbapi.core.escaping import shell_words
 from dqlite_dbapi.drop_in.links import SCHEME, VARIABLE, read_link, told_links, write_link
 from dqlite_dbapi.snapshot import restore
 
@@ -32,10 +33,11 @@ def _lay(file: Path, url: str) -> None:
         return
     if file.exists() and file.stat().st_size and read_link(file) is None:
         raise click.ClickException(
-            f"{file} has data of its own: move it with `dqlite-py link {file} {url}`, or rename it"
+            f"{file} has data of its own: move it with `dqlite-py link {shell_words(file, url)}`,"
+            " or rename it"
         )
     try:
-        write_link(file, url)
+        write_link(file, url, is_kept=False)
     except FileNotFoundError:
         # A program that opens files without `sqlite3` would make a local database there.
         click.echo(
@@ -83,19 +85,26 @@ def run(links: tuple[str, ...], program: tuple[str, ...]) -> None:
 
 
 def _move(file: Path, url: str) -> str:
-    """Copy the tables of a file to the cluster, rename the file, and tell what was done."""
+    """Copy the tables of a file to the cluster, make it a link, and tell what was done."""
     old = file.with_name(f"{file.name}.old")
     try:
         with closing(sqlite3.connect(file, timeout=1.0, isolation_level=None)) as connection:
             # Else the newest rows may be in a second file, which is not renamed.
             connection.execute("PRAGMA journal_mode = DELETE")
-            connection.execute("BEGIN IMMEDIATE")  # nobody writes meanwhile
+            # Nobody writes until the link is there. The process must not open the file in another
+            # way meanwhile: when it closes that descriptor, the system drops the lock.
+            connection.execute("BEGIN IMMEDIATE")
             if not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+                write_link(file, url)
                 return ""
             if old.exists():
                 raise click.ClickException(f"{old} exists: rename it, to keep {file} as that")
-            restore(url, file, check=True)
-            file.rename(old)
+            restore(url, connection, check=True)
+            try:
+                os.link(file, old)  # so that no program finds the name free, and makes a new file
+            except OSError:  # the file system has no hard links
+                file.rename(old)
+            write_link(file, url)
     except dqlite_dbapi.ProgrammingError as error:
         raise click.ClickException(
             f"{error.message}: both {file} and the cluster's database have tables; rename the file"
@@ -107,7 +116,28 @@ def _move(file: Path, url: str) -> str:
         raise click.ClickException(f"{file}: {error}; stop the programs that use it") from error
     except sqlite3.DatabaseError as error:
         raise click.ClickException(f"{file}: {error}") from error
+    # SQLite refuses writes to a file that was renamed, unless it keeps no journal on disk.
+    if users := _processes_with(old):
+        click.echo(
+            f"dqlite-py: the old file is still open in process {', '.join(users)}, whose changes"
+            " do not reach the cluster: restart that program with `dqlite-py run`",
+            err=True,
+        )
     return f"; the old file is {old}"
+
+
+def _processes_with(file: Path) -> list[str]:
+    """Return the ids of the processes that have a file open, as far as Linux lets us see them."""
+    wanted, found = file.stat(), set()
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # it has ended, or is another user's
+            for descriptor in (process / "fd").iterdir():
+                with suppress(OSError):
+                    # The name first: a look at other files can hang, as on a lost network drive.
+                    is_named = file.stem in os.readlink(descriptor)
+                    if is_named and os.path.samestat(descriptor.stat(), wanted):
+                        found.add(process.name)
+    return sorted(found, key=int)
 
 
 @click.command(cls=click.Command)
@@ -126,6 +156,9 @@ def link(file: Path, url: str) -> None:
         raise click.BadParameter(f"{url!r} does not begin with {SCHEME}")
     if file.is_symlink():  # programs may open the file under its own name, too
         file = file.resolve()
-    done = _move(file, url) if file.exists() and read_link(file) is None else ""
-    write_link(file, url)
+    done = ""
+    if file.exists() and read_link(file) is None:
+        done = _move(file, url)
+    else:
+        write_link(file, url)
     click.echo(f"{file} is now {url}{done}")

@@ -410,6 +410,9 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
             for name in present:
                 shutil.copyfile(path.with_name(name), copy / name)
             database = _connected((copy / path.name).as_uri(), stack)
+        except sqlite3.DatabaseError:
+            require_database(path)
+            raise
         yield database
 
 
@@ -438,7 +441,10 @@ def opened(source: str | os.PathLike[str] | sqlite3.Connection) -> Iterator[Sour
             path = Path(source).absolute()
             if not path.is_file():
                 raise InterfaceError(f"there is no file {path}")
-            require_database(path)
+            # Closing a file drops the locks that the process has on it. So a file that has the size
+            # of a database is opened by SQLite alone, unless SQLite cannot read it.
+            if path.stat().st_size % 512:
+                require_database(path)
         with reading("source"):
             if not isinstance(source, sqlite3.Connection):
                 source = stack.enter_context(_read_only(path))

@@ -5,16 +5,24 @@ at them to find out whether a database exists. A file with only the URL is a lin
 
 The environment variable DQLITE_LINKS has further ones, as JSON: {absolute path: URL}. `dqlite-py
 run --link` sets it, so that a missing file does not become a new, local database.
+
+Programs delete, rename and replace what they take for their database. So each link has a copy
+beside it, `.NAME.dqlite`, from which it is written again; and a process remembers the links that it
+has read.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import threading
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
+
+from dqlite_dbapi.core.escaping import get_logger, shell_words
 
 SCHEME = "dqlite://"
 VARIABLE = "DQLITE_LINKS"
@@ -25,12 +33,16 @@ _LONGEST = 4096
 _HEADER = "SQLite format 3\0"
 _SHORTEST = 100  #: bytes that programs expect a database to have at least
 
+_log = get_logger("dqlite_dbapi.links")
+#: The URLs of the links that this process has read, by their paths.
+_seen: dict[str, str] = {}
+
 
 def find_database(name: Any, uri: bool = False) -> str | None:
     """Return the URL of the database of a cluster that `name` stands for; None for any other.
 
-    `name`, `uri`: as for `sqlite3.connect`. A `dqlite://` URL stands for itself. If a link that
-    `run` was told of is missing, it is written again, as SQLite creates a missing file.
+    `name`, `uri`: as for `sqlite3.connect`. A `dqlite://` URL stands for itself. A link that is
+    missing or empty is written again, with a warning in the log.
     """
     text = os.fsdecode(name)
     if uri and text.startswith("file:"):
@@ -42,16 +54,62 @@ def find_database(name: Any, uri: bool = False) -> str | None:
         return text
     if text in ("", ":memory:") or "\0" in text:
         return None
-    file, told = Path(text), told_links()
+    return _follow(Path(text))
+
+
+def _follow(file: Path) -> str | None:
+    """Return the URL that a file stands for; log what a program has done to a link."""
+    told = told_links()
     # By the name that `run` was told, or by another one of the same file.
+    names = os.path.abspath(file), os.path.realpath(file)
     others = {os.path.realpath(name): url for name, url in told.items()}
-    url = told.get(os.path.abspath(text)) or others.get(os.path.realpath(text))
-    if url is None:
-        return read_link(file)
-    if not file.exists():
-        with suppress(OSError):  # the folder may be read-only; the variable is enough
-            write_link(file, url)
-    return url
+    named, found = told.get(names[0]) or others.get(names[1]), read_link(file)
+    if found is not None:
+        _seen.update(dict.fromkeys(names, found))
+        return named or found
+    former = named or read_link(copy_of(file)) or _seen.get(names[0]) or _seen.get(names[1])
+    if former is None:
+        return None
+    if not _has_content(file):
+        _lay_again(file, former)
+        return former
+    _warn_of_content(names[0], former, is_ignored=named is not None)
+    return named
+
+
+@cache  # once for each file: some programs connect for each request
+def _warn_of_content(file: str, url: str, *, is_ignored: bool) -> None:
+    if is_ignored:
+        _log.warning("the content of %s is ignored: the file stands for %s", file, url)
+        return
+    _log.warning(
+        "%s was a link to %s and is a local file now, so the cluster gets none of its changes;"
+        " if that is intended, run `rm -f %s`",
+        *(file, url, shell_words(copy_of(Path(file)))),
+    )
+
+
+def _has_content(file: Path) -> bool:
+    try:
+        return file.is_dir() or file.stat().st_size > 0
+    except OSError:
+        return False
+
+
+def _lay_again(file: Path, url: str) -> None:
+    with suppress(OSError):  # the folder may be read-only; the database can be opened all the same
+        _write(Path(os.path.realpath(file)), url)
+        _log.warning(
+            "%s was missing or empty, and is a link to %s again: that database still has its"
+            " tables and rows, which `dqlite-py drop-database` removes",
+            *(file, url),
+        )
+
+
+def copy_of(file: Path) -> Path:
+    """Return the path of the copy that `write_link` keeps of a link."""
+    file = Path(os.path.realpath(file))
+    return file.parent / f".{file.name}.dqlite"
 
 
 def told_links() -> dict[str, str]:
@@ -71,15 +129,24 @@ def read_link(file: Path) -> str | None:
     return content if content.startswith(SCHEME) and len(content.splitlines()) == 1 else None
 
 
-def write_link(file: Path, url: str) -> None:
+def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
     """Let `file` stand for the database of `url`; replaces the file at once. OSError.
 
-    A symbolic link stays, and the file that it leads to is replaced.
+    A symbolic link stays, and the file that it leads to is replaced. `is_kept`: whether the link
+    gets a copy, from which it is written again if a program removes it.
     """
-    file = Path(os.path.realpath(file))
+    _write(Path(os.path.realpath(file)), url)
+    if is_kept or copy_of(file).exists():
+        _write(copy_of(file), url)
+
+
+def _write(file: Path, url: str) -> None:
     content = f"{_HEADER}{url}\n".encode().ljust(_SHORTEST, b"\n")
     if len(content) % _PAGE == 0:
         content += b"\n"
-    new = file.with_name(f".{file.name}.{os.getpid()}")
-    new.write_bytes(content)
+    new = file.with_name(f".{file.name}.{os.getpid()}.{threading.get_ident()}")
+    with new.open("wb") as written:
+        written.write(content)
+        written.flush()
+        os.fsync(written.fileno())  # after a power cut, an empty file would be a new database
     new.replace(file)

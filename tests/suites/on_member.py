@@ -25,18 +25,19 @@ def _new_url() -> str:
 
 def find_database(name: Any, uri: bool = False) -> str | None:
     """Return the URL of what `name` stands for; None for a file that has data."""
-    url = links.find_database(name, uri)
-    if url is not None:
-        return url
     text = os.fsdecode(name)
+    if text.startswith(links.SCHEME):
+        return text
     if ":memory:" in text or "mode=memory" in text or not text:
         return _shared.setdefault(text, _new_url()) if "cache=shared" in text else _new_url()
     is_uri = uri and text.startswith("file:")
     file = Path(unquote(urlsplit(text).path) if is_uri else text)
+    if links.read_link(file):  # a test that has deleted its file wants a new database
+        return links.read_link(file)
     has_data = file.exists() and (not file.is_file() or file.stat().st_size > 0)
     if has_data or not file.parent.is_dir() or (is_uri and "mode=r" in text):
         return None
-    links.write_link(file, _new_url())
+    links.write_link(file, _new_url(), is_kept=False)
     return links.read_link(file)
 
 

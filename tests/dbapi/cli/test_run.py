@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 
+import pytest
+
 import dqlite_dbapi
+from dqlite_dbapi.cli import run as commands
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, USAGE
 from dqlite_dbapi.drop_in.links import read_link
+from dqlite_dbapi.snapshot import restore
 
 
 def make(file):
@@ -72,6 +80,58 @@ def test_link_refuses_a_file_that_is_written(run, url, tmp_path):
     assert "stop the programs that use it" in done.stderr
 
 
+#: Tries to write to the file of its first argument, once for each line of its input.
+WRITER = """
+import sqlite3, sys
+file = sqlite3.connect(sys.argv[1], timeout=0, isolation_level=None)
+for _ in sys.stdin:
+    try:
+        print(file.execute("INSERT INTO t VALUES (6)").rowcount, flush=True)
+    except sqlite3.Error as error:
+        print(error, flush=True)
+"""
+
+
+@pytest.fixture
+def write_elsewhere(tmp_path):
+    """Have another process, which keeps app.db open, write to it; gives what came of that."""
+    with closing(sqlite3.connect(tmp_path / "app.db")) as old:
+        old.execute("CREATE TABLE t (a)")
+    command = [sys.executable, "-c", WRITER, tmp_path / "app.db"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+
+        def write():
+            writer.stdin.write(b"\n")
+            writer.stdin.flush()
+            return writer.stdout.readline().decode().strip()
+
+        write.pid = writer.pid
+        assert write() == "1"
+        yield write
+
+
+def test_no_write_is_lost_during_and_after_link(run, url, tmp_path, monkeypatch, write_elsewhere):
+    answers = []
+
+    def restore_and_write(*arguments, **options):
+        restore(*arguments, **options)
+        answers.append(write_elsewhere())
+
+    monkeypatch.setattr(commands, "restore", restore_and_write)
+    done = run("link", tmp_path / "app.db", url)
+    assert done.exit_code == DONE, done.stderr
+    assert answers == ["database is locked"]
+    assert "readonly" in write_elsewhere()
+    assert f"still open in process {write_elsewhere.pid}," in done.stderr
+
+
+def test_restore_keeps_the_locks_of_its_process(url, tmp_path, write_elsewhere):
+    with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None)) as own:
+        own.execute("BEGIN IMMEDIATE")
+        restore(url, tmp_path / "app.db")
+        assert write_elsewhere() == "database is locked"
+
+
 def test_link_refuses_other_files(run, url, tmp_path):
     (tmp_path / "notes").write_text("text " * 500)
     done = run("link", tmp_path / "notes", url)
@@ -80,10 +140,11 @@ def test_link_refuses_other_files(run, url, tmp_path):
 
 
 def test_run_never_replaces_data(run, url, tmp_path):
-    make(tmp_path / "app.db")
-    done = run("run", "--link", f"{tmp_path}/app.db={url}", "true")
+    file, url = tmp_path / "my app.db", f"{url}?timeout=20&foreign_keys=true"
+    make(file)
+    done = run("run", "--link", f"{file}={url}", "true")
     assert done.exit_code == FAILED
-    assert "dqlite-py link" in done.stderr
+    assert re.search("`(.*)`", done.stderr)[1] == shlex.join(["dqlite-py", "link", str(file), url])
 
 
 def test_run_explains_what_is_wrong(run):

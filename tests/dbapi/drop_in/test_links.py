@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from dqlite_dbapi.drop_in.links import VARIABLE, find_database, read_link, write_link
+from dqlite_dbapi.drop_in.links import VARIABLE, copy_of, find_database, read_link, write_link
 
 URL = "dqlite://127.0.0.1:9001/shop?host=127.0.0.1:9002"
 
@@ -113,3 +113,51 @@ def test_a_symbolic_link_stays(tmp_path):
     write_link(tmp_path / "shop.db", URL)
     assert read_link(tmp_path / "real.db") == read_link(tmp_path / "shop.db") == URL
     assert (tmp_path / "shop.db").is_symlink()
+
+
+HABITS = {
+    "deleted": lambda file: file.unlink(),
+    "renamed": lambda file: file.rename(f"{file}.damaged"),
+    "emptied": lambda file: file.write_bytes(b""),
+}
+
+
+@pytest.mark.parametrize("habit", HABITS)
+def test_a_link_that_a_program_removes_is_written_again(tmp_path, caplog, habit):
+    """Also if this process has never read it."""
+    file = tmp_path / "shop.db"
+    write_link(file, URL)
+    HABITS[habit](file)
+    assert find_database(file) == read_link(file) == URL
+    assert "still has its tables and rows" in caplog.text
+
+
+@pytest.mark.parametrize("habit", HABITS)
+def test_a_link_without_a_copy_is_remembered(tmp_path, habit):
+    file = tmp_path / "shop.db"
+    file.write_text(URL)
+    assert find_database(file) == URL
+    HABITS[habit](file)
+    assert find_database(file) == read_link(file) == URL
+
+
+@pytest.mark.parametrize("is_told", [False, True])
+def test_a_database_in_place_of_a_link_is_named_once(tmp_path, caplog, monkeypatch, is_told):
+    file = tmp_path / "shop.db"
+    write_link(file, URL)
+    monkeypatch.setenv(VARIABLE, json.dumps({str(file): URL} if is_told else {}))
+    with closing(sqlite3.connect(tmp_path / "new.db")) as new:
+        new.execute("CREATE TABLE t (a)")
+    (tmp_path / "new.db").replace(file)
+    assert find_database(file) == find_database(file) == (URL if is_told else None)
+    (message,) = caplog.messages
+    assert ("is ignored" if is_told else f"`rm -f {copy_of(file)}`") in message
+
+
+def test_a_link_is_given_up_with_its_copy(tmp_path, caplog):
+    file = tmp_path / "shop.db"
+    write_link(file, URL)
+    file.unlink()
+    copy_of(file).unlink()
+    assert find_database(file) is None
+    assert not caplog.messages

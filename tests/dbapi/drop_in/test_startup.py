@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import ast
 import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
 
 import pytest
+
+import dqlite_dbapi
 
 WRITE = """
 import sqlite3
@@ -16,6 +20,7 @@ connection.execute("CREATE TABLE IF NOT EXISTS t (a)")
 with connection:
     connection.execute("INSERT INTO t VALUES (5)")
 print(connection.execute("SELECT count(*) FROM t").fetchone())
+connection.close()
 """
 
 
@@ -67,6 +72,24 @@ def test_a_missing_file_is_still_the_database(url, run_below, tmp_path):
     code = f"import os; assert os.path.exists('app.db'); os.remove('app.db')\n{WRITE}"
     assert run_below(code, "--link", f"app.db={url}").stdout == "(1,)\n"
     assert run_below(WRITE, "--link", f"app.db={url}").stdout == "(2,)\n"
+
+
+def test_a_program_that_deletes_its_link_is_told(linked, run_below):
+    run_below(WRITE)
+    done = run_below(f"import os; os.remove('app.db')\n{WRITE}")
+    assert done.stdout == "(2,)\n"
+    assert "app.db was missing or empty" in done.stderr
+
+
+def test_an_old_python_gets_its_own_module(run_below):
+    file = Path(dqlite_dbapi.__file__).with_name("startup") / "sqlite3" / "__init__.py"
+    tree = ast.parse(file.read_text(encoding="utf-8"), feature_version=(3, 4))
+    assert "__future__" not in ast.dump(tree)
+    assert not any(getattr(node, "annotation", None) for node in ast.walk(tree))
+    code = (
+        "import sys; sys.version_info = (3, 6); import sqlite3; print(sqlite3.connect.__module__)"
+    )
+    assert run_below(code).stdout == "_sqlite3\n"
 
 
 def test_a_folder_that_the_program_makes(url, run_below):
