@@ -259,16 +259,24 @@ class Workers:
         self._functions = functions
         self._poll = select.poll()
         self._poll.register(channel, select.POLLIN)
-        self._members: dict[int, tuple[socket.socket, int]] = {}  # by the process's descriptor
+        self._members: dict[int, socket.socket] = {}  # by the process's id
         self._pids: dict[int, int] = {}  # by the socket's descriptor
+        # Python writes each signal to this pair. Older kernels, and the builds of Python that run
+        # on them, lack os.pidfd_open().
+        self._signals, self._signalling = socket.socketpair()
+        self._signalling.setblocking(False)
+        self._poll.register(self._signals, select.POLLIN)
+        signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
+        signal.set_wakeup_fd(self._signalling.fileno(), warn_on_full_buffer=False)
 
     def run(self) -> None:
         """Start and end processes until the member has ended."""
         while True:
             # Only the first event: the next ones may be of descriptors that this one closes.
             descriptor, _ = self._poll.poll()[0]
-            if descriptor in self._members:
-                self._forget(descriptor)
+            if descriptor == self._signals.fileno():
+                self._signals.recv(4096)
+                self._forget_ended()
             elif descriptor in self._pids:  # the member has closed the socket
                 self._poll.unregister(descriptor)
                 os.kill(self._pids.pop(descriptor), signal.SIGKILL)
@@ -284,10 +292,11 @@ class Workers:
             _LIBC.prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
             if os.getppid() != server:
                 os._exit(1)
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             # Other processes' sockets must not stay open here: their end would not be seen.
-            for other, _ in self._members.values():
+            for other in (*self._members.values(), self._channel, self._signals, self._signalling):
                 other.close()
-            self._channel.close()
             os.nice(_NICENESS)
             status = 1
             try:
@@ -295,21 +304,16 @@ class Workers:
                 status = 0
             finally:
                 os._exit(status)
-        descriptor = os.pidfd_open(pid)
-        self._members[descriptor] = (member, pid)
+        self._members[pid] = member
         self._pids[member.fileno()] = pid
-        self._poll.register(descriptor, select.POLLIN)
         self._poll.register(member, 0)  # tells only that the member has closed its end
 
-    def _forget(self, descriptor: int) -> None:
-        """Clean up after a process that has ended."""
-        member, pid = self._members.pop(descriptor)
-        os.waitpid(pid, 0)
-        self._poll.unregister(descriptor)
-        os.close(descriptor)
-        if self._pids.pop(member.fileno(), None):
-            self._poll.unregister(member)
-        member.close()
+    def _forget_ended(self) -> None:
+        """Clean up after the processes that have ended."""
+        for pid in [pid for pid in self._members if os.waitpid(pid, os.WNOHANG)[0]]:
+            with self._members.pop(pid) as member:
+                if self._pids.pop(member.fileno(), None):
+                    self._poll.unregister(member)
 
 
 def main() -> None:
