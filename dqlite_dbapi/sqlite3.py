@@ -22,8 +22,8 @@ Connection, Cursor, connect = objects.Connection, objects.Cursor, objects.connec
 Row = rowfactory.Row
 #: So that `import sqlite3.dump` and the like work after `install`.
 __path__ = _found.__path__
-#: The oldest SQLite that may answer: this machine's, or that of members.
-sqlite_version_info = min(_standard.sqlite_version_info, (3, 40, 1))
+#: The older of two versions of SQLite: Python's, for files, and the one that members have.
+sqlite_version_info = min(_standard.sqlite_version_info, (3, 53, 4))
 sqlite_version = ".".join(map(str, sqlite_version_info))
 dbapi2 = sys.modules[__name__]
 

@@ -102,7 +102,7 @@ class Connection(_Shell, metaclass=_Kind):
         if url is None:
             self._real = sqlite3.connect(
                 database,
-                timeout,
+                timeout=timeout,
                 check_same_thread=check_same_thread,
                 cached_statements=cached_statements,
                 uri=uri,

@@ -6,13 +6,26 @@
  */
 static const char ASKS_TYPES[] = "/*types*/";
 
+/* SQLite names a column without AS by its expression. One such as `x IN (?, ?, ...)` can be too long for any result, and
+ * nobody reads that name: only its beginning is sent.
+ */
+static const char *shortened(const char *name)
+{
+	enum { TOO_LONG = 29000, KEPT = 100 }; /* bytes; characters, which have up to 4 bytes */
+	static __thread char beginning[4 * KEPT + sizeof "..."];
+	if (name == NULL || strnlen(name, TOO_LONG) < TOO_LONG || strchr(name, '(') == NULL) {
+		return name;
+	}
+	return sqlite3_snprintf(sizeof beginning, beginning, "%!.*s...", KEPT, name);
+}
+
 /* Returns the name, and behind it, after a separator, the first word of the declared type. The text lives until the next
  * call in the same thread.
  */
 const char *__wrap_sqlite3_column_name(sqlite3_stmt *statement, int i)
 {
 	static __thread char *typed;
-	const char *name = sqlite3_column_name(statement, i);
+	const char *name = shortened(sqlite3_column_name(statement, i));
 	const char *sql = sqlite3_sql(statement);
 	if (name == NULL || sql == NULL || strncmp(sql, ASKS_TYPES, sizeof ASKS_TYPES - 1) != 0) {
 		return name;

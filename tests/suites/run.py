@@ -22,7 +22,7 @@ sys.path.insert(0, str(ROOT))
 from dqlite_node import LocalCluster  # noqa: E402
 from tests.suites.outcomes import Outcome, compare, read  # noqa: E402
 from tests.suites.sources import BUILD, from_pypi  # noqa: E402
-from tests.suites.unchanged import SUITES, run_suite  # noqa: E402
+from tests.suites.unchanged import DJANGO_PIECES, SUITES, run_suite  # noqa: E402
 
 SYNC, ASYNC = "sqlite:///", "sqlite+aiosqlite:///"
 OPTIONS = [
@@ -109,10 +109,11 @@ def main() -> int:
     """Run the parts that are named, or all; returns 0 if every difference is listed."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "parts", nargs="*", metavar="PART", help=f"of {', '.join([*PARTS, *SUITES])}"
+        "parts", nargs="*", metavar="PART", help=f"of {', '.join([*PARTS, 'django', *SUITES])}"
     )
     arguments = parser.parse_args()
-    chosen = arguments.parts or [*PARTS, *SUITES]
+    named = arguments.parts or [*PARTS, *SUITES]
+    chosen = [each for name in named for each in (DJANGO_PIECES if name == "django" else [name])]
     BUILD.mkdir(parents=True, exist_ok=True)
     unexplained = sum(run_suite(name) for name in chosen if name in SUITES)
     with LocalCluster(1) as member:

@@ -64,12 +64,16 @@ PYTEST = (
     *("-m", "pytest", "-q", "--tb=short", "-o", "addopts=", "-o", "filterwarnings="),
     *("-p", "no:randomly", "-p", "no:cacheprovider", "--timeout=300"),
 )
+RUNTESTS = ("tests/runtests.py", "--parallel=1", "--noinput", "--settings=django_settings")
+#: Django's tests take long, so they have pieces that can run alone, or at the same time.
+DJANGO_PIECES = {
+    f"django-{number + 1}": Suite(
+        lambda: from_pypi("django"), (*RUNTESTS, *DJANGO[number::4]), ("django",)
+    )
+    for number in range(4)
+}
 SUITES = {
-    "django": Suite(
-        lambda: from_pypi("django"),
-        ("tests/runtests.py", "--parallel=1", "--noinput", "--settings=django_settings", *DJANGO),
-        ("django",),
-    ),
+    **DJANGO_PIECES,
     "peewee": Suite(
         peewee,
         (*PYTEST, "-o", "python_files=__init__.py", "tests/__init__.py"),
@@ -92,10 +96,12 @@ def run_suite(name: str) -> int:
     """Run a suite on files, the first time, and on a member; returns the number of differences."""
     suite = SUITES[name]
     tree = suite.tree()
-    label = tree.name if tree.parent == BUILD else f"{name}-{platform.python_version()}"
+    source = tree.name if tree.parent == BUILD else name
+    piece = name.removeprefix("django") if name in DJANGO_PIECES else ""
+    label = f"{source}{piece}-python{platform.python_version()}"
     found = []
     for place in ("sqlite", "member"):
-        report = BUILD / f"{label}-{place}.{'json' if name == 'django' else 'xml'}"
+        report = BUILD / f"{label}-{place}.{'json' if piece else 'xml'}"
         if place == "member" or not report.exists():
             _run(suite, tree, report, on_member=place == "member")
         found.append(read(report))

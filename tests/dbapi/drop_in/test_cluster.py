@@ -235,11 +235,43 @@ def test_extensions_are_those_of_the_members(url):
         assert connection.execute("SELECT vec_length('[1, 2]')").fetchone() == (2,)
 
 
-def test_double_quotation_marks_may_be_for_names_only(url):
+def test_switches_have_their_effect_or_are_refused(url):
+    keys, triggers, defensive, quotes = 1002, 1003, 1010, 1013  # SQLITE_DBCONFIG_*
     with closing(ClusterConnection(url)) as connection:
-        connection.setconfig(1013, False)
+        connection.setconfig(keys)
+        assert connection.getconfig(keys)
+        assert connection.execute("PRAGMA foreign_keys").fetchone() == (1,)
+        connection.setconfig(quotes, False)
+        connection.setconfig(defensive, False)  # as Synapse does
+        connection.setconfig(triggers, True)
         with pytest.raises(standard.NotSupportedError, match="setconfig"):
-            connection.setconfig(1003, False)
+            connection.setconfig(triggers, False)
+
+
+def test_statements_may_be_as_large_as_the_limits_say(url):
+    """Django 6 asks for them, and with DEBUG selects QUOTE(?) as often as they allow."""
+    length, columns, parameters = 0, 2, 9  # SQLITE_LIMIT_*
+    with closing(ClusterConnection(url, detect_types=sqlite3.PARSE_DECLTYPES)) as connection:
+        most = connection.getlimit(parameters)
+        sql = f"SELECT 1 IN ({','.join('?' * most)})"
+        assert connection.execute(sql, range(most)).fetchone() == (1,)
+        wide = connection.getlimit(columns)
+        row = connection.execute(f"SELECT {', '.join(['QUOTE(?)'] * wide)}", range(wide)).fetchone()
+        assert len(row) == wide
+        assert connection.setlimit(parameters, 1) == most
+        with pytest.raises(standard.OperationalError, match="too many SQL variables"):
+            connection.execute("SELECT ?, ?", (1, 2))
+        assert connection.setlimit(parameters, 10**9) == 1
+        assert connection.getlimit(parameters) == most
+        with pytest.raises(standard.NotSupportedError, match="setlimit"):
+            connection.setlimit(length, 100)
+
+
+def test_the_module_tells_a_version_that_files_and_members_have(connection):
+    (text,) = connection.execute("SELECT sqlite_version()").fetchone()
+    members = tuple(map(int, text.split(".")))
+    assert min(standard.sqlite_version_info, (3, 53)) <= sqlite3.sqlite_version_info
+    assert sqlite3.sqlite_version_info <= min(standard.sqlite_version_info, members)
 
 
 def test_what_needs_a_file_says_so(connection):
