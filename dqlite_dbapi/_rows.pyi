@@ -10,9 +10,9 @@ from dqlite_dbapi.wire.pyrows import decode_answer as decode_answer
 from dqlite_dbapi.wire.pyrows import decode_parts as decode_parts
 
 def ask(
-    descriptor: int, message: bytes, watch: Callable[[], None] | None = None, /
+    descriptor: int, message: bytes, watch: Callable[[int], None] | None = None, /
 ) -> WholeResult | bytes: ...
 def take(descriptor: int, /) -> WholeResult | bytes | None: ...
 def exchange(
-    descriptor: int, message: bytes, before: int, watch: Callable[[], None] | None = None, /
+    descriptor: int, message: bytes, before: int, watch: Callable[[int], None] | None = None, /
 ) -> bytes: ...

@@ -17,6 +17,8 @@ from dqlite_dbapi.errors import InterfaceError
 
 DEFAULT_PORT = 9001
 DEFAULT_DATABASE = "main"
+#: Seconds after which a machine that answers no packet counts as gone: for clients and members.
+PEER_TIMEOUT = 8.0
 #: A value for `autocommit`: `isolation_level` decides how transactions begin (as in `sqlite3`).
 LEGACY_TRANSACTION_CONTROL = -1
 #: A database of every cluster, in which members check that their copies are up to date.
@@ -58,8 +60,9 @@ class Options:
 
     Time limits: `connect_timeout` to find the leader; `timeout` for a call with all its retries
     (for a long result, for each part of it); `transaction_timeout` from BEGIN to COMMIT;
-    `busy_timeout` to wait for another writer; `keepalive`, idle seconds before a TCP keep-alive
-    probe; `tcp_user_timeout` for data that the member does not acknowledge.
+    `busy_timeout` to wait for another writer; `peer_timeout` for a member's machine that answers no
+    packet. `keepalive` (idle time before a probe) and `tcp_user_timeout` (for data that is not
+    acknowledged) can shorten the two parts of that check, or with 0 leave them to the system.
 
     Transactions: mode of `begin`; `autocommit`; `isolation_level`, which sets both (as in
     `sqlite3`); `consistency` of reads: `leader`, `linearizable`, or `session` and `stale` with a
@@ -99,6 +102,7 @@ class Options:
     tls_key_password: str | None = field(default=None, repr=False)
     tls_server_name: str | None = None
     create: bool = True
+    peer_timeout: float = PEER_TIMEOUT
 
     @property
     def uses_tls(self) -> bool:
@@ -404,6 +408,7 @@ _CONVERTERS: Mapping[str, tuple[Callable[[object], Any], str]] = {
     "timeout": (_seconds, _TIME),
     "transaction_timeout": (_optional(_seconds), _TIME),
     "busy_timeout": (_seconds, _TIME),
+    "peer_timeout": (_seconds, _TIME),
     "keepalive": (_seconds, _TIME),
     "tcp_user_timeout": (_seconds, _TIME),
     "begin": (_one_of("deferred", "immediate", "exclusive"), "deferred, immediate or exclusive"),

@@ -9,6 +9,7 @@ import os
 import re
 import socket
 import time
+import traceback
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -98,11 +99,10 @@ class TLS:
             )
         return split_address(address)[0]
 
-    def wrap(self, fresh: socket.socket, address: str) -> ssl.SSLSocket:
-        """Wrap a socket that is not connected yet. Call `connect()` and `do_handshake()` next.
+    def wrap(self, connected: socket.socket, address: str) -> ssl.SSLSocket:
+        """Wrap a socket; call `shake_hands` next.
 
-        For a connected socket, CPython's `SSLSocket` leaks the descriptor if the peer is gone. This
-        method and `connect()` raise ValueError if the host cannot be in a certificate: see
+        OSError if the peer has gone; ValueError if the host cannot be in a certificate: see
         `bad_name`.
         """
         import ssl
@@ -116,8 +116,15 @@ class TLS:
         if ssl.SSLSocket.__module__ != "ssl" and not isinstance(context, ssl.SSLContext):
             green: Any = ssl.SSLSocket
             wrap = partial(green, _context=context)
-        wrapped: ssl.SSLSocket = wrap(fresh, server_hostname=name, do_handshake_on_connect=False)
-        return wrapped
+        try:
+            wrapped = wrap(connected, server_hostname=name, do_handshake_on_connect=False)
+        except OSError as error:
+            # CPython has moved the descriptor into an `SSLSocket`, and leaves that open.
+            for frame, _ in traceback.walk_tb(error.__traceback__):
+                if isinstance(unfinished := frame.f_locals.get("self"), ssl.SSLSocket):
+                    unfinished.close()
+            raise
+        return cast("ssl.SSLSocket", wrapped)
 
     @property
     def days_left(self) -> float | None:

@@ -1,6 +1,6 @@
-"""Helpers for sockets that both runners use: addresses, options, and closing after a fork.
+"""Helpers for sockets that both runners use: time limits, waiting, and closing after a fork.
 
-What only some systems have is used here and nowhere else in Python.
+What only some systems have is used here and in `liveness`, and nowhere else in Python.
 """
 
 from __future__ import annotations
@@ -21,81 +21,14 @@ from struct import pack
 from types import BuiltinFunctionType
 from typing import Any, Protocol
 
-from dqlite_dbapi.errors import ConnectionLost
-from dqlite_dbapi.options import Options, split_address
 from dqlite_dbapi.protocol.effects import SILENCE
 
-_MAX_IDLE = 32767  # Linux refuses more seconds in TCP_KEEPIDLE
-_MAX_INT = 2**31 - 1
 _QUICKACK = getattr(socket, "TCP_QUICKACK", None)
-
-
-@lru_cache(maxsize=1024)
-def literal(address: str) -> tuple[tuple[int, Any], ...]:
-    """Return family and socket address of a numeric or abstract `address`.
-
-    The result is empty for a host name, which only a name server can resolve.
-    """
-    if address.startswith("@"):
-        if not hasattr(socket, "AF_UNIX"):
-            raise ConnectionLost("only Linux has abstract sockets", address=address)
-        return ((socket.AF_UNIX, "\0" + address[1:]),)
-    host, port = split_address(address)
-    with contextlib.suppress(OSError, ValueError):
-        socket.inet_pton(socket.AF_INET, host)
-        return ((socket.AF_INET, (host, port)),)
-    return ()
-
-
-def resolve(address: str) -> tuple[tuple[int, Any], ...]:
-    """Return family and socket address of each host that `address` names.
-
-    May wait for a name server. `ConnectionLost` if the name has no address.
-    """
-    known = literal(address)
-    if known:
-        return known
-    host, port = split_address(address)
-    try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except (OSError, ValueError) as error:  # ValueError: a member has sent an impossible name
-        raise unreachable(error, address) from None
-    return tuple((family, target) for family, _, _, _, target in found)
-
-
-def unreachable(error: Exception | None, address: str) -> ConnectionLost:
-    """Return the error for a failed attempt to connect; `error` None: the name has no address."""
-    reason = getattr(error, "strerror", None) or error or "the host name has no address"
-    return ConnectionLost(f"cannot connect: {reason}", address=address)
 
 
 def is_tcp(family: int) -> bool:
     """Whether a socket of this family is one of TCP, and not of the machine itself."""
     return family in (socket.AF_INET, socket.AF_INET6)
-
-
-def tune(connected: socket.socket, options: Options) -> None:
-    """Set the options of a TCP socket: no delay, keep-alive and timeout for unacknowledged data.
-
-    For 0 seconds the system's default stays.
-    """
-    for level, name, value in _tcp_options(options.keepalive, options.tcp_user_timeout):
-        connected.setsockopt(level, name, value)
-
-
-@lru_cache(maxsize=64)
-def _tcp_options(keepalive: float, user_timeout: float) -> tuple[tuple[int, int, int], ...]:
-    """Return level, name and value of each option to set, if the system knows it."""
-    idle = min(ceil(keepalive), _MAX_IDLE)
-    wanted = {"TCP_NODELAY": 1, "TCP_USER_TIMEOUT": min(ceil(user_timeout * 1000), _MAX_INT)}
-    found = []
-    if idle:
-        found.append((socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1))
-        wanted |= {"TCP_KEEPIDLE": idle, "TCP_KEEPINTVL": max(idle // 3, 1), "TCP_KEEPCNT": 3}
-    for name, value in wanted.items():
-        if value and hasattr(socket, name):
-            found.append((socket.IPPROTO_TCP, getattr(socket, name), value))
-    return tuple(found)
 
 
 _GLANCE = 0.2
@@ -123,7 +56,7 @@ def exchange(
     message: bytes,
     room: memoryview | int,
     limit: float,
-    look: Callable[[], None],
+    look: Callable[[int], None],
 ) -> bytes | int:
     """Do what the function in C does, which is only for plain sockets.
 
@@ -143,13 +76,13 @@ def _wait(
     call: Callable[[Any], Any],
     argument: object,
     limit: float,
-    look: Callable[[], None],
+    look: Callable[[int], None],
 ) -> Any:
     """Make a call that waits for the peer, and `look` meanwhile as the function in C does."""
-    begun, look_at = time.monotonic(), SILENCE
-    patience = max(min(look_at, limit), 1e-6)
+    begun, turn, is_last = time.monotonic(), 1, False
+    patience = max(min(SILENCE, limit), 1e-6)
     while True:
-        due = begun + min(look_at, limit)
+        due = begun + min(turn * SILENCE, limit)
         try:
             if not isinstance(select.select, BuiltinFunctionType):
                 return _cooperatively(current, call, argument, due)
@@ -159,11 +92,14 @@ def _wait(
         except TimeoutError as error:
             if error.errno is not None or is_early(error, due):
                 raise
-            if look_at >= limit:
+            if is_last:
                 raise BlockingIOError(errno.EAGAIN, "timed out") from None
-        look_at *= 2
-        look()
-        patience = max(begun + min(look_at, limit) - time.monotonic(), 1e-6)
+        # Try once more after the limit: the answer may have come while the process was stopped.
+        is_last = time.monotonic() >= begun + limit
+        if not is_last:
+            look(turn)
+        turn += 1
+        patience = max(begun + min(turn * SILENCE, limit) - time.monotonic(), 1e-6)
 
 
 def _cooperatively(
@@ -190,7 +126,7 @@ def _cooperatively(
         left = due - time.monotonic()
         if left <= 0:
             raise TimeoutError
-        _is_ready(current.fileno(), is_sending, left)
+        is_ready(current.fileno(), is_sending, left)
 
 
 def is_early(error: OSError, due: float) -> bool:
@@ -227,10 +163,10 @@ def shut(current: socket.socket | None) -> None:
 
 def is_readable(descriptor: int) -> bool:
     """Whether there is something to receive, or the peer has closed."""
-    return _is_ready(descriptor, False, 0)
+    return is_ready(descriptor, False, 0)
 
 
-def _is_ready(descriptor: int, is_sending: bool, seconds: float) -> bool:
+def is_ready(descriptor: int, is_sending: bool, seconds: float) -> bool:
     """Wait for at most `seconds` until a socket can send, or receive; whether it can."""
     if not hasattr(select, "poll"):
         wanted = ([], [descriptor]) if is_sending else ([descriptor], [])
@@ -238,6 +174,22 @@ def _is_ready(descriptor: int, is_sending: bool, seconds: float) -> bool:
     poll = select.poll()
     poll.register(descriptor, select.POLLOUT if is_sending else select.POLLIN)
     return bool(poll.poll(ceil(seconds * 1000)))
+
+
+def settled(connecting: list[socket.socket], seconds: float) -> list[socket.socket]:
+    """Wait for at most `seconds` until sockets have connected or failed; return those that have."""
+    if not connecting:
+        return []
+    if hasattr(select, "poll"):
+        poll = select.poll()
+        for each in connecting:
+            poll.register(each.fileno(), select.POLLOUT)
+        ready = {descriptor for descriptor, _ in poll.poll(ceil(seconds * 1000))}
+    else:
+        descriptors = [each.fileno() for each in connecting]
+        _, connected, failed = select.select([], descriptors, descriptors, seconds)
+        ready = {*connected, *failed}
+    return [each for each in connecting if each.fileno() in ready]
 
 
 def take_byte(current: socket.socket) -> bytes | None:

@@ -100,8 +100,13 @@ class Watch:
 
     look: Callable[[], Flow[None]]
 
+    @staticmethod
+    def is_due(turn: int) -> bool:
+        """Whether to look after `turn` times `SILENCE` seconds: at 1, 2, 4 and so on."""
+        return turn.bit_count() == 1
 
-#: Seconds without an answer after which a `Watch` looks for the first time.
+
+#: Seconds between two looks of a runner at a connection that is silent.
 SILENCE = 1.0
 Effect: TypeAlias = bytes | Into | Open | Limit | Check | Sleep | Race | Aside | Watch
 Flow: TypeAlias = Generator[Effect, Any, T]

@@ -19,8 +19,8 @@ encode_rows, join_rows = pyparams.encode_rows, pyparams.join_rows
 #: which `received` bytes have come. It calls `watch()` during a long silence.
 #: `ask(descriptor, message, watch)` also decodes the first chunk, as `decode_answer` does, if it is
 #: the whole answer. Both are None without the C codec.
-exchange: Callable[[int, bytes, int, Callable[[], None]], bytes] | None = None
-ask: Callable[[int, bytes, Callable[[], None]], pyrows.WholeResult | bytes] | None = None
+exchange: Callable[[int, bytes, int, Callable[[int], None]], bytes] | None = None
+ask: Callable[[int, bytes, Callable[[int], None]], pyrows.WholeResult | bytes] | None = None
 #: `take(descriptor)` receives like `ask`, from a non-blocking socket; None if nothing has come.
 take: Callable[[int], pyrows.WholeResult | bytes | None] | None = None
 

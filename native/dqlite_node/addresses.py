@@ -11,9 +11,10 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from dqlite_dbapi import InterfaceError
+from dqlite_dbapi import Error, InterfaceError
 from dqlite_dbapi.core.escaping import get_logger
-from dqlite_dbapi.options import parse_address, split_address
+from dqlite_dbapi.network import dialing, liveness, names
+from dqlite_dbapi.options import PEER_TIMEOUT, parse_address, split_address
 from dqlite_node.errors import NodeError
 
 MAX_THREADS = 16
@@ -53,8 +54,9 @@ def same(one: str, other: str) -> bool:
 def is_served(address: str, timeout: float) -> bool:
     """Whether a process accepts connections at `address`; a frozen one does as well."""
     try:
-        socket.create_connection(split_address(address), timeout=timeout).close()
-    except OSError:
+        names.resolve(address)  # a slow name server must not make a member seem to be down
+        dialing.connect(address, timeout).close()
+    except Error:
         return False
     return True
 
@@ -77,23 +79,27 @@ def numeric_address(address: str) -> str:
         return address
     host, port = split_address(check_address(address))
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except OSError as error:
-        raise NodeError(f"cannot resolve {host!r}: {error}", address=address) from error
-    by_family = sorted(found, key=lambda entry: entry[0] != socket.AF_INET)
-    family, number = by_family[0][0], by_family[0][4][0]
+        found = names.resolve(address)
+    except Error as error:
+        reason = error.message.removeprefix("cannot connect: ")
+        raise NodeError(f"cannot resolve {host!r}: {reason}", address=address) from error
+    family, (number, *_) = min(found, key=lambda target: target.family != socket.AF_INET)
     return f"[{number}]:{port}" if family == socket.AF_INET6 else f"{number}:{port}"
 
 
 class Dialer:
     """Connects to peers for one member; libdqlite calls it on its worker threads."""
 
-    def __init__(self, timeout: float, check: Callable[[str], None]) -> None:
-        """`timeout` in seconds is for each IP address of a host, without the name look-up.
+    def __init__(
+        self, timeout: float, check: Callable[[str], None], peer_timeout: float = PEER_TIMEOUT
+    ) -> None:
+        """`timeout`: seconds to connect. `peer_timeout`: the member's option.
 
         `check` is called with each address first, and raises if that peer must not be connected to.
         """
         self._timeout = timeout
+        #: Seconds for which the machine of another member may be silent.
+        self.silence = peer_timeout * liveness.BETWEEN_MEMBERS
         self._check = check
         self._lock = threading.Lock()
         self._failures: dict[str, BaseException] = {}
@@ -119,18 +125,21 @@ class Dialer:
         return descriptor
 
     def _connect(self, address: str) -> int:
-        connection = socket.create_connection(split_address(address), timeout=self._timeout)
+        return self._open(address).detach()
+
+    def _open(self, address: str) -> socket.socket:
+        connection = dialing.connect(address, self._timeout)
         try:
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection.settimeout(None)
+            liveness.tune(connection, self.silence)
         except BaseException:
             connection.close()
             raise
-        return connection.detach()
+        return connection
 
     def _note_failure(self, address: str, error: BaseException) -> None:
         with self._lock:
             first = address not in self._failures
             self._failures[address] = error
         if first:
-            _log.warning("peer %s cannot be reached, trying again: %s", address, error)
+            reason = error.message if isinstance(error, Error) else error
+            _log.warning("peer %s cannot be reached, trying again: %s", address, reason)

@@ -14,11 +14,8 @@
 #include "member.h"
 
 #include <limits.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <pthread.h>
 #include <stdlib.h>
-#include <sys/socket.h>
 
 enum operation { RELEASE, ACQUIRE, ACQUIRE_OR_QUEUE };
 
@@ -30,8 +27,6 @@ enum {
 	MOST_CLAIMS = 1000,      /* of one connection */
 	MOST_WAIT_MS = 10000,    /* of one request: meanwhile libdqlite does not notice that the client has gone */
 	GRACE_MS = 5000,         /* for which a client keeps its place in a queue without a request */
-	PROBE_SECONDS = 5,       /* of silence before each keep-alive probe */
-	PROBES = 5,              /* without an answer, after which the client's machine counts as lost */
 	BUCKETS = 4096,
 	WORD = 8
 };
@@ -63,7 +58,6 @@ struct locker {
 	struct barrier *barrier; /* that the request waits for */
 	struct locker *next_releasing;
 	bool is_releasing;       /* it is in the list `releasing` */
-	bool reads_slowly;       /* see allow_slow_reading() */
 
 	struct handle *request;  /* libdqlite has one for each client */
 	handle_cb respond;       /* NULL if the request was answered */
@@ -375,19 +369,6 @@ static void carry_out(struct locker *l, const char *name, unsigned long long ms)
 
 /* --- connections ---------------------------------------------------------------------------------- */
 
-static void set_option(const struct locker *l, int level, int option, int value)
-{
-	/* Unix sockets refuse the options of TCP, and do not need them. */
-	setsockopt(l->connection->socket, level, option, &value, sizeof value);
-}
-
-/* The system sends no keep-alive probes while data is not acknowledged, so that needs a limit of its own. */
-static void limit_unacknowledged(struct locker *l, bool is_limited)
-{
-	set_option(l, IPPROTO_TCP, TCP_USER_TIMEOUT, is_limited ? (PROBES + 1) * PROBE_SECONDS * 1000 : 0);
-	l->reads_slowly = !is_limited;
-}
-
 static struct locker *add_locker(struct connection *c, const char *client)
 {
 	struct locker *l = calloc(1, sizeof *l);
@@ -395,12 +376,6 @@ static struct locker *add_locker(struct connection *c, const char *client)
 		l->connection = c;
 		l->database = c->leader->db;
 		strcpy(l->client, client);
-		/* A machine that loses its power or its network closes no connection, and would keep its locks for ever. */
-		set_option(l, SOL_SOCKET, SO_KEEPALIVE, 1);
-		set_option(l, IPPROTO_TCP, TCP_KEEPIDLE, PROBE_SECONDS);
-		set_option(l, IPPROTO_TCP, TCP_KEEPINTVL, PROBE_SECONDS);
-		set_option(l, IPPROTO_TCP, TCP_KEEPCNT, PROBES);
-		limit_unacknowledged(l, true);
 	}
 	return l;
 }
@@ -438,22 +413,9 @@ int handle_lock(struct gateway *g, struct handle *request, struct buffer *out, h
 
 void before_locked_request(struct connection *c)
 {
-	if (c->locker->reads_slowly) {
-		limit_unacknowledged(c->locker, true);
-	}
 	/* A deposed leader cannot write, but would still answer a SELECT. This makes libdqlite wait for a barrier first. */
 	if (c->locker->count > 0 && raft_state(member_raft()) == RAFT_LEADER && may_be_deposed()) {
 		c->leader->db->read_index = raft_last_index(member_raft()) + 1;
-	}
-}
-
-/* That limit would also end the connection of a client that works on some rows before it reads the next ones. This runs in the
- * statement's thread.
- */
-void allow_slow_reading(struct connection *c)
-{
-	if (c->locker != NULL && !c->locker->reads_slowly) {
-		limit_unacknowledged(c->locker, false);
 	}
 }
 

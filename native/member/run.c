@@ -196,9 +196,6 @@ int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer)
 			sqlite3_reset(statement);
 		}
 	}
-	if (rc == SQLITE_ROW) {
-		allow_slow_reading(c);
-	}
 	statement_rests(c, rc == SQLITE_ROW);
 	return rc;
 }

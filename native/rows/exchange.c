@@ -23,8 +23,7 @@
  * acknowledged.
  * GLANCE: milliseconds after which Python's signal handlers have their turn. A signal that comes just
  * before the thread begins to wait does not end that. recv() ends so early by itself: see sockets.limit().
- * SILENCE: milliseconds without an answer after which `watch` is called, and again whenever the time
- * has doubled.
+ * SILENCE: milliseconds without an answer after which `watch` is called, and between two calls.
  */
 enum { ROOM = 32768, MORE = 131072, LONG = 262144, LAZINESS = 1, PATIENCE = 2, GLANCE = 200, SILENCE = 1000 };
 
@@ -40,7 +39,8 @@ struct talk {
 	size_t room;   /* size of the chunk */
 	char *chunk;
 	PyObject *watch;    /* called during a long silence; its exception ends the talk; or NULL */
-	long long watch_at; /* milliseconds of silence after which it is called next */
+	long turn;          /* how often it was called */
+	int is_overdue;     /* the time is over, and the socket has had its last chance */
 };
 
 /* Returns 1 if the chunk has only complete parts of a result, and another part follows. */
@@ -145,11 +145,10 @@ static long long now_ms(void)
 /* Call the watch if it is due after so many milliseconds of silence. Returns -1 with an exception. */
 static int watch(struct talk *t, long long silence)
 {
-	if (t->watch == NULL || silence < t->watch_at) {
+	if (t->watch == NULL || silence < (t->turn + 1) * (long long)SILENCE) {
 		return 0;
 	}
-	t->watch_at = 2 * silence;
-	PyObject *result = PyObject_CallNoArgs(t->watch);
+	PyObject *result = PyObject_CallFunction(t->watch, "l", ++t->turn);
 	Py_XDECREF(result);
 	return result == NULL ? -1 : 0;
 }
@@ -165,25 +164,35 @@ static int goes_on(struct talk *t, long long begun)
 	long long most = limit.tv_sec * 1000LL + limit.tv_usec / 1000;
 	int is_limited = limit.tv_sec || limit.tv_usec;
 	struct pollfd ready = {t->socket, t->left ? POLLOUT : POLLIN, 0};
-	do {
-		if (PyErr_CheckSignals() < 0 || watch(t, now_ms() - begun) < 0) {
+	for (;;) {
+		if (PyErr_CheckSignals() < 0) {
 			return -1;
 		}
-		long long left = is_limited ? most - (now_ms() - begun) : -1;
-		int found = 0;
-		if (left > 0 || !is_limited) {
-			Py_BEGIN_ALLOW_THREADS
-			found = poll(&ready, 1, is_limited && left < GLANCE ? (int)left : GLANCE);
-			Py_END_ALLOW_THREADS
+		long long left = is_limited ? most - (now_ms() - begun) : GLANCE;
+		if (left <= 0) {
+			/* Look once more: the answer may have come while the process was stopped. */
+			int has_chance = !t->is_overdue && poll(&ready, 1, 0) > 0;
+			t->is_overdue = 1;
+			if (has_chance) {
+				return 0;
+			}
+			errno = EAGAIN; /* as recv() tells that the time is over */
+			break;
 		}
+		if (watch(t, now_ms() - begun) < 0) {
+			return -1;
+		}
+		int found;
+		Py_BEGIN_ALLOW_THREADS
+		found = poll(&ready, 1, left < GLANCE ? (int)left : GLANCE);
+		Py_END_ALLOW_THREADS
 		if (found > 0) {
 			return 0;
 		}
-		if (found == 0) {
-			/* As recv() tells that the time is over. */
-			errno = is_limited && left <= GLANCE ? EAGAIN : EINTR;
+		if (found < 0 && errno != EINTR) {
+			break;
 		}
-	} while (errno == EINTR);
+	}
 	PyErr_SetFromErrno(PyExc_OSError);
 	return -1;
 }
@@ -195,7 +204,7 @@ static PyObject *converse(struct talk *t, finisher *finish)
 {
 	long long begun = now_ms();
 	t->filled = t->parsed = 0;
-	t->watch_at = SILENCE;
+	t->turn = t->is_overdue = 0;
 	for (;;) {
 		ssize_t came;
 		Py_BEGIN_ALLOW_THREADS
@@ -264,7 +273,7 @@ const char exchange_doc[] = PyDoc_STR(
 	"exchange(descriptor, message, before, watch=None, /)\n--\n\n"
 	"Send a message on a blocking socket. Returns the first bytes of the answer, or none at the end\n"
 	"of the stream. With an empty message, returns the next bytes of an answer of which `before`\n"
-	"bytes have come. Calls `watch` after a second of silence, and whenever that has doubled.");
+	"bytes have come. Calls `watch(n)` after the nth second of silence.");
 
 PyObject *exchange(PyObject *module, PyObject *const *args, Py_ssize_t given)
 {

@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from dqlite_dbapi import Timeout
 from dqlite_dbapi.options import split_address
 from dqlite_node import NodeError
 from dqlite_node.addresses import Dialer, check_address, check_advertised, numeric_address
@@ -106,7 +107,7 @@ def test_a_failure_is_kept_and_logged_once(port, caplog):
     dial = Dialer(2.0, allow)
     address = f"127.0.0.1:{port}"
     assert [dial(address), dial(address)] == [None, None]
-    assert isinstance(dial.failures[address], ConnectionRefusedError)
+    assert "Connection refused" in str(dial.failures[address])
     assert len(caplog.records) == 1
     with socket.create_server(("127.0.0.1", port)):
         os.close(dial(address))
@@ -127,4 +128,4 @@ def test_the_timeout(deaf):
     started = time.monotonic()
     assert dial(deaf) is None
     assert time.monotonic() - started < 10
-    assert isinstance(dial.failures[deaf], TimeoutError)
+    assert isinstance(dial.failures[deaf], Timeout)

@@ -24,13 +24,14 @@ from functools import partial
 
 from dqlite_dbapi import InterfaceError
 from dqlite_dbapi.core.escaping import get_logger
-from dqlite_dbapi.options import split_address
+from dqlite_dbapi.network.liveness import tune
+from dqlite_dbapi.options import PEER_TIMEOUT, split_address
 from dqlite_node.addresses import Dialer
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.loop import IN, OUT, EventLoop
-from dqlite_node.gate.relay import Hangup, Relay, tune
+from dqlite_node.gate.relay import Hangup, Relay
 from dqlite_node.gate.request_filter import Forbidden, Malformed, RequestFilter, failure
-from dqlite_node.gate.tls import MEMBER, Certificate, Keyring, TLSFiles
+from dqlite_node.gate.tls import MEMBER, Certificate, Keyring
 
 HANDSHAKE_TIMEOUT = 5.0
 HANDSHAKES = 32  #: unfinished ones that one address may have
@@ -117,16 +118,17 @@ class TLSDialer(Dialer):
         timeout: float,
         check: Callable[[str], None],
         adopt: Callable[[ssl.SSLSocket, socket.socket, str], bool],
+        peer_timeout: float,
     ) -> None:
         """`adopt` takes over the peer and the other end of the pair; False if it cannot."""
-        super().__init__(timeout, check)
+        super().__init__(timeout, check, peer_timeout)
         self._keyring = keyring
         self._adopt = adopt
 
     def _connect(self, address: str) -> int:
-        raw = socket.create_connection(split_address(address), timeout=self._timeout)
+        raw = self._open(address)
         try:
-            tune(raw)
+            raw.settimeout(self._timeout)
             peer = self._shake_hands(raw, address)
         except BaseException:
             raw.close()
@@ -164,10 +166,12 @@ class Gate:
         connect_timeout: float,
         check_peer: Callable[[str], None],
         handshake_timeout: float = HANDSHAKE_TIMEOUT,
+        peer_timeout: float = PEER_TIMEOUT,
     ) -> None:
         """`address` is the member's own; timeouts in seconds; `check_peer` as for `Dialer`."""
         self._keyring = keyring
         self._timeout = handshake_timeout
+        self._peer_timeout = peer_timeout
         self._peer_log = PeerLog(address)
         self._entrance = EventLoop(f"dqlite_node handshakes {address}")
         self._loop = EventLoop(f"dqlite_node gate {address}")
@@ -180,7 +184,7 @@ class Gate:
             resource.getrlimit(resource.RLIMIT_NOFILE)[0] - SPARE_DESCRIPTORS
         ) // (DESCRIPTORS)
         #: The function with which libdqlite connects to peers.
-        self.dial = TLSDialer(keyring, connect_timeout, check_peer, self._adopt)
+        self.dial = TLSDialer(keyring, connect_timeout, check_peer, self._adopt, peer_timeout)
         self._entrance.each_tick(self._tick_entrance)
         self._loop.each_tick(self._tick_relays)
         self._entrance.start()
@@ -278,7 +282,7 @@ class Gate:
             return
         accepted.setblocking(False)
         try:
-            tune(accepted)
+            tune(accepted, self._peer_timeout)
             peer = self._keyring.current.server.wrap_socket(
                 accepted, server_side=True, do_handshake_on_connect=False
             )
@@ -337,7 +341,7 @@ class Gate:
             return
         requests = RequestFilter(certificate.allowed, partial(self._refusal, certificate))
         check = partial(self._check, requests, certificate, host)
-        relay = Relay(self._loop, peer, inner, check, self._forget)
+        relay = Relay(self._loop, peer, inner, check, self._forget, self._peer_timeout)
         self._relays[relay] = host if is_client else ""
         self._client_count[host] += is_client
 
@@ -383,7 +387,8 @@ class Gate:
         return self._loop.call(partial(self._relay_peer, peer, inner, address))
 
     def _relay_peer(self, peer: ssl.SSLSocket, inner: socket.socket, address: str) -> None:
-        relay = Relay(self._loop, peer, inner, partial(self._note_refusal, address), self._forget)
+        check = partial(self._note_refusal, address)
+        relay = Relay(self._loop, peer, inner, check, self._forget, self.dial.silence)
         self._relays[relay] = ""
 
     def _note_refusal(self, address: str, chunk: bytes) -> bytes:
@@ -391,10 +396,3 @@ class Gate:
         reason = chunk[16:].partition(b"\0")[0].decode(errors="replace")
         self._peer_log.log(address, f"refuses this member: {reason}")
         return b""
-
-
-def make_gate(
-    files: TLSFiles, address: str, connect_timeout: float, check_peer: Callable[[str], None]
-) -> Gate:
-    """Make a gate that does not listen yet; NodeStartError for files that cannot be used."""
-    return Gate(Keyring(files, address), address, connect_timeout, check_peer)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from dqlite_dbapi.network.liveness import discard_unsent, is_silent
 from dqlite_node.gate.loop import GONE, IN, OUT, EventLoop
 
 #: The most plain bytes in one TLS record. A shorter read would leave some in OpenSSL's buffer,
@@ -16,8 +17,6 @@ RECORD = 16384
 CHUNK = 65536
 HIGH = 262144  #: bytes that may wait for one side; above that the other side is not read
 LINGER = 5.0  #: seconds to deliver the remaining bytes after one side has closed
-KEEPALIVE = 3  #: seconds until the first probe and between probes, and number of probes
-USER_TIMEOUT_MS = 30_000
 
 #: Returns what may pass of the peer's bytes; raises Hangup to close the connection.
 Filter = Callable[[bytes], bytes]
@@ -31,17 +30,6 @@ class Hangup(Exception):
         self.answer = answer
 
 
-def tune(connection: socket.socket) -> None:
-    """Send small packets without delay, and notice a peer that is gone."""
-    tcp = socket.IPPROTO_TCP
-    connection.setsockopt(tcp, socket.TCP_NODELAY, 1)
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    connection.setsockopt(tcp, socket.TCP_KEEPIDLE, KEEPALIVE)
-    connection.setsockopt(tcp, socket.TCP_KEEPINTVL, KEEPALIVE)
-    connection.setsockopt(tcp, socket.TCP_KEEPCNT, KEEPALIVE)
-    connection.setsockopt(tcp, socket.TCP_USER_TIMEOUT, USER_TIMEOUT_MS)
-
-
 class Relay:
     """Carries bytes until one side closes; make and use it in the event loop's thread only."""
 
@@ -52,13 +40,15 @@ class Relay:
         inner: socket.socket,
         check: Filter,
         ended: Callable[[Relay, BaseException | None], None],
+        silence: float,
     ) -> None:
         """`outer`: the peer, after its handshake. `inner`: libdqlite.
 
         `ended` is called at the end, with the error or, after an orderly end, with None.
+        `silence`: seconds for which the peer's machine may answer no packet.
         """
         self._loop, self._outer, self._inner = loop, outer, inner
-        self._check, self._ended = check, ended
+        self._check, self._ended, self._silence = check, ended, silence
         self._to_outer, self._to_inner = bytearray(), bytearray()
         self._reason: BaseException | None = None
         self._deadline: float | None = None
@@ -70,9 +60,12 @@ class Relay:
         loop.watch(inner.fileno(), IN, self._on_inner)
 
     def tick(self, now: float) -> None:
-        """Close the connection if the remaining bytes were not delivered in LINGER seconds."""
+        """Close the connection if the peer has gone, or the last bytes took LINGER seconds."""
         if self._deadline is not None and now > self._deadline:
             self.close(self._reason)
+        elif is_silent(self._outer, self._silence):
+            discard_unsent(self._outer)
+            self.close(TimeoutError("the peer's machine does not answer"))
 
     def close(self, reason: BaseException | None = None) -> None:
         """Close both sides now."""

@@ -62,6 +62,7 @@ void __wrap_tickCb(struct raft_io *io)
 		replicationApply(r); /* if there is something */
 	}
 	note_older_members();
+	end_silent_peers();
 	free_databases();
 	close_segment_if_wanted(r);
 }

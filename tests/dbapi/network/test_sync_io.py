@@ -14,7 +14,6 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi import ConnectionLost, Error, Interrupted, NoLeader
-from dqlite_dbapi.network.sockets import tune
 from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol.effects import Open, Race, Sleep
@@ -203,20 +202,6 @@ def test_a_host_that_is_no_name(address, runner):
 
 
 # -- socket options
-
-
-@pytest.mark.parametrize(
-    ("keepalive", "user_timeout", "expected"),
-    [(15.0, 30.0, (1, 15, 30_000)), (0.5, 0.0001, (1, 1, 1)), (1e8, 1e8, (1, 32767, 2**31 - 1))],
-)
-def test_keepalive_and_user_timeout(keepalive, user_timeout, expected):
-    with socket.socket() as fresh:
-        tune(fresh, parse("m:1", keepalive=keepalive, tcp_user_timeout=user_timeout))
-        assert expected == (
-            fresh.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE),
-            fresh.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE),
-            fresh.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT),
-        )
 
 
 def test_zero_leaves_them_to_the_system(connect):

@@ -85,7 +85,7 @@ def test_a_silent_peer_costs_the_timeout(function):
 
 
 def test_a_long_silence_can_be_ended():
-    def look():
+    def look(turn):
         raise Woken
 
     start = time.monotonic()

@@ -1,0 +1,165 @@
+"""Connects to the first address of a host that answers (RFC 8305); for clients and members alike.
+
+`Dial` never waits. `connect` waits for it in a thread, and `async_io` in the event loop.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+import time
+from collections.abc import Callable
+from contextlib import closing
+
+from dqlite_dbapi.errors import Timeout
+from dqlite_dbapi.network.names import GRACE, LookUp, Name, Target, literal, name_of, unreachable
+from dqlite_dbapi.network.sockets import AutoResetEvent, is_tcp, settled
+from dqlite_dbapi.protocol.effects import timed_out
+
+#: Seconds for one address, before the next one is tried beside it.
+HEAD_START = 0.25
+#: Seconds between two calls of the `check` of `connect`.
+_GLANCE = 0.05
+
+
+class Dial:
+    """The attempts to connect to one `host:port`. Call `advance` until it succeeds, then `close`.
+
+    In between, wait until one of the `sockets` is writable, `wake` is called, or `pause` is over.
+    """
+
+    def __init__(self, address: str, timeout: float, wake: Callable[[], None]) -> None:
+        """`timeout`: seconds for all of it, with the look-up. Any thread may call `wake`."""
+        now = time.monotonic()
+        self._address, self._timeout, self._give_up = address, timeout, now + timeout
+        self._wake = wake
+        self._waiting = list(literal(address))
+        self._tried: list[Target] = []
+        self._pending: dict[socket.socket, Target] = {}
+        self._next_at = now  # when another address may be tried
+        self._problem: Exception | None = None
+        self._name: Name | None = None
+        self._look_up: LookUp | None = None  # until its answer is taken
+        if not self._waiting:
+            self._name = name_of(address)
+            self._look_up = self._name.look_up()
+            self._look_up.waiters.append(wake)
+            self._next_at = now if self._name.is_slow else self._look_up.began + GRACE
+
+    @property
+    def sockets(self) -> list[socket.socket]:
+        """The sockets that are connecting."""
+        return list(self._pending)
+
+    @property
+    def pause(self) -> float:
+        """Seconds until `advance` has to be called again, at the latest."""
+        due = self._next_at if self._waiting else math.inf
+        return max(min(due, self._give_up) - time.monotonic(), 0)
+
+    def advance(self) -> socket.socket | None:
+        """Return a connected socket, which does not block; None if there is none yet.
+
+        `ConnectionLost` if all addresses have failed, `Timeout` when the time is over.
+        """
+        self._take_addresses()
+        while True:
+            if (winner := self._winner()) is not None:
+                return winner
+            if not self._waiting or time.monotonic() < self._next_at:
+                break
+            self._begin(self._waiting.pop(0))
+        # If the last known addresses refuse, the next attempt gets what the look-up finds.
+        if not (self._pending or self._waiting) and (self._tried or self._look_up is None):
+            raise unreachable(self._problem, self._address)
+        if time.monotonic() >= self._give_up:
+            raise self.timed_out()
+        return None
+
+    def timed_out(self) -> Timeout:
+        """Return the error for the end of the time, which says what was slow."""
+        if self._tried or self._look_up is None:
+            return timed_out(f"no connection within {self._timeout:.3g} s", self._address)
+        return Timeout(
+            f"the host name was not resolved within {self._timeout:.3g} s",
+            address=self._address,
+            hint="check the name, and this machine's name servers",
+        )
+
+    def close(self) -> None:
+        """End the attempts that have not won."""
+        self._leave_look_up()
+        while self._pending:
+            self._pending.popitem()[0].close()
+
+    def _leave_look_up(self) -> None:
+        look_up, self._look_up = self._look_up, None
+        if look_up is not None:
+            look_up.waiters.remove(self._wake)
+
+    def _take_addresses(self) -> None:
+        """Queue the last known addresses; and the new ones in their place, when they have come."""
+        if self._name is None or self._look_up is None:
+            return
+        if self._look_up.is_done:
+            self._problem = self._problem or self._look_up.error
+            self._next_at = self._next_at if self._pending else 0
+            self._leave_look_up()
+        self._waiting = [each for each in self._name.targets() if each not in self._tried]
+
+    def _begin(self, target: Target) -> None:
+        self._tried.append(target)
+        self._next_at = time.monotonic() + HEAD_START
+        connecting = None
+        try:
+            connecting = socket.socket(target.family, socket.SOCK_STREAM)
+            self._pending[connecting] = target
+            connecting.setblocking(False)
+            connecting.connect(target.place)
+        except OSError as error:
+            if isinstance(error, TimeoutError) and error.errno is None:
+                raise  # a signal handler has raised it
+            # An abstract socket connects at once, unless its queue is full.
+            if not (isinstance(error, BlockingIOError) and is_tcp(target.family)):
+                self._fail(connecting, error)
+
+    def _winner(self) -> socket.socket | None:
+        """Return a socket that has connected, and close those that have failed."""
+        for each in settled(self.sockets, 0):
+            if code := each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                self._fail(each, OSError(code, os.strerror(code)))
+                continue
+            target = self._pending.pop(each)
+            if self._name is not None:
+                self._name.remember(target, self._tried[: self._tried.index(target)])
+            return each
+        return None
+
+    def _fail(self, connecting: socket.socket | None, error: OSError) -> None:
+        if connecting is not None:
+            del self._pending[connecting]
+            connecting.close()
+        # A host that refuses says more than a family without a route.
+        if not isinstance(self._problem, ConnectionRefusedError):
+            self._problem = error.with_traceback(None)
+        self._next_at = 0
+
+
+def connect(
+    address: str, timeout: float, check: Callable[[], None] = lambda: None
+) -> socket.socket:
+    """Return a blocking socket that is connected to `address`; errors as from `Dial.advance`.
+
+    `check` is called many times a second, and may end the wait with an exception.
+    """
+    resolved = AutoResetEvent()
+    with closing(Dial(address, timeout, resolved.set)) as dial:
+        while (connected := dial.advance()) is None:
+            check()
+            if dial.sockets:
+                settled(dial.sockets, min(dial.pause, _GLANCE))
+            else:
+                resolved.wait(min(dial.pause, _GLANCE))
+    connected.settimeout(None)
+    return connected

@@ -1,0 +1,148 @@
+"""The addresses of host names, and what this process has learnt about them.
+
+Each connection looks its name up again, in a thread, so that a member may move. While the name
+servers are slow or down, the last known addresses serve.
+
+There is no lock here: it could be held during a fork, or be older than gevent's patch. At worst,
+two threads look the same name up.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import lru_cache
+from itertools import chain, zip_longest
+from typing import Any, NamedTuple
+
+from dqlite_dbapi.errors import ConnectionLost
+from dqlite_dbapi.network.sync_tasks import begin
+from dqlite_dbapi.options import split_address
+
+#: Seconds for the name servers to answer, before the last known addresses are tried.
+GRACE = 0.1
+#: Seconds after which nobody waits for a look-up any more: its greenlet may never run again.
+_STALLED = 60.0
+#: The name servers work, and say that there is no such host.
+_UNKNOWN = {getattr(socket, name, None) for name in ("EAI_NONAME", "EAI_NODATA")} - {None}
+
+
+class Target(NamedTuple):
+    """What a socket needs to connect to one address of a host."""
+
+    family: int
+    place: Any
+
+
+@lru_cache(maxsize=1024)
+def literal(address: str) -> tuple[Target, ...]:
+    """Return the target of a numeric or abstract `address`; none for a host name."""
+    if address.startswith("@"):
+        if not hasattr(socket, "AF_UNIX"):
+            raise ConnectionLost("only Linux has abstract sockets", address=address)
+        return (Target(socket.AF_UNIX, "\0" + address[1:]),)
+    host, port = split_address(address)
+    for family in (socket.AF_INET, socket.AF_INET6):
+        with suppress(OSError, ValueError):
+            socket.inet_pton(family, host)
+            return (Target(family, (host, port)),)
+    return ()
+
+
+class LookUp:
+    """One question to the name servers, whose answer all who connect meanwhile share."""
+
+    def __init__(self) -> None:
+        self.began = time.monotonic()
+        self.process = os.getpid()
+        self.is_done = False
+        self.error: Exception | None = None
+        self.waiters: list[Callable[[], None]] = []  #: called at the end, in the look-up's thread
+
+
+class Name:
+    """A host name with a port."""
+
+    def __init__(self, address: str) -> None:
+        self._host, self._port = split_address(address)
+        self._known: tuple[Target, ...] = ()
+        self._failed: frozenset[Target] = frozenset()
+        self._family: int | None = None  # of the address that worked last
+        self._look_up: LookUp | None = None
+        self.is_slow = False  #: whether the last look-up took longer than `GRACE`
+
+    def targets(self) -> list[Target]:
+        """Return the last known addresses, in the order in which to try them.
+
+        The families take turns, first the one that worked last; addresses that failed come at the
+        end. Otherwise the name servers' order holds, since they may use it to spread the load.
+        """
+        families: dict[int, list[Target]] = {}
+        for target in sorted(self._known, key=lambda each: each.family != self._family):
+            families.setdefault(target.family, []).append(target)
+        in_turns = filter(None, chain.from_iterable(zip_longest(*families.values())))
+        return sorted(in_turns, key=self._failed.__contains__)
+
+    def remember(self, winner: Target, losers: Iterable[Target]) -> None:
+        """Record the address that accepted a connection, and those that were tried before it."""
+        self._family = winner.family
+        self._failed = self._failed.union(losers).intersection(self._known) - {winner}
+
+    def look_up(self) -> LookUp:
+        """Begin to look the name up, unless that is under way."""
+        current = self._look_up
+        if (
+            current is None
+            or current.is_done
+            or current.process != os.getpid()
+            or time.monotonic() > current.began + _STALLED
+        ):
+            current = self._look_up = LookUp()
+            try:
+                begin(self.ask, "dqlite-names", current)
+            except RuntimeError:  # no more threads can be started, as when Python exits
+                self.ask(current)
+        return current
+
+    def ask(self, look_up: LookUp) -> None:
+        """Ask the name servers, and wait for them."""
+        try:
+            found = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+            self._known = tuple(dict.fromkeys(Target(each[0], each[4]) for each in found))
+        except Exception as error:  # also ValueError: a member has sent an impossible name
+            look_up.error = error.with_traceback(None)
+            if isinstance(error, socket.gaierror) and error.errno in _UNKNOWN:
+                self._known = ()  # its addresses may be another machine's by now
+        self.is_slow = time.monotonic() > look_up.began + GRACE
+        look_up.is_done = True
+        for wake in tuple(look_up.waiters):
+            wake()
+
+
+@lru_cache(maxsize=1024)
+def name_of(address: str) -> Name:
+    """Return what this process knows about `host:port`."""
+    return Name(address)
+
+
+def resolve(address: str) -> list[Target]:
+    """Return the addresses of `host:port`, however long the name servers take.
+
+    If they fail, these are the last known ones. `ConnectionLost` if there are none.
+    """
+    if numeric := literal(address):
+        return list(numeric)
+    name, look_up = name_of(address), LookUp()
+    name.ask(look_up)
+    if targets := name.targets():
+        return targets
+    raise unreachable(look_up.error, address)
+
+
+def unreachable(error: Exception | None, address: str) -> ConnectionLost:
+    """Return the error for a failed attempt to connect; `error` None: the name has no address."""
+    reason = getattr(error, "strerror", None) or error or "the host name has no address"
+    return ConnectionLost(f"cannot connect: {reason}", address=address)
