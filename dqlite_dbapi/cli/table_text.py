@@ -20,7 +20,7 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
     must give bytes that are not UTF-8 as surrogates.
     """
     rows = database.execute(
-        "SELECT sql FROM sqlite_schema WHERE tbl_name = ? COLLATE NOCASE AND sql IS NOT NULL"
+        "SELECT sql FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND sql IS NOT NULL"
         " ORDER BY type = 'trigger', type = 'index'",
         [table],
     ).fetchall()
@@ -79,7 +79,7 @@ def _literal(value: Any) -> str:
 
 def _sequence(database: sqlite3.Connection, table: str) -> Iterator[str]:
     """Keep the keys of deleted rows from being used again, if the table is AUTOINCREMENT."""
-    if database.execute("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'").fetchone():
+    if database.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchone():
         for name, last in database.execute(
             "SELECT name, seq FROM sqlite_sequence WHERE name = ? COLLATE NOCASE", [table]
         ):

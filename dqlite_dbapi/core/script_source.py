@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dqlite_dbapi.core.sqlite_source import is_virtual
+from dqlite_dbapi.core.stand_ins import is_virtual
 from dqlite_dbapi.core.text_file import opened_text
 from dqlite_dbapi.errors import DataError, InterfaceError
 from dqlite_dbapi.sql import Kind, Line, advice, classify, is_begun, numbered, quoted, shown

@@ -11,7 +11,7 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,9 +19,12 @@ from math import isinf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dqlite_dbapi.core import stand_ins
 from dqlite_dbapi.core.own_tables import LOAD_TABLE, TOKEN_TABLE
 from dqlite_dbapi.core.snapshot import reading
+from dqlite_dbapi.core.stand_ins import is_virtual
 from dqlite_dbapi.core.text_file import require_database
+from dqlite_dbapi.core.virtual_tables import VirtualTable
 from dqlite_dbapi.errors import DataError, InterfaceError, NotSupportedError
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql import quoted
@@ -30,9 +33,6 @@ if TYPE_CHECKING:
     import sqlite3
 
 _ROWID_NAMES = ("rowid", "_rowid_", "oid")
-#: The option of a full-text table that keeps the index but not the text.
-_CONTENTLESS = re.compile(r"""content\s*=\s*(?:''|""|``|\[\])""", re.IGNORECASE)
-_MODULE = re.compile(r"\bUSING\s+[\"'`\[]?(\w+)", re.IGNORECASE)
 #: Modules of virtual tables without rows of their own.
 _READ_ONLY = frozenset({"dbstat", "fts3tokenize", "fts4aux", "fts5vocab"})
 #: SQLite allows expressions of a limited depth, so wider tables are compared without value types.
@@ -61,12 +61,16 @@ class Operation(NamedTuple):
 
 @dataclass
 class Table:
-    """A table, with the SQL to read and fill it; `rows` counts the rows that were read so far."""
+    """A table, with the SQL to read and fill it; `rows` counts the rows that were read so far.
+
+    `prefix` stands before each query of the source: a WITH clause, if the rows are read elsewhere.
+    """
 
     name: str
     create: str
     columns: tuple[str, ...] = ()
     is_virtual: bool = False
+    prefix: str = ""
     rows: int = field(default=0)
 
     @property
@@ -82,7 +86,7 @@ class Table:
         It reads expressions, whose values `sqlite3` gives to none of the program's converters.
         """
         aliased = (f"+{column} AS c{number}" for number, column in enumerate(self.columns))
-        return f"SELECT {', '.join(aliased)} FROM {self._place}"
+        return f"{self.prefix}SELECT {', '.join(aliased)} FROM {self._place}"
 
     @property
     def compare(self) -> str:
@@ -122,7 +126,7 @@ def literal(value: Any) -> str:
 class Source:
     """A SQLite database, read in a single transaction, which `close` ends.
 
-    Raises the errors of `sqlite3`, and `NotSupportedError` for a full-text table without its text.
+    Raises the errors of `sqlite3`, and `NotSupportedError` for a table whose rows it cannot read.
     """
 
     def __init__(self, database: sqlite3.Connection) -> None:
@@ -137,7 +141,7 @@ class Source:
                 self._rows("BEGIN")
             # In the order of creation. Objects that SQLite makes by itself have no SQL text.
             self._schema = [
-                ("view" if _is_like_view(sql) else kind, name, sql)
+                ("view" if _is_like_view(name, sql) else kind, name, sql)
                 for kind, name, sql in self._rows(
                     "SELECT type, name, sql FROM sqlite_master WHERE sql IS NOT NULL ORDER BY rowid"
                 )
@@ -182,6 +186,7 @@ class Source:
                     table.rows += 1
                     yield Operation(insert, row, name)
         yield from self._sequences()
+        yield from self._full_text_settings()
         if not has_large:
             yield from self._created("index")
         yield from self._created("view")
@@ -204,7 +209,7 @@ class Source:
     def compared(self, table: Table) -> Iterator[Sequence[Any]]:
         """Yield the rows of `table.compare`, with text in UTF-8 as members store it."""
         encoding = self._rows("PRAGMA encoding")[0][0]
-        for row in self.iterate(table.compare):
+        for row in self.iterate(table.prefix + table.compare):
             if encoding == "UTF-8" or len(row) == len(table.columns):
                 yield row
                 continue
@@ -231,9 +236,8 @@ class Source:
 
     def count(self) -> int:
         """Number of rows in all tables."""
-        return sum(
-            self._rows(f"SELECT count(*) FROM {quoted(table.name)}")[0][0] for table in self.tables
-        )
+        queries = (f"{each.prefix}SELECT count(*) FROM {quoted(each.name)}" for each in self.tables)
+        return sum(self._rows(query)[0][0] for query in queries)
 
     def iterate(self, sql: str) -> Generator[Sequence[Any], None, None]:
         """Yield the rows of a query as tuples, whatever the connection's row factory is."""
@@ -262,53 +266,57 @@ class Source:
 
     def _read_tables(self) -> list[Table]:
         found = [(name, sql) for kind, name, sql in self._schema if kind == "table"]
-        virtual = [name for name, sql in found if is_virtual(sql)]
-        shadows = self._shadows() if virtual else frozenset()
+        virtual = {name: VirtualTable.of(name, sql) for name, sql in found if is_virtual(sql)}
+        shadows = self._shadows(virtual.values()) if virtual else frozenset()
+        stand_ins.add_collations(self._database)
         return [
-            self._virtual_table(name, sql) if name in virtual else self._table(name, sql)
+            self._virtual_table(virtual[name], sql) if name in virtual else self._table(name, sql)
             for name, sql in found
             if name not in shadows
         ]
 
-    def _shadows(self) -> frozenset[str]:
+    def _shadows(self, virtual: Iterable[VirtualTable]) -> frozenset[str]:
         """Names of the tables in which virtual tables store their content.
 
         They are not copied: the virtual table in the target makes and fills its own.
         """
-        names = self._rows("SELECT name FROM pragma_table_list WHERE type = 'shadow'")
-        return frozenset(name for (name,) in names)
+        names = {name for each in virtual for name in each.shadows}
+        listed = self._rows("PRAGMA main.table_list")  # for other modules; empty before 3.37
+        return frozenset(names | {row[1] for row in listed if row[2] == "shadow"})
 
-    def _virtual_table(self, name: str, sql: str) -> Table:
-        module = _MODULE.search(sql)
-        is_index = module is not None and module[1].lower().startswith("fts")
-        if is_index and _CONTENTLESS.search(sql):
+    def _virtual_table(self, table: VirtualTable, sql: str) -> Table:
+        name, rowid = table.name, ("rowid",) if table.is_full_text else ()
+        if table.is_contentless:
             raise NotSupportedError(f"cannot copy the full-text table {name} without its text")
-        columns = [column for column, _, _ in self._columns(name)]
-        return Table(name, sql, (*(("rowid",) if is_index else ()), *columns), is_virtual=True)
+        if stand_ins.can_read(self._database, name):
+            columns = [column for column, _, _ in self._columns(name)]
+            return Table(name, sql, (*rowid, *columns), is_virtual=True)
+        if table.text is None:
+            raise NotSupportedError(
+                f"Python's SQLite cannot read the virtual table {name} ({table.module})",
+                hint="open the file with sqlite3, load the module's extension, and pass that"
+                " connection to dqlite_dbapi.snapshot.restore()",
+            )
+        names = (*rowid, *table.columns)
+        prefix = f"WITH {quoted(name)} ({', '.join(names)}) AS ({table.text}) "
+        return Table(name, sql, names, is_virtual=True, prefix=prefix)
 
     def _table(self, name: str, sql: str) -> Table:
-        if name == TOKEN_TABLE:
-            sql = sql.replace("CREATE TABLE", "CREATE TABLE IF NOT EXISTS", 1)
-        self._add_collations(name)
-        columns = self._columns(name)
-        rowid = () if self._has_alias(name, columns) else self._rowid(name)
-        return Table(name, sql, (*rowid, *(column for column, _, _ in columns)))
-
-    def _add_collations(self, table: str) -> None:
-        """Give SQLite a collation for each that only a program has registered so far.
-
-        It wants those of all keys, although no text is compared while rows are read.
-        """
         import sqlite3
 
-        for (name,) in self._rows(
-            f"SELECT DISTINCT coll FROM pragma_index_list({literal(table)}) AS list,"
-            " pragma_index_xinfo(list.name) WHERE coll NOT IN ('BINARY', 'NOCASE', 'RTRIM')"
-        ):
-            try:
-                self._rows(f"SELECT '' < '' COLLATE {quoted(name)}")
-            except sqlite3.OperationalError:
-                self._database.create_collation(name, lambda _left, _right: 0)
+        if name == TOKEN_TABLE:
+            sql = sql.replace("CREATE TABLE", "CREATE TABLE IF NOT EXISTS", 1)
+        try:
+            columns = self._columns(name)
+        except sqlite3.OperationalError:
+            columns = []
+        if not columns:
+            raise NotSupportedError(
+                f"Python's SQLite {sqlite3.sqlite_version} cannot read the table {name}",
+                hint="run this with a Python that has a newer SQLite",
+            )
+        rowid = () if self._has_alias(name, columns) else self._rowid(name)
+        return Table(name, sql, (*rowid, *(column for column, _, _ in columns)))
 
     def _columns(self, table: str) -> list[tuple[str, str, int]]:
         """Quoted name, declared type and position in the primary key of each writable column."""
@@ -340,6 +348,15 @@ class Source:
         if self._has("sqlite_sequence"):
             yield from self._refilled("sqlite_sequence", "name, seq")
 
+    def _full_text_settings(self) -> Iterator[Operation]:
+        """Yield what was set for FTS5 tables, such as their ranking and secure-delete."""
+        for table in self.tables:
+            if table.is_virtual and VirtualTable.of(table.name, table.create).module == "fts5":
+                name, settings = quoted(table.name), quoted(f"{table.name}_config")
+                for row in self._rows(f"SELECT k, v FROM {settings} WHERE k != 'version'"):
+                    values = ", ".join(map(literal, row))
+                    yield Operation(f"INSERT INTO {name} ({name}, rank) VALUES ({values})")
+
     def _statistics(self) -> Iterator[Operation]:
         if self._has("sqlite_stat1"):
             yield Operation("ANALYZE sqlite_schema")
@@ -361,15 +378,9 @@ def _in_utf8(encoding: str, value: Any, kind: str) -> Any:
     return value.decode(encoding, "surrogatepass").encode() if kind == "text" else value
 
 
-def is_virtual(sql: str) -> bool:
-    """Whether this is the definition of a virtual table."""
-    return sql[:20].upper().startswith("CREATE VIRTUAL TABLE")
-
-
-def _is_like_view(sql: str) -> bool:
+def _is_like_view(name: str, sql: str) -> bool:
     """Whether it is a virtual table that only shows what others contain."""
-    module = _MODULE.search(sql) if is_virtual(sql) else None
-    return module is not None and module[1].lower() in _READ_ONLY
+    return is_virtual(sql) and VirtualTable.of(name, sql).module in _READ_ONLY
 
 
 def proved(source: Source) -> Flow[None]:
@@ -397,7 +408,7 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
     with ExitStack() as stack:
         database = _connected(uri, stack)
         try:
-            database.execute("SELECT 1 FROM sqlite_master").fetchone()
+            stand_ins.understands(database)
         except sqlite3.OperationalError:
             # After a crash SQLite first writes to the file: it undoes or completes a transaction.
             # It also writes beside a file in WAL mode. So that is done with a copy.
@@ -414,6 +425,32 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
             require_database(path)
             raise
         yield database
+
+
+@contextmanager
+def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3.Connection]:
+    """Give a connection that can read all tables, also if their definitions need a newer SQLite.
+
+    Stand-ins need a file that may be written to, so they get a temporary copy. `is_own`: no
+    program uses the connection, so that it may skip views, indexes and triggers.
+    """
+    if stand_ins.understands(database):
+        yield database
+        return
+    if is_own:
+        found = stand_ins.definitions(database)
+        tables = {each for each in found if each.kind == "table"}
+        if tables <= set(stand_ins.for_reading(tables)):
+            yield database
+            return
+    with ExitStack() as stack:
+        folder = tempfile.TemporaryDirectory(prefix="dqlite-load-", ignore_cleanup_errors=True)
+        path = Path(stack.enter_context(folder)) / "copy.db"
+        with ExitStack() as copying:
+            database.backup(_connected(path.as_uri(), copying))
+        copy = _connected(path.as_uri(), stack)
+        stand_ins.make_readable(copy)
+        yield copy
 
 
 def _connected(uri: str, stack: ExitStack) -> sqlite3.Connection:
@@ -436,6 +473,7 @@ def opened(source: str | os.PathLike[str] | sqlite3.Connection) -> Iterator[Sour
     """
     import sqlite3
 
+    is_file = not isinstance(source, sqlite3.Connection)
     with ExitStack() as stack:
         if not isinstance(source, sqlite3.Connection):
             path = Path(source).absolute()
@@ -448,4 +486,5 @@ def opened(source: str | os.PathLike[str] | sqlite3.Connection) -> Iterator[Sour
         with reading("source"):
             if not isinstance(source, sqlite3.Connection):
                 source = stack.enter_context(_read_only(path))
-            yield stack.enter_context(closing(Source(source)))
+            readable = stack.enter_context(_readable(source, is_own=is_file))
+            yield stack.enter_context(closing(Source(readable)))

@@ -17,6 +17,8 @@ from dqlite_dbapi.cli.formats import WRITERS
 from dqlite_dbapi.cli.moment import NEWEST, show_moment
 from dqlite_dbapi.cli.table_text import table_text
 from dqlite_dbapi.core.escaping import printable
+from dqlite_dbapi.core.snapshot import open_copy
+from dqlite_dbapi.core.stand_ins import add_collations
 
 _MICROSECOND = 1e-6
 _STEPS = 1 << 20  #: of SQLite's machine, after which Ctrl-C can end a query
@@ -130,21 +132,28 @@ def restore_at(
 
 
 def _print(path: Path, table: str | None, sql: str | None, style: str) -> None:
-    with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database:
-        database.text_factory = lambda raw: raw.decode(errors="surrogateescape")
-        try:
-            if table is not None:
+    try:
+        if table is not None:
+            with closing(_opened(path)) as database:
+                add_collations(database)  # good for reading a whole table, but not for queries
                 for statement in table_text(database, table):
-                    click.echo(statement)
-            if sql is not None:
+                    sys.stdout.write(f"{statement}\n")
+        if sql is not None:
+            with closing(_opened(path)) as database:
                 database.set_progress_handler(lambda: 0, _STEPS)
                 cursor = database.execute(sql)
                 if cursor.description:
                     names = [column[0] for column in cursor.description]
                     WRITERS[style](names, cursor, sys.stdout)
-        except LookupError as error:
-            raise click.ClickException(str(error)) from None
-        except (sqlite3.Error, sqlite3.Warning) as error:  # a warning: several statements
-            if str(error) == "interrupted":
-                raise click.Abort from None
-            raise click.ClickException(str(error)) from error
+    except LookupError as error:
+        raise click.ClickException(str(error)) from None
+    except (sqlite3.Error, sqlite3.Warning) as error:  # a warning: several statements
+        if str(error) == "interrupted":
+            raise click.Abort from None
+        raise click.ClickException(str(error)) from error
+
+
+def _opened(path: Path) -> sqlite3.Connection:
+    database = open_copy(path)
+    database.text_factory = lambda raw: raw.decode(errors="surrogateescape")
+    return database

@@ -1,0 +1,145 @@
+"""Runs SQLite's integrity check on a copy, also if only members can compute its expressions.
+
+Python's SQLite may lack a function or a collation of the members, or have an older version of it
+that gives other results. It then fails, or takes a sound index for damaged. So a copy is damaged
+only if the check also fails without such expressions. That still covers every page and every row.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import islice, pairwise
+from typing import TYPE_CHECKING
+
+from dqlite_dbapi.core import stand_ins
+from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.core.stand_ins import BUILT_IN_COLLATIONS, Definition, Parser
+from dqlite_dbapi.errors import DataError
+from dqlite_dbapi.sql.tokenizer import quoted, single_tokens
+
+if TYPE_CHECKING:
+    import sqlite3
+
+_log = get_logger("dqlite_dbapi.snapshot")
+_MOST = 10  #: problems that are shown
+_ALL = 2**31 - 1
+_VIRTUAL, _EXPRESSION = 2, -2  #: how PRAGMA table_xinfo and index_xinfo mark such columns
+#: A problem with the content of an index, or with the order of a table's primary key.
+_OF_KEY = re.compile(r"(?:row|wrong|non-unique).*? (?:index|order for) (.*)", re.DOTALL)
+_NO_CALL = ("", "AND", "OR", "NOT", "IN", "IS", "BETWEEN", "WHEN", "THEN", "ELSE", "WHERE")
+#: Operators that are functions, or that write numbers as text, which differs between versions.
+_OPERATORS = ("LIKE", "GLOB", "REGEXP", "MATCH", "COLLATE")
+
+
+def check_integrity(database: sqlite3.Connection) -> None:
+    """Run SQLite's integrity check; `DataError` with the first problems that it finds.
+
+    The log names what could not be checked. The connection is of no use afterwards; it must be
+    allowed to write (see `stand_ins.use`).
+    """
+    import sqlite3
+
+    try:
+        (first,) = database.execute("PRAGMA integrity_check(1)").fetchone()
+    except sqlite3.DatabaseError as error:
+        first = str(error)
+    if first == "ok":
+        return
+    unchecked: dict[str, None] = {}
+    with closing(Parser()) as parser:
+        found = stand_ins.with_indexes(stand_ins.definitions(database))
+        wanted = [each for group in found for each in _checkable(parser, *group, unchecked)]
+    stand_ins.use(database, wanted)
+    stand_ins.add_collations(database)
+    database.create_function(stand_ins.MISSING, 0, stand_ins.nothing, deterministic=True)
+    keys = unchecked.keys() & {each.name for each in wanted if each.kind == "index"}
+    keys.update(_unknown_keys(database, wanted, unchecked))
+    with closing(database.execute(f"PRAGMA integrity_check({_ALL})")) as rows:
+        problems = list(islice((text for (text,) in rows if _is_damage(text, keys)), _MOST))
+    if problems:
+        raise DataError(f"the copy is damaged: {'; '.join(problems)}")
+    if names := ", ".join({**unchecked, **dict.fromkeys(sorted(keys))}):
+        _log.warning(
+            "all pages of the copy are intact, but Python's SQLite %s cannot check the expressions"
+            " or collations of %s (%s); members can, with PRAGMA integrity_check",
+            *(sqlite3.sqlite_version, names, first),
+        )
+
+
+def _is_damage(text: str, unchecked_keys: set[str]) -> bool:
+    found = _OF_KEY.fullmatch(text)
+    return text != "ok" and not (found and found[1] in unchecked_keys)
+
+
+def _checkable(
+    parser: Parser, owner: Definition, indexes: list[Definition], unchecked: dict[str, None]
+) -> Iterator[Definition]:
+    """Yield a table and its indexes as every SQLite checks them alike; note what is left out."""
+    if owner.kind == "view":
+        return
+    sql = parser.readable(owner)
+    if sql is not None and stand_ins.is_virtual(sql):  # its shadow tables are checked
+        unchecked[owner.name] = None
+        return
+    is_known = sql is not None
+    if sql is None:  # only its pages can be checked
+        has_key = stand_ins.is_without_rowid(single_tokens(owner.sql or ""))
+        columns = "(x PRIMARY KEY) WITHOUT ROWID" if has_key else "(x)"
+        sql = f"CREATE TABLE {quoted(owner.name)} {columns}"
+    computed = [each for each in stand_ins.expressions(sql) if each.keyword != "DEFAULT"]
+    is_plain = is_known and all(_is_plain(sql[each.start : each.end]) for each in computed)
+    if not is_plain or (computed and _has_own_collation(sql)):
+        unchecked[owner.name] = None
+        sql = stand_ins.replaced(stand_ins.without_strict(sql), lambda e: e.keyword != "DEFAULT")
+    yield owner._replace(sql=sql)
+    for each in indexes:
+        text = (
+            each.sql and each.sql[next(t.end for t in single_tokens(each.sql) if t.text == "(") :]
+        )
+        if is_known and (not text or (_is_plain(text) and parser.accepts(sql, each.sql or ""))):
+            yield each
+        else:  # an index that should be empty has its pages checked, and one known problem
+            unchecked[each.name] = None
+            place = f"{quoted(each.name)} ON {quoted(owner.name)}"
+            yield each._replace(sql=f"CREATE INDEX {place} (0) WHERE 0")
+
+
+def _is_plain(expression: str) -> bool:
+    """Whether an expression has the same value in every SQLite: it calls no function."""
+    for token, following in pairwise(single_tokens(f"{expression}\n;")):
+        is_call = following.text == "(" and (token.kind == "quoted" or token.upper not in _NO_CALL)
+        is_built_in = token.upper == "COLLATE" and following.name.upper() in BUILT_IN_COLLATIONS
+        is_operator = token.upper in _OPERATORS or token.text + following.text in ("->", "||")
+        if (is_call or is_operator) and not is_built_in:
+            return False
+    return True
+
+
+def _has_own_collation(sql: str) -> bool:
+    pairs = pairwise(single_tokens(sql))
+    return any(a.upper == "COLLATE" and b.name.upper() not in BUILT_IN_COLLATIONS for a, b in pairs)
+
+
+def _unknown_keys(
+    database: sqlite3.Connection, wanted: list[Definition], unchecked: dict[str, None]
+) -> Iterator[str]:
+    """Yield the indexes and tables whose keys need a collation or a value that was left out."""
+    for table in (each for each in wanted if each.kind == "table"):
+        columns = database.execute(f"PRAGMA table_xinfo({quoted(table.name)})").fetchall()
+        is_changed = table.name in unchecked
+        computed = {row[0] for row in columns if is_changed and row[6] == _VIRTUAL}
+        has_own = _has_own_collation(table.sql or "")
+        listed = database.execute(f"PRAGMA index_list({quoted(table.name)})").fetchall()
+        for _, name, _, origin, is_partial in listed:
+            key = database.execute(f"PRAGMA index_xinfo({quoted(name)})").fetchall()
+            has_expression = is_partial or any(row[1] == _EXPRESSION for row in key)
+            if (has_expression and (computed or has_own)) or any(
+                row[1] in computed or row[4].upper() not in BUILT_IN_COLLATIONS for row in key
+            ):
+                yield name
+                if origin == "pk":
+                    yield table.name
+        if is_changed and len(columns) == 1:  # the stand-in for a table that is not understood
+            yield table.name
