@@ -99,6 +99,10 @@ class AdaptedConnection(AsyncAdapt_dbapi_connection):
 
     create_aggregate = create_window_function = create_function
 
+    def create_collation(self, name: str, compare: object) -> None:
+        """Check that the members have a collation; see the driver's `create_collation`."""
+        await_(self._connection.create_collation(name, compare))
+
     def terminate(self) -> None:
         """Close the socket at once.
 

@@ -27,8 +27,9 @@ if TYPE_CHECKING:
     from dqlite_dbapi.core.retry import TransactionToken
 
 #: Primary codes after which SQLite itself may have rolled the transaction back:
-#: ABORT, NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT (ON CONFLICT ROLLBACK, RAISE(ROLLBACK)).
-_MAY_ROLL_BACK = frozenset({4, 7, 9, 10, 13, 19})
+#: ABORT, NOMEM, INTERRUPT, IOERR, FULL, CONSTRAINT (ON CONFLICT ROLLBACK, RAISE(ROLLBACK)) and AUTH
+#: (a write needed a collation that only the program has).
+_MAY_ROLL_BACK = frozenset({4, 7, 9, 10, 13, 19, 23})
 #: PRAGMAs whose value is stored in the database and replicated.
 _DURABLE_PRAGMAS = frozenset({"user_version", "application_id", "schema_version"})
 

@@ -56,8 +56,9 @@ class Statement(NamedTuple):
     target: str  # the last name, which is the savepoint's of SAVEPOINT, RELEASE and ROLLBACK TO
     pragma: Pragma | None
     is_read: bool  # whether it cannot change the database
-    is_simple: bool  # whether it is a SELECT or the like
+    is_simple: bool  # whether it is a SELECT or the like that the driver only has to send
     request: bytes  # the message that runs it without parameters
+    uses_zone: bool = False  # whether its text has the modifier 'localtime' or 'utc'
 
     @property
     def text(self) -> str:
@@ -139,6 +140,10 @@ def classify(sql: str) -> Statement:
     slots, names = _parameters(tokens)
     returns_rows = kind is Kind.READ or returning or (pragma is not None and _yields(pragma))
     encoded = encode_text(text, "the SQL text")
+    lowered = encoded.lower()
+    if kind is Kind.READ and b"pragma_data_version" in lowered:
+        pragma = Pragma("data_version", None)  # the driver corrects that number
+    uses_zone = b"'localtime'" in lowered or b"'utc'" in lowered
     return Statement(
         encoded=encoded,
         kind=kind,
@@ -150,8 +155,9 @@ def classify(sql: str) -> Statement:
         target=tokens[-1].name,
         pragma=pragma,
         is_read=kind is Kind.READ or (pragma is not None and returns_rows),
-        is_simple=kind is Kind.READ,
+        is_simple=kind is Kind.READ and pragma is None and not uses_zone,
         request=encode_sql(Request.QUERY_SQL if returns_rows else Request.EXEC_SQL, encoded, ()),
+        uses_zone=uses_zone,
     )
 
 

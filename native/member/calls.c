@@ -389,8 +389,9 @@ static int compare(void *order, int size, const void *text, int other_size, cons
 	}
 	if (v.type != SQLITE_INTEGER) { /* SQLite takes no error from here, and would go on with a wrong order */
 		bool has_text = v.type == 0;
-		refuse(c, SQLITE_ERROR, "the collation %s has failed: %.*s", o->function->name,
+		refuse(c, SQLITE_ABORT, "the collation %s has failed: %.*s", o->function->name,
 		       has_text ? (int)v.content.integer : 0, has_text ? bytes : "");
+		note_wrong_order();
 		sqlite3_interrupt(c->db);
 	}
 	sqlite3_free(bytes);
@@ -399,18 +400,20 @@ static int compare(void *order, int size, const void *text, int other_size, cons
 
 /* --- registration --------------------------------------------------------------------------------- */
 
-/* Whether SQLite has a function without arguments, an aggregate or a collation of this name. Statements with these may run in
- * the thread of the event loop, so no other process can stand in for them.
+/* Whether SQLite has a function without arguments, an aggregate or a collation that this one would replace. Statements with
+ * these may run in the thread of the event loop, so no other process can stand in for them. `parameters`: -2 for a collation.
  */
-static bool is_sqlites(const char *name)
+static bool is_sqlites(const char *name, int parameters)
 {
-	static const char sql[] = "SELECT 1 FROM pragma_function_list WHERE name = lower(?) AND (type <> 's' OR narg = 0)"
-				  " UNION SELECT 1 FROM pragma_collation_list WHERE name = upper(?1)";
+	static const char sql[] = "SELECT 1 FROM pragma_function_list WHERE name = lower(?1) AND (type <> 's' OR narg = 0)"
+				  " AND ?2 <> -2 AND (?2 IN (narg, -1) OR narg < 0)"
+				  " UNION SELECT 1 FROM pragma_collation_list WHERE name = upper(?1) AND ?2 = -2";
 	sqlite3 *db = NULL;
 	sqlite3_stmt *query = NULL;
 	bool is_found = sqlite3_open(":memory:", &db) != SQLITE_OK ||
 			sqlite3_prepare_v2(db, sql, -1, &query, NULL) != SQLITE_OK ||
-			sqlite3_bind_text(query, 1, name, -1, SQLITE_STATIC) != SQLITE_OK || sqlite3_step(query) != SQLITE_DONE;
+			sqlite3_bind_text(query, 1, name, -1, SQLITE_STATIC) != SQLITE_OK ||
+			sqlite3_bind_int(query, 2, parameters) != SQLITE_OK || sqlite3_step(query) != SQLITE_DONE;
 	sqlite3_finalize(query);
 	sqlite3_close(db);
 	return is_found;
@@ -419,7 +422,8 @@ static bool is_sqlites(const char *name)
 int member_add_function(const char *name, int parameters, int kind, int is_deterministic)
 {
 	struct function *f = calloc(1, sizeof *f);
-	if (f == NULL || is_sqlites(name) || (f->name = sqlite3_mprintf("%s", name)) == NULL) {
+	if (f == NULL || is_sqlites(name, kind == COLLATION ? -2 : parameters) ||
+	    (f->name = sqlite3_mprintf("%s", name)) == NULL) {
 		free(f);
 		return -1;
 	}

@@ -52,5 +52,8 @@ int add_functions(struct connection *c)
 	if (rc == SQLITE_OK) {
 		rc = add_calls(c);
 	}
+	if (rc == SQLITE_OK) {
+		rc = add_zone(c);
+	}
 	return rc;
 }

@@ -1,4 +1,4 @@
-/* The operator REGEXP, for which SQLite has the syntax but no function. Patterns are those of Perl and Python. */
+/* The operator REGEXP, for which SQLite has the syntax but no function. Patterns are those of Python; see pattern.c. */
 #include "member.h"
 
 #define PCRE2_CODE_UNIT_WIDTH 8
@@ -36,15 +36,24 @@ static pcre2_code *compile(sqlite3_context *context, sqlite3_value *text)
 	}
 	int error;
 	size_t place;
-	const unsigned char *characters = sqlite3_value_text(text);
-	pattern = pcre2_compile(characters, (size_t)sqlite3_value_bytes(text),
-				PCRE2_UTF | PCRE2_UCP | PCRE2_MATCH_INVALID_UTF | PCRE2_AUTO_CALLOUT, &error, &place, NULL);
+	const char *written = (const char *)sqlite3_value_text(text);
+	bool has_nul = written != NULL && strlen(written) != (size_t)sqlite3_value_bytes(text);
+	char *translated = written == NULL || has_nul ? NULL : translate_pattern(written);
+	if (translated == NULL) {
+		sqlite3_result_error(context, has_nul ? "a regular expression must have \\0 in place of NUL" : "out of memory", -1);
+		return NULL;
+	}
+	uint32_t options = PCRE2_UTF | PCRE2_UCP | PCRE2_MATCH_INVALID_UTF | PCRE2_AUTO_CALLOUT | PCRE2_ALT_CIRCUMFLEX;
+	pattern = pcre2_compile((PCRE2_SPTR)translated, PCRE2_ZERO_TERMINATED, options, &error, &place, NULL);
+	sqlite3_free(translated);
+	if (pattern == NULL) { /* the pattern as it was written may be shorter, and tells the place of a mistake */
+		pattern = pcre2_compile((PCRE2_SPTR)written, PCRE2_ZERO_TERMINATED, options, &error, &place, NULL);
+	}
 	if (pattern == NULL) {
 		char reason[128];
 		pcre2_get_error_message(error, (unsigned char *)reason, sizeof reason);
 		char *message =
-			sqlite3_mprintf("invalid regular expression '%s' at character %d: %s", characters,
-					(int)place, reason);
+			sqlite3_mprintf("invalid regular expression '%s' at character %d: %s", written, (int)place, reason);
 		sqlite3_result_error(context, message, -1);
 		sqlite3_free(message);
 		return NULL;
@@ -84,4 +93,22 @@ int add_regexp(sqlite3 *db)
 {
 	int flags = SQLITE_UTF8 | SQLITE_DETERMINISTIC | SQLITE_INNOCUOUS;
 	return sqlite3_create_function(db, "regexp", 2, flags, NULL, regexp, NULL, NULL);
+}
+
+/* For a program whose own regexp() treats line ends in another way. */
+static void one_line_regexp(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	const unsigned char *text = sqlite3_value_text(values[1]);
+	if (text != NULL && memchr(text, '\n', (size_t)sqlite3_value_bytes(values[1])) != NULL) {
+		refuse_missing(connection_of(sqlite3_context_db_handle(context)), "function", "regexp");
+		sqlite3_result_error(context, "missing function", -1);
+	} else {
+		regexp(context, count, values);
+	}
+}
+
+int add_one_line_regexp(sqlite3 *db)
+{
+	int flags = SQLITE_UTF8 | SQLITE_DETERMINISTIC | SQLITE_INNOCUOUS;
+	return sqlite3_create_function(db, "regexp", 2, flags, NULL, one_line_regexp, NULL, NULL);
 }

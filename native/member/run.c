@@ -89,7 +89,7 @@ static int step(struct connection *c, sqlite3_stmt *statement)
 		begin(c, statement);
 	}
 	c->is_stepping = true;
-	int rc = result_of_step(c, sqlite3_step(statement));
+	int rc = result_of_step(c, step_for_program(c, statement));
 	c->is_stepping = false;
 	return rc == SQLITE_ROW ? rc : finish(c, rc);
 }

@@ -341,7 +341,7 @@ def test_functions_of_the_members_are_accepted(connection):
     connection.create_function("regexp", 2, None)
     connection.create_function("MAX", -1, max, deterministic=True)
     connection.create_function("floor", 1, math.floor)  # as SQLAlchemy does
-    connection.create_aggregate("total", 1, object)
+    connection.create_aggregate("total", 1, object)  # until a statement needs them
     connection.create_window_function("ntile", 1, object)
     assert connection.execute("SELECT 'abc' REGEXP '^a.c$'").fetchone() == (1,)
     with pytest.raises(NotSupportedError):  # SQLite's own knows ASCII letters only

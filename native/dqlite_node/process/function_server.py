@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any
 
+from dqlite_dbapi.core.likeness import SEARCHES, SEARCHES_IN_LINES, finds
 from dqlite_node.process.libdqlite import (
     AGGREGATE,
     COLLATION,
@@ -43,8 +44,6 @@ _VALUE, _REAL = struct.Struct("=Bq"), struct.Struct("=Bd")
 _ERROR, _INTEGER, _FLOAT, _TEXT, _BLOB, _NULL = range(6)
 _NICENESS = 5  # lets the members of this machine go first
 _SET_PARENT_DEATH_SIGNAL = 1  # an option of prctl()
-#: Patterns and texts for which programs' functions `regexp` differ, and whether the members' finds.
-_SEARCHES = {("a.c", "abc"): True, ("b", "abc"): True, ("B", "abc"): False}
 _OPTION = re.compile(r"\s*select\s+sqlite_compileoption_used\('(\w+)'\)", re.I)
 
 
@@ -73,7 +72,8 @@ class Registry:
         self, name: str, narg: int, func: Any, *, deterministic: bool = False
     ) -> None:
         """Register a function, as `sqlite3` does."""
-        if name.lower() != "regexp" or not _finds_the_same(func):  # members have a faster one
+        # Members have a faster one.
+        if name.lower() != "regexp" or not finds(func, SEARCHES | SEARCHES_IN_LINES):
             self.add(Function(name, narg, SCALAR, deterministic), func)
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
@@ -92,14 +92,6 @@ class Registry:
         """Answer what `register` asks about SQLite, such as which functions it has."""
         found = _OPTION.match(sql)
         return self._empty.execute(f"SELECT {int(has_option(found[1]))}" if found else sql)
-
-
-def _finds_the_same(regexp: Any) -> bool:
-    """Whether a program's `regexp` does what the members' does; the driver checks the same."""
-    try:
-        return all(bool(regexp(*each)) is found for each, found in _SEARCHES.items())
-    except Exception:  # it takes something else
-        return False
 
 
 def register_peewee(connection: Registry) -> None:
@@ -129,7 +121,8 @@ def _load(registry: Registry, text: str) -> None:
         kind = SCALAR
         if isinstance(found, type) and hasattr(found, "step"):
             kind = WINDOW if hasattr(found, "inverse") else AGGREGATE
-        registry.add(Function(name, int(count), kind, False), found)
+        number = count.removesuffix("/deterministic")
+        registry.add(Function(name, int(number), kind, number != count), found)
 
 
 def _imported(path: str) -> Any:

@@ -110,6 +110,9 @@ static int authorize_removal(struct connection *c, const char *value, const char
 
 static int authorize_pragma(struct connection *c, const char *name, const char *value)
 {
+	if (sqlite3_stricmp(name, "dqlite_program") == 0) {
+		return authorize_program(c, value);
+	}
 	size_t i = 0;
 	while (i < sizeof pragmas / sizeof pragmas[0] && sqlite3_stricmp(name, pragmas[i].name) != 0) {
 		i++;

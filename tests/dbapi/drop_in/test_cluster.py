@@ -201,7 +201,9 @@ def test_a_function_that_members_lack(connection):
     with pytest.raises(standard.NotSupportedError, match=r"--functions title/1=json:loads"):
         connection.create_function("title", 1, json.loads)
     with pytest.raises(standard.NotSupportedError, match="--functions title/1=MODULE:NAME"):
-        connection.create_function("title", 1, lambda value: value)
+        connection.create_function("title", narg=1, func=lambda value: value)
+    with pytest.raises(standard.NotSupportedError, match="--functions title/1=MODULE:NAME"):
+        connection.create_function("title", 1, json.JSONEncoder().encode)
     with pytest.raises(standard.NotSupportedError, match="--functions turned=json:loads"):
         connection.create_collation("turned", json.loads)
     connection.create_function("title", 1, None)

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import logging
+import math
 import operator
 import os
+import random
 import re
+import shlex
 import signal
 import threading
 import time
 from contextlib import closing, suppress
+from functools import partial
 
 import pytest
 
-from dqlite_dbapi import Interrupted, OperationalError, connect
+from dqlite_dbapi import Interrupted, NotSupportedError, OperationalError, connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import load
 from dqlite_node import LocalCluster, NodeStartError
@@ -247,6 +251,62 @@ def test_single_functions(database):
         assert one(connection, "SELECT 'a.c' REGEXP 'a.c.'") == 1
         connection.create_function("regexp", 2, operator.contains)
         connection.create_function("regexp", 2, re.search)  # as SQLAlchemy does
+
+
+def test_the_options_that_errors_name_work(single, database):
+    def register(connection):
+        yield partial(connection.create_function, "rank", 1, operator.neg)  # beside SQLite's rank()
+        yield partial(connection.create_function, "slug", 1, str.casefold, deterministic=True)
+        yield partial(connection.create_function, "chance", 0, random.random)
+        yield partial(connection.create_aggregate, "joined", 1, sqlfunctions.Joined)
+        yield partial(connection.create_collation, "rev", sqlfunctions.backwards)
+        connection.create_function("log", 1, math.log)
+        yield partial(connection.execute, "SELECT log(1)")
+
+    options = []
+    with closing(connect(single.addresses, database)) as connection:
+        for each in register(connection):
+            with pytest.raises(NotSupportedError) as caught:
+                each()
+            options += shlex.split(caught.value.hint.partition("--functions ")[2])
+    with (
+        LocalCluster(1, functions=options) as cluster,
+        closing(connect(cluster.addresses, database)) as connection,
+    ):
+        for each in register(connection):
+            each()
+        connection.execute("CREATE TABLE t (a COLLATE rev)")
+        connection.execute("CREATE INDEX by_slug ON t (slug(a))")
+        sql = "SELECT rank(3), rank() OVER (), slug('ß'), log(100), chance() < 1, joined('x')"
+        assert connection.execute(sql).fetchone() == (-3, 1, "ss", math.log(100), 1, "X")
+
+
+def test_a_function_that_a_newer_django_adds_fails_only_its_statements(database):
+    """So the program can be upgraded before the members."""
+
+    def added():
+        return 7
+
+    added.__module__ = "django.db.backends.sqlite3._functions"
+    with (
+        LocalCluster(1, functions=["django_date_extract/2=operator:add"]) as cluster,
+        closing(connect(cluster.addresses, database)) as connection,
+    ):
+        connection.create_function("UUIDV7", 0, added)
+        with pytest.raises(NotSupportedError, match="restart the members with the program's"):
+            connection.execute("SELECT uuidv7()")
+
+
+def test_a_write_for_which_a_collation_fails_is_taken_back(connection):
+    connection.execute("CREATE TABLE word (text TEXT COLLATE backwards)")
+    connection.execute("CREATE INDEX by_text ON word (text)")
+    connection.execute("INSERT INTO word VALUES ('a')")
+    for begin in ("SELECT 1", "BEGIN"):
+        connection.execute(begin)
+        with pytest.raises(OperationalError, match="the collation backwards has failed"):
+            connection.execute("INSERT INTO word VALUES (CAST(x'ff' AS TEXT))")
+        assert not connection.in_transaction
+        assert one(connection, "SELECT count(*) FROM word") == 1
 
 
 def test_a_program_registers_a_regexp_of_its_own(database):

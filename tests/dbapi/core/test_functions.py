@@ -1,0 +1,190 @@
+"""What a program registers in place of SQLite's own gives the program's results, or an error."""
+
+from __future__ import annotations
+
+import math
+import re
+import sqlite3
+import statistics
+import unicodedata
+from contextlib import closing
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import dqlite_dbapi
+from dqlite_dbapi import NotSupportedError
+
+
+def aggregate(finish):
+    """Return the class of an aggregate that is `finish(values, *second_argument)`."""
+
+    class Aggregate:
+        def __init__(self):
+            self.values, self.others = [], ()
+
+        def step(self, value, *others):
+            self.others = others
+            self.values += [] if value is None else [value]
+
+        def finalize(self):
+            return finish(self.values, *self.others)
+
+    return Aggregate
+
+
+def by(key):
+    """Return the collation that compares `key(text)`."""
+    return lambda one, other: (key(one) > key(other)) - (key(one) < key(other))
+
+
+def by_fraction(values, fraction):
+    return sorted(values)[int(fraction * (len(values) - 1))]
+
+
+SAME = {
+    "log10": ("function", "log", 1, math.log10, "log(100)"),
+    "fmod": ("function", "mod", 2, math.fmod, "mod(7, 4)"),
+    "median": ("aggregate", "median", 1, aggregate(statistics.median), "median(id)"),
+    "join": (
+        "aggregate",
+        "string_agg",
+        2,
+        aggregate(lambda v, s: s.join(v)),
+        "string_agg(value, '+')",
+    ),
+}
+DIFFERENT = {
+    "log": ("function", "log", 1, math.log, "log(100)"),
+    "log with base": ("function", "log", 2, math.log, "log(8, 2)"),
+    "remainder": ("function", "mod", 2, math.remainder, "mod(7, 4)"),
+    "bm25": ("function", "bm25", -1, len, "bm25(value)"),
+    "lower median": ("aggregate", "median", 1, aggregate(statistics.median_low), "median(id)"),
+    "percentile": ("aggregate", "percentile", 2, aggregate(by_fraction), "percentile(id, 0.5)"),
+    "sorted": (
+        "aggregate",
+        "group_concat",
+        1,
+        aggregate(lambda v: ",".join(sorted(v))),
+        "group_concat(value)",
+    ),
+    "distinct": ("aggregate", "count", 1, aggregate(lambda v: len(set(v))), "count(id)"),
+}
+
+
+@pytest.mark.parametrize("case", SAME)
+def test_sqlites_function_stands_for_one_with_its_results(connection, table, case):
+    kind, *arguments, call = SAME[case]
+    sql = f"SELECT {call} FROM t"
+    with closing(sqlite3.connect(":memory:")) as local:
+        local.executescript("\n".join(connection.iterdump()))
+        for each in (local, connection):
+            getattr(each, f"create_{kind}")(*arguments)
+        assert connection.execute(sql).fetchall() == local.execute(sql).fetchall()
+
+
+@pytest.mark.parametrize("case", DIFFERENT)
+def test_only_statements_that_need_another_function_are_refused(connection, table, case):
+    kind, name, *arguments, call = DIFFERENT[case]
+    connection.execute(f"CREATE VIEW v AS SELECT {call} FROM t")
+    connection.commit()
+    for _ in range(2):
+        getattr(connection, f"create_{kind}")(name, *arguments)
+    assert connection.execute("SELECT count(*) FROM t").fetchone() == (3,)
+    for consistency in ("leader", "stale"):
+        with pytest.raises(NotSupportedError, match=f"the program's function '{name}'") as caught:
+            connection.execute("SELECT * FROM v", consistency=consistency)
+        assert caught.value.hint
+
+
+def test_a_refusal_is_for_one_connection_and_outlasts_its_session(connect):
+    connection, other = connect(autocommit=True), connect()
+    connection.execute("CREATE TABLE t (a DEFAULT (log(100)))")
+    connection.create_function("log", 1, math.log)
+    connection.executor.session.drop()
+    with pytest.raises(NotSupportedError, match="--functions log/1=math:log"):
+        connection.execute("INSERT INTO t DEFAULT VALUES")
+    assert other.execute("SELECT log(100), count(*) FROM t").fetchone() == (2.0, 0)
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_a_write_that_needs_the_programs_collation_leaves_nothing(connect, autocommit):
+    connection = connect(autocommit=autocommit)
+    connection.create_collation("NOCASE", by(str.casefold))
+    connection.execute("CREATE TABLE word (text UNIQUE COLLATE NOCASE)")
+    connection.executemany("INSERT INTO word VALUES (?)", [("bob",), ("ÄRGER",), ("Ann",)])
+    connection.commit()
+    assert connection.execute("SELECT text FROM word WHERE text = 'BOB'").fetchall() == [("bob",)]
+    with pytest.raises(NotSupportedError, match=r"(?s)collation 'nocase'.*another name"):
+        connection.execute("INSERT INTO word VALUES ('ärger')")
+    assert not connection.in_transaction
+    connection.commit()
+    assert connect().execute("SELECT count(*) FROM word").fetchone() == (3,)
+
+
+ORDERS = {
+    "casefold": by(str.casefold),
+    "upper": by(str.upper),
+    "compatible": by(lambda text: unicodedata.normalize("NFKC", text).lower()),
+    "natural": by(lambda text: re.sub(r"\d+", lambda n: n[0].zfill(9), text.lower())),
+    "backwards": by(lambda text: text.lower()[::-1]),
+    "sqlites": by(lambda text: text.encode().lower()),
+}
+WORDS = st.text("aAbsSzkK_.10 äÄßİ²東\u212a", max_size=3)
+
+
+@pytest.mark.parametrize("order", ORDERS)
+def test_a_collation_gives_the_programs_order_or_an_error(single, database, order):
+    compare = ORDERS[order]
+    sql = "SELECT (?1 > ?2 COLLATE NOCASE) - (?1 < ?2 COLLATE NOCASE)"
+
+    @settings(max_examples=150, derandomize=True, deadline=None, database=None)
+    @given(WORDS, WORDS)
+    def check(one, other):
+        try:
+            assert connection.execute(sql, (one, other)).fetchone() == (compare(one, other),)
+        except NotSupportedError:
+            assert order != "sqlites"
+            assert order == "backwards" or not re.fullmatch("[a-zA-Z]*", one + other)
+
+    with closing(dqlite_dbapi.connect(single.addresses, database)) as connection:
+        connection.create_collation("nocase", compare)
+        check()
+
+
+def test_a_regexp_with_other_line_ends_is_refused_for_several_lines(connection):
+    connection.create_function("regexp", 2, lambda a, b: bool(re.search(a, b, re.MULTILINE)))
+    assert connection.execute("SELECT 'ab' REGEXP '^b'").fetchone() == (0,)
+    with pytest.raises(NotSupportedError, match="--functions regexp/2="):
+        connection.execute("SELECT ? REGEXP '^b'", ("a\nb",))
+
+
+PIECES = (
+    *("a", "b", "é", ".", "^", "$", "|", "a*", "b+?", "a{,2}", "a{,}", "(a|b)", "(?:ab)?", " "),
+    *(r"\u00e9", r"\U0001F600", r"\Z", r"\A", r"\v", r"\n", r"\x1c", r"\\Z", r"\\", r"\[", r"\."),
+    *(r"\w", r"\W", r"\s", r"\S", r"\d", r"\D", r"\b", r"a\B", "(?#[)", "(?=a)", "(?<!b)"),
+    *(r"[a-\u00e9]", r"[^\W\d_]", r"[\W_]", r"[\w-]", r"[\s\]]", r"[]\w]", r"[^]a]", r"[\b\v]"),
+)
+PATTERNS = st.builds(
+    lambda flag, pieces: flag + "".join(pieces),
+    st.sampled_from(["", "(?i)", "(?m)", "(?s)", "(?u)", "(?a)", "(?x) # [\n"]),
+    st.lists(st.sampled_from(PIECES), max_size=3),
+)
+
+
+def test_regexp_finds_what_python_finds(single, database):
+    texts = ["", "a", "ab", "aab b", "É", "é", "ab\n", "a\nb", "\v", "\x1c", "\x85", "٣", "_", "-"]
+    texts += ["e\u0301", "\u203f", "😀", "\\Z", "]", "²", "\b", "a{,}"]
+    sql = "SELECT " + ", ".join(f"?{number + 2} REGEXP ?1" for number in range(len(texts)))
+
+    @settings(max_examples=400, derandomize=True, deadline=None, database=None)
+    @given(PATTERNS)
+    def check(pattern):
+        found = connection.execute(sql, (pattern, *texts)).fetchone()
+        wanted = {text: bool(re.search(pattern, text)) for text in texts}
+        assert dict(zip(texts, found, strict=True)) == wanted
+
+    with closing(dqlite_dbapi.connect(single.addresses, database)) as connection:
+        check()
+        assert connection.execute("SELECT 'a1' REGEXP '^[[:alpha:]]\\d$'").fetchone() == (1,)
