@@ -15,22 +15,32 @@ from typing import Any, NamedTuple, TextIO
 
 import click
 
-from dqlite_dbapi.core.text_file import opened_text
+from dqlite_dbapi.core.text_file import opened_text, refuse_other_kinds
 
 #: Names of files that are read as CSV; values in the second and third are separated by tabs.
 SUFFIXES = (".csv", ".tsv", ".tab")
 _SEPARATORS = {",": "a comma", ";": "a semicolon", "\t": "a tab", "|": "a vertical bar"}
-_MAX_VALUE = 2**31 - 1  #: characters of a value; more than SQLite stores
+#: Characters of a value: what the largest transaction takes. Python's reader needs four bytes for
+#: each, so a file that has a quotation mark without a partner gets the lower limit.
+_MAX_VALUE, _MAX_OPEN_VALUE = 256 << 20, 8 << 20
+#: How the dumps of SQLite and most other scripts begin.
+_SQL = re.compile(
+    r"(?:\s*--.*\n)*\s*(?:PRAGMA \w+ ?=|BEGIN(?: TRANSACTION)?;\s*\n|CREATE TABLE [^,;]+\("
+    r"|INSERT INTO \S+ ?(?:\(|VALUES))"
+)
+_LINE_END = re.compile(r"\r\n?|\n")
 #: Excel's first line, which names the separator and is no row.
 _NAMED = re.compile(r'"?sep=([^"])"?\r?\n?', re.IGNORECASE)
 #: The separator is recognised by this many rows, within this many characters.
 _SAMPLE_ROWS, _SAMPLE = 100, 1 << 20
-#: Rows that are checked together, which is faster than each alone.
-_BLOCK = 250
+#: Characters whose rows are checked together, which is faster than each alone.
+_BLOCK = 1 << 14
 #: Messages of Python's reader that do not name the cause.
 _CAUSES = (
     ("unexpected end of data", "a quotation mark is opened here and never closed; if such marks"
                                " belong to the values, use --no-quotes"),
+    ("field larger than", "a value of many megabytes begins here, or a quotation mark is never"
+                          " closed; if such marks belong to the values, use --no-quotes"),
     ("expected after", "there is text behind a closing quotation mark; within a quoted value,"
                        " write each quotation mark twice, or use --no-quotes if none is quoted"),
 )  # fmt: skip
@@ -64,14 +74,41 @@ class RowReader:
                 break
             end = min(count - len(found), len(rows))
             # A block is counted as a whole, unless the limit is in it: at the end of a row.
-            sizes = [size + sum(map(len, chain.from_iterable(rows)))]
+            width = len(rows[0])  # separators count, since empty values take memory too
+            sizes = [size + sum(map(len, chain.from_iterable(rows))) + width * len(rows)]
             if sizes[0] >= most_text:
-                sizes = list(accumulate(map(len, map("".join, rows)), initial=size))
+                sizes = list(accumulate((sum(map(len, row), width) for row in rows), initial=size))
                 end = min(end, bisect_left(sizes, most_text))
             size = sizes[min(end, len(sizes) - 1)]
             found += rows[:end]
             self._next = rows[end:]
         return found
+
+
+class _Lines:
+    """The lines of a file, for a reader whose rows are taken in blocks of about equal size."""
+
+    def __init__(self, file: TextIO, skip: int) -> None:
+        deque(islice(file, skip), 0)
+        self._file = file
+        self._is_full = False
+
+    def __iter__(self) -> Iterator[str]:
+        return chain.from_iterable(iter(self._read, []))
+
+    def _read(self) -> list[str]:
+        self._is_full = True
+        return self._file.readlines(_BLOCK)
+
+    def block_of(self, reader: Iterator[list[str]]) -> list[list[str]]:
+        """Return the rows up to the first for which more lines were read; none at the end."""
+        rows = []
+        self._is_full = False
+        for row in reader:
+            rows.append(row)
+            if self._is_full:
+                break
+        return rows
 
 
 class CsvFile:
@@ -95,14 +132,18 @@ class CsvFile:
         self._size = path.stat().st_size
         if not (path.is_file() or path.is_dir()):
             raise click.ClickException(f"{path} is a pipe; save it to a file, which is read twice")
-        csv.field_size_limit(_MAX_VALUE)
         self.path = path
         self._encoding = encoding
         self._report = report
         self._quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
         with opened_text(path, encoding) as file:
+            for _ in islice(file, skip):
+                pass
             sample = file.read(_SAMPLE)
-        lines = list(io.StringIO(sample, newline=""))[skip:]
+            self._refuse_other_kinds(sample, separator)
+            is_open = has_quotes and self._size > _MAX_OPEN_VALUE and _has_odd_quotes(sample, file)
+        csv.field_size_limit(_MAX_OPEN_VALUE if is_open else _MAX_VALUE)
+        lines = list(io.StringIO(sample, newline=""))
         named = _NAMED.match("".join(lines[:1]))
         self._skipped = skip + bool(named)
         del lines[: bool(named)]
@@ -113,6 +154,35 @@ class CsvFile:
         blank = f"{self.separator} "
         first = lines[0] if lines else ""
         self._has_blanks = blank in first and first.count(blank) == first.count(self.separator)
+        self._joined: list[str] | None = None  # the first row that may be several
+        self._unquoted = _needless_quotes(lines) if has_quotes and self.separator == "\t" else None
+
+    def _refuse_other_kinds(self, sample: str, separator: str | None) -> None:
+        # With a separator that it lacks, each line is one value: JSON Lines can be loaded so.
+        first = sample.partition("\n")[0].strip()
+        if separator is None or separator in first or not first.endswith("}"):
+            refuse_other_kinds(sample, str(self.path))
+        if separator is None and _SQL.match(sample):
+            raise click.ClickException(f"{self.path} is an SQL script; give it a name *.sql")
+
+    def notes(self) -> list[str]:
+        """Return notes on quotation marks that may belong to the values, after all was read."""
+        remedy = "if the quotation marks belong to the values, load the file with --no-quotes"
+        if self._joined is not None:
+            line = next(row.line for row in self.numbered_rows() if row.values == self._joined)
+            at = next(at for at, value in enumerate(self._joined, 1) if _LINE_END.search(value))
+            last = line + len(_LINE_END.findall("\0".join(self._joined)))
+            return [
+                f"lines {line} to {last} look like rows, but became one, since a quotation mark in"
+                f" column {at} of the first is closed in a later one; {remedy}"
+            ]
+        if self._unquoted is not None:
+            line, at = self._unquoted
+            return [
+                f"the value in column {at} of line {self._skipped + line} has lost its quotation"
+                f" marks, although other values have such marks without being quoted; {remedy}"
+            ]
+        return []
 
     def rows(self, purpose: str) -> RowReader:
         """Read all rows, without empty lines. `ClickException` names a line that is wrong.
@@ -124,14 +194,15 @@ class CsvFile:
     def _blocks(self, title: str) -> Iterator[list[list[str]]]:
         """Yield some rows at a time: checking them together is faster than each alone."""
         with opened_text(self.path, self._encoding) as file:
-            reader = self._reader(file)
+            lines = _Lines(file, self._skipped)
+            reader = self._reader(lines)
             width = 0
             rows = [[""]]
             while rows:
                 self._report(file.buffer.tell(), self._size, title)
-                is_right = True
+                is_right, begin = True, reader.line_num
                 try:
-                    rows = list(islice(reader, _BLOCK))
+                    rows = lines.block_of(reader)
                 except csv.Error:
                     is_right = False
                 if self.path.stat().st_size != self._size:
@@ -147,14 +218,20 @@ class CsvFile:
                     is_right = is_right and all(len(row) == width for row in found)
                 if not is_right or "\0" in "".join(map("".join, found)):
                     deque(self.numbered_rows(), 0)  # raises an error that names the line
+                if self._joined is None and reader.line_num - begin > len(rows):
+                    self._joined = next(filter(self._may_be_several, found), None)
                 if found:
                     yield found
 
-    def _reader(self, file: TextIO) -> Any:
-        for _ in range(self._skipped):
-            file.readline()
+    def _may_be_several(self, values: list[str]) -> bool:
+        """Whether a row has several lines, each with as many separators as a row needs."""
+        lines = list(filter(None, _LINE_END.split(self.separator.join(values))))
+        counts = {line.count(self.separator) for line in lines}
+        return len(lines) > 1 and counts == {len(values) - 1}
+
+    def _reader(self, lines: Iterable[str]) -> Any:
         return csv.reader(
-            file,
+            lines,
             delimiter=self.separator,
             skipinitialspace=self._has_blanks,
             strict=True,
@@ -164,7 +241,7 @@ class CsvFile:
     def numbered_rows(self) -> Iterator[Row]:
         """Yield all rows, as `rows` does, with the numbers of their lines. This is slower."""
         with opened_text(self.path, self._encoding) as file:
-            reader = self._reader(file)
+            reader = self._reader(islice(file, self._skipped, None))
             width, begin, first = 0, self._skipped + 1, 0
             with self._explained(lambda: begin):
                 for values in reader:
@@ -210,6 +287,26 @@ class CsvFile:
                     " above the column names, or name another separator with --separator"
                 )
         return max(_SEPARATORS, key=lambda each: widths[each][:1])
+
+
+def _has_odd_quotes(sample: str, rest: TextIO) -> bool:
+    parts = chain([sample], iter(lambda: rest.read(_SAMPLE), ""))
+    return sum(part.count('"') for part in parts) % 2 == 1
+
+
+def _needless_quotes(lines: list[str]) -> tuple[int, int] | None:
+    """Return line and column of a quoted value, if the writer of these TSV lines quotes nothing."""
+    if len({line.count("\t") for line in lines if line.strip()}) != 1:
+        return None  # a quoted value has a tab or a line end
+    marked = [
+        (value, number, at)
+        for number, line in enumerate(lines, 1)
+        if '"' in line
+        for at, value in enumerate(line.split("\t"), 1)
+        if '"' in value
+    ]
+    quoted = [(number, at) for value, number, at in marked if value.lstrip(" ").startswith('"')]
+    return quoted[0] if 0 < len(quoted) < len(marked) else None
 
 
 def _widths(lines: Iterable[str], separator: str, quoting: Any) -> list[int]:

@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import gc
 import marshal
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from hashlib import blake2b
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -23,8 +22,11 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, IntegrityError, Options
+from dqlite_dbapi.cli.csv_columns import Column, conversion, distinct, named
 from dqlite_dbapi.cli.csv_file import CsvFile, Report, RowReader
-from dqlite_dbapi.cli.csv_types import MISSING, ColumnTypes, as_blob, is_grouped, with_point
+from dqlite_dbapi.cli.csv_notes import Target, kept_types, names_as_row, row_as_names
+from dqlite_dbapi.cli.csv_types import Survey, is_grouped, with_point
+from dqlite_dbapi.core.escaping import shortened
 from dqlite_dbapi.core.own_tables import CSV_LOAD_TABLE
 from dqlite_dbapi.core.resumable import BEGINNING, Place, Record, ResumableLoad
 from dqlite_dbapi.protocol.effects import Flow
@@ -34,12 +36,9 @@ from dqlite_dbapi.sql import quoted
 _MOST_ROWS, _MOST_TEXT = 10_000, 1 << 20
 #: Rows that are looked at together to find types.
 _PIECE = 1000
-#: Types that SQLite stores as text.
-_TEXT = re.compile("CHAR|CLOB|TEXT", re.IGNORECASE)
-#: What is a value rather than a name: a number, a date or a time. Years are names in many tables.
-_VALUE = re.compile("(?!(?:19|20)[0-9]{2}$)[-+]?[0-9][-+0-9.:/ ]*").fullmatch
-#: Types of columns that have numbers.
-_NUMERIC = re.compile("INT|REAL|FLOA|DOUB|NUM|DEC", re.IGNORECASE)
+_LARGE_ROW = 16 << 20  #: characters of a row that may be too much for one transaction
+_MOST_COLUMNS = 2000  #: SQLite's limit for a table
+_MOST_NOTES = 20  #: on values; one more names the other columns
 _CREATE_STATE = (
     f"CREATE TABLE IF NOT EXISTS {CSV_LOAD_TABLE} (target TEXT, file TEXT, rows INTEGER NOT NULL,"
     " digest TEXT NOT NULL, PRIMARY KEY (target, file)) WITHOUT ROWID"
@@ -113,11 +112,6 @@ def _uncollected() -> Iterator[None]:
             gc.enable()
 
 
-class _Column(NamedTuple):
-    name: str
-    declared: str
-
-
 class _Batches:
     """Reads the rows that are to be inserted, and hashes them."""
 
@@ -161,125 +155,146 @@ class _Import:
 
     def run(self) -> Imported:
         """Check the file, make the table if it is missing, and insert what it lacks."""
-        header, found = self._read()
-        names = distinct(header)
-        columns = self._columns()
-        is_new = not columns
-        if is_new:
-            self._create(names, found)
-            self._notes = _notes(header, names)
-            columns = self._columns()
-        else:
-            self._notes = _kept_types(self._wanted.types, columns)
-        as_written = {name.lower() for name in header}
-        has_header = not columns.keys().isdisjoint(as_written | {name.lower() for name in names})
-        if not has_header:
-            names = list(columns)
-            self._notes += _doubts(header, columns.values())
-        elif len(as_written) == len(header) and columns.keys() >= as_written:
-            names = header
-        chosen = [columns[name.lower()] for name in names if name.lower() in columns]
-        if len(set(chosen)) != len(header):
-            self._refuse_names(header, columns, has_header)
-        self._notes += self._number_notes(chosen, found, is_new)
+        columns, has_header = self._check()
         rows = self._file.rows("load")
         self._header = len(rows.take(int(has_header), _MOST_TEXT))
         batches = _Batches(rows)
         resumed = self._connection._run(self._begin(batches))
-        self._insert_all(batches, chosen)
+        self._insert_all(batches, columns)
         self._connection._run(self._load.transaction(self._forget))
         return Imported(self._load.place.position, resumed, self._notes)
 
     # -- the file and the table
 
-    def _read(self) -> tuple[list[str], ColumnTypes]:
-        """Read the whole file; return its first row, and the types of the others."""
+    def _check(self) -> tuple[list[Column], bool]:
+        """Read the whole file. Return the columns for its values, and whether it has a header."""
         rows = self._file.rows("check")
         first = rows.take(1, _MOST_TEXT)
         if not first:
             raise click.ClickException(f"{self._file.path} is empty")
-        found = ColumnTypes(len(first[0]))
-        as_written = self._wanted.null is None and not self._wanted.decimal_comma
-        # Where the decimal sign is a comma, semicolons separate the values.
-        self._grouped = [self._wanted.decimal_comma or self._file.separator == ";"] * len(first[0])
-        while piece := rows.take(_PIECE, _MOST_TEXT):
-            if any(self._grouped):
-                pairs = zip(self._grouped, zip(*piece, strict=True), strict=True)
-                self._grouped = [so_far and is_grouped(column) for so_far, column in pairs]
-            found.see(piece if as_written else map(self._known, piece))
-        return first[0], found
+        header, line = first[0], next(self._file.numbered_rows()).line
+        if len(header) > _MOST_COLUMNS:
+            raise click.ClickException(
+                f"{self._file.path}, line {line}: {len(header):,} columns, but a table has at most"
+                f" {_MOST_COLUMNS:,}; split the file, or exchange its rows and columns"
+            )
+        columns = self._columns()
+        is_new, has_header = not columns, True
+        if is_new:
+            types = {name.lower(): kind for name, kind in self._wanted.types.items()}
+            columns = [Column(name, types.pop(name.lower(), "")) for name in distinct(header)]
+            if types:
+                raise click.ClickException(f"{self._file.path} has no column {', '.join(types)}")
+            self._notes += row_as_names(header, [column.name for column in columns], line)
+        else:
+            self._notes += kept_types(self._wanted.types, columns)
+            columns, has_header = self._matched(header, line, columns)
+        pieces = iter(lambda: rows.take(_PIECE, _MOST_TEXT), [])
+        if has_header:
+            surveys = self._survey(pieces, columns, header)
+        else:
+            self._notes += names_as_row(header, columns, line)
+            surveys = self._survey(chain([first], pieces), columns, None)
+        is_chosen = [is_new and not column.declared for column in columns]
+        if is_new:
+            columns = self._create(columns, surveys, line)
+        targets = [
+            Target(column, survey, is_new, chosen, self._wanted.decimal_comma, has_groups)
+            for column, survey, chosen, has_groups in zip(
+                columns, surveys, is_chosen, self._grouped, strict=True
+            )
+        ]
+        self._notes += self._file.notes()
+        self._notes += self._value_notes(targets, has_header)
+        return columns, has_header
 
-    def _known(self, values: list[str]) -> list[str]:
+    def _survey(
+        self, pieces: Iterator[list[list[str]]], columns: list[Column], header: list[str] | None
+    ) -> list[Survey]:
+        """Look at the values of each column, and for a second line with the names."""
+        surveys = [Survey(column.converts) for column in columns]
+        # Where the decimal sign is a comma, semicolons separate the values.
+        self._grouped = [self._wanted.decimal_comma or self._file.separator == ";"] * len(columns)
+        for piece in pieces:
+            if header in piece:
+                rows = islice(self._file.numbered_rows(), 1, None)
+                line = next(row.line for row in rows if row.values == header)
+                self._notes.append(
+                    f"line {line} repeats the names of the columns, and became a row; if the file"
+                    " was made of several, load each by itself"
+                )
+                header = None
+            for number, values in enumerate(zip(*piece, strict=True)):
+                self._grouped[number] = self._grouped[number] and is_grouped(values)
+                surveys[number].see(self._known(values))
+        return surveys
+
+    def _known(self, values: Sequence[str]) -> Sequence[str]:
         """Return the values as the options say: "" for NULL, numbers with a decimal point."""
         null = self._wanted.null
         if null is not None:
             values = ["" if value == null else value for value in values]
         return list(map(with_point, values)) if self._wanted.decimal_comma else values
 
-    def _create(self, names: list[str], found: ColumnTypes) -> None:
-        unnamed = [number for number, name in enumerate(names) if name.startswith("?")]
-        is_used = not all(found.is_empty[number] for number in unnamed)
-        if len(unnamed) == len(names) - 1 > 1 and is_used:
+    def _create(self, columns: list[Column], surveys: list[Survey], line: int) -> list[Column]:
+        """Create the table, and return its columns. Those without a type get one that fits."""
+        pairs = list(zip(columns, surveys, strict=True))
+        unnamed = [survey for column, survey in pairs if column.name.startswith("?")]
+        if len(unnamed) == len(columns) - 1 > 1 and not all(each.is_empty for each in unnamed):
             raise click.ClickException(
-                f"{self._file.path}, line 1 names only one of {len(names)} columns; if it is a"
-                " title, use --skip with the number of lines above the column names"
+                f"{self._file.path}, line {line} names only one of {len(columns)} columns; if it"
+                " is a title, use --skip with the number of lines above the column names"
             )
-        wanted = {name.lower(): kind for name, kind in self._wanted.types.items()}
-        declared = [
-            f"{quoted(name)} {wanted.pop(name.lower(), kind)}"
-            for name, kind in zip(names, found.chosen(), strict=True)
-        ]
-        if wanted:
-            raise click.ClickException(f"{self._file.path} has no column {', '.join(wanted)}")
+        declared = [f"{quoted(each.name)} {each.declared or found.chosen}" for each, found in pairs]
         self._connection.execute(f"CREATE TABLE {quoted(self._table)} ({', '.join(declared)})")
+        created = {column.name: column for column in self._columns()}
+        return [created[column.name] for column in columns]
 
-    def _number_notes(
-        self, columns: list[_Column], found: ColumnTypes, is_new: bool
-    ) -> Iterator[str]:
-        """Yield notes on numbers that are stored as something else."""
-        again = f"delete the {'table' if is_new else 'new rows'} and use --decimal-comma"
-        with_commas, with_points = [], []
-        for column, kind, has_commas, has_groups in zip(
-            columns, found.chosen(), found.has_commas, self._grouped, strict=True
-        ):
-            is_numeric = _NUMERIC.search(column.declared) is not None
-            if has_commas and (is_new or is_numeric):
-                with_commas.append(column.name)
-            elif kind == "REAL" and is_numeric and has_groups and not self._wanted.decimal_comma:
-                with_points.append(column.name)
-        if with_commas:
-            yield (
-                f"{_having(with_commas)} numbers with a comma, which are stored as text; to store"
-                f" numbers, {again} for 1,5, or write 1,500 as 1500 in the file"
-            )
-        if with_points:
-            yield (
-                f"{_having(with_points)} numbers such as 1.500, which are stored as 1.5; if they"
-                f" are thousands, {again}"
-            )
+    def _value_notes(self, targets: list[Target], has_header: bool) -> Iterator[str]:
+        """Yield the notes on values. The file is read once more, as far as their lines."""
+        doubts = [(at, doubt) for at, target in enumerate(targets) for doubt in target.doubts()]
+        told = doubts[:_MOST_NOTES]
+        wanted = {(at, doubt.value) for at, doubt in told}
+        found: dict[tuple[int, str], tuple[str, int]] = {}
+        for row in islice(self._file.numbered_rows(), has_header, None):
+            if not wanted:
+                break
+            for at, value in wanted:
+                if self._known([row.values[at]])[0] == value:
+                    found[at, value] = (row.values[at], row.line)
+            wanted.difference_update(found)
+        for at, doubt in told:
+            yield doubt.note(targets[at].column, *found[at, doubt.value])
+        if others := dict.fromkeys(targets[at].column.name for at, _ in doubts[_MOST_NOTES:]):
+            yield f"{len(others)} more columns have such values: {_listed(others)}"
 
-    def _columns(self) -> dict[str, _Column]:
-        """Return the table's columns by their names in lower case; none if there is no table."""
+    def _columns(self) -> list[Column]:
+        """Return the table's columns; none if there is no table."""
         query = "SELECT name, type FROM pragma_table_info(?)"
-        found = self._connection.execute(query, (self._table,))
-        return {name.lower(): _Column(name, kind) for name, kind in found}
+        return [Column(*row) for row in self._connection.execute(query, (self._table,))]
 
-    def _refuse_names(
-        self, header: list[str], columns: dict[str, _Column], has_header: bool
-    ) -> None:
-        names = ", ".join(column.name for column in columns.values())
-        unknown = [name for name in header if name.strip().lower() not in columns]
+    def _matched(
+        self, first: list[str], line: int, columns: list[Column]
+    ) -> tuple[list[Column], bool]:
+        """Return the columns that a first line names and True, or all columns and False."""
+        found = named(first, columns)
+        has_header = any(found)
+        chosen = list(filter(None, found)) if has_header else columns
+        if len(set(chosen)) == len(first):
+            return chosen, has_header
+        names = _listed(column.name for column in columns)
+        unknown = [name for name, column in zip(first, found, strict=True) if column is None]
         if has_header and unknown:
             reason = (
-                f"{self._table} has no column {', '.join(unknown)}, but {names}; correct the names,"
+                f"{self._table} has no column {_listed(unknown)}, but {names}; correct the names,"
                 " or add the columns to the table"
             )
         else:
             reason = (
-                f"it has {len(header)} values, and {self._table} the columns {names}; begin the"
+                f"it has {len(first)} values, and {self._table} the columns {names}; begin the"
                 " file with a line that names the columns of its values"
             )
-        raise click.ClickException(f"{self._file.path}, line 1: {reason}")
+        raise click.ClickException(f"{self._file.path}, line {line}: {reason}")
 
     # -- progress
 
@@ -318,12 +333,12 @@ class _Import:
 
     # -- rows
 
-    def _insert_all(self, batches: _Batches, columns: list[_Column]) -> None:
+    def _insert_all(self, batches: _Batches, columns: list[Column]) -> None:
         names = ", ".join(quoted(column.name) for column in columns)
         places = ", ".join("?" * len(columns))
         insert = f"INSERT INTO {quoted(self._table)} ({names}) VALUES ({places})"
         conversions = [
-            _conversion(column.declared, self._wanted, has_groups)
+            conversion(column, self._wanted.null, self._wanted.decimal_comma, has_groups)
             for column, has_groups in zip(columns, self._grouped, strict=True)
         ]
         empty = 0
@@ -337,7 +352,7 @@ class _Import:
                     self._load.advance(batches.place, partial(self._insert, insert, values))
                 )
             except Error as error:
-                self._explain(error, len(batch))
+                self._explain(error, batch)
                 raise
         if empty and len(columns) > 1:
             self._notes.append(f"{empty} of the rows have no values, as spreadsheets write them")
@@ -350,96 +365,29 @@ class _Import:
         finally:
             self._taken = self._connection.total_changes - before
 
-    def _explain(self, error: Error, count: int) -> None:
+    def _explain(self, error: Error, batch: list[list[str]]) -> None:
         """Name the line that a member has refused, or those that are not committed."""
-        loaded = self._load.place.position
+        loaded, count = self._load.place.position, len(batch)
         begin, remedy = self._header + loaded, ""
+        size = sum(map(len, batch[-1]))  # a large row ends its batch
         if isinstance(error, IntegrityError) and self._taken < count:
             begin, count, remedy = begin + self._taken, 1, "correct the file, and "
+        elif size > _LARGE_ROW:
+            begin, count = begin + count - 1, 1
+            remedy = f"shorten this row of {size / 1e6:.0f} MB if it is too large, and "
+        elif not (error.is_retryable or error.is_disconnect):
+            remedy = f"remove the cause{f' ({error.hint})' if error.hint else ''}, and "
         rows = islice(self._file.numbered_rows(), begin, begin + count)
         first, *_, last = [row.line for row in rows] * 2
         lines = f"line {first}" if first == last else f"lines {first} to {last}"
         error.message = f"{self._file.path}, {lines}: {error.message}"
-        error.hint = (
+        # The notes may name the cause, and the next run finds a table and has other notes.
+        error.hint = ". Also, ".join((
             f"{loaded or 'no'} rows of the file are in {self._table}; to add the others,"
-            f" {remedy}run the same command again"
-        )
+            f" {remedy}run the same command again",
+            *self._notes[:3],
+        ))  # fmt: skip
 
 
-def _conversion(
-    declared: str, wanted: CsvOptions, has_groups: bool
-) -> Callable[[Sequence[str]], Sequence[object]]:
-    """Return the function that makes of texts what a column of this type stores."""
-    is_text = _TEXT.search(declared) is not None
-    missing = {wanted.null} if is_text else {wanted.null, ""}
-    change: Callable[[str], object] | None = None
-    if "BLOB" in declared.upper():
-        change = as_blob
-    elif wanted.decimal_comma and not is_text:
-        change = partial(with_point, is_grouped=has_groups)
-
-    def convert(column: Sequence[str]) -> Sequence[object]:
-        if change is not None:
-            return [None if value in missing else change(value) for value in column]
-        if missing.isdisjoint(column):
-            return column
-        return [None if value in missing else value for value in column]
-
-    return convert
-
-
-def _having(names: list[str]) -> str:
-    return f"column {names[0]} has" if len(names) == 1 else f"columns {', '.join(names)} have"
-
-
-def distinct(header: Iterable[str]) -> list[str]:
-    """Make column names different, as sqlite3's shell does.
-
-    An equal name gets its position: the second of three columns `x` is `x_2`. An empty one is `?`.
-    """
-    names = [name.strip() or "?" for name in header]
-    folded = [name.lower() for name in names]
-    return [
-        f"{name}_{number}" if folded.count(name.lower()) > 1 else name
-        for number, name in enumerate(names, 1)
-    ]
-
-
-def _kept_types(types: Mapping[str, str], columns: Mapping[str, _Column]) -> list[str]:
-    """Return notes on columns that have another type than is wanted, since the table exists."""
-    pairs = [
-        (columns[name.lower()], kind) for name, kind in types.items() if name.lower() in columns
-    ]
-    return [
-        f"column {column.name} keeps its type {column.declared or 'BLOB'}, as the table exists"
-        for column, kind in pairs
-        if column.declared.upper() != kind.upper()
-    ]
-
-
-def _doubts(first: list[str], columns: Iterable[_Column]) -> list[str]:
-    """Return a note if the first line of a file has words where its table has numbers."""
-    has_words = any(
-        _NUMERIC.search(column.declared) and value.strip(" -.").isalpha() and value not in MISSING
-        for value, column in zip(first, columns, strict=False)
-    )
-    note = (
-        "the first line names no column of the table, so it became a row; if it has names, delete"
-        " that row, and write them as in the table"
-    )
-    return [note] * has_words
-
-
-def _notes(header: list[str], names: list[str]) -> list[str]:
-    """Return what the user should know about the column names of a new table."""
-    from_row = [
-        f"the first line became the names of the columns, such as {name}; if it is a row, delete"
-        " the table, and put a line with names above it"
-        for name in list(filter(_VALUE, header))[:1]
-    ]
-    renamed = [
-        f"column {number} is called {new}, as its name is {'there twice' if old else 'empty'}"
-        for number, (old, new) in enumerate(zip(header, names, strict=True), 1)
-        if old.strip() != new
-    ]
-    return from_row + renamed
+def _listed(names: Iterable[str]) -> str:
+    return shortened(", ".join(names), 300)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import io
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -28,10 +29,23 @@ _OTHERS = {
     b"BZh": ("compressed", "decompress it first, with bunzip2"),
     b"\xfd7zXZ\0": ("compressed", "decompress it first, with unxz"),
     b"\x28\xb5\x2f\xfd": ("compressed", "decompress it first, with unzstd"),
+    b"PAR1\x15": ("a Parquet file", "convert it to CSV first"),
+    b"%PDF-": ("a PDF document", "export the data as CSV"),
+    b"PGDMP": ("a dump of PostgreSQL", "export each table as a CSV file instead"),
     b"PK\3\4": ("a ZIP archive or a spreadsheet", "unzip it, or save it as CSV"),
     b"\xd0\xcf\x11\xe0": ("a spreadsheet or another document", "save it as CSV"),
     **dict.fromkeys(
         (b"<!DOCTYPE", b"<!doctype", b"<html"), ("a web page", "look at it: the download failed")
+    ),
+}
+_JSON = re.compile(r'(?:\[\s*)*\{\s*"[^"\n]*"\s*:|\[\s*?(?:[\n"\[\]]|-?[0-9.]+\s*,)')
+#: The same for texts that are neither SQL nor CSV, by their first lines.
+_OTHER_TEXTS = {
+    r"(?i:<!doctype html|<html)": ("a web page", "export the data as CSV"),
+    r"<\?xml|<(\w+)[^<>]*>\s*<\w": ("XML", "convert it to CSV first"),
+    r"\+-[-+]+\r?\n\||(?!--|/\*|#)[^\n|]*\|.*\n[ :|]*---+[ :]*[|+][-+|: ]*\r?\n": (
+        "a table drawn with lines, as in Markdown",
+        "export the data as CSV",
     ),
 }
 _HEAD = 1 << 16
@@ -75,6 +89,29 @@ def encoding_of(head: bytes, name: str, wanted: str | None = None) -> str:
     if head.count(0) > len(head) / 8:
         raise DataError(f"{name} contains many NUL bytes, so it is not in UTF-8", hint=_HINT)
     return "utf-8"
+
+
+def refuse_other_kinds(text: str, name: str) -> None:
+    """Raise `DataError` if the beginning of a text shows that it is neither SQL nor CSV."""
+    head = text[:_HEAD].lstrip()
+    if _JSON.match(head) and (kind := _kind_of_json(head)):
+        raise DataError(f"{name} is {kind}, not SQL or CSV", hint="convert it to CSV first")
+    for begin, (kind, advice) in _OTHER_TEXTS.items():
+        if re.match(begin, head):
+            raise DataError(f"{name} is {kind}, not SQL or CSV", hint=advice)
+
+
+def _kind_of_json(head: str) -> str | None:
+    """Return JSON or JSON Lines; None if only the first value of a row is JSON."""
+    import json
+
+    try:
+        rest = head[json.JSONDecoder().raw_decode(head)[1] :].lstrip(" \r")
+    except (ValueError, RecursionError):  # it goes on behind the head
+        return "JSON"
+    if not rest.strip():
+        return "JSON"
+    return "JSON Lines" if rest.startswith("\n") else None
 
 
 @contextmanager

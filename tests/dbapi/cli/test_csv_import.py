@@ -349,7 +349,9 @@ def test_a_type_for_a_column_that_exists_is_told(run, url, tmp_path):
     file.write_text("zip,name\n01234,Bonn\n", encoding="utf-8")
     done = run("load", url, file, "--type", "Zip=TEXT", "--type", "name=text")
     assert done.exit_code == exit_status.DONE
-    assert done.stderr == "dqlite-py: column zip keeps its type INTEGER, as the table exists\n"
+    kept, changed = done.stderr.splitlines()
+    assert kept == "dqlite-py: column zip keeps its type INTEGER, as the table exists"
+    assert "('01234' in line 2)" in changed
 
 
 def test_equal_and_empty_names(run, url, tmp_path):

@@ -1,0 +1,117 @@
+"""The columns that the values of a CSV file go into: their names, and what each stores."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple
+
+from dqlite_dbapi.cli.csv_types import as_blob, as_number, with_point
+
+#: Types that are meant for numbers. Others, such as DATE, take numbers and texts.
+_FOR_NUMBERS = re.compile("INT|REAL|FLOA|DOUB|NUM|DEC|MONEY", re.IGNORECASE)
+#: SQLite's rules for the affinity of a declared type, in their order.
+_AFFINITIES = {
+    "INTEGER": "INT",
+    "TEXT": "CHAR|CLOB|TEXT",
+    "BLOB": "BLOB|^$|^ANY$",
+    "REAL": "REAL|FLOA|DOUB",
+    "NUMERIC": "",
+}
+#: In values between NULs: what `as_number` has to look at.
+_UNUSUAL_SIGN = re.compile(r"[(\u2212\u2013]|- *\0").search
+_EXACT_DIGITS = 15
+
+
+class Column(NamedTuple):
+    """A column of a table, with its declared type."""
+
+    name: str
+    declared: str
+
+    @property
+    def affinity(self) -> str:
+        """What SQLite converts values to: INTEGER, TEXT, BLOB for nothing, REAL or NUMERIC."""
+        declared = self.declared.upper()
+        return next(name for name, rule in _AFFINITIES.items() if re.search(rule, declared))
+
+    @property
+    def converts(self) -> bool:
+        """Whether SQLite stores a text that looks like a number as a number."""
+        return self.affinity not in ("TEXT", "BLOB")
+
+    @property
+    def is_for_numbers(self) -> bool:
+        """Whether the type says that all values are numbers."""
+        return self.converts and _FOR_NUMBERS.search(self.declared) is not None
+
+
+def conversion(
+    column: Column, null: str | None, decimal_comma: bool, has_groups: bool
+) -> Callable[[Sequence[str]], Sequence[object]]:
+    """Return the function that makes of texts what the column stores."""
+    is_text, is_for_numbers = column.affinity == "TEXT", column.is_for_numbers
+    missing = {null} if is_text else {null, ""}
+    is_blob, has_comma = "BLOB" in column.declared.upper(), decimal_comma and not is_text
+
+    def convert(texts: Sequence[str]) -> Sequence[object]:
+        values: Sequence[Any] = texts
+        if is_blob:
+            values = list(map(as_blob, values))
+        elif has_comma:
+            values = [with_point(value, has_groups) for value in values]
+        if is_for_numbers and not is_blob and _needs_help(values):
+            values = list(map(as_number, values))
+        if missing.isdisjoint(texts):
+            return values
+        return [None if text in missing else new for text, new in zip(texts, values, strict=True)]
+
+    return convert
+
+
+def _needs_help(values: Sequence[str]) -> bool:
+    """Whether SQLite may misread one of these numbers."""
+    text = "\0".join((*values, ""))
+    if _UNUSUAL_SIGN(text):
+        return True
+    return "e" in text or "E" in text or ("." in text and max(map(len, values)) > _EXACT_DIGITS)
+
+
+def distinct(header: Iterable[str]) -> list[str]:
+    """Make column names different, as sqlite3's shell does.
+
+    An equal name gets its position: the second of three columns `x` is `x_2`. An empty one is `?`.
+    """
+    names = [name.strip() or "?" for name in header]
+    counts = Counter(name.lower() for name in names)
+    found = []
+    for number, name in enumerate(names, 1):
+        new = name
+        while counts[new.lower()] > (new == name):  # the file may have a column x_2, too
+            new += f"_{number}"
+        found.append(new)
+    return found
+
+
+def named(header: Sequence[str], columns: Sequence[Column]) -> list[Column | None]:
+    """Return the column that each value of a first line names, or None.
+
+    `Customer ID` names `customer_id`, unless it could as well name another column.
+    """
+    exact = {column.name.lower(): column for column in columns}
+    counts = Counter(_letters(column.name) for column in columns)
+    similar = {key: each for each in columns if (key := _letters(each.name)) and counts[key] == 1}
+    as_written = [exact.get(name.lower()) for name in header]
+    if None not in as_written and len(set(as_written)) == len(header):
+        return as_written
+    return [
+        exact.get(name.lower())
+        or exact.get(written.strip().lower())
+        or (similar.get(_letters(name)) if any(map(str.isalpha, name)) else None)
+        for name, written in zip(distinct(header), header, strict=True)
+    ]
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[\s_.\-\ufeff\u200b]", "", name).casefold()

@@ -1,0 +1,172 @@
+"""Notes on what a load of a CSV file stores otherwise than the user may expect."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from dqlite_dbapi.cli.csv_columns import Column
+from dqlite_dbapi.cli.csv_types import Form, Survey, form_of
+from dqlite_dbapi.core.escaping import shell_words, shortened
+
+#: What is a value rather than a name: a number, a date or a time. Years are names in many tables.
+_VALUE = re.compile(r"(?!(?:19|20)[0-9]{2}$)[-+]?[0-9][-+0-9.:/ TZ]*|\S+@\S+\.\w+|https?://\S+")
+_COMMENT = re.compile(r"(?:#+|//|--|/\*)\s+\S").match
+
+
+class Doubt(NamedTuple):
+    """A value that is not stored as it is written, or not as a number.
+
+    The note is: column NAME has `what` (VALUE in line N), `outcome`; `remedy`.
+    """
+
+    value: str
+    what: str
+    outcome: str
+    remedy: str
+
+    def note(self, column: Column, written: str, line: int) -> str:
+        """Return the note, with the value as it is `written` in its line."""
+        example = f"{shortened(written, 40)!r} in line {line}"
+        return f"column {column.name} has {self.what} ({example}), {self.outcome}; {self.remedy}"
+
+
+class Target(NamedTuple):
+    """A column and its values.
+
+    `is_new`: the load creates the table. `is_chosen`: it also chooses the type. `decimal_comma`:
+    the option is given. `has_groups`: each point may separate thousands.
+    """
+
+    column: Column
+    survey: Survey
+    is_new: bool
+    is_chosen: bool
+    decimal_comma: bool
+    has_groups: bool
+
+    def doubts(self) -> list[Doubt]:
+        """Return what the user should know: at most one change, and one number that is text."""
+        return [each for each in (self._changed(), self._as_text()) if each is not None]
+
+    def _again(self, option: str) -> str:
+        return f"delete the {'table' if self.is_new else 'new rows'} and use {option}"
+
+    def _with_type(self, name: str) -> str:
+        if not self.is_new:
+            return f"load the file into a column of type {name}"
+        return self._again(f"--type {shell_words(f'{self.column.name}={name}')}")
+
+    def _first(self, *forms: Form) -> tuple[Form | None, str]:
+        return next((each for each in self.survey.first.items() if each[0] in forms), (None, ""))
+
+    def _changed(self) -> Doubt | None:
+        """Find a value that loses something when SQLite makes a number of it."""
+        survey = self.survey
+        if not self.column.converts:
+            return None
+        keep = f"to keep them as they are, {self._with_type('TEXT')}"
+        _, value = self._first(Form.CODE, Form.INEXACT)
+        if not value and self.column.affinity == "REAL":
+            value = survey.too_long or ""
+        if value:
+            outcome = f"which its type {self.column.declared} stores as other numbers"
+            return Doubt(value, "values with leading zeros or too many digits", outcome, keep)
+        if self.has_groups and not self.decimal_comma and Form.REAL in survey.first:
+            remedy = f"if they are thousands, {self._again('--decimal-comma')}"
+            what = "numbers such as 1.500"
+            return Doubt(survey.first[Form.REAL], what, "which are stored as 1.5", remedy)
+        if survey.padded is not None:
+            what = "numbers with and without zeros at the end"
+            return Doubt(survey.padded, what, "which are stored without them", keep)
+        return None
+
+    def _as_text(self) -> Doubt | None:
+        """Find a value that is stored as text among numbers, where sum() and max() go wrong."""
+        column, survey = self.column, self.survey
+        forms = [Form.COMMA, Form.AMOUNT, Form.WORDS, Form.BLOB]
+        outcome = "which are stored as text"
+        if column.is_for_numbers:
+            forms = forms if self._first(*forms)[0] else [Form.MISSING]
+        elif self.is_chosen and survey.is_of_numbers:
+            forms += [Form.SIGNED, Form.INEXACT, Form.CODE]
+            forms = forms if self._first(*forms)[0] else [Form.LONG]
+            outcome = "so all its values are stored as text"
+        elif not column.declared and survey.is_of_numbers and not self.is_new:
+            remedy = f"to store numbers, {self._with_type('NUMERIC')}"
+            return Doubt(survey.number, "no type, but numbers", outcome, remedy)
+        else:
+            return None
+        form, value = self._first(*forms)
+        return None if form is None else Doubt(value, *self._words(form, value, outcome))
+
+    def _words(self, form: Form, value: str, outcome: str) -> tuple[str, str, str]:
+        numbers = self._with_type("NUMERIC")
+        if form is Form.COMMA and not self.decimal_comma:
+            remedy = f"{self._again('--decimal-comma')} for 1,5, or write 1,500 as 1500 in the file"
+            return "numbers with a comma", outcome, f"to store numbers, {remedy}"
+        if form in (Form.COMMA, Form.AMOUNT):
+            remedy = "to store numbers, write them without units and groups in the file"
+            return "formatted amounts", outcome, remedy
+        if form is Form.SIGNED:
+            return "numbers in another notation", outcome, f"to store numbers, {numbers}"
+        if form is Form.MISSING:
+            remedy = f"to store NULL, {self._again(f'--null={shell_words(value)}')}"
+            return "marks for missing values", outcome, remedy
+        if form in (Form.WORDS, Form.BLOB):
+            remedy = "correct the file, or use --skip if the table begins there, or --null"
+            return "values that are no numbers", outcome, remedy
+        what = "numbers with leading zeros or too many digits"
+        return what, outcome, f"to store them rounded, {numbers}"
+
+
+def _is_value(text: str) -> bool:
+    return _VALUE.fullmatch(text.strip()) is not None or form_of(text) in (Form.AMOUNT, Form.COMMA)
+
+
+def names_as_row(first: Sequence[str], columns: Sequence[Column], line: int) -> list[str]:
+    """Return a note if a first line that names no column may have names all the same."""
+    forms = list(map(form_of, first))
+    has_words = any(
+        column.is_for_numbers and form is Form.WORDS and not _is_value(value)
+        for value, form, column in zip(first, forms, columns, strict=True)
+    )
+    has_values = any(
+        value and (form in (Form.MISSING, Form.BLOB) or _is_value(value))
+        for value, form in zip(first, forms, strict=True)
+    )
+    if not has_words and (has_values or Form.WORDS not in forms):
+        return []
+    return [
+        f"line {line} names no column of the table, so it became a row; if it has names, delete"
+        " that row, and write them as in the table"
+    ]
+
+
+def row_as_names(header: Sequence[str], names: Sequence[str], line: int) -> Iterator[str]:
+    """Yield what the user should know about the column names of a new table."""
+    if _COMMENT(header[0]):
+        yield (
+            f"line {line} became the names of the columns, such as {shortened(header[0], 40)!r};"
+            f" if it is a comment, delete the table, and use --skip {line}"
+        )
+    elif value := next(filter(_is_value, header), None):
+        yield (
+            f"the first line became the names of the columns, such as {shortened(value, 40)} in"
+            f" line {line}; if it is a row, delete the table, and put a line with names above it"
+        )
+    for number, (old, new) in enumerate(zip(header, names, strict=True), 1):
+        if old.strip() != new:
+            reason = "there twice" if old.strip() else "empty"
+            yield f"column {number} is called {new}, as its name is {reason}"
+
+
+def kept_types(types: Mapping[str, str], columns: Iterable[Column]) -> list[str]:
+    """Return notes on columns that have another type than is wanted, since the table exists."""
+    wanted = {name.lower(): kind.upper() for name, kind in types.items()}
+    return [
+        f"column {column.name} keeps its type {column.declared or 'BLOB'}, as the table exists"
+        for column in columns
+        if wanted.get(column.name.lower()) not in (None, column.declared.upper())
+    ]
