@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import sys
 from collections.abc import Callable, Iterator
@@ -16,6 +17,7 @@ import click
 from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.core.escaping import printable
 from dqlite_dbapi.core.text_file import decoded
 from dqlite_dbapi.drop_in.links import read_link
 from dqlite_dbapi.snapshot import Loaded
@@ -39,6 +41,13 @@ def digest(path: Path) -> str:
     return found.hexdigest()
 
 
+def _checksum_line(path: Path) -> bytes:
+    """Return what `sha256sum` writes: a backslash before the line says that the name is escaped."""
+    name = path.name.replace("\\", "\\\\").replace("\n", "\\n").replace("\r", "\\r")
+    mark = "" if name == path.name else "\\"
+    return os.fsencode(f"{mark}{digest(path)}  {name}\n")
+
+
 def verify(path: Path) -> str:
     """Compare a file with its checksum file, and return a short text about the result.
 
@@ -46,7 +55,10 @@ def verify(path: Path) -> str:
     """
     checksum = checksum_file(path)
     try:
-        wanted = _wanted(decoded(checksum.read_bytes(), str(checksum)), path.name)
+        # A name need not be in UTF-8. A byte-order mark still tells the encoding.
+        text = decoded(checksum.read_bytes(), str(checksum), "latin-1")
+        name = os.fsencode(path.name).decode("latin-1")
+        wanted = _wanted(text, path.name if path.name in text else name)
     except FileNotFoundError:
         return f"there is no {checksum.name} to compare it with"
     if wanted is None:
@@ -64,7 +76,7 @@ def _wanted(text: str, name: str) -> str | None:
 
     None if there is none, or if there are several and no line contains the file's `name`.
     """
-    found = [(match[0].lower(), line) for line in text.splitlines() for match in _SHA256(line)]
+    found = [(match[0].lower(), line) for line in text.split("\n") for match in _SHA256(line)]
     named = [digest for digest, line in found if name in line]
     if named or len(found) != 1:
         return named[0] if named else None
@@ -86,12 +98,12 @@ def progress(title: str, unit: str) -> Iterator[Callable[..., None]]:
     from rich.console import Console
 
     amount = progress.DownloadColumn() if unit == "bytes" else progress.MofNCompleteColumn()
-    text, bar = progress.TextColumn("{task.description}"), progress.BarColumn()
-    columns = (text, bar, amount, progress.TimeRemainingColumn())
+    text = progress.TextColumn("{task.description}", markup=False)
+    columns = (text, progress.BarColumn(), amount, progress.TimeRemainingColumn())
     with progress.Progress(*columns, console=Console(stderr=True)) as shown:
-        task = shown.add_task(title, total=None)
+        task = shown.add_task(printable(title), total=None)
         yield lambda done, total, title=title: shown.update(
-            task, completed=done, total=total, description=title
+            task, completed=done, total=total, description=printable(title)
         )
 
 
@@ -138,7 +150,7 @@ def dump(url: Options, path: Path, address: str | None, check: bool, timeout: fl
             url, path, address=address, check=check, timeout=timeout, progress=report
         )
     checksum.unlink(missing_ok=True)  # that of the old file, in case the next line is interrupted
-    checksum.write_text(f"{digest(path)}  {path.name}\n", encoding="utf-8")
+    checksum.write_bytes(_checksum_line(path))
     role = "the leader" if copied.is_leader else "not the leader"
     say(f"{path}: {copied.size} bytes from {copied.address} ({role})")
 

@@ -20,6 +20,7 @@ from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.errors import Error
 
 DONE, FAILED, UNAVAILABLE, UNKNOWN, USAGE, INTERRUPTED = 0, 1, 3, 4, 64, 130
+_LONGEST = 3000  #: characters of a message
 
 
 def status_of(error: Error) -> int:
@@ -51,13 +52,23 @@ def _in_words_of_the_shell(error: Error) -> str:
     The rest of the text may quote SQL, and stays as it is.
     """
     hint = error.hint or ""
-    option = re.compile(r"\b(\w+)=(?:True\b|'([^']*)')")
+    option = re.compile(r"(?<![^\s(`])(\w+)=(?:True\b|'([^']*)')")
     return error.details.replace(
         hint,
         option.sub(lambda found: " ".join(
             filter(None, (f"--{found[1].replace('_', '-')}", found[2]))
         ), hint),
     )  # fmt: skip
+
+
+def _one_line(text: str) -> str:
+    """Join the lines of a message, and cut its middle if it quotes a very long text.
+
+    Blanks within a line stay: they may belong to a path in a command.
+    """
+    if len(text) > _LONGEST:
+        text = f"{text[: _LONGEST // 4]} ... {text[-_LONGEST // 2 :]}"
+    return " ".join(filter(None, (line.strip() for line in text.split("\n"))))
 
 
 def _write_any_text() -> None:
@@ -84,7 +95,7 @@ class Commands(click.Group):
             done = super().main(args, prog_name, standalone_mode=False, **extra)
         except (click.ClickException, Error, ModuleNotFoundError, OSError) as error:
             text, done = explain(error)
-            say(f"dqlite-py: {' '.join(text.split())}", err=True)
+            say(f"dqlite-py: {_one_line(text)}", err=True)
         except click.Abort:
             say("dqlite-py: interrupted", err=True)
             done = INTERRUPTED

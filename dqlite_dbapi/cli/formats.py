@@ -7,25 +7,35 @@ import csv
 import json
 import math
 import re
+import tempfile
 import unicodedata
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, TextIO
+from weakref import WeakSet
 
 import click
 
-from dqlite_dbapi.core.escaping import CONTROL, printable
+from dqlite_dbapi.core.escaping import CONTROL, printable, shortened
 
 Rows = Iterable[Sequence[Any]]
+_IN_MEMORY = 8 << 20  #: bytes of a table; a larger one waits in a temporary file for its widths
 
 
 def unique(names: Iterable[str]) -> list[str]:
     """Make column names unique, for use as JSON keys: the second `x` becomes `x:2`."""
+    given = list(names)
+    taken = set(given)
     seen: dict[str, int] = {}
     found = []
-    for name in names:
-        seen[name] = seen.get(name, 0) + 1
-        found.append(name if seen[name] == 1 else f"{name}:{seen[name]}")
+    for name in given:
+        key = name
+        while name in seen and key in taken:  # another column may be called x:2
+            seen[name] += 1
+            key = f"{name}:{seen[name]}"
+        seen.setdefault(name, 1)
+        taken.add(key)
+        found.append(key)
     return found
 
 
@@ -59,34 +69,46 @@ def width(text: str) -> int:
 
 
 def _write_table(names: Sequence[str], rows: Rows, out: TextIO) -> None:
-    lines = [[cell(value) for value in row] for row in (names, *rows)]
-    widths = [max(map(width, column)) for column in zip(*lines, strict=True)]
-    rule = "".join(f"+{'-' * (most + 2)}" for most in widths) + "+\n"
-    head, *others = (
-        "".join(
-            f"| {text}{' ' * (most - width(text))} "
-            for text, most in zip(line, widths, strict=True)
-        )
-        + "|\n"
-        for line in lines
-    )
-    out.writelines((rule, head, rule, *others, rule))
+    widths = [0] * len(names)
+    others = chain([names], rows)
+    with tempfile.SpooledTemporaryFile(_IN_MEMORY) as kept:
+        while lines := [list(map(cell, row)) for row in islice(others, 100)]:
+            columns = zip(widths, zip(*lines, strict=True), strict=True)
+            widths = [max(most, *map(width, column)) for most, column in columns]
+            kept.write("".join("\t".join(line) + "\n" for line in lines).encode())
+        rule = "".join(f"+{'-' * (most + 2)}" for most in widths) + "+\n"
+        kept.seek(0)
+        for number, line in enumerate(kept):
+            pairs = zip(line[:-1].decode().split("\t"), widths, strict=True)
+            text = "".join([f"| {text}{' ' * (most - width(text))} " for text, most in pairs])
+            out.write(f"{text}|\n" if number else f"{rule}{text}|\n{rule}")
+        out.write(rule)
 
 
-#: What Markdown would take for markup. An underscore within a word is none.
+#: What Markdown would take for markup. An underscore between letters is none.
 _MARKUP = re.compile(
-    r"\\(?=[!-/:-@\[-`{-~])|[`*~|\[]|(?<!\w)_|_(?!\w)|<(?=[A-Za-z/!?])|&(?=#?\w+;)"
+    r"\\(?![^\W_])|[`*~|\[]|(?<![^\W_])_|_(?![^\W_])|<(?! )|&(?=#?\w+;)|\$(?=[^$]*\$)"
 )
+_OUTER_BLANK = re.compile(r"\A\s|\s\Z")
+
+
+def markdown(value: object) -> str:
+    """Format a value for a cell of a Markdown table, which then shows what `cell` returns."""
+    text = _MARKUP.sub(r"\\\g<0>", cell(value))
+    return _OUTER_BLANK.sub(lambda found: f"&#{ord(found[0])};", text)
 
 
 def _write_markdown(names: Sequence[str], rows: Rows, out: TextIO) -> None:
-    def line(values: Iterable[object]) -> str:
-        return "| " + " | ".join(_MARKUP.sub(r"\\\g<0>", cell(value)) for value in values) + " |\n"
+    for row in chain([names, ["---"] * len(names)], rows):
+        out.write(f"| {' | '.join(map(markdown, row))} |\n")
 
-    out.write(line(names))
-    out.write(line("---" for _ in names))
-    for row in rows:
-        out.write(line(row))
+
+#: How formulas begin, also in the wide characters of East Asian keyboards. A negative number is
+#: none, and neither is a sign alone.
+_FORMULA = re.compile(
+    r"(?!-[0-9][0-9.,]*(?:[eE][-+]?[0-9]+)?\Z)\s*[-=+@\uff0d\uff1d\uff0b\uff20]\s*\S"
+).match
+_MARKED: WeakSet[TextIO] = WeakSet()  #: the files that have got a byte-order mark
 
 
 class _Lines:
@@ -99,16 +121,52 @@ class _Lines:
         return self._out.write(f"{line[:-2]}\n")
 
 
-def _write_csv(names: Sequence[str], rows: Rows, out: TextIO) -> None:
-    """Write CSV that every reader takes apart again; a terminal gets no control characters."""
+def write_csv(
+    names: Sequence[str],
+    rows: Rows,
+    out: TextIO,
+    *,
+    separator: str = ",",
+    has_header: bool = True,
+    quotes_all: bool = False,
+) -> None:
+    """Write CSV that every reader takes apart again; a terminal gets no control characters.
+
+    If a file or a pipe gets a text that a spreadsheet would run, a note on stderr says so.
+    """
     # Before Python 3.13, the writer puts a value with a CR in quotes only if lines end with one.
-    writer = csv.writer(_Lines(out), lineterminator="\r\n")
-    shows = out.isatty()
-    for row in chain((names,), rows):
-        writer.writerow(
+    quoting: Any = csv.QUOTE_ALL if quotes_all else csv.QUOTE_MINIMAL
+    writer = csv.writer(_Lines(out), lineterminator="\r\n", delimiter=separator, quoting=quoting)
+    shows = is_told = out.isatty()
+    for number, row in enumerate(chain([names] * has_header, rows), 1):
+        writer.writerow([
             cell(value) if isinstance(value, bytes) or (shows and value is not None) else value
             for value in row
-        )
+        ])  # fmt: skip
+        if is_told:
+            continue
+        for value in row:
+            if isinstance(value, str) and _FORMULA(value):
+                is_told = True
+                say(
+                    f"dqlite-py: a spreadsheet would run {shortened(value, 40)!r} as a formula (row"
+                    f" {number}, column {names[row.index(value)]}); the format `spreadsheet` keeps"
+                    " such cells as text",
+                    err=True,
+                )
+                break
+
+
+def _write_spreadsheet(names: Sequence[str], rows: Rows, out: TextIO) -> None:
+    """Write CSV with an apostrophe before each formula, and the mark by which Excel knows UTF-8."""
+
+    def as_text(row: Sequence[Any]) -> list[Any]:
+        return [f"'{each}" if isinstance(each, str) and _FORMULA(each) else each for each in row]
+
+    if not (out.isatty() or out in _MARKED or (out.seekable() and out.tell())):
+        _MARKED.add(out)
+        out.write("\ufeff")
+    write_csv(as_text(names), map(as_text, rows), out, quotes_all=True)
 
 
 def _json(value: object) -> object:
@@ -147,6 +205,7 @@ WRITERS: dict[str, Callable[[Sequence[str], Rows, TextIO], None]] = {
     "table": _write_table,
     "json": _write_json,
     "jsonl": _write_jsonl,
-    "csv": _write_csv,
+    "csv": write_csv,
+    "spreadsheet": _write_spreadsheet,
     "md": _write_markdown,
 }

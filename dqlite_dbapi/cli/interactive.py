@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import sqlite3
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from io import StringIO
+from itertools import chain
 from pathlib import Path
-from typing import IO, Any
+from typing import Any, Literal, TextIO
 
 import click
 import litecli.main
+from cli_helpers.tabular_output.output_formatter import MAX_FIELD_WIDTH
+from litecli.clistyle import style_factory
 from litecli.completion_refresher import CompletionRefresher
 from litecli.main import LiteCli, TabularOutputFormatter
 from litecli.packages.special.main import COMMANDS, parse_special_command, register_special_command
@@ -21,10 +24,11 @@ from prompt_toolkit.application import get_app
 from prompt_toolkit.filters import Condition, Filter
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.cli.formats import WRITERS
+from dqlite_dbapi.cli.formats import markdown
 from dqlite_dbapi.cli.shell_commands import Output, register_cluster_commands, split_words
+from dqlite_dbapi.cli.shell_formats import DATA_WRITERS, Writer
 from dqlite_dbapi.cli.shell_session import ShellSession
-from dqlite_dbapi.core.escaping import get_logger, printable
+from dqlite_dbapi.core.escaping import CONTROL, get_logger, printable
 
 _log = get_logger("dqlite_dbapi.cli")
 PROMPT = "\\d \\L\\x> "
@@ -32,6 +36,8 @@ PROMPT = "\\d \\L\\x> "
 #: Formats that sqlite3's `.mode` knows by another name.
 _MODES = {"box": "psql_unicode", "column": "simple", "line": "vertical", "table": "ascii",
           "tabs": "tsv"}  # fmt: skip
+#: What litecli and its libraries raise for a wrong line or value in the settings.
+_MISTAKES = (SyntaxError, ValueError, LookupError, TypeError, AttributeError, AssertionError)
 
 
 class Refresher(CompletionRefresher):  # type: ignore[misc]
@@ -76,12 +82,25 @@ litecli.main.cli_is_multiline = _continues
 class Shell(LiteCli):  # type: ignore[misc]
     """litecli with the cluster in its prompt, and with commands for its members."""
 
-    file_mode = "a"  #: how `.output` and `.once` open a file, unless they are given -o
+    file_mode: Literal["a", "w"] = (
+        "a"  #: how `.output` and `.once` open a file, unless they are given -o
+    )
 
     def __init__(self, executor: ShellSession) -> None:
-        self._file: IO[str] | None = None  # of `.output` and `.once`
+        self._file: TextIO | None = None  # of `.output` and `.once`
         self._is_once = False
-        super().__init__(sqlexecute=executor, prompt=PROMPT, liteclirc=str(_settings()))
+        settings = _settings()
+        try:
+            super().__init__(sqlexecute=executor, prompt=PROMPT, liteclirc=str(settings))
+            # litecli reads these two later.
+            style_factory(self.syntax_style, self.cli_style)
+            self.config["main"].as_bool("enable_pager")
+        except UnicodeError as error:
+            raise click.ClickException(f"{settings} is not in UTF-8; save it so") from error
+        except _MISTAKES as error:
+            raise click.ClickException(
+                f"{settings} has a mistake: {error}; correct it, or delete the file"
+            ) from error
         self.completion_refresher = Refresher()
 
     def register_special_commands(self) -> None:
@@ -104,28 +123,20 @@ class Shell(LiteCli):  # type: ignore[misc]
             self._file.close()
             self._file = None
         if name not in ("", "stdout"):  # as in sqlite3's shell
-            mode = "w" if is_new else self.file_mode
-            self._file = Path(name).expanduser().open(mode, encoding="utf-8")
+            path = Path(name).expanduser()
+            self._file = path.open("w" if is_new else self.file_mode, encoding="utf-8")
         self._is_once = command == ".once"
         return [(None, None, None, "")]
-
-    def to_file(self, output: Iterable[str]) -> list[str]:
-        """Write lines to the file that `.output` or `.once` has named; return them without one."""
-        lines = list(output)
-        if self._file is None or not lines:
-            return lines
-        self._file.writelines(f"{line}\n" for line in lines)
-        self._file.flush()
-        if self._is_once:
-            self._write_to(".output")
-        return []
 
     def get_prompt(self, string: str) -> str:
         """Fill in `\\L`, the leader, and `\\x`, the mark of an open transaction."""
         leader, mark = self.sqlexecute.leader(), self.sqlexecute.transaction_mark()
         # litecli accepts colours written as \x1b; protect them from the replacement of \x.
-        text: str = super().get_prompt(string.replace("\\L", leader).replace("\\x1b", "\x1b"))
-        return text.replace("\\x", mark)
+        parts = string.replace("\\L", printable(leader)).replace("\\x1b", "\x1b").split("\\d")
+        fill_in = super().get_prompt
+        # An escape sequence in the name would become a control character again.
+        name = CONTROL.sub("?", self.sqlexecute.dbname).replace("\\x1b", "?")
+        return name.join(fill_in(part).replace("\\x", mark) for part in parts)
 
     def change_table_format(self, arg: str, **options: Any) -> Iterable[tuple[Any, ...]]:
         """Change the output format: one of litecli's, or one that sqlite3's shell has too."""
@@ -137,28 +148,63 @@ class Shell(LiteCli):  # type: ignore[misc]
         )
         return changed
 
-    # What a database or a member contains must not control the terminal.
-
     def format_output(
-        self, title: Any, cur: Any, headers: Any, *options: Any, **more: Any
+        self, title: Any, cur: Any, headers: Any, expanded: bool = False, *options: Any
     ) -> Iterable[str]:
-        """Format rows, with control characters escaped."""
-        rows = cur and [tuple(map(self.escaped, row)) for row in cur]
-        names = headers and [self.escaped(name) for name in headers]
-        lines: Iterable[str] = super().format_output(
-            self.escaped(title), rows, names, *options, **more
-        )
-        return lines
+        """Return the lines for a terminal; for a file or a pipe, write the rows and return none."""
+        rows = iter(cur or ())
+        first = next(rows, None)
+        rows = rows if first is None else chain([first], rows)
+        style = "vertical" if expanded else self.formatter.format_name
+        if self._file is None and sys.stdout.isatty():
+            if style in DATA_WRITERS and first is not None:
+                lines: Iterable[str] = _lines_of(DATA_WRITERS[style])(rows, headers)
+                return list(map(_shown, chain([title] if title else [], lines)))
+            # What a database or a member contains must not control the terminal.
+            escape = self._escape(for_terminal=True)
+            shown = [tuple(map(escape, row)) for row in rows]
+            names = headers and list(map(escape, headers))
+            lines = super().format_output(_shown(title), shown, names, expanded, *options)
+            return list(lines)
+        out = self._file or sys.stdout
+        if title:
+            out.write(f"{_shown(title)}\n")
+        if first is not None:
+            self._write(style, headers, rows, out)
+        out.flush()
+        if self._is_once and headers:
+            self._write_to(".output")
+        return []
 
-    def escaped(self, value: Any) -> Any:
-        """Escape control characters in a text, but not in formats that other programs read."""
-        is_data = self.formatter.format_name.startswith(("csv", "tsv", "json"))
-        is_shown = self._file is None and sys.stdout.isatty()
-        return value if is_data and not is_shown else _shown(value)
+    def _write(self, style: str, names: Sequence[str], rows: Iterable[Any], out: TextIO) -> None:
+        """Write rows with whole values, and without colours."""
+        if style in DATA_WRITERS:
+            DATA_WRITERS[style](names, rows, out)
+            return
+        escape = self._escape(for_terminal=False)
+        lines = self.formatter.format_output(
+            [tuple(map(escape, row)) for row in rows],
+            list(map(escape, names)),
+            format_name=style,
+            disable_numparse=True,
+            preserve_whitespace=True,
+            max_field_width=None,
+            style=None,
+        )
+        out.writelines(f"{click.unstyle(line)}\n" for line in lines)
+        # The formatter keeps the options of its last call, and a terminal needs the limit.
+        self.formatter.format_output([], [], format_name=style, max_field_width=MAX_FIELD_WIDTH)
+
+    def _escape(self, *, for_terminal: bool) -> Callable[[Any], Any]:
+        """Return the function that keeps a value from being taken for markup or for controls."""
+        style = self.formatter.format_name
+        if style in ("github", "pipe"):
+            return lambda value: markdown(value) if isinstance(value, str | bytes) else value
+        return (lambda value: value) if style.startswith("json") and not for_terminal else _shown
 
     def output(self, output: Iterable[str], status: str | None = None) -> None:
-        """Print rows, or write them to a file, and the line below them."""
-        super().output(self.to_file(output), _shown(status))
+        """Print rows, and the line below them."""
+        super().output(list(output), _shown(status))
 
     def echo(self, s: str, **options: Any) -> None:
         """Print a message."""
@@ -180,29 +226,30 @@ def _settings() -> Path:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not path.exists():
             path.write_text(
-                f"[main]\nhistory_file = {folder / 'history'}\nlog_file = {folder / 'log'}\n"
+                f'[main]\nhistory_file = "{folder}/history"\nlog_file = "{folder}/log"\n'
                 "less_chatty = True\nmulti_line = True\n",
                 encoding="utf-8",
             )
     return path
 
 
-def _lines_of(write: Callable[..., None]) -> Callable[..., list[str]]:
-    """Make one of litecli's output formats of a function that `dqlite-py sql` uses."""
+class _Screen(StringIO):
+    """Collects what litecli will show in the terminal."""
 
-    def lines(rows: Iterable[Any], names: Iterable[str], **_: Any) -> list[str]:
-        out = StringIO()
+    def isatty(self) -> bool:
+        return True
+
+
+def _lines_of(write: Writer) -> Callable[..., list[str]]:
+    """Make one of litecli's output formats, for a terminal, of a function that writes rows."""
+
+    def lines(rows: Iterable[Any], names: Sequence[str], **_: Any) -> list[str]:
+        out = _Screen()
         write(names, rows, out)
         return out.getvalue().removesuffix("\n").split("\n")
 
     return lines
 
 
-def _write_list(names: Iterable[str], rows: Iterable[Iterable[Any]], out: IO[str]) -> None:
-    for row in (names, *rows):
-        out.write("|".join("" if value is None else str(value) for value in row) + "\n")
-
-
-TabularOutputFormatter.register_new_formatter("list", _lines_of(_write_list))
-TabularOutputFormatter.register_new_formatter("json", _lines_of(WRITERS["json"]))
-TabularOutputFormatter.register_new_formatter("markdown", _lines_of(WRITERS["md"]))
+for _name in ("list", "json", "markdown", "spreadsheet"):
+    TabularOutputFormatter.register_new_formatter(_name, _lines_of(DATA_WRITERS[_name]))

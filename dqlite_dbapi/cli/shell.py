@@ -11,7 +11,8 @@ import click
 
 from dqlite_dbapi import Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
-from dqlite_dbapi.core.text_file import decoded
+from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.sql import script_text
 
 #: What litecli raises if Ctrl-C comes while it waits neither for a key nor for a statement.
 _CTRL_C = (KeyboardInterrupt, AssertionError, UnboundLocalError)
@@ -27,7 +28,7 @@ def shell(url: Options) -> None:
     is committed by itself, unless you type BEGIN. Without a terminal, the shell runs the statements
     and commands on stdin, and stops at the first error.
     """
-    text = "" if sys.stdin.isatty() else decoded(sys.stdin.buffer.read(), "stdin")
+    text = "" if sys.stdin.isatty() else script_text(sys.stdin.buffer.read(), "stdin")
     if not (text.strip() or sys.stdin.isatty()):
         raise click.UsageError("the shell needs a terminal, or statements on stdin")
     from dqlite_dbapi.cli.interactive import Shell
@@ -39,7 +40,7 @@ def shell(url: Options) -> None:
 
         run_script(executor, text)
         return
-    click.echo(f"{executor.version()}, led by {executor.leader()}. \\? lists the commands.")
+    say(f"{executor.version()}, led by {executor.leader()}. \\? lists the commands.")
     cli = Shell(executor)
     # asyncio replaces Python's own handler with one that raises other errors, but not a copy of it.
     signal.signal(signal.SIGINT, partial(signal.default_int_handler))

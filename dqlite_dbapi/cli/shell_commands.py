@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import re
 import shlex
-import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -22,9 +22,10 @@ from dqlite_dbapi.cli import members
 from dqlite_dbapi.cli.csv_import import import_csv
 from dqlite_dbapi.cli.load import csv_options, csv_wanted, encoding_option
 from dqlite_dbapi.cli.shell_session import ShellSession
+from dqlite_dbapi.cli.sql import script_text
 from dqlite_dbapi.cli.status import STATES, state_of
-from dqlite_dbapi.core.text_file import decoded
-from dqlite_dbapi.sql import Line, is_begun, numbered
+from dqlite_dbapi.core import script_lines
+from dqlite_dbapi.sql import Line
 
 #: A command, which gets the shell's connection and its own arguments.
 _Command = Callable[[ShellSession, str], Iterable[tuple[Any, ...]]]
@@ -34,20 +35,9 @@ Output = tuple[None, list[tuple[Any, ...]] | None, list[str] | None, str]
 
 def pieces(text: str) -> Iterator[Line]:
     """Yield statements, and commands such as `.tables`, which take a line each."""
-    pending, first = "", 1
-    for number, line in enumerate(text.split("\n"), 1):
-        if not is_begun(pending):
-            pending, first = "", number
-            if line.startswith((".", "\\", "#")):
-                if line[0] != "#":  # a comment, as in sqlite3's shell
-                    yield Line(number, line.strip())
-                continue
-        pending += f"{line}\n"
-        # Only such a line can end a statement. The check reads all lines of it again.
-        if (";" in line or "*/" in line) and sqlite3.complete_statement(pending):
-            yield from numbered(pending, first)
-            pending = ""
-    yield from numbered(pending, first)
+    lines = (found[0] for found in re.finditer(r".+\n?|\n", text))
+    # As in sqlite3's shell, # begins a comment.
+    return script_lines.pieces(lines, re.compile("#"), (".", "\\"))
 
 
 def split_words(arg: str, usage: str, *counts: int) -> list[str]:
@@ -204,7 +194,7 @@ def _dump(executor: ShellSession, arg: str) -> list[Output]:
 def _read(executor: ShellSession, arg: str) -> Iterator[tuple[Any, ...]]:
     """Run the statements and commands in a file."""
     (path,) = split_words(arg, ".read FILE", 1)
-    for line, piece in pieces(decoded(Path(path).expanduser().read_bytes(), path)):
+    for line, piece in pieces(script_text(Path(path).expanduser().read_bytes(), path)):
         try:
             yield from executor.run(piece)
         except click.ClickException as error:

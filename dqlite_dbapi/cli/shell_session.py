@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import click
@@ -21,6 +21,7 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
     def __init__(self, options: Options) -> None:
         self.options = options
         self.conn: Connection[Any] | None = None
+        self.streams = False  #: whether rows are given as they arrive, without their number
         super().__init__(options.database)
 
     def connect(self, database: str | None = None) -> None:
@@ -60,6 +61,13 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
                 error.hint = "the transaction was lost: enter ROLLBACK, then start it again"
             raise click.ClickException(error.details) from error
 
+    def get_result(self, cursor: Any) -> tuple[Any, ...]:
+        """Return title, rows, column names and status of a statement."""
+        if self.streams and cursor.description is not None:
+            return None, _rows(cursor), [column[0] for column in cursor.description], ""
+        result: tuple[Any, ...] = super().get_result(cursor)
+        return result
+
     def functions(self) -> Iterable[tuple[str]]:
         """Return no function names: litecli's query for them works on another database only."""
         return ()
@@ -82,3 +90,10 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
     def transaction_mark(self) -> str:
         """`*` while a transaction is open."""
         return "*" if self.conn is not None and self.conn.in_transaction else ""
+
+
+def _rows(cursor: Iterable[Any]) -> Iterator[Any]:
+    try:
+        yield from cursor
+    except Error as error:
+        raise click.ClickException(error.details) from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from contextlib import closing
 from typing import Any
@@ -11,12 +12,25 @@ import click
 import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
-from dqlite_dbapi.cli.formats import WRITERS
-from dqlite_dbapi.core.text_file import decoded
-from dqlite_dbapi.sql import numbered, shown
+from dqlite_dbapi.cli.formats import WRITERS, say
+from dqlite_dbapi.core.text_file import decoded, refuse_other_kinds
+from dqlite_dbapi.sql import Line, misleading_name, numbered, shown
+
+#: SQL that begins with a comment. The name of an option has no blanks.
+_COMMENT = re.compile(r"--(?:[^=\s]*\s|.*\n)")
 
 
-@click.command(cls=UrlCommand)
+class _SqlCommand(UrlCommand):
+    """Takes SQL that begins with a comment for an argument, not for an option."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        scripts = [word for word in args if _COMMENT.match(word)]
+        if scripts and "--" not in args:
+            args = [*(word for word in args if word not in scripts), "--", *scripts]
+        return super().parse_args(ctx, args)
+
+
+@click.command(cls=_SqlCommand)
 @url_argument
 @click.argument("statements", required=False, metavar="[STATEMENTS]")
 @click.option(
@@ -25,7 +39,7 @@ from dqlite_dbapi.sql import numbered, shown
     type=click.Choice(list(WRITERS)),
     default="table",
     show_default=True,
-    help="Output format of the rows.",
+    help="Output format of the rows. spreadsheet: CSV in which no text is a formula.",
 )
 @click.option("--encoding", help="Encoding of stdin, such as cp1252.  [default: UTF-8]")
 @click.option("--transaction", is_flag=True, help="Run all statements in one transaction.")
@@ -54,6 +68,8 @@ def sql(
                 if statement != script.strip("; \r\n"):  # the only one
                     _explain(error, line, statement, committed)
                 raise
+            if note := misleading_name(Line(line, statement)):
+                say(f"dqlite-py: {note}", err=True)
             if not connection.in_transaction:
                 committed = count
         if transaction:
@@ -89,4 +105,11 @@ def _text(statements: str | None, encoding: str | None) -> str:
         return statements or ""
     if sys.stdin.isatty():
         raise click.UsageError("no statements: pass them as an argument or on stdin")
-    return decoded(sys.stdin.buffer.read(), "stdin", encoding)
+    return script_text(sys.stdin.buffer.read(), "stdin", encoding)
+
+
+def script_text(data: bytes, name: str, encoding: str | None = None) -> str:
+    """Decode a script. `DataError` if it is a file of another kind; `name` stands for it."""
+    text = decoded(data, name, encoding)
+    refuse_other_kinds(text, name)
+    return text

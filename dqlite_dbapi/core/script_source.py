@@ -2,21 +2,42 @@
 
 from __future__ import annotations
 
+import io
 import os
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
+from dqlite_dbapi.core.escaping import get_logger, shell_words, shortened
+from dqlite_dbapi.core.script_lines import pieces
 from dqlite_dbapi.core.stand_ins import is_virtual
-from dqlite_dbapi.core.text_file import opened_text
+from dqlite_dbapi.core.text_file import opened_text, refuse_other_kinds
 from dqlite_dbapi.errors import DataError, InterfaceError
-from dqlite_dbapi.sql import Kind, Line, advice, classify, is_begun, numbered, quoted, shown
+from dqlite_dbapi.sql import (
+    Kind,
+    Line,
+    advice,
+    classify,
+    in_parts,
+    misleading_name,
+    quoted,
+    shown,
+)
 
 if TYPE_CHECKING:
     import sqlite3
 
+_log = get_logger("dqlite_dbapi.load")
+#: The beginning of a file, by which its kind is told: at most so many characters and lines.
+_HEAD, _HEAD_LINES = 1 << 16, 20
+#: What nothing further in a statement can mend. The three words are keywords only by what follows.
+_WRONG = re.compile(
+    r'near "(?!(?:EXPLAIN|WINDOW|OVER|FILTER)").*syntax error|unrecognized token: "[0-9#$]',
+    re.IGNORECASE | re.DOTALL,
+)
 #: How a dump declares a virtual table: it writes the schema table directly.
 _DECLARED = re.compile(
     r"INSERT INTO sqlite_(?:master|schema)\s*\(type,name,tbl_name,rootpage,sql\)\s*"
@@ -64,13 +85,69 @@ def read_script(
     elif isinstance(script, str) and _FILE_NAME.fullmatch(script):
         raise InterfaceError(f"there is no file {script}")
     if isinstance(script, os.PathLike):
-        with opened_text(script, encoding) as lines:
-            _run_all(lines, path)
+        with opened_text(script, encoding) as file:
+            _run_all(_checked_lines(file, os.fspath(script)), path)
     else:
-        _run_all(script, path)
+        _run_all(script.splitlines(True) if isinstance(script, str) else _ended(script), path)
 
 
-def _run_all(script: str | Iterable[str], path: Path) -> None:
+def _checked_lines(file: TextIO, name: str) -> Iterator[str]:
+    """Return the lines of a file. `DataError` at once if its first lines are no SQL.
+
+    Without a semicolon, a file of another kind would be read whole, as one statement.
+    """
+    head = file.read(_HEAD)
+    refuse_other_kinds(head, name)
+    whole_words = io.StringIO(head[: max(head.rfind("\n"), head.rfind(" "), 0)], newline="")
+    # Two, since the first name of a table may be a statement: `Release Date;Title`.
+    for count, line in enumerate(islice(pieces(islice(whole_words, _HEAD_LINES), _SETTING), 2)):
+        error = _syntax_error(line.statement)
+        if error and (separator := _separator(head)):
+            raise DataError(
+                f"{name} looks like a CSV file, not an SQL script",
+                hint=f"load it with `dqlite-py load --separator {shell_words(separator)}`",
+            )
+        if error and not count:
+            raise _failure(error, line, is_first=True) from error
+    *lines, last = head.split("\n")
+    return chain((f"{line}\n" for line in lines), [last + file.readline()], file)
+
+
+def _syntax_error(beginning: str) -> Exception | None:
+    """Return SQLite's error if no statement can begin so."""
+    import sqlite3
+
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.set_authorizer(_authorize)
+        try:
+            database.execute(f"EXPLAIN {beginning}")
+        except (sqlite3.Error, sqlite3.Warning) as error:
+            return error if _WRONG.match(str(error)) else None
+    return None
+
+
+def _separator(head: str) -> str | None:
+    """Return what separates the values, as --separator takes it, if the first lines are a table."""
+    lines = [re.sub('"[^"]*"', "", line) for line in head.splitlines()[:_HEAD_LINES] if line]
+    if any(line.endswith(");") for line in lines):  # SQL with a mistake
+        return None
+    for separator in "\t,|;":
+        counts = [line.count(separator) for line in lines]
+        is_regular = len(lines) > 1 and counts.count(counts[0]) > len(lines) / 2
+        if is_regular and counts[0] and separator in lines[0].rstrip(";"):
+            return separator.replace("\t", "tab")
+    return None
+
+
+def _failure(error: Exception, line: Line, *, is_first: bool) -> DataError:
+    reason = shortened(str(error), 200)  # SQLite quotes a token, which may be most of the file
+    return DataError(
+        f"the script failed in SQLite: {reason}, in line {line.number}: {shown(line.statement)}",
+        hint=_remedy(reason, line.statement) or (_no_sql(line.statement) if is_first else None),
+    )
+
+
+def _run_all(lines: Iterable[str], path: Path) -> None:
     """Run each statement, and check that the last transaction was committed.
 
     Virtual tables need care. A dump writes their definition directly into the schema table, where
@@ -81,25 +158,27 @@ def _run_all(script: str | Iterable[str], path: Path) -> None:
     """
     import sqlite3
 
-    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+    with closing(sqlite3.connect(path, isolation_level=None, cached_statements=0)) as database:
         database.execute("PRAGMA synchronous = OFF")
         if sqlite3.sqlite_version_info < (3, 50):  # newer dumps write line ends with this function
             database.create_function("unistr", 1, unistr, deterministic=True)
         database.set_authorizer(_authorize)
         unread: set[str] = set()
         last = ""
-        for count, (line, last) in enumerate(_statements(script)):
+        is_told = False
+        for count, line in enumerate(pieces(lines, _SETTING)):
+            last = line.statement
             declared = _DECLARED.match(last)
             if declared is not None:
                 unread.add(declared[1].replace("''", "'"))
             try:
                 if not _VACUUM.fullmatch(last):  # the copy of the file is compact anyway
-                    _run(database, last, unread)
+                    _run_in_parts(database, last, unread)
             except (sqlite3.Error, sqlite3.Warning, ValueError, MemoryError) as error:
-                raise DataError(
-                    f"the script failed in SQLite: {error}, in line {line}: {shown(last)}",
-                    hint=_remedy(str(error), last) or (None if count else _no_sql(last)),
-                ) from error
+                raise _failure(error, line, is_first=not count) from error
+            if not is_told and (note := misleading_name(line)):
+                _log.warning("%s", note)
+                is_told = True
         if database.in_transaction:
             raise DataError(
                 "the script ends within a transaction, so its end is missing",
@@ -158,6 +237,28 @@ _HEX = "[0-9a-fA-F]"
 _ESCAPE = re.compile(
     rf"\\(?:\\|u({_HEX}{{4}})|U({_HEX}{{8}})|\+({_HEX}{{6}})|({_HEX}{{4}})|)", re.DOTALL
 )
+
+
+def _run_in_parts(database: sqlite3.Connection, statement: str, unread: set[str]) -> None:
+    """Execute a statement; an INSERT of many rows as several, which takes less memory."""
+    import sqlite3
+
+    parts = in_parts(statement)
+    first = next(parts)
+    if first is statement:
+        _run(database, statement, unread)
+        return
+    database.execute("SAVEPOINT dqlite_parts")
+    try:
+        for part in chain([first], parts):
+            _run(database, part, unread)
+    except sqlite3.IntegrityError as error:
+        if "FOREIGN KEY" not in str(error):
+            raise
+        # A row may refer to a later one of the same statement.
+        database.execute("ROLLBACK TO dqlite_parts")
+        _run(database, statement, unread)
+    database.execute("RELEASE dqlite_parts")
 
 
 def _run(database: sqlite3.Connection, statement: str, unread: set[str]) -> None:
@@ -228,32 +329,3 @@ def _authorize(action: int, first: str | None, function: str | None, *_more: obj
 def _ended(lines: Iterable[str]) -> Iterator[str]:
     """Yield lines or statements with line ends, without which a comment would go on."""
     return (line if line.endswith(("\n", "\r")) else f"{line}\n" for line in lines)
-
-
-def _statements(script: str | Iterable[str]) -> Iterator[Line]:
-    """Yield the complete statements of a text, or of its pieces."""
-    import sqlite3
-
-    pieces: list[str] = []
-    size = tried = 0
-    first, is_open = 1, False  # whether a statement has begun; it is only known if that matters
-    for piece in script.splitlines(keepends=True) if isinstance(script, str) else _ended(script):
-        if "\0" in piece:
-            line = first + sum(each.count("\n") for each in pieces)
-            raise DataError(f"the script contains a NUL character in line {line}")
-        if _SETTING.match(piece) and not is_open:
-            is_open = is_begun("".join(pieces))
-            piece = piece if is_open else "\n"  # noqa: PLW2901 - it keeps its line
-        pieces.append(piece)
-        size += len(piece)
-        # A value may have many lines that end like a statement. So the text has to grow before it
-        # is looked at again.
-        if size > 1.5 * tried and piece.rstrip().endswith(";"):
-            text = "".join(pieces)
-            if sqlite3.complete_statement(text):
-                yield from numbered(text, first)
-                first += text.count("\n")
-                pieces.clear()
-                size, is_open = 0, False
-            tried = size
-    yield from numbered("".join(pieces), first)

@@ -1,6 +1,15 @@
 """Analyses SQL text: the kind of a statement, its parameters, and whether it may harm a member."""
 
-from dqlite_dbapi.sql.script import Line, advice, is_begun, numbered, shown, split
+from dqlite_dbapi.sql.script import (
+    Line,
+    advice,
+    in_parts,
+    is_begun,
+    misleading_name,
+    numbered,
+    shown,
+    split,
+)
 from dqlite_dbapi.sql.statement import (
     BEGIN_BRIEFLY,
     BRIEFLY,
@@ -23,7 +32,9 @@ __all__ = [
     "advice",
     "bind",
     "classify",
+    "in_parts",
     "is_begun",
+    "misleading_name",
     "numbered",
     "quoted",
     "shown",

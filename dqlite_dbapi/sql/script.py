@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import NamedTuple
 
 from dqlite_dbapi.sql.statement import PARAMETER_STYLE
-from dqlite_dbapi.sql.tokenizer import BLANK, statements
+from dqlite_dbapi.sql.tokenizer import BLANK, statements, tokens
 
 #: What a write without comments has up to its semicolon, or a part of that: with more repetitions,
 #: `re` would need much memory for an INSERT of many rows.
@@ -25,7 +26,22 @@ _WRITE = re.compile(
 #: Blanks and comments, which end no statement.
 _NOTHING = re.compile(r"(?:[\s;]|--[^\n]*(?:\n|$)|/\*(?:[^*]|\*(?!/))*\*/)*")
 #: Characters that web pages and word processors put in the place of blanks and quotation marks.
-_COPIED = re.compile("[\xa0\u200b\u2018\u2019\u201c\u201d]")
+_COPIED = re.compile("[\xa0\u2000-\u200b\u202f\u205f\u2060\u3000\u2018\u2019\u201c\u201d]")
+_DEFINITION = re.compile(r"(?:CREATE|ALTER)\s", re.IGNORECASE)
+
+#: A row of values, with parentheses three deep, that reads no table.
+_PLAIN = r"""[^()'"`\[;/-]*"""
+_ROW = "(?!)"
+for _ in range(4):
+    _ROW = (
+        rf"""\((?!\s*(?:SELECT|WITH)\b){_PLAIN}(?:(?:'[^']*'|"[^"]*"|-(?!-)|{_ROW}){_PLAIN})*\)"""
+    )
+_NAME = r"""(?:\w+\b|"[^"]*"|`[^`]*`|'[^']*'|\[[^\]]*\])"""
+_INSERT = (
+    rf"(?:INSERT(?:\s+OR\s+(?:IGNORE|REPLACE))?|REPLACE)\s+INTO\s*{_NAME}(?:\.?{_NAME})*\s*"
+    rf"(?:\((?:[\s,]|{_NAME})*\)\s*)?VALUES"
+)
+_LONG_INSERT = 1 << 16  #: characters
 
 
 class Line(NamedTuple):
@@ -70,12 +86,48 @@ def advice(message: str) -> str | None:
             " `dqlite-py drop-database`"
         )
     found = _COPIED.search(message)
-    if found is None:
+    return None if found is None else f"the statement has {_described(found[0])}"
+
+
+def misleading_name(line: Line) -> str | None:
+    """Return a note if a statement defines a name with what only looks like a blank or a quote."""
+    statement = line.statement
+    if statement.isascii() or not _DEFINITION.match(statement):
         return None
+    for token in tokens(statement):
+        if token.kind == "word" and (found := _COPIED.search(token.text)):
+            number = line.number + statement.count("\n", 0, token.start)
+            return (
+                f"line {number} has {_described(found[0])}; SQLite takes it for a part of a name,"
+                f" {token.text[:40]!r}, so replace it in the script"
+            )
+    return None
+
+
+def _described(character: str) -> str:
     import unicodedata
 
-    name = unicodedata.name(found[0], "invisible blank").lower()
-    return f"the statement has a {name}, as web pages and word processors write it"
+    name = unicodedata.name(character).lower()
+    return f"{'an' if name[0] in 'ei' else 'a'} {name}, as web pages and word processors write it"
+
+
+def in_parts(statement: str) -> Iterator[str]:
+    """Yield an INSERT of many rows as several, and any other statement as it is.
+
+    SQLite needs some twenty times the size of a statement to compile it.
+    """
+    # `re` compiles the patterns when the first long statement comes, not at each import.
+    head = len(statement) > _LONG_INSERT and re.match(_INSERT, statement, re.IGNORECASE)
+    if head:
+        rows = re.compile(rf"(?:\s*{_ROW}\s*(?:,|\Z)){{1,200}}", re.IGNORECASE)
+        ends = [head.end()]
+        while found := rows.match(statement, ends[-1]):
+            ends.append(found.end())
+        if ends[-1] == len(statement) and not statement.endswith(",") and len(ends) > 1:
+            for start, end in pairwise(ends):
+                yield head[0] + statement[start:end].removesuffix(",")
+            return
+    yield statement
 
 
 def _spans(sql: str) -> Iterator[tuple[int, int]]:
@@ -85,24 +137,24 @@ def _spans(sql: str) -> Iterator[tuple[int, int]]:
         while (write := _find_write(sql, position)) is not None:
             yield write
             position = write[1]
-        tokens = next(statements(sql, position), None)
-        if tokens is None:
+        found = next(statements(sql, position, in_outline=True), None)
+        if found is None:
             return
-        yield tokens[0].start, tokens[-1].end
-        position = tokens[-1].end
+        yield found[0].start, found[-1].end
+        position = found[-1].end
 
 
 def _find_write(sql: str, position: int) -> tuple[int, int] | None:
     """Return begin and end of an INSERT, UPDATE or DELETE at `position`, without white space.
 
     This is much faster than the tokenizer, and covers most of a dump. None if there is none, or if
-    it has comments or no semicolon.
+    it has comments.
     """
     found = _WRITE.match(sql, position)
     if found is None:
         return None
     start, end = found.span(1)
-    while not sql.startswith(";", end):
+    while end < len(sql) and sql[end] != ";":
         position, end = end, _MORE.match(sql, end).end()  # type: ignore[union-attr]
         if end == position:
             return None

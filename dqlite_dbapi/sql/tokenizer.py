@@ -85,10 +85,10 @@ def tokens(sql: str, start: int = 0, pattern: re.Pattern[str] | None = None) -> 
         depth += text == "("
 
 
-def statements(sql: str, start: int = 0) -> Iterator[list[Token]]:
+def statements(sql: str, start: int = 0, *, in_outline: bool = False) -> Iterator[list[Token]]:
     """Yield the tokens of each statement in `sql` from `start` on, without its semicolon.
 
-    Skips empty ones.
+    Skips empty ones. `in_outline`: only the first six and the last two tokens, to save memory.
     """
     current: list[Token] = []
     for token in tokens(sql, start):
@@ -98,6 +98,8 @@ def statements(sql: str, start: int = 0) -> Iterator[list[Token]]:
             current = []
         else:
             current.append(token)
+            if in_outline:
+                del current[6:-2]
     if current:
         yield current
 

@@ -17,7 +17,6 @@ import pytest
 
 from dqlite_dbapi import Client
 from dqlite_dbapi.cli import exit_status
-from dqlite_dbapi.cli.shell_commands import pieces
 from tests.support.pools import wait_until
 
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b[()][A-Z0-9]|\x1b[=>]")
@@ -162,19 +161,6 @@ def test_ctrl_c_at_any_moment_leaves_the_shell_open(terminal):
         terminal.process.sendintr()
     terminal.enter("SELECT 111 * 111;")
     terminal.see("12321")
-
-
-def test_a_statement_of_many_lines():
-    """Four times the lines take four times as long, not sixteen times."""
-    seconds = []
-    for count in (5_000, 20_000):
-        rows = ",\n".join(f"({number}, 'name {number}')" for number in range(count))
-        script = f"INSERT INTO t VALUES\n{rows};\n.tables\nSELECT 1; /* a\nb */\n.tables\n"
-        begun = time.process_time()
-        found = [piece.number for piece in pieces(script)]
-        seconds.append(time.process_time() - begun)
-        assert found == [1, count + 2, count + 3, count + 5]
-    assert seconds[1] < 8 * seconds[0] + 0.2
 
 
 def test_without_a_home(books, tmp_path):

@@ -1,0 +1,251 @@
+"""`dqlite-py load` keeps each value of a CSV file, or a note names its column and a line."""
+
+from __future__ import annotations
+
+import csv
+import json
+import random
+import re
+import tracemalloc
+from decimal import Decimal
+
+import click
+import pytest
+
+from dqlite_dbapi.cli import csv_file, exit_status
+from dqlite_dbapi.cli.csv_columns import distinct
+from dqlite_dbapi.cli.csv_file import CsvFile
+from tests.dbapi.cli.test_csv_import import read
+from tests.support.texts import odd_texts
+
+
+@pytest.fixture
+def load(run, url, tmp_path):
+    """Load a text into the table t, which has `columns` if they are given; gives the notes."""
+
+    def invoke(text, *options, columns=None, name="t.csv", status=exit_status.DONE):
+        run("sql", url, "DROP TABLE IF EXISTS t")
+        if columns:
+            run("sql", url, f"CREATE TABLE t ({columns})")
+        (tmp_path / name).write_bytes(text.encode())
+        done = run("load", url, tmp_path / name, *options)
+        assert done.exit_code == status, done.stderr
+        return done.stderr
+
+    return invoke
+
+
+KINDS = [
+    lambda chance: str(chance.randint(-300, 300)),
+    lambda chance: str(chance.randint(-(2**64), 2**64)),
+    lambda chance: str(chance.randint(2**53, 2**63 - 1)),
+    lambda chance: f"{chance.uniform(-99, 99):.2f}",
+    lambda chance: f"3.{chance.randint(0, 20)}",
+    lambda chance: repr(chance.random() * 10 ** chance.randint(-300, 300)),
+    lambda chance: f"0.{chance.getrandbits(80)}",
+    lambda chance: f"{chance.randint(0, 300):03}",
+    lambda chance: f"{chance.randint(1, 99)}e{chance.randint(1, 999)}",
+    lambda chance: f"${chance.randint(1, 99)}.50",
+    lambda chance: odd_texts(1, chance.random())[0],
+]
+
+
+@pytest.mark.parametrize("declared", [None, "INTEGER", "REAL", "STRING", "TEXT"])
+@pytest.mark.parametrize("seed", range(4))
+def test_values_that_go_in_come_out(load, url, tmp_path, declared, seed):
+    chance = random.Random(f"{declared} {seed}")
+    columns = []
+    for _ in range(10):
+        kinds = chance.sample(KINDS, chance.choice([1, 1, 2]))
+        columns.append([chance.choices(kinds, [9, 1][: len(kinds)])[0](chance) for _ in range(30)])
+    names = [f"c{number}" for number in range(len(columns))]
+    file = tmp_path / "source"
+    with file.open("w", encoding="utf-8", newline="") as out:
+        csv.writer(out).writerows([names, *zip(*columns, strict=True)])
+    table = declared and ", ".join(f"{name} {declared}" for name in names)
+    notes = load(file.read_bytes().decode(), columns=table)
+    rows = list(CsvFile(tmp_path / "t.csv").numbered_rows())
+    for at, (name, texts) in enumerate(zip(names, columns, strict=True)):
+        stored = [value for (value,) in read(url, f"SELECT {name} FROM t")]
+        assert len(stored) == len(texts)
+        if told := re.search(rf"column {name} has .*?\((.*?) in line (\d+)\)", notes):
+            (row,) = (row for row in rows if row.line == int(told[2]))
+            assert told[1] == repr(row.values[at])
+            continue
+        assert len(set(stored)) == len(set(texts)), name
+        for text, value in zip(texts, stored, strict=True):
+            is_number = not isinstance(value, str)
+            if is_number and value is not None:
+                assert Decimal(text) in (Decimal(repr(value)), Decimal(value)), name
+                assert not re.match("0[0-9]", text), name
+            else:
+                assert value == text
+        if declared is None and all(re.fullmatch(r"\$?-?\d+\.\d+", text) for text in texts):
+            assert str not in map(type, stored), name
+
+
+@pytest.mark.parametrize(
+    ("values", "declared", "told"),
+    [
+        ("3.1 3.9 3.10", None, "3.10"),
+        ("250.0 250.00", None, "250.00"),
+        ("250 251 250.0", None, "250.0"),
+        ("1.1 1.2 1.10", "STRING", "1.10"),
+        ("17 07867", "STRING", "07867"),
+        ("1 89445001021983048261", "INTEGER", "89445001021983048261"),
+        ("1 9007199254740993", "REAL", "9007199254740993"),
+        ("1.5 $3.50", "REAL", "$3.50"),
+        ("1.5 NA", None, "NA"),
+        ("1.5 2.5 unknown", None, "unknown"),
+        ("1.5 1234567890123456789", None, "1234567890123456789"),
+        ("12% 15%", None, "12%"),
+        ("1'234.50 9.99", None, "1'234.50"),
+        ("7 8", "", "7"),
+        ("1234.50 87.25 9.00 0.10", None, None),
+        ("12.50 3 4.25", None, None),
+        ("2.0 1.5 1.25 -3.5e-05", None, None),
+        ("01234 99999 10115", None, None),
+        ("+4930123456 +4940123456", None, None),
+        ("Ann Bo 7", None, None),
+        ("2024-03-05 2024-03-06", "DATE", None),
+        ("3.1 3.10 007", "TEXT", None),
+    ],
+)
+def test_a_note_names_column_value_and_line(load, values, declared, told):
+    text = "id,a\n" + "".join(f"1,{value}\n" for value in values.split())
+    notes = load(text, columns=None if declared is None else f"id INTEGER, a {declared}")
+    if told is None:
+        assert notes == ""
+    else:
+        (note,) = notes.splitlines()
+        assert "column a has" in note
+        assert f"({told!r} in line {values.split().index(told) + 2})" in note
+
+
+def test_a_number_far_down_among_words_is_told(load):
+    text = "a\n" + "".join(f"x{number}\n" for number in range(5000)) + "007\n"
+    assert "('007' in line 5002)" in load(text, columns="a STRING")
+
+
+@pytest.mark.parametrize("debit", ["(15.75)", "15.75-", "\N{MINUS SIGN}15.75", "+15.75"], ids=ascii)
+def test_the_remedy_for_signs_works(load, url, debit):
+    text = f"id,net amount\n1,1234.50\n2,{debit}\n"
+    assert "--type 'net amount=NUMERIC'" in load(text)
+    assert load(text, "--type", "net amount=NUMERIC") == ""
+    amount = 15.75 if debit[0] == "+" else -15.75
+    assert read(url, 'SELECT "net amount" FROM t') == [(1234.5,), (amount,)]
+    assert load(f"id;a\n1;{debit.replace('.', ',')}\n", "--decimal-comma") == ""
+    assert read(url, "SELECT a FROM t") == [(amount,)]
+
+
+def test_notes_on_many_columns_are_few(load):
+    names = ",".join(f"c{number}" for number in range(50))
+    notes = load(f"{names}\n{','.join(['$1'] * 50)}\n").splitlines()
+    assert len(notes) == 21
+    assert "30 more columns" in notes[-1]
+
+
+def test_a_refused_row_comes_with_the_notes(load):
+    told = load("a\n1.1\n1.10\n", columns="a STRING UNIQUE", status=exit_status.FAILED)
+    assert "line 3: UNIQUE" in told
+    assert "zeros at the end" in told
+
+
+def test_names_in_words_find_their_columns(load, url):
+    text = "Order Date,Customer ID\n2024-03-05,17\n"
+    assert load(text, columns="customer_id INTEGER, orderDate TEXT") == ""
+    assert read(url, "SELECT * FROM t") == [(17, "2024-03-05")]
+
+
+@pytest.mark.parametrize(
+    ("text", "columns", "told"),
+    [
+        ("Given name,Town\nAnn,Rome\n", "first TEXT, city TEXT", "line 1 names no column"),
+        ("Client No.,Day\n1,2024-03-05\n", "id INTEGER, at TEXT", "line 1 names no column"),
+        ("# made on Monday, by Ann\nname,town\nBo,Rome\n", None, "--skip 1"),
+        ("Sales, first quarter\nname,pieces\nBo,1\nCy,2\n", None, "'pieces' in line 2"),
+        ("Ann,ann@mail.example\nBo,bo@mail.example\n", None, "became the names"),
+        ("name,town\nBo,Rome\nname,town\nCy,Lund\n", None, "line 3 repeats the names"),
+    ],
+)
+def test_names_and_rows_are_not_confused_silently(load, text, columns, told):
+    assert told in load(text, columns=columns)
+
+
+def test_new_names_differ_from_those_of_the_file():
+    assert distinct(["x", "x", "x_2"]) == ["x_1", "x_2_2", "x_2"]
+
+
+@pytest.mark.parametrize(
+    ("titles", "told"),
+    [
+        (["Low", '"Heroes', "Lodger", 'Monday 12"'], "lines 3 to 5 look like rows"),
+        (["Low", '"Heroes"', 'Monday 12"'], "column 2 of line 3 has lost"),
+        (['"two\nlines"', '"12"" single"'], None),
+    ],
+)
+def test_quotation_marks_that_may_belong_to_values(load, url, titles, told):
+    text = "id\ttitle\n" + "".join(f"1\t{title}\n" for title in titles)
+    notes = load(text, name="t.tsv")
+    if told is None:
+        assert notes == ""
+        return
+    assert told in notes
+    assert load(text, "--no-quotes", name="t.tsv") == ""
+    assert read(url, "SELECT title FROM t") == list(zip(titles))
+
+
+PEOPLE = [{"id": number, "name": "Ann; Lee"} for number in range(5000)]
+OTHERS = {
+    "is JSON,": json.dumps(PEOPLE),
+    " JSON, not": json.dumps({"people": PEOPLE[:2]}, indent=2),
+    "is JSON Lines": "\n".join(map(json.dumps, PEOPLE)),
+    "is XML": '<?xml version="1.0"?>\n<people/>',
+    "Markdown": "| id | name |\n| --- | --- |\n| 1 | Ann |\n",
+}
+
+
+@pytest.mark.parametrize("named", OTHERS)
+def test_a_file_of_another_kind_is_named(load, run, url, named):
+    text = OTHERS[named]
+    told = [run("sql", url, text=text).stderr]
+    for name, *options in (["t.json"], ["t.csv"], ["t.txt", "--separator", ","]):
+        told.append(load(text, *options, name=name, status=exit_status.FAILED))
+    assert [each for each in told if named not in each or len(each) > 300] == []
+
+
+def test_json_within_values_is_loaded(load, url):
+    load('{"a": 1}\t2\n', name="t.tsv", columns="a TEXT, b INTEGER")
+    assert read(url, "SELECT * FROM t") == [('{"a": 1}', 2)]
+    load('{"a": 1}\n{"a": 2}\n', "--separator", "tab", name="t.jsonl", columns="a TEXT")
+    assert read(url, "SELECT sum(a ->> 'a') FROM t") == [(3,)]
+
+
+def test_csv_and_sql_by_other_names(load):
+    text = "Release Date;name\n1 May;Ann\n"
+    assert "--separator ';'" in load(text, name="t.txt", status=exit_status.FAILED)
+    assert "is an SQL script" in load("CREATE TABLE t (a, b);\n", status=exit_status.FAILED)
+
+
+def test_too_many_columns(load):
+    text = ",".join(f"gene{number}" for number in range(30_000))
+    assert "30,000 columns" in load(f"{text}\n", status=exit_status.FAILED)
+
+
+def read_all(path):
+    rows = CsvFile(path).rows("check")
+    while rows.take(1000, 1 << 20):
+        pass
+
+
+def test_memory_does_not_grow_with_the_file(tmp_path, monkeypatch, request):
+    large, unclosed = tmp_path / "large.csv", tmp_path / "open.csv"
+    large.write_text("id,body\n" + f"1,{'x' * 100_000}\n" * 300)
+    unclosed.write_text('id,body\n1,"Ann\n' + f"1,{'x' * 1000}\n" * 30_000)
+    monkeypatch.setattr(csv_file, "_MAX_OPEN_VALUE", 1 << 20)
+    tracemalloc.start()
+    request.addfinalizer(tracemalloc.stop)
+    read_all(large)
+    with pytest.raises(click.ClickException, match=r"line 2: .* never closed"):
+        read_all(unclosed)
+    assert tracemalloc.get_traced_memory()[1] < 25e6

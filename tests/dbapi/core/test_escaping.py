@@ -1,0 +1,65 @@
+"""Any text stays text in a terminal, in a command for a shell, and in a log."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import shlex
+import subprocess
+import unicodedata
+from contextlib import closing
+from pathlib import Path
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import dqlite_dbapi
+from dqlite_dbapi.core.escaping import printable, shell_words
+from dqlite_node.data.directory import damage_hint
+from tests.support.texts import odd_texts
+from tests.test_architecture import ROOT
+
+
+@settings(derandomize=True)
+@given(st.text(st.characters(exclude_categories=())))
+def test_a_terminal_gets_no_controls_and_all_else(text):
+    shown = printable(text)
+    assert not {"Cc", "Cs", "Zl", "Zp"} & set(map(unicodedata.category, shown))
+    assert not {"RLO", "LRO", "RLI", "PDF"} & set(map(unicodedata.bidirectional, shown))
+    assert [each for each in shown if not each.isascii() and each.isprintable()] == [
+        each for each in text if not each.isascii() and each.isprintable()
+    ]
+
+
+def test_a_shell_passes_each_word_on():
+    words = [*odd_texts(300), os.fsdecode(b"caf\xe9")]
+    line = shell_words("printf", "%s\\0", *words)
+    assert printable(line) == line
+    done = subprocess.run(["bash", "-c", line], capture_output=True, check=True)
+    assert done.stdout.split(b"\0")[:-1] == list(map(os.fsencode, words))
+
+
+def test_a_path_in_a_hint_is_one_word_and_no_option():
+    assert shell_words(Path("-a"), "-a") == "./-a -a"
+    command = damage_hint("My Shop/member").split("`")[1]
+    assert shlex.split(command)[-1] == "My Shop/member"
+
+
+def test_a_slow_statement_is_one_line(cluster, database, caplog):
+    texts = [text.replace("'", "") for text in odd_texts(20)]
+    with closing(dqlite_dbapi.connect(cluster.addresses, database, slow_query=0)) as connection:
+        caplog.set_level(logging.WARNING, "dqlite_dbapi.statements")
+        for text in texts:
+            connection.execute(f"SELECT '\n{text}'").fetchall()
+    lines = [each for each in caplog.messages if "SELECT '" in each]
+    assert [line.partition(" s: ")[2] for line in lines] == [
+        printable(f"SELECT '\n{text}'") for text in texts
+    ]
+
+
+def test_all_loggers_write_one_line():
+    plain = re.compile(r"""logging\.getLogger\(["']""")
+    folders = ("dqlite_dbapi", "sqlalchemy_dqlite", "native/dqlite_node")
+    files = [file for folder in folders for file in (ROOT / folder).rglob("*.py")]
+    assert [file for file in files if plain.search(file.read_text("utf-8"))] == [], "use get_logger"
