@@ -9,6 +9,7 @@ from dqlite_dbapi.cluster import (
     Inspection,
     MemberHealth,
     NodeInfo,
+    Profile,
     RunningStatement,
     Watch,
 )
@@ -17,6 +18,7 @@ from dqlite_dbapi.cursor import Cursor
 from dqlite_dbapi.errors import (
     Busy,
     BusySnapshot,
+    ClusterConflict,
     CommitUnknown,
     ConnectionClosed,
     ConnectionLost,
@@ -102,6 +104,7 @@ __all__ = [
     "BusySnapshot",
     "Change",
     "Client",
+    "ClusterConflict",
     "CommitUnknown",
     "Connection",
     "ConnectionClosed",
@@ -134,6 +137,7 @@ __all__ = [
     "PoolClosed",
     "PoolTimeout",
     "PrepareProtocol",
+    "Profile",
     "ProgrammingError",
     "ProtocolViolation",
     "Role",

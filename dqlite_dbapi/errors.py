@@ -177,6 +177,12 @@ class NoLeader(OperationalError, ClientError):
 NoLeaderError = NoLeader
 
 
+class ClusterConflict(OperationalError, ClientError):
+    """The given addresses lead to two clusters, which the message names; nothing was sent."""
+
+    is_disconnect = True
+
+
 class Busy(OperationalError):
     """Another connection holds the write lock (SQLITE_BUSY); nothing was applied."""
 

@@ -17,6 +17,7 @@ from dqlite_dbapi.core.durable import write_file
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
+from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
@@ -58,6 +59,12 @@ class MemoryNodeStore:
             self._learned = _ranked(session.members)
             self._learned_at = time.monotonic()
             self.members = session.members
+
+    def expect(self, members: Sequence[ListedMember]) -> None:
+        """Prefer the cluster with these members to another one at the same addresses."""
+        if members and (not self.members or are_strangers(self.members, members)):
+            self._leader = ""
+            self.members = tuple(members)
 
     @property
     def is_fresh(self) -> bool:

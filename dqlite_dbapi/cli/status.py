@@ -50,6 +50,9 @@ def as_json(health: Health) -> dict[str, Any]:
         "quorum": health.quorum,
         "voters_reachable": health.voters_reachable,
         "survives": health.survives,
+        "voters_wanted": health.voters_wanted,
+        "differing_settings": list(health.differing_settings),
+        "archive_stopped": health.is_archive_stopped,
         "warnings": list(health.warnings),
         "members": [
             {
@@ -64,6 +67,7 @@ def as_json(health: Health) -> dict[str, Any]:
                 "failure_domain": member.failure_domain,
                 "certificate_days": member.certificate_days,
                 "archive_age": member.archive_age,
+                "settings": dict(member.settings),
                 "error": member.error,
             }
             for member in health.members

@@ -3,8 +3,9 @@
 A member is believed only when it answers a leader-only request itself. Every member that is
 raced asks again by itself every 50 to 100 ms, so that one that hangs delays none of the others.
 Standbys know no leader, but list the other members, which then take part in the race.
-If two clusters answer, it is the one that was known before, or that the first member to answer
-belongs to; the other one's leader is believed only if that has none for a while.
+
+A client stays with the cluster that it knows; another one's leader is believed only if that has
+none for a while. Before it takes up a cluster, it checks that its addresses lead to no second one.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, Interrupted, NoLeader, No
 from dqlite_dbapi.protocol.backoff import delays
 from dqlite_dbapi.protocol.effects import Flow, Limit, Open, Race, Sleep, Watch
 from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.second_cluster import require_one_cluster
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
@@ -69,17 +71,21 @@ class LeaderSearch:
         self._random = random
         self._race_began = math.inf
         self._known: tuple[ListedMember, ...] = ()  # the members of the cluster that is wanted
-        self._has_answer = False  # whether one of them has told that in this search
+        self._has_answer = False  # whether one of them has answered in this search
+        self._told: tuple[ListedMember, ...] = ()  # the last list that a member has given
+        self._took = 0.0  # seconds of the attempt that has succeeded
         self._has_contact = False  # whether any address was ever reached
 
     def find(self, deadline: float, limit: float) -> Flow[Session]:
         """Return a READY session to the leader, its exchanges limited to `limit` seconds.
 
-        `NoLeader` at `deadline` (of the clock), with each member's reason.
+        `NoLeader` at `deadline` (of the clock), with each member's reason. `ClusterConflict` if the
+        addresses lead to two clusters, and the known one is not the one that was found.
         """
         first = self._view.candidates()[0]
         self._race_began = math.inf
-        self._known, self._has_answer = self._view.members, False
+        self._known = self._told = self._view.members
+        self._has_answer = False
         self._has_contact = bool(self._known)
         try:
             patience = min(FIRST_ATTEMPT, self._remaining(deadline))
@@ -90,6 +96,10 @@ class LeaderSearch:
             self._race_began = self._clock()
             self._view.forget(first, is_slow=isinstance(error, Timeout))
             session = yield from self._race((*self._view.candidates(), *_named(error)), deadline)
+        addresses = self._view.candidates()
+        is_new = not self._known or are_strangers(self._known, session.members)
+        if is_new and session.members and len(addresses) > 1:
+            yield from require_one_cluster(session, addresses, self._took, self._clock)
         self._view.learn(session)
         session.patience = limit
         yield Limit(limit)
@@ -99,8 +109,9 @@ class LeaderSearch:
 
     def _race(self, known: tuple[str, ...], deadline: float) -> Flow[Session]:
         """Ask the `known` addresses and all listed members side by side."""
+        candidates = known
         while True:
-            candidates = tuple(dict.fromkeys((*known, *self._listed())))
+            candidates = tuple(dict.fromkeys((*candidates, *self._listed())))
             racing = frozenset(candidates)
             pursuits = tuple(partial(self._pursue, each, deadline, racing) for each in candidates)
             outcome = yield Race(pursuits, WIDTH)
@@ -111,7 +122,7 @@ class LeaderSearch:
 
     def _listed(self) -> tuple[str, ...]:
         """The members' addresses, voters first: one of them leads."""
-        ranked = sorted(self._known, key=lambda member: member.role != Role.VOTER)
+        ranked = sorted(self._told, key=lambda member: member.role != Role.VOTER)
         return tuple(member.address for member in ranked)
 
     def _failure(self, errors: dict[str, Error]) -> Error:
@@ -160,7 +171,7 @@ class LeaderSearch:
         tried: set[str] = set()
         while True:
             tried.add(address)
-            session = Session(address, self._clock, patience)
+            session, began = Session(address, self._clock, patience), self._clock()
             try:
                 yield Open(address, patience)
             except Timeout:
@@ -170,8 +181,7 @@ class LeaderSearch:
             try:
                 yield from self._opening(session)
             except NotLeader:
-                if session.members and not self._has_answer:
-                    self._known, self._has_answer = session.members, True
+                self._note_list(session.members)
                 target = session.leader
                 if not target or target in tried or target in follow or len(tried) > _MAX_HOPS:
                     raise
@@ -179,7 +189,14 @@ class LeaderSearch:
             else:
                 if self._is_stranger(session):
                     raise NotLeader("it leads another cluster", address=address)
+                self._took = self._clock() - began
                 return session
+
+    def _note_list(self, members: tuple[ListedMember, ...]) -> None:
+        """Let the members that a follower lists take part, unless there is a better list."""
+        if members and not self._has_answer:
+            self._told = members
+            self._has_answer = not are_strangers(self._known, members)
 
     def _is_stranger(self, session: Session) -> bool:
         """Whether the leader belongs to another cluster, while the known one may still have one."""

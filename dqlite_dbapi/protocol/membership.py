@@ -107,6 +107,7 @@ _SIZES = "SELECT value, dqlite_size(value) FROM json_each(?)"
 _CANCEL = "SELECT dqlite_cancel(?)"
 _DISCONNECT = "SELECT dqlite_disconnect(?)"
 _ARCHIVE = "SELECT dqlite_archive()"
+PROFILE = "SELECT dqlite_profile()"
 _FILES = "SELECT dqlite_files()"
 _PART = "SELECT dqlite_part(?, ?)"
 #: The name to read when a copy is complete. Until then the member keeps its log for 20 seconds.
@@ -139,6 +140,12 @@ def archive_age(session: Session) -> Flow[float | None]:
     except Error:
         return None
     return None if age is None else age / 1000
+
+
+def profile(session: Session) -> Flow[Any]:
+    """The member's profile as JSON, or None; older versions and other programs raise an error."""
+    rows = yield from _read(session, PROFILE)
+    return rows[0][0] if rows and rows[0] else None
 
 
 def names(session: Session) -> Flow[list[str]]:

@@ -16,6 +16,7 @@ from dqlite_dbapi import (
     connect,
 )
 from dqlite_node.call_lock import CallLock
+from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.directory import read_cluster
 from dqlite_node.earlier import EarlierApp
@@ -184,8 +185,10 @@ class App(EarlierApp):
 
     def _addresses(self) -> list[str]:
         """Where to ask for the leader: at this member, and at the members last known."""
-        known = [member.address for member in self.members or read_cluster(self.data_dir)]
-        return list(dict.fromkeys([self.address, *known, *([] if self.members else self._cluster)]))
+        members = self.members or read_cluster(self.data_dir)
+        known = [member.address for member in members]
+        addresses = [self.address, *known, *([] if self.members else self._cluster)]
+        return prefer_cluster(members, addresses, self._options)
 
     def _health(self, timeout: float) -> Health:
         with self.client() as client:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, NoLeader
 from dqlite_dbapi.near import CopyReader
+from dqlite_node.cluster.member_list import prefer_cluster
+from dqlite_node.data.directory import read_cluster
 from dqlite_node.errors import ClusterQuorumLostError, NodeError, NodeNotRunningError
 
 Parameters = Sequence[object] | Mapping[str, object] | None
@@ -39,6 +42,11 @@ class SqlCalls:
     @property
     def is_running(self) -> bool:
         """Whether the member runs; the class that inherits defines it."""
+        raise NotImplementedError
+
+    @property
+    def data_dir(self) -> Path:
+        """The member's data directory; the class that inherits defines it."""
         raise NotImplementedError
 
     def open_db(self, name: str) -> None:
@@ -135,7 +143,7 @@ class SqlCalls:
         name = self._name()
         if name not in self._connections:
             self._connections[name] = dqlite_dbapi.connect(
-                self._addresses,
+                prefer_cluster(read_cluster(self.data_dir), self._addresses, self._options),
                 name,
                 autocommit=True,
                 row_factory=dqlite_dbapi.dict_row,

@@ -27,16 +27,51 @@ class HealthGauges(Collector):
         """`directory`: the member's data directory; None leaves its gauges out."""
         self._directory = directory
         self.health: Health | None = None
+        self._stopped_at: float | None = None  # since when no member writes the archive (monotonic)
+
+    def update(self, health: Health) -> None:
+        """Take the result of a check."""
+        if health.is_archive_stopped:
+            self._stopped_at = self._stopped_at or time.monotonic()
+        elif health.leader is not None:
+            self._stopped_at = None
+        self.health = health
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current gauges; those of the cluster are missing before the first check."""
         if self.health is not None:
             yield from _members(self.health)
+            yield from _settings(self.health)
+            yield from self._archive(self.health)
             quorum = "1 when a member leads and a majority of the voters takes part."
             serves = self.health.has_quorum and self.health.leader is not None
             yield GaugeMetricFamily("dqlite_quorum_ok", quorum, value=float(serves))
         if self._directory is not None:
             yield from _directory(self._directory)
+
+    def _archive(self, health: Health) -> Iterator[Metric]:
+        """A leader without an archive tells no age, so that is counted from here."""
+        ages = [each.archive_age for each in health.members if each.archive_age is not None]
+        if (stopped_at := self._stopped_at) is not None:
+            ages.append(time.monotonic() - stopped_at)
+        if ages:
+            text = "For how long the archive has lacked something."
+            yield GaugeMetricFamily("dqlite_archive_age_seconds", text, value=max(ages))
+
+
+def _settings(health: Health) -> Iterator[Metric]:
+    text = "1 when the members have different values for the setting."
+    differs = GaugeMetricFamily("dqlite_setting_differs", text, labels=["setting"])
+    differing = health.differing_settings
+    for name in sorted({name for member in health.members for name in member.settings}):
+        differs.add_metric([name], float(name in differing))
+    yield differs
+    if health.voters_wanted is not None:
+        text = "How many voters the cluster has fewer than its settings ask for."
+        missing = max(health.voters_wanted - health.voters, 0)
+        yield GaugeMetricFamily("dqlite_voters_missing", text, value=missing)
+    text = "Addresses at which a member of another cluster answers."
+    yield GaugeMetricFamily("dqlite_foreign_nodes", text, value=len(health.strangers))
 
 
 def _members(health: Health) -> Iterator[Metric]:
@@ -53,10 +88,6 @@ def _members(health: Health) -> Iterator[Metric]:
         if member.certificate_days is not None:
             certificates.add_metric([member.address], member.certificate_days)
     yield certificates
-    for member in health.members:
-        if member.archive_age is not None:
-            text = "For how long the archive has lacked something."
-            yield GaugeMetricFamily("dqlite_archive_age_seconds", text, value=member.archive_age)
     roles = Tally(member.role_name for member in health.members)
     nodes = GaugeMetricFamily("dqlite_cluster_nodes", "Members by role.", labels=["role"])
     for role in _ROLES:
@@ -113,7 +144,8 @@ class Metrics:
 
     def add(self, result: CheckResult) -> None:
         """Update the metrics from a check."""
-        health = self._gauges.health = result.health
+        health = result.health
+        self._gauges.update(health)
         for member in health.members:
             if member.round_trip is not None:
                 self._requests.labels("health").observe(member.round_trip / 1000)

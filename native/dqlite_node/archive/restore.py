@@ -20,6 +20,7 @@ from dqlite_node.archive.copy import Copy, Survey
 from dqlite_node.archive.member import SEE, MemberHistory
 from dqlite_node.data.base import DatabaseFile, Mark
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
+from dqlite_node.data.lineage import restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
 from dqlite_node.data.recovery import make_alone, own_files
@@ -172,7 +173,8 @@ def _restore_all(history: History, directory: Path, address: str, until: float) 
     listed = encode_members([NodeInfo(identity.id, address, int(Role.VOTER), False)]).hex()
     mark = Mark(index, _FIRST_TERM, index, index, listed, tuple(names), *copy.reached)
     write_file(base / "mark", mark.to_json())
-    make_alone(directory, identity, _FIRST_TERM)
+    own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
+    make_alone(directory, identity, _FIRST_TERM, restored_origin(identity, own))
     size = sum((base / str(place)).stat().st_size for place in range(len(names)))
     return Restored(copy.reached.at / 1e6, size)
 

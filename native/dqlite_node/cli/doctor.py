@@ -104,6 +104,8 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
     yield Fact("leader", health.leader or "none")
     if health.is_known:
         yield Fact("voters", f"{health.voters}, of which {health.voters_reachable} take part")
+        if health.voters_wanted:
+            yield Fact("voters wanted", health.voters_wanted)
         yield Fact("quorum", health.quorum, _quorum_advice(health))
     for member in health.members:
         domain = f", failure domain {member.failure_domain}" if member.failure_domain else ""

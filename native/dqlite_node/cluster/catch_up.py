@@ -11,6 +11,7 @@ leader, the number in front of a token tells which of two copies is older.
 
 from __future__ import annotations
 
+import json
 import math
 import secrets
 import time
@@ -53,6 +54,9 @@ _OLDER = (
 )
 _LAGS = "it does not take part: it has no leader, or lacks what the leader has written for seconds"
 _TABLE = "CREATE TABLE IF NOT EXISTS token (member TEXT PRIMARY KEY, value TEXT)"
+#: An archive has no list of members but this one, from which a restored member knows whom to ask.
+_ADDRESSES = "CREATE TABLE IF NOT EXISTS address (member TEXT PRIMARY KEY, value TEXT)"
+_LIST = "INSERT OR REPLACE INTO address SELECT key, value FROM json_each(?)"
 
 _log = get_logger("dqlite_node")
 
@@ -119,10 +123,14 @@ class CatchUp:
             _log.debug("member %s cannot ask for its token: %s", self._address, error.details)
             return ""
         tokens = self._known()
-        if row is not None and row[0] not in tokens:
+        is_other = self._members.is_other_cluster(members)
+        # A cluster that was made from a copy of this one has the token of that time. Only a later
+        # one shows that this member was away while all others were replaced.
+        unknown = row[0] if row is not None and row[0] not in tokens else ""
+        if unknown and (not is_other or _number(unknown) > _last_number(tokens)):
             return "its directory is an older copy"
         # In another cluster, whose members may have the same ids, this one never had a token.
-        is_ours = not self._members.is_other_cluster(members) and (row is not None or not tokens)
+        is_ours = not is_other and (row is not None or not tokens)
         if is_ours and all(member.id != self._id for member in members):
             return "it was removed from the cluster"
         self.leader = leader if is_ours else ""
@@ -243,6 +251,9 @@ class CatchUp:
         with closing(self._connect(self._address, *self._members.addresses)) as connection:
             connection.execute(_TABLE)
             connection.execute("INSERT OR REPLACE INTO token VALUES (?, ?)", [str(self._id), token])
+            connection.execute(_ADDRESSES)
+            listed = {each.id: each.address for each in self._members.members}
+            connection.execute(_LIST, [json.dumps(listed)])
         write_yaml(self._path, [token])
         self._token, self._is_token_back = token, False
         self._next_token = time.monotonic() + VALIDITY
@@ -252,7 +263,8 @@ class CatchUp:
 
     def _connect(self, *addresses: str) -> Connection[Any]:
         options = {"connect_timeout": TIMEOUT, **self._options}
-        return connect(addresses, MEMBERS_DATABASE, autocommit=True, **options)
+        known = self._members.preferred(*addresses)
+        return connect(known, MEMBERS_DATABASE, autocommit=True, **options)
 
     def _known(self) -> list[str]:
         """Return the tokens in the directory, the newest last."""

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from dqlite_dbapi import Client, Error, NodeInfo, Role
 from dqlite_dbapi.core.escaping import get_logger
-from dqlite_dbapi.protocol.health import WAITING, WEIGHT_BITS, Mark, are_strangers
+from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark, are_strangers
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
     INFO_FILE,
@@ -142,6 +142,8 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             missing.append(f"{address} ({answer.message})")
         elif isinstance(answer, list):
             continue
+        elif answer == HALTED:
+            missing.append(f"{address} (it has data, and does not serve: its log says why)")
         elif answer >> WEIGHT_BITS not in WAITING:
             missing.append(f"{address} (it is running, but not in a cluster)")
         elif (answer ^ own) % (1 << WEIGHT_BITS):

@@ -9,17 +9,35 @@ tells where it belongs.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
-from dqlite_dbapi import Client, NodeInfo, NotSupportedError, Role
-from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi import Client, NodeInfo, NotSupportedError, Role, parse_options
+from dqlite_dbapi.nodestore import shared_store
+from dqlite_dbapi.wire.responses import ListedMember
+from dqlite_node.addresses import same
 from dqlite_node.data.directory import read_cluster, write_cluster, write_role
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
 PEER_TIMEOUT = 1.0  #: seconds in which a peer has to say who its members are
+
+
+def prefer_cluster(
+    members: Iterable[NodeInfo], addresses: Iterable[str], options: Mapping[str, Any]
+) -> list[str]:
+    """Return `addresses` for a client that wants the cluster with these `members`.
+
+    With the driver's `options` it then passes over another cluster there, where others would raise
+    `ClusterConflict`.
+    """
+    found = list(dict.fromkeys(addresses))
+    parsed = parse_options(found, **options)
+    known = [ListedMember(each.id, each.address, each.role) for each in members if each.id]
+    shared_store(parsed.addresses, parsed.node_store, parsed.uses_tls).expect(known)
+    return found
 
 
 class MemberList:
@@ -37,6 +55,24 @@ class MemberList:
     def addresses(self) -> list[str]:
         """The addresses of the other members."""
         return [each.address for each in self._members if each.address != self._address]
+
+    @property
+    def members(self) -> list[NodeInfo]:
+        """The members whose ids are known, this one too."""
+        return [each for each in self._members if each.id]
+
+    @property
+    def ids(self) -> set[int]:
+        """The ids of `members`."""
+        return {each.id for each in self.members}
+
+    def has(self, member_id: int, address: str) -> bool:
+        """Whether the list has a member with this id at this address."""
+        return any(each.id == member_id and same(each.address, address) for each in self.members)
+
+    def preferred(self, *addresses: str) -> list[str]:
+        """Return `addresses` for a client that wants this cluster: see `prefer_cluster`."""
+        return prefer_cluster(self._members, addresses, self._options)
 
     def store(self, members: Sequence[NodeInfo]) -> None:
         """Take over the list of the cluster that the member enters; none: it is not known yet.
@@ -57,7 +93,7 @@ class MemberList:
         Returns the role of member `member_id`; ClusterError if it is not listed. Raises the
         client's errors, and OSError for a full disk.
         """
-        known = [self._address, *self.addresses]
+        known = self.preferred(self._address, *self.addresses)
         with Client(known, timeout=PEER_TIMEOUT, **self._options) as client:
             members = client.cluster()
         if self.is_other_cluster(members):
@@ -101,7 +137,7 @@ class MemberList:
         except NotSupportedError:
             return None
 
-    def is_other_cluster(self, members: Sequence[NodeInfo]) -> bool:
+    def is_other_cluster(self, members: Sequence[NodeInfo | ListedMember]) -> bool:
         """Whether this list of members is that of another cluster."""
-        known = [member for member in self._members if member.id]
-        return are_strangers(known, members)
+        ids = self.ids
+        return bool(ids and members) and ids.isdisjoint(member.id for member in members)

@@ -12,7 +12,7 @@ import shutil
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -35,6 +35,7 @@ from dqlite_node.data.directory import (
     write_identity,
 )
 from dqlite_node.data.exchange import finish_exchange
+from dqlite_node.data.lineage import RECOVERED, Origin, read_origin, write_lineage
 from dqlite_node.data.log import closed_segments, read_segment
 from dqlite_node.data.salvage import drop_damaged, restore_metadata
 from dqlite_node.data.snapshots import drop_newest_snapshot
@@ -152,9 +153,19 @@ class Recovery:
         if self._drops_damaged:
             self._read(chosen.identity, chosen.directory)
         identity = Identity(self._id, self._address or chosen.identity.address, int(Role.VOTER))
-        make_alone(chosen.directory, identity, chosen.last[0])
+        make_alone(chosen.directory, identity, chosen.last[0], self._origin(chosen))
         self._report(f"made member {identity.id} at {identity.address} the only one of its cluster")
         return identity
+
+    def _origin(self, chosen: Survivor) -> Origin:
+        """Return whom the new cluster replaces: the lost one, and all that this had replaced."""
+        ids = [*(each.id for each in chosen.members), chosen.identity.id]
+        addresses = [*(each.address for each in chosen.members), chosen.identity.address]
+        with suppress(NodeError):  # a damaged file
+            if earlier := read_origin(chosen.directory, None):
+                ids, addresses = [*earlier.ids, *ids], [*earlier.addresses, *addresses]
+        kept = [each for each in addresses if each not in self._gone]
+        return Origin.begin(RECOVERED, self._id, ids, kept)
 
     def rehearse(self, chosen: Survivor) -> None:
         """Report what `carry_out` would do."""
@@ -244,11 +255,12 @@ def _highest_term(directory: Path) -> int:
     return max(Base(directory).mark.term, 1)
 
 
-def make_alone(directory: Path, identity: Identity, term: int) -> None:
+def make_alone(directory: Path, identity: Identity, term: int, origin: Origin) -> None:
     """Make a member the only one of a new cluster. `term`: the highest one in its log.
 
     The whole directory is on disk when this returns.
     """
+    write_lineage(directory, identity.id, origin)  # first: it must never serve without that
     for path in own_files(directory):
         sync_tree(path)
     with _handle(identity, directory) as handle:

@@ -2,7 +2,8 @@
 
 With an empty log, a member must not vote, as it would under the id of one that lost its disk. So
 libdqlite does not run yet, and this tells those who ask that the member knows no cluster, and what
-it waits for (`cluster.join.waiting_mark`).
+it waits for (`cluster.join.waiting_mark`). It also answers for a member that must not serve its
+data, and says why (`cluster.succession`).
 """
 
 from __future__ import annotations
@@ -10,19 +11,24 @@ from __future__ import annotations
 import socket
 import struct
 import threading
+from collections.abc import Callable
 from socketserver import BaseRequestHandler, TCPServer, ThreadingMixIn
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.errors import NOT_LEADER
 from dqlite_dbapi.options import split_address
-from dqlite_dbapi.wire.constants import WORD, Request, Response
-from dqlite_dbapi.wire.frames import FrameBuffer
+from dqlite_dbapi.protocol.membership import PROFILE
+from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
+from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.requests import HEADER
+from dqlite_dbapi.wire.values import encode_text
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import failure
 
 PATIENCE = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
+_TEXT = 3  # the code of the type
 POLL = 0.01  #: seconds until `stop` is noticed, at most
 
 
@@ -43,13 +49,19 @@ class _Talk(BaseRequestHandler):
                 while (request := requests.next_frame()) is not None:
                     if request.kind not in list(Request):  # another member's, for Raft
                         return
-                    self.request.sendall(self.server.answers.get(request.kind, _REFUSAL))
+                    self.request.sendall(self.server.answer(request))
         except (OSError, Error):
             return
 
 
-#: Clients go on to another member after it.
-_REFUSAL = failure(NOT_LEADER, "this member waits for its cluster")
+def _message(kind: Response, body: bytes) -> bytes:
+    return HEADER.pack(len(body) // WORD, kind, 0, 0) + body
+
+
+def _one_text(value: str) -> bytes:
+    """Return a result with one column and one row."""
+    count, kind, end = (struct.pack("<Q", each) for each in (1, _TEXT, ROWS_DONE))
+    return _message(Response.ROWS, count + encode_text("") + kind + encode_text(value) + end)
 
 
 class _Server(ThreadingMixIn, TCPServer):
@@ -58,16 +70,20 @@ class _Server(ThreadingMixIn, TCPServer):
     block_on_close = False
     request_queue_size = 128
 
-    def __init__(self, address: tuple[str, int] | str, mark: int, failure_domain: int) -> None:
+    def __init__(
+        self,
+        address: tuple[str, int] | str,
+        mark: int,
+        failure_domain: int,
+        profile: Callable[[], Profile],
+    ) -> None:
+        self._profile = profile
         known = {
             Request.LEADER: (Response.SERVER, bytes(2 * WORD)),
             Request.CLUSTER: (Response.SERVERS, bytes(WORD)),
             Request.DESCRIBE: (Response.METADATA, struct.pack("<QQ", failure_domain, mark)),
         }
-        self.answers = {
-            int(request): HEADER.pack(len(body) // WORD, kind, 0, 0) + body
-            for request, (kind, body) in known.items()
-        }
+        self._answers = {int(request): _message(*answer) for request, answer in known.items()}
         if isinstance(address, str):
             self.address_family = socket.AF_UNIX
         elif ":" in address[0]:
@@ -79,13 +95,24 @@ class _Server(ThreadingMixIn, TCPServer):
             self.server_close()
             raise
 
+    def answer(self, request: Frame) -> bytes:
+        """Return the response to a request; after a refusal clients go on to another member."""
+        if request.kind in self._answers:
+            return self._answers[request.kind]
+        profile = self._profile()
+        if request.kind == Request.READ and PROFILE.encode() in bytes(request.body):
+            return _one_text(profile.to_json())
+        return failure(NOT_LEADER, profile.halt.get("reason", "this member waits for its cluster"))
+
 
 class WaitingRoom:
     """Has those methods of `process.libdqlite.Handle` that bind an address, start and stop."""
 
-    def __init__(self, mark: int, failure_domain: int) -> None:
-        """`mark` and `failure_domain` are the answer to DESCRIBE."""
-        self._facts = (mark, failure_domain)
+    def __init__(
+        self, mark: int, failure_domain: int, profile: Callable[[], Profile] = Profile
+    ) -> None:
+        """`mark` and `failure_domain` are the answer to DESCRIBE. `profile` gives the member's."""
+        self._facts = (mark, failure_domain, profile)
         self._server: _Server | None = None
         self.bind_address = ""
 

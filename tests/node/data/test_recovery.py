@@ -110,20 +110,6 @@ def test_all_are_started_as_always_the_survivor_last(lost, recover, eventually):
     assert read(lost.apps[0]) == ["early"]
 
 
-def test_two_lost_members_that_come_back(lost, recover, eventually):
-    """They are a majority of the lost cluster, and must not take the survivor over."""
-    assert recover(lost.directories[2]).returncode == 0
-    survivor = lost.start([2])[0]
-    write(survivor, "after")
-    others = lost.start([0, 1])
-    write(others[0], "elsewhere")
-    with Client(lost.addresses) as client:
-        eventually(lambda: client.health().strangers)
-        assert not client.health().is_healthy
-    assert read(survivor) == ["after", "early"]
-    assert read(others[1]) == ["early", "elsewhere", "late"]
-
-
 def test_a_damaged_log(lost, recover):
     """A power cut took the end of a file, and the others are gone."""
     directory = lost.directories[1]

@@ -1,0 +1,79 @@
+"""What a member says about its settings and its cluster, and how the settings are compared."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from dqlite_dbapi.errors import Error, ProtocolViolation
+from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.wire.responses import ListedMember
+
+NONE = "none"  #: the value of a setting that is not set
+_TYPES = {"id": int, "settings": dict, "voters": int, "origin": dict, "halt": dict}
+
+
+@dataclass(frozen=True)
+class Profile:
+    """What one member says about itself.
+
+    `leader`: the address of the leader that it knows, or "". `members`: its list of the members.
+    Older versions and other programs tell only these two.
+
+    `id`: its own. `settings`: those that all members should share, as text by name. `voters`: how
+    many the cluster should have. `origin`: which cluster this one has replaced, if any. `halt`: why
+    the member does not serve its data, under the key `reason`; empty if it does.
+    """
+
+    leader: str = ""
+    members: tuple[ListedMember, ...] = ()
+    id: int = 0
+    settings: Mapping[str, str] = field(default_factory=dict)
+    voters: int = 0
+    origin: Mapping[str, Any] = field(default_factory=dict)
+    halt: Mapping[str, Any] = field(default_factory=dict)
+
+    def to_json(self) -> str:
+        """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""
+        return json.dumps({name: getattr(self, name) for name in _TYPES})
+
+
+def read(session: Session) -> Flow[Profile]:
+    """Ask the member of an open session for its profile."""
+    greeting = Profile(session.leader, session.members)
+    try:
+        text = yield from membership.profile(session)
+    except Error:
+        if not session.is_connected or session.is_unfinished:
+            raise
+        return greeting  # it does not know the function
+    try:
+        found = json.loads(text or "{}")
+        values = {name: kind(found[name]) for name, kind in _TYPES.items() if name in found}
+        settings = {name: str(value) for name, value in values.get("settings", {}).items()}
+    except (ValueError, TypeError, OverflowError, RecursionError):
+        reason = "the member sent a profile that cannot be read"
+        raise ProtocolViolation(reason, address=session.address) from None
+    return replace(greeting, **{**values, "settings": settings})
+
+
+def differences(settings: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
+    """Compare the settings of members, given by address; return a warning for each that differs.
+
+    A member that does not tell a setting is left out.
+    """
+    holders: dict[str, dict[str, list[str]]] = {}
+    for address, own in sorted(settings.items()):
+        for name, value in own.items():
+            holders.setdefault(name, {}).setdefault(value, []).append(address)
+    return {
+        name: f"the setting {name} differs ("
+        + "; ".join(f"{value} on {', '.join(addresses)}" for value, addresses in values.items())
+        + "): give all members the same"
+        for name, values in sorted(holders.items())
+        if len(values) > 1
+    }

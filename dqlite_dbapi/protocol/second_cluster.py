@@ -1,0 +1,95 @@
+"""Checks that the addresses of a client lead to one cluster only.
+
+A second cluster is certain if it has a leader, or a majority of its voters, with no member in
+common with the first. A single member with such a list may have been removed long ago, or be new.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from dqlite_dbapi.errors import ClusterConflict, Error
+from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
+from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.wire.constants import Role
+from dqlite_dbapi.wire.responses import ListedMember
+
+#: Seconds for which the other addresses may take longer than the leader did, and the most in all.
+GRACE, LONGEST = 0.1, 0.5
+_MOST = 32  # addresses that are asked at a time
+
+
+def require_one_cluster(
+    leader: Session, addresses: Iterable[str], took: float, clock: Callable[[], float]
+) -> Flow[None]:
+    """Raise `ClusterConflict` if another cluster than that of `leader` answers at `addresses`.
+
+    `took`: seconds that it took to open the session with the leader.
+    """
+    patience = min(took + GRACE, LONGEST)
+    asked = {leader.address}
+    listed = {member.address for member in leader.members}
+    foreign: list[Session] = []
+    # The second round is for the members that the foreign ones list: their leader is among them.
+    for _ in range(2):
+        fresh = [each for each in dict.fromkeys(addresses) if each not in asked][:_MOST]
+        if not fresh:
+            return
+        asked.update(fresh)
+        answers = yield Aside(_greet_all(fresh, patience, clock))
+        foreign += [each for each in answers if are_strangers(leader.members, each.members)]
+        outside = [each for each in foreign if each.address not in listed]  # no new members
+        for each in foreign:
+            if each.leader == each.address or _has_majority(each.members, outside):
+                raise _conflict(leader, each)
+        addresses = [member.address for each in foreign for member in each.members]
+
+
+def _greet_all(
+    addresses: Sequence[str], patience: float, clock: Callable[[], float]
+) -> Flow[list[Session]]:
+    """Return the sessions of the members that answer within `patience` seconds."""
+    answers: list[Session] = []
+    waiting = set(addresses)
+
+    def greet(address: str) -> Flow[bool]:
+        session = Session(address, clock, LONGEST)
+        with suppress(Error):
+            yield Open(address, LONGEST)
+            yield from session.open(None)
+            answers.append(session)
+        waiting.discard(address)
+        if waiting:
+            raise Error  # the race is over when one flow returns, so only the last one does
+        return True
+
+    def give_up() -> Flow[bool]:
+        yield Sleep(patience)
+        return True
+
+    greetings = [partial(greet, each) for each in addresses]
+    yield Race((*greetings, give_up), len(greetings) + 1)
+    return list(answers)
+
+
+def _has_majority(members: tuple[ListedMember, ...], answers: Sequence[Session]) -> bool:
+    """Whether most voters of this list have answered with the same one, as during an election."""
+    voters = {member.address for member in members if member.role == Role.VOTER}
+    agree = {each.address for each in answers if each.members == members}
+    return 2 * len(voters & agree) > len(voters)
+
+
+def _conflict(first: Session, second: Session) -> ClusterConflict:
+    one, other = (
+        ", ".join(member.address for member in each.members)
+        + (f" (leader {each.leader})" if each.leader else " (no leader)")
+        for each in (first, second)
+    )
+    return ClusterConflict(
+        f"the addresses belong to two clusters: one has the members {one}, the other {other}",
+        hint="give the addresses of one cluster only, or stop the members of the other one; see"
+        " docs/how-to/recovery.md",
+    )

@@ -1,0 +1,62 @@
+"""The settings that all members of a cluster should share, as a member shows them to others.
+
+Every client can read them, so they contain no secret. `dqlite_dbapi.protocol.profile` compares
+them. Their text must stay the same in later versions, or an upgrade would look like a difference.
+"""
+
+from __future__ import annotations
+
+import re
+
+from dqlite_dbapi.protocol.profile import NONE
+from dqlite_node.data.part import Seal
+from dqlite_node.process import libdqlite
+from dqlite_node.process.functions import start_functions
+from dqlite_node.settings import RoleOptions, Settings
+
+#: Whichever member leads applies its own value to everybody.
+_NUMBERS = (
+    "busy_timeout_ms",
+    "idle_transaction_timeout",
+    "network_latency_ms",
+    "statement_timeout",
+)
+_CREDENTIALS = re.compile(r"(?<=://).*@|[?#].*")
+
+
+def shared_settings(settings: Settings) -> dict[str, str]:
+    """Return them by name. Those without effect on this member are left out.
+
+    NodeError if the SQL functions cannot be loaded, ArchiveError for a bad key file.
+    """
+    functions, _ = start_functions(tuple(settings.functions))
+    numbers = {name: getattr(settings, name) for name in _NUMBERS}
+    found = {
+        "archive": _place(str(settings.archive or "")),
+        "extensions": ", ".join(libdqlite.extension_names(settings.extensions)),
+        "functions": ", ".join(libdqlite.function_names(functions)),
+    }
+    if settings.archive:
+        found["archive_key"] = Seal(settings.archive_key).fingerprint
+        numbers.update(
+            archive_interval=settings.archive_interval, archive_keep=settings.archive_keep
+        )
+    if roles := settings.roles:
+        numbers.update(voters=roles.voters, standbys=roles.standbys, adjust_interval=roles.interval)
+    found.update({name: "" if each is None else f"{each:.12g}" for name, each in numbers.items()})
+    return {name: value or NONE for name, value in found.items()}
+
+
+def wanted_voters(settings: Settings) -> int:
+    """Return how many voters the cluster should have; 0 if the settings do not say.
+
+    The default counts only as far as there are machines: a single member is a cluster, too.
+    """
+    usual = RoleOptions().voters
+    if settings.roles is not None and settings.roles.voters != usual:
+        return settings.roles.voters
+    return min(usual, len(settings.others) + 1) if settings.others else 0
+
+
+def _place(location: str) -> str:
+    return _CREDENTIALS.sub("", location).rstrip("/") if "://" in location else location

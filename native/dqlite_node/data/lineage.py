@@ -1,0 +1,149 @@
+"""Two files in a data directory: which cluster this one replaces, and which one has replaced it.
+
+Each names the member that it was written for, and counts for no other one. `cluster/succession.py`
+draws the conclusions.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from dqlite_dbapi.core.durable import clear_flag
+from dqlite_dbapi.nodestore import write_yaml
+from dqlite_node.addresses import same
+from dqlite_node.data.directory import Identity
+from dqlite_node.errors import NodeStartError
+
+ORIGIN_FILE = "origin.yaml"
+REPLACED_FILE = "replaced.yaml"
+RECOVERED, RESTORED = "recovered", "restored"
+_MOST_IDS = 1000  #: so that a member can tell them in one response
+_DAMAGE = (ValueError, TypeError, KeyError, OverflowError, yaml.YAMLError)
+
+
+@dataclass(frozen=True)
+class Origin:
+    """How a cluster was made from the data of an earlier one, its predecessor.
+
+    `how`: RECOVERED or RESTORED. `at`: when, as text. `founder`: the id of its first member. `ids`:
+    those of the predecessor's members. `addresses`: where the founder found no leader before it
+    began to serve; while it `is_pending`, where the predecessor's members were. `rivals`: the
+    voters of a cluster that the founder has seen at work instead.
+    """
+
+    how: str
+    at: str
+    founder: int
+    ids: tuple[int, ...]
+    addresses: tuple[str, ...]
+    is_pending: bool = False
+    rivals: tuple[str, ...] = ()
+
+    @classmethod
+    def begin(cls, how: str, founder: int, ids: list[int], addresses: list[str]) -> Origin:
+        """Return the origin of a cluster that is made now; the newest `ids` come last."""
+        at = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime())
+        kept = tuple(dict.fromkeys(each for each in ids if each))[-_MOST_IDS:]
+        return cls(how, at, founder, kept, tuple(dict.fromkeys(addresses)), is_pending=True)
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> Origin:
+        """Rebuild it from `asdict`; KeyError, TypeError or ValueError if that is damaged."""
+        return cls(
+            str(values["how"]),
+            str(values["at"]),
+            int(values["founder"]),
+            tuple(map(int, values["ids"])),
+            tuple(map(str, values["addresses"])),
+            bool(values["is_pending"]),
+            tuple(map(str, values["rivals"])),
+        )
+
+
+@dataclass(frozen=True)
+class Successor:
+    """The cluster that has replaced this one: its `Origin`, and the addresses of its members."""
+
+    how: str
+    at: str
+    founder: int
+    addresses: tuple[str, ...]
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> Successor:
+        """Rebuild it from `asdict`; KeyError, TypeError or ValueError if that is damaged."""
+        addresses = tuple(map(str, values["addresses"]))
+        return cls(str(values["how"]), str(values["at"]), int(values["founder"]), addresses)
+
+
+def read_origin(directory: Path, member_id: int | None) -> Origin | None:
+    """Return the origin of the member's cluster, if it has one; NodeStartError if it is damaged.
+
+    `member_id` None: whichever member the file was written for.
+    """
+    found: Origin | None = _read(directory / ORIGIN_FILE, member_id, Origin)
+    return found
+
+
+def read_successor(directory: Path, member_id: int) -> Successor | None:
+    """Return what has replaced the member's cluster, if anything; NodeStartError if damaged."""
+    found: Successor | None = _read(directory / REPLACED_FILE, member_id, Successor)
+    return found
+
+
+def write_lineage(directory: Path, member_id: int, content: Origin | Successor) -> None:
+    """Store one of the two; it is on disk when this returns."""
+    name = ORIGIN_FILE if isinstance(content, Origin) else REPLACED_FILE
+    write_yaml(directory / name, {"member": member_id, **asdict(content)})
+
+
+def forget_lineage(directory: Path) -> None:
+    """Remove both files, when the directory becomes that of a new member."""
+    for name in (ORIGIN_FILE, REPLACED_FILE):
+        if (directory / name).exists():
+            clear_flag(directory / name)
+
+
+def restored_origin(founder: Identity, database: Path | None) -> Origin:
+    """Return the origin of a restored cluster; `database`: the file of the members' own one.
+
+    The founder looks for the predecessor only if it takes the address of one of its members.
+    """
+    members = _members_in(database) if database else {}
+    addresses = [each for each in members.values() if each]
+    takes_place = any(same(each, founder.address) for each in addresses)
+    return Origin.begin(RESTORED, founder.id, list(members), addresses if takes_place else [])
+
+
+def _members_in(database: Path) -> dict[int, str]:
+    """Return the members that a copy of the members' own database knows: addresses by id.
+
+    The address is "" in the data of versions that did not store it. Former members are included.
+    """
+    found: dict[int, str] = {}
+    with closing(sqlite3.connect(f"{database.absolute().as_uri()}?immutable=1", uri=True)) as copy:
+        for query in ("SELECT member, '' FROM token", "SELECT member, value FROM address"):
+            with suppress(sqlite3.Error):  # it lacks the table
+                found.update((int(member), address) for member, address in copy.execute(query))
+    return found
+
+
+def _read(path: Path, member_id: int | None, kind: type[Origin | Successor]) -> Any:
+    try:
+        values = yaml.safe_load(path.read_text(encoding="utf-8"))
+        return kind.of(values) if member_id in (None, values["member"]) else None
+    except FileNotFoundError:
+        return None
+    except _DAMAGE as error:
+        raise NodeStartError(
+            f"{path} is damaged: {error!r}",
+            hint="delete it, if no other cluster runs at the addresses of this one's members",
+        ) from error
