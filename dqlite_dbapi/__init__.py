@@ -11,7 +11,9 @@ from dqlite_dbapi.cluster import (
     NodeInfo,
     Profile,
     RunningStatement,
+    Usage,
     Watch,
+    WriteLock,
 )
 from dqlite_dbapi.connection import Connection, connect
 from dqlite_dbapi.cursor import Cursor
@@ -149,8 +151,10 @@ __all__ = [
     "Timeout",
     "Timestamp",
     "TimestampFromTicks",
+    "Usage",
     "Warning",
     "Watch",
+    "WriteLock",
     "accelerator",
     "apilevel",
     "begin_transaction",

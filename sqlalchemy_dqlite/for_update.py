@@ -66,7 +66,8 @@ def execute_locked(
         _lock(driver, context, BEGIN_BRIEFLY if is_brief else "BEGIN IMMEDIATE")
     except Busy as error:
         if not skips or isinstance(error, BusySnapshot):
-            error.hint = "FOR UPDATE needs the write lock of the whole database"
+            needs = "FOR UPDATE needs the write lock of the whole database"
+            error.hint = "; ".join(filter(None, (needs, error.hint)))
             raise
         with driver.executor.reading_alone():
             _find_nothing(context, execute, statement, parameters)

@@ -108,6 +108,18 @@ def transfer(url: Options, member: str | None) -> None:
 
 @cluster.command()
 @url_argument
+@click.argument("session", type=click.IntRange(0))
+def terminate(url: Options, session: int) -> None:
+    """Close a client's connection, which frees its write lock.
+
+    `cluster status` and the error "database is locked" name the SESSION. Its open transaction is
+    rolled back.
+    """
+    say(members.terminate(url, session))
+
+
+@cluster.command()
+@url_argument
 @click.argument("member")
 @click.argument("value", type=click.IntRange(0), metavar="WEIGHT")
 def weight(url: Options, member: str, value: int) -> None:

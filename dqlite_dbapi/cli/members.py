@@ -47,6 +47,16 @@ def set_weight(url: Options, member: str, value: int) -> NodeInfo:
     return found
 
 
+def terminate(url: Options, session: int) -> str:
+    """Close the connection with this number, and return a sentence that says so."""
+    with Client(url) as client:
+        if not client.terminate(session):
+            raise click.ClickException(
+                f"the leader has no session {session}; it may have ended already"
+            )
+    return f"session {session} was ended"
+
+
 def find_member(client: Client, text: str) -> NodeInfo:
     """Return the member with this id or address; the error for an unknown one lists them all."""
     members = client.cluster()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ from litecli.packages.special.main import (
 )
 from rich import filesize
 
-from dqlite_dbapi import Options, snapshot
+from dqlite_dbapi import NotSupportedError, Options, snapshot
 from dqlite_dbapi.cli import members
 from dqlite_dbapi.cli.csv_import import import_csv
 from dqlite_dbapi.cli.load import csv_options, csv_wanted, encoding_option
@@ -77,22 +78,41 @@ def _databases(executor: ShellSession, _arg: str) -> list[Output]:
 
 
 def _statements(executor: ShellSession, _arg: str) -> list[Output]:
-    """List the statements that have been running for more than 0.1 s."""
+    """List the statements that run for more than 0.1 s, and who holds write locks."""
+    locks = []
     with executor.client() as client:
         rows = [
             (running.session, f"{running.seconds:.1f}", running.sql)
             for running in client.inspect().statements
         ]
-    return [(None, rows, ["session", "seconds", "statement"], "")]
+        with suppress(NotSupportedError):  # an older member
+            locks = [
+                (each.session, f"{each.seconds:.1f}", each.sql, each.database, each.address,
+                 each.state)
+                for each in client.write_locks()
+            ]  # fmt: skip
+    found: list[Output] = [(None, rows, ["session", "seconds", "statement"], "")]
+    names = ["session", "seconds", "last statement", "write lock", "client", "state"]
+    return [*found, (None, locks, names, "")] if locks else found
+
+
+def _terminate(executor: ShellSession, arg: str) -> list[Output]:
+    """Close a connection that .statements lists, which frees its write lock."""
+    return _message(members.terminate(executor.options, _session(arg, ".terminate SESSION")))
+
+
+def _session(arg: str, usage: str) -> int:
+    (session,) = split_words(arg, usage, 1)
+    if not session.isdecimal():
+        raise click.ClickException(f"{session!r} is not a session; .statements lists them")
+    return int(session)
 
 
 def _cancel(executor: ShellSession, arg: str) -> list[Output]:
     """Cancel a statement that .statements lists."""
-    (session,) = split_words(arg, ".cancel SESSION", 1)
-    if not session.isdecimal():
-        raise click.ClickException(f"{session!r} is not a session; .statements lists them")
+    session = _session(arg, ".cancel SESSION")
     with executor.client() as client:
-        client.cancel(int(session))
+        client.cancel(session)
     return _message(f"cancelling the statement of session {session}")
 
 
@@ -233,6 +253,7 @@ _COMMANDS: dict[str, _Command] = {
     "\\l": _databases,
     ".statements": _statements,
     ".cancel session": _cancel,
+    ".terminate session": _terminate,
     ".leader": _leader,
     ".health": _health,
     ".describe member": _describe,

@@ -17,7 +17,7 @@ import click
 from dqlite_dbapi import Change, Client, Health, MemberHealth, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, width
-from dqlite_dbapi.core.escaping import printable
+from dqlite_dbapi.core.escaping import printable, shortened
 from dqlite_dbapi.protocol.health import changes
 
 HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3
@@ -42,7 +42,7 @@ def state_of(health: Health) -> int:
 
 
 def as_json(health: Health) -> dict[str, Any]:
-    """Return the object that `--json` prints: times in ms, None for unknown values."""
+    """Return the object that `--json` prints; None stands for unknown values."""
     return {
         "state": STATES[state_of(health)],
         "leader": health.leader,
@@ -54,6 +54,8 @@ def as_json(health: Health) -> dict[str, Any]:
         "differing_settings": list(health.differing_settings),
         "archive_stopped": health.is_archive_stopped,
         "warnings": list(health.warnings),
+        "write_locks": [lock._asdict() for lock in health.write_locks],
+        "usage": health.usage and health.usage._asdict(),
         "members": [
             {
                 "id": member.id,
@@ -114,7 +116,25 @@ def table_lines(health: Health) -> list[str]:
     reached = f": {health.voters_reachable} of {health.voters} voters, {health.quorum} needed"
     reached += f", survives the loss of {health.survives}"
     lines.append(click.style(STATES[state] + reached * health.is_known, fg=_COLOURS[state]))
-    return lines + [f"- {printable(warning)}" for warning in health.warnings]
+    lines += [f"- {printable(warning)}" for warning in health.warnings]
+    return lines + _lock_lines(health)
+
+
+def _lock_lines(health: Health) -> list[str]:
+    """Return a table of the connections that hold write locks; no lines without any."""
+    if not health.write_locks:
+        return []
+    names = ["write lock", "held for", "by", "session", "state", "waiting", "last statement"]
+    rows = [
+        [
+            *(lock.database, f"{lock.seconds:.1f} s", lock.address, lock.session, lock.state),
+            *(lock.waiting, shortened(lock.sql)),
+        ]
+        for lock in health.write_locks
+    ]
+    table = io.StringIO()
+    WRITERS["table"](names, rows, table)
+    return table.getvalue().splitlines()
 
 
 class StatusDisplay:

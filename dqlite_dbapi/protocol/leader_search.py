@@ -15,7 +15,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from dqlite_dbapi.errors import ConnectionLost, Error, Interrupted, NoLeader, NotLeader, Timeout
+from dqlite_dbapi.errors import (
+    TOO_MANY_CONNECTIONS,
+    TOO_MANY_DATABASES,
+    ConnectionLost,
+    Error,
+    Interrupted,
+    NoLeader,
+    NotLeader,
+    Timeout,
+)
 from dqlite_dbapi.protocol.backoff import delays
 from dqlite_dbapi.protocol.effects import Flow, Limit, Open, Race, Sleep, Watch
 from dqlite_dbapi.protocol.health import are_strangers
@@ -36,6 +45,8 @@ LOYALTY = 2.0
 LAST_CHANCE = 0.3
 WIDTH = 16
 _MAX_HOPS = 3
+#: Only the leader refuses with these, so the search ends with them.
+_NO_ROOM = (TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES)
 #: Seconds for a member to say who leads, while another one is silent.
 _GLANCE = 0.3
 
@@ -91,7 +102,7 @@ class LeaderSearch:
             patience = min(FIRST_ATTEMPT, self._remaining(deadline))
             session = yield from self._attempt(first, patience, follow=frozenset())
         except Error as error:
-            if isinstance(error, Interrupted):
+            if isinstance(error, Interrupted) or error.code in _NO_ROOM:
                 raise
             self._race_began = self._clock()
             self._view.forget(first, is_slow=isinstance(error, Timeout))
@@ -117,6 +128,8 @@ class LeaderSearch:
             outcome = yield Race(pursuits, WIDTH)
             if isinstance(outcome.value, Session):
                 return outcome.value
+            if isinstance(outcome.value, Error):
+                raise outcome.value from None
             if outcome.value is None:
                 raise self._failure(dict(zip(candidates, outcome.errors, strict=True))) from None
 
@@ -141,10 +154,11 @@ class LeaderSearch:
 
     def _pursue(
         self, address: str, deadline: float, racing: frozenset[str]
-    ) -> Flow[Session | tuple[str, ...]]:
+    ) -> Flow[Session | Error | tuple[str, ...]]:
         """Ask `address` until it, or the member that it names, leads.
 
-        Returns the listed members instead if not all of them are `racing` yet.
+        Returns the listed members instead if not all of them are `racing` yet, and the error of a
+        leader that has no room.
         """
         pauses = delays(0.05, 0.1, self._random)
         reason: Error | None = None
@@ -153,6 +167,8 @@ class LeaderSearch:
             try:
                 return (yield from self._attempt(address, patience, follow=racing))
             except Error as error:
+                if error.code in _NO_ROOM:
+                    return error
                 # The last attempt may have had no time: then the one before it tells more.
                 had_time = patience == RACED_ATTEMPT or not isinstance(error, Timeout)
                 reason = error if reason is None or had_time else reason

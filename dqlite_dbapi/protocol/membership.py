@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from dqlite_dbapi.errors import (
     COPY_TOO_OLD,
+    READ_FOR_LEADER,
     Busy,
     Error,
     InternalError,
@@ -99,11 +100,25 @@ class Inspection(NamedTuple):
     statements: list[RunningStatement]
 
 
+class Usage(NamedTuple):
+    """How many connections use a database at a member, how many databases it has, and the limits.
+
+    The limits follow from the file descriptors that its process may have.
+    """
+
+    connections: int
+    max_connections: int
+    databases: int
+    max_databases: int
+
+
 _INSPECT = "SELECT dqlite_id(), dqlite_age(), dqlite_index(), dqlite_statements()"
 _APPLIED = "SELECT dqlite_index(), dqlite_size(?)"
 _DATABASES = "SELECT dqlite_databases()"
 _SIZE = "SELECT dqlite_size(?)"
 _SIZES = "SELECT value, dqlite_size(value) FROM json_each(?)"
+_NEXT_SIZES = "SELECT dqlite_sizes(?)"
+_USAGE = "SELECT dqlite_usage()"
 _CANCEL = "SELECT dqlite_cancel(?)"
 _DISCONNECT = "SELECT dqlite_disconnect(?)"
 _ARCHIVE = "SELECT dqlite_archive()"
@@ -116,8 +131,8 @@ DONE = ""
 HOLD = "hold"
 MARK = "base/mark"  #: the one file that is replaced as a whole, and so has to be read as a whole
 _FETCHING = 0.005  #: seconds until the member asks again for what its disk has yet to read
-#: Databases whose sizes are asked for at a time. Each keeps a member busy for 0.06 ms, or 0.3 ms if
-#: its processors have other work; what takes 25 ms is refused.
+#: Databases whose sizes an older member is asked for at a time. Each keeps it busy for 0.3 ms or
+#: more; what takes 25 ms is refused.
 _AT_A_TIME = 10
 #: Maximum ages in ms: any, also an unknown one; any that the member knows.
 _ANY_AGE, _KNOWN_AGE = 2**64 - 1, 2**62
@@ -148,15 +163,30 @@ def profile(session: Session) -> Flow[Any]:
     return rows[0][0] if rows and rows[0] else None
 
 
-def names(session: Session) -> Flow[list[str]]:
-    """Names of the databases that the member has; `NotSupportedError` like `inspect`."""
-    ((listed,),) = yield from _read(session, _DATABASES)
-    return sorted(set(json.loads(listed)) - {MEMBERS_DATABASE, FREE_PLACE})
+def usage(session: Session) -> Flow[Usage | None]:
+    """`Usage` of the asked member; None if it cannot tell, as older versions."""
+    try:
+        return Usage(*json.loads((yield from read_recent(session, _USAGE))))
+    except Error:
+        return None
 
 
 def databases(session: Session) -> Flow[dict[str, int]]:
     """Size in bytes of each database that the member has; `NotSupportedError` like `inspect`."""
-    known = yield from names(session)
+    sizes: dict[str, int] = {}
+    last = 0
+    try:
+        while some := json.loads((yield from read_recent(session, _NEXT_SIZES, last))):
+            sizes.update((name, size) for _, size, name in some)
+            last = some[-1][0]
+    except NotSupportedError:
+        sizes = yield from _older_databases(session)
+    return {name: sizes[name] for name in sorted(sizes.keys() - {MEMBERS_DATABASE, FREE_PLACE})}
+
+
+def _older_databases(session: Session) -> Flow[dict[str, int]]:
+    ((listed,),) = yield from _read(session, _DATABASES)
+    known = json.loads(listed)
     sizes: dict[str, int] = {}
     for start in range(0, len(known), _AT_A_TIME):
         some = json.dumps(known[start : start + _AT_A_TIME])
@@ -272,6 +302,18 @@ def _read(
         reason = "this call needs a member that runs with dqlite_node"
         raise NotSupportedError(reason, address=session.address) from None
     return part.rows
+
+
+def read_recent(session: Session, sql: str, *values: str | int) -> Flow[Any]:
+    """Return the one value of a function that older members lack; `NotSupportedError` there."""
+    try:
+        ((value,),) = yield from _read(session, sql, *values)
+    except Error as error:
+        if error.code != READ_FOR_LEADER or not error.message.startswith("no such function"):
+            raise
+        reason = "this call needs a newer version of dqlite-python at the member"
+        raise NotSupportedError(reason, address=session.address) from None
+    return value
 
 
 def weight(session: Session, value: int) -> Flow[None]:

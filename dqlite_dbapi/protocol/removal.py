@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from dqlite_dbapi.errors import READ_FOR_LEADER, Busy, Error, NotSupportedError, OperationalError
+from dqlite_dbapi.errors import (
+    READ_FOR_LEADER,
+    TOO_MANY_DATABASES,
+    Busy,
+    Error,
+    NotSupportedError,
+    OperationalError,
+)
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.session import Session
@@ -32,7 +39,12 @@ def lock(session: Session, database: str, patience: float, *, force: bool) -> Fl
     if force and is_ours:
         yield from _disconnect(session, database)
     opening = encode(Request.OPEN, database, max(1, min(int(patience * 1000), 2**31 - 1)), "")
-    yield from session.call(opening, int(Response.DB))
+    try:
+        yield from session.call(opening, int(Response.DB))
+    except OperationalError as error:
+        if error.code != TOO_MANY_DATABASES:  # which only a new name gets
+            raise
+        return False
     if is_ours:
         ((session.description,),) = (yield from session.query(_DESCRIBE)).rows
         if _REMOVES not in session.description:

@@ -19,7 +19,7 @@ from dqlite_dbapi.sql.statement import (
     bind,
     classify,
 )
-from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens, tokens
+from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens, tokens, without_values
 
 __all__ = [
     "BEGIN_BRIEFLY",
@@ -41,4 +41,5 @@ __all__ = [
     "single_tokens",
     "split",
     "tokens",
+    "without_values",
 ]

@@ -66,6 +66,20 @@ def single_tokens(sql: str) -> list[Token]:
     return list(tokens(sql, 0, re.compile(_SINGLE, re.VERBOSE | re.DOTALL)))
 
 
+def without_values(sql: str) -> str:
+    """Return `sql` on one line, without comments, and with `?` for each number, string and BLOB.
+
+    SQLite also takes "text" for a string, so that is left out after `=` and VALUES.
+    """
+    parts, end, last, has_values = [], 0, "", False
+    for token in single_tokens(sql):
+        may_be_string = token.text[0] == '"' and (has_values or last == "=")
+        is_value = may_be_string or token.kind in ("string", "blob", "number")
+        parts.append(" " * (token.start > end) + ("?" if is_value else token.text))
+        end, last, has_values = token.end, token.text, has_values or token.upper == "VALUES"
+    return "".join(parts).strip()
+
+
 def tokens(sql: str, start: int = 0, pattern: re.Pattern[str] | None = None) -> Iterator[Token]:
     """Yield the tokens of `sql` from `start` on, without white space and comments."""
     depth = 0

@@ -20,11 +20,16 @@ enum {
 	PAGE = 4096,        /* libdqlite's databases have no other */
 	TABLE_LEAF = 0x0d,  /* a type of pages */
 	WORTH_RETURNING = 2048, /* pages that were freed, from which on the system gets their memory back */
+	BUCKETS = 16384,
 	MOST_AT_ONCE = 200  /* databases that are freed in one tick, 0.1 ms each */
 };
 
 struct database {
-	struct database *next;
+	struct database *before, *next; /* in the list of all */
+	struct database *next_in_bucket;
+	struct database *next_unsettled;
+	long long number; /* higher than those before it */
+	bool is_unsettled;
 	struct db *db;    /* libdqlite's record; it may be freed if `pages` is 0 */
 	uint32_t pages;   /* 0 with a tombstone */
 	uint32_t freed;   /* pages that it had before its tombstone */
@@ -35,55 +40,142 @@ struct database {
 };
 
 static struct registry *registry;
-static struct database *all; /* in the order in which this member met them */
+static struct database *all, *last; /* in the order in which this member met them */
+static struct database *buckets[BUCKETS];
+static struct database *unsettled; /* those that do not exist, or were replaced: free_databases() looks at no others */
+static long held, existing;
+static long long last_number;
 static int (*restore)(struct raft_fsm *fsm, struct raft_buffer *content);
 
-/* Return where the list has a name, or its end. */
+/* Return where a name's bucket has it, or the bucket's end. */
 static struct database **find(const char *name)
 {
-	struct database **place = &all;
+	uint32_t hash = 2166136261U; /* FNV-1a */
+	for (const char *c = name; *c != '\0'; c++) {
+		hash = (hash ^ (unsigned char)*c) * 16777619U;
+	}
+	struct database **place = &buckets[hash % BUCKETS];
 	while (*place != NULL && strcmp((*place)->name, name) != 0) {
-		place = &(*place)->next;
+		place = &(*place)->next_in_bucket;
 	}
 	return place;
 }
 
+static void unsettle(struct database *d)
+{
+	if (!d->is_unsettled) {
+		d->is_unsettled = true;
+		d->next_unsettled = unsettled;
+		unsettled = d;
+	}
+}
+
+static void set_exists(struct database *d, bool exists)
+{
+	existing += exists - d->exists;
+	d->exists = exists;
+	if (!exists) {
+		unsettle(d);
+	}
+}
+
+static struct database *add(const char *name)
+{
+	struct database *d = calloc(1, sizeof *d + strlen(name) + 1);
+	if (d != NULL) {
+		strcpy(d->name, name);
+		d->pages = 1;
+		d->number = ++last_number;
+		d->before = last;
+		*(last != NULL ? &last->next : &all) = d;
+		*find(name) = last = d;
+		held++;
+		unsettle(d);
+	}
+	return d;
+}
+
+/* The caller takes it off the list of the unsettled ones. */
+static void forget(struct database *d)
+{
+	*(d->before != NULL ? &d->before->next : &all) = d->next;
+	*(d->next != NULL ? &d->next->before : &last) = d->before;
+	*find(d->name) = d->next_in_bucket;
+	held--;
+	existing -= d->exists;
+	free(d);
+}
+
+/* libdqlite would compare the name with all others, for each transaction. */
 int __wrap_registry__get_or_create(struct registry *r, const char *name, struct db **db)
 {
-	struct database **place = find(name);
+	struct database *d = *find(name);
 	registry = r;
-	int rc = registry__get_or_create(r, name, db);
-	if (rc == 0 && *place == NULL && (*place = calloc(1, sizeof **place + strlen(name) + 1)) != NULL) {
-		strcpy((*place)->name, name);
-		(*place)->pages = 1;
+	if (d != NULL && d->pages != 0) {
+		*db = d->db;
+		return 0;
 	}
-	if (rc == 0 && *place != NULL) {
-		(*place)->db = *db;
+	int rc = registry__get_or_create(r, name, db);
+	if (rc == 0 && d == NULL && (d = add(name)) == NULL) {
+		return RAFT_NOMEM;
+	}
+	if (rc == 0) {
+		d->db = *db;
 	}
 	return rc;
 }
 
-bool database_exists(const char *name)
+struct db *find_database(const char *name)
 {
 	struct database *d = *find(name);
-	return d != NULL && d->exists;
+	return d == NULL ? NULL : d->pages == 0 ? registry__get(registry, name) : d->db;
 }
 
-void each_database(void (*visit)(const char *name, void *arg), void *arg)
+sqlite3_int64 database_size(const char *name)
+{
+	struct database *d = *find(name);
+	return d != NULL && d->exists ? (sqlite3_int64)d->pages * PAGE : 0;
+}
+
+static bool is_in_use(const struct database *d)
+{
+	return d->exists || (d->pages != 0 && d->db->leaders > 0);
+}
+
+bool is_database_in_use(const char *name)
+{
+	struct database *d = *find(name);
+	return d != NULL && is_in_use(d);
+}
+
+long used_databases(void)
+{
+	long count = existing - is_database_in_use(MEMBERS_DATABASE);
+	for (struct database *d = unsettled; d != NULL; d = d->next_unsettled) {
+		count += !d->exists && is_in_use(d);
+	}
+	return count;
+}
+
+long held_databases(void)
+{
+	return held;
+}
+
+void each_database(long long after, bool (*visit)(const char *name, long long number, void *arg), void *arg)
 {
 	for (struct database *d = all; d != NULL; d = d->next) {
-		if (d->exists) {
-			visit(d->name, arg);
+		if (d->exists && d->number > after && visit(d->name, d->number, arg)) {
+			return;
 		}
 	}
 }
 
 void forget_databases(void)
 {
+	unsettled = NULL;
 	while (all != NULL) {
-		struct database *d = all;
-		all = d->next;
-		free(d);
+		forget(all);
 	}
 }
 
@@ -126,6 +218,7 @@ static bool end_if(struct connection *c, void *name)
 static void note_replaced(struct database *d)
 {
 	d->is_replaced = true;
+	unsettle(d);
 	forget_copy(d->name);
 }
 
@@ -138,7 +231,7 @@ static void note_first_page(struct database *d, const void *first)
 		each_connection(end_if, d->name);
 	}
 	d->pages = number_at(first, PAGES);
-	d->exists = has_content(first);
+	set_exists(d, has_content(first));
 }
 
 void note_transaction(sqlite3 *db, const struct vfsTransaction *transaction)
@@ -202,7 +295,7 @@ static void discard(struct database *d, struct db *db, bool is_obsolete)
 		if (!is_needed && apply_pages(connection, &tombstone) == SQLITE_OK) {
 			d->freed += d->pages;
 			d->pages = 0;
-			d->exists = false;
+			set_exists(d, false);
 		}
 	}
 	sqlite3_close(connection);
@@ -262,7 +355,7 @@ static void close_clients(void)
 /* Free a database that does not exist, unless it is in use; return whether it is gone. */
 static bool free_unused(struct database *d)
 {
-	struct db *db = d->pages == 0 ? registry__get(registry, d->name) : d->db;
+	struct db *db = find_database(d->name);
 	if (db != NULL && (db->leaders > 0 || is_copy_held(d->name))) {
 		return false;
 	}
@@ -278,16 +371,19 @@ void free_databases(void)
 	unsigned long long freed = 0;
 	int count = 0;
 	close_clients();
-	for (struct database **place = &all, *d; count < MOST_AT_ONCE && (d = *place) != NULL;) {
+	for (struct database **place = &unsettled, *d; count < MOST_AT_ONCE && (d = *place) != NULL;) {
 		d->is_replaced = d->is_replaced && !stop_measuring(d->name);
-		if (d->exists || !free_unused(d)) {
-			place = &d->next;
+		if (d->exists ? d->is_replaced : !free_unused(d)) {
+			place = &d->next_unsettled;
 			continue;
 		}
-		count++;
-		freed += d->freed;
-		*place = d->next;
-		free(d);
+		*place = d->next_unsettled;
+		d->is_unsettled = false;
+		if (!d->exists) {
+			count++;
+			freed += d->freed;
+			forget(d);
+		}
 	}
 	if (freed >= WORTH_RETURNING) {
 		malloc_trim(0);

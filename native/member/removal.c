@@ -10,8 +10,6 @@
 #include <pthread.h>
 #include <stdio.h>
 
-static const char MEMBERS_DATABASE[] = "dqlite-members";
-
 /* The address of a member that runs a release which cannot remove databases; empty if the leader knows none.
  *
  * Such a member keeps a connection for READ requests, with the schema. It would take the tables of a new database for those of

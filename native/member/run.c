@@ -43,7 +43,7 @@ static void begin(struct connection *c, sqlite3_stmt *statement)
 /* Keep SQLite's error, roll back, and return `rc`. */
 static int roll_back(struct connection *c, int rc)
 {
-	refuse(c, sqlite3_extended_errcode(c->db), "%s", sqlite3_errmsg(c->db));
+	refuse(c, sqlite3_extended_errcode(c->db), "%s", __wrap_sqlite3_errmsg(c->db));
 	sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
 	c->many.changed = 0;
 	return rc;

@@ -67,6 +67,7 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 		struct leader *writer = c->leader->db->writer;
 		c->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && has_nothing_to_write(c, statement);
 		is_read |= c->is_out_of_turn;
+		note_statement(c, statement, is_read);
 	}
 	return is_read;
 }
@@ -94,6 +95,7 @@ int __wrap_raft_timer_stop(struct raft *r, struct raft_timer *timer)
 {
 	for (struct connection **place = &first; *place != NULL; place = &(*place)->wait.next) {
 		if ((*place)->wait.timer == timer) {
+			note_turn(*place);
 			*place = (*place)->wait.next;
 			break;
 		}

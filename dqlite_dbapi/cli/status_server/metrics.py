@@ -43,6 +43,7 @@ class HealthGauges(Collector):
             yield from _members(self.health)
             yield from _settings(self.health)
             yield from self._archive(self.health)
+            yield from _clients(self.health)
             quorum = "1 when a member leads and a majority of the voters takes part."
             serves = self.health.has_quorum and self.health.leader is not None
             yield GaugeMetricFamily("dqlite_quorum_ok", quorum, value=float(serves))
@@ -93,6 +94,23 @@ def _members(health: Health) -> Iterator[Metric]:
     for role in _ROLES:
         nodes.add_metric([role], roles[role])
     yield nodes
+
+
+def _clients(health: Health) -> Iterator[Metric]:
+    text = "For how long a client has held the write lock of a database, from 0.1 s on."
+    labels = ["database", "client", "statement"]
+    locks = GaugeMetricFamily("dqlite_write_lock_seconds", text, labels=labels)
+    for lock in health.write_locks:
+        locks.add_metric([lock.database, lock.address, lock.sql], lock.seconds)
+    yield locks
+    if usage := health.usage:
+        for name, text, value in (
+            ("dqlite_connections", "Connections of clients to the leader.", usage.connections),
+            ("dqlite_connections_max", "Connections that the leader takes.", usage.max_connections),
+            ("dqlite_databases", "Databases of the cluster.", usage.databases),
+            ("dqlite_databases_max", "Databases that the leader takes.", usage.max_databases),
+        ):
+            yield GaugeMetricFamily(name, text, value=value)
 
 
 def _directory(path: Path) -> Iterator[Metric]:

@@ -47,7 +47,7 @@ _FRAME = """<!doctype html>
 def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
     """Return the page as HTML. `name`: of the cluster.
 
-    `token`: proves to `/cancel` that a form comes from this page; "" if it shows no such forms.
+    `token`: proves that a form comes from this page; "" if it shows no such forms.
     """
     name = escape(name)
     if view.health is None:
@@ -57,6 +57,7 @@ def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
         _verdict(view.health, view.samples[-1].at, name),
         _warnings(view.health),
         _members(view),
+        _write_locks(view.health, token),
         _statements(view, token),
         _databases(view),
         _latency(view.samples),
@@ -150,7 +151,7 @@ def _statements(view: HistoryView, token: str) -> str:
     running = [each for member in view.inspections.values() for each in member.statements]
     rows = "".join(
         f"<tr>{_number(f'{statement.seconds:.1f} s')}<td><code>{escape(statement.sql)}</code></td>"
-        f"{_cancel_form(statement.session, token) if token else ''}</tr>"
+        f"{_end_form('/cancel', statement.session, token)}</tr>"
         for statement in sorted(running, key=lambda each: -each.seconds)
     )
     return rows and (
@@ -159,9 +160,24 @@ def _statements(view: HistoryView, token: str) -> str:
     )
 
 
-def _cancel_form(session: int, token: str) -> str:
-    return (
-        '<td class="number"><form method="post" action="/cancel">'
+def _write_locks(health: Health, token: str) -> str:
+    """List who holds write locks for more than a moment, the oldest first."""
+    rows = "".join(
+        f"<tr>{_number(f'{lock.seconds:.1f} s')}<td>{escape(lock.database)}: {escape(lock.address)}"
+        f' <span class="quiet">session {lock.session}, {lock.state}, {lock.waiting} waiting</span>'
+        f"<br><code>{escape(lock.sql)}</code></td>"
+        f"{_end_form('/terminate', lock.session, token)}</tr>"
+        for lock in health.write_locks
+    )
+    return rows and (
+        '<section class="statements"><h2>Write locks</h2>'
+        f"<table><tbody>{rows}</tbody></table></section>"
+    )
+
+
+def _end_form(path: str, session: int, token: str) -> str:
+    return token and (
+        f'<td class="number"><form method="post" action="{path}">'
         f'<input type="hidden" name="token" value="{token}">'
         f'<button name="session" value="{session}">End</button></form></td>'
     )

@@ -56,7 +56,7 @@ from dqlite_dbapi.cli.status_server.httpd import HttpServer
 @click.option(
     *("--allow-cancel", "cancels"),
     is_flag=True,
-    help="Allow everyone who can open the page to cancel running statements.",
+    help="Allow everyone who can open the page to end statements and holders of write locks.",
 )
 def serve_status(
     url: Options,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from http import HTTPStatus
 from importlib.resources import files
@@ -40,7 +40,7 @@ class StatusService:
     ) -> None:
         """Set up the thread, without starting it. `name`: of the cluster, for the page.
 
-        `cancels`: whether the page can end statements.
+        `cancels`: whether the page can end statements, and the holders of write locks.
 
         `interval`: seconds between checks. `timeout`: seconds for each. `size`: checks to keep.
         `database`: each check also reads from it. `directory`: data directory of a member on this
@@ -77,17 +77,25 @@ class StatusService:
 
     def forms(self) -> Forms:
         """Return the paths of all forms and their functions."""
-        return {"/cancel": self.cancel} if self._token else {}
+        return {"/cancel": self.cancel, "/terminate": self.terminate} if self._token else {}
 
     def cancel(self, form: Mapping[str, str]) -> HttpResponse:
-        """End a statement. Another site cannot send the form, since it does not know the token."""
+        """End a statement."""
+        return self._end(self._client.cancel, form)
+
+    def terminate(self, form: Mapping[str, str]) -> HttpResponse:
+        """Close the connection that holds a write lock."""
+        return self._end(self._client.terminate, form)
+
+    def _end(self, end: Callable[[int], object], form: Mapping[str, str]) -> HttpResponse:
+        """Another site cannot send the form, since it does not know the token."""
         session = form.get("session", "")
         if not secrets.compare_digest(form.get("token", ""), self._token):
             return HttpResponse(b"open the page again\n", status=HTTPStatus.FORBIDDEN)
         if not session.isdecimal():
             return HttpResponse(b"no such statement\n", status=HTTPStatus.BAD_REQUEST)
         try:
-            self._client.cancel(int(session))
+            end(int(session))
         except Error as error:
             return HttpResponse(f"{error.details}\n".encode(), status=HTTPStatus.BAD_GATEWAY)
         return HttpResponse(b"", status=HTTPStatus.SEE_OTHER, location="/")

@@ -14,10 +14,10 @@ from __future__ import annotations
 import errno
 import logging
 import resource
+import secrets
 import socket
 import ssl
 import time
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -26,6 +26,7 @@ from dqlite_dbapi import InterfaceError
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.network.liveness import tune
 from dqlite_dbapi.options import PEER_TIMEOUT, split_address
+from dqlite_dbapi.wire.constants import Request
 from dqlite_node.addresses import Dialer
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.loop import IN, OUT, EventLoop
@@ -42,7 +43,9 @@ INNER_TIMEOUT = 1.0  #: seconds to connect to libdqlite
 QUIET = 60.0  #: seconds in which the same line is logged once
 MAX_LINES = 1000  #: lines that are remembered for that
 DESCRIPTORS = 3  #: descriptors of this process for one connection
-SPARE_DESCRIPTORS = 128
+#: Handshakes may take this part of the descriptors, and none of the last ones. The connections
+#: behind the gate are limited by native/member/peers.c.
+HANDSHAKE_PART, LAST_DESCRIPTORS = 32, 8
 NOT_AUTHORISED = 23  #: SQLITE_AUTH; clients do not retry after it
 
 _log = get_logger("dqlite_node")
@@ -177,12 +180,10 @@ class Gate:
         self._loop = EventLoop(f"dqlite_node gate {address}")
         self._server: socket.socket | None = None
         self._inner_address = ""
+        self._is_paused = False  # whether it accepts nothing until the next tick
         self._handshakes: dict[Handshake, str] = {}
         self._relays: dict[Relay, str] = {}
-        self._client_count: Counter[str] = Counter()
-        self._max_connections = (
-            resource.getrlimit(resource.RLIMIT_NOFILE)[0] - SPARE_DESCRIPTORS
-        ) // (DESCRIPTORS)
+        self._descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         #: The function with which libdqlite connects to peers.
         self.dial = TLSDialer(keyring, connect_timeout, check_peer, self._adopt, peer_timeout)
         self._entrance.each_tick(self._tick_entrance)
@@ -249,6 +250,9 @@ class Gate:
     def _tick_entrance(self, now: float) -> None:
         for handshake in tuple(self._handshakes):
             handshake.tick(now)
+        if self._is_paused and (server := self._server) is not None:
+            self._entrance.change(server.fileno(), IN)
+        self._is_paused = False
         self._keyring.refresh()
         self._keyring.warn_of_expiry()
 
@@ -271,12 +275,14 @@ class Gate:
                 # Without free descriptors the next `accept` fails as well: try again later.
                 if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
                     self._peer_log.log("any", f"cannot accept connections: {error.strerror}")
+                    self._entrance.change(server.fileno(), 0)
+                    self._is_paused = True
                     return
                 continue
             self._begin_handshake(accepted, host)
 
     def _begin_handshake(self, accepted: socket.socket, host: str) -> None:
-        if not self._has_room(host):
+        if not self._has_room(accepted, host):
             self._peer_log.log(host, "too many connections at the same time")
             accepted.close()
             return
@@ -294,12 +300,14 @@ class Gate:
         handshake = Handshake(self._entrance, peer, deadline, self._accept_peer, self._refuse_peer)
         self._handshakes[handshake] = host
 
-    def _has_room(self, host: str) -> bool:
+    def _has_room(self, accepted: socket.socket, host: str) -> bool:
         """Whether a new connection may come in, if need be for the oldest that has not finished.
 
         A good client finishes within a round trip or two, however many others stop in the middle.
         """
-        is_full = len(self._handshakes) + len(self._relays) >= self._max_connections
+        most = max(self._descriptors // HANDSHAKE_PART, HANDSHAKES)
+        is_last = accepted.fileno() >= self._descriptors - LAST_DESCRIPTORS
+        is_full = is_last or len(self._handshakes) >= most
         rivals = [each for each, other in self._handshakes.items() if is_full or other == host]
         if not is_full and len(rivals) < HANDSHAKES:
             return True
@@ -325,25 +333,37 @@ class Gate:
         files = self._keyring.files
         certificate = Certificate.from_peer(peer.getpeercert(), files.default_role)
         is_client = MEMBER not in certificate.roles
-        if is_client and self._client_count[host] >= files.connections:
-            self._peer_log.log(host, f"refused: it already has {files.connections} connections")
-            peer.close()
-            return
-        inner = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        inner.settimeout(INNER_TIMEOUT)
         try:
-            inner.connect(self._inner_address)
+            inner = self._connect_inner(peer, certificate, files.connections if is_client else 0)
         except OSError as error:
             level = logging.WARNING if self._server else logging.DEBUG
-            self._peer_log.log(host, f"libdqlite does not answer: {error}", level)
-            inner.close()
+            self._peer_log.log(host, f"cannot be connected to libdqlite: {error}", level)
             peer.close()
             return
         requests = RequestFilter(certificate.allowed, partial(self._refusal, certificate))
         check = partial(self._check, requests, certificate, host)
         relay = Relay(self._loop, peer, inner, check, self._forget, self._peer_timeout)
         self._relays[relay] = host if is_client else ""
-        self._client_count[host] += is_client
+
+    def _connect_inner(
+        self, peer: ssl.SSLSocket, certificate: Certificate, most: int
+    ) -> socket.socket:
+        """Connect to libdqlite; `most`: connections that the peer's host may have, 0 for any.
+
+        The name of the socket tells native/member/peers.c who the peer is.
+        """
+        host, port, *_ = peer.getpeername()
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        role = "o" if Request.REMOVE in certificate.allowed else "c"  # operator, or client
+        inner = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            inner.settimeout(INNER_TIMEOUT)
+            inner.bind(f"\0{secrets.token_hex(8)} {role} {min(most, 2**31 - 1)} {address}")
+            inner.connect(self._inner_address)
+        except BaseException:
+            inner.close()
+            raise
+        return inner
 
     def _refusal(self, certificate: Certificate, node_id: int, address: str) -> str | None:
         """Return why a peer may not connect as this member, or None if it may."""
@@ -374,10 +394,6 @@ class Gate:
 
     def _forget(self, relay: Relay, error: BaseException | None) -> None:
         host = self._relays.pop(relay, "")
-        if host:
-            self._client_count[host] -= 1
-            if not self._client_count[host]:
-                del self._client_count[host]
         if isinstance(error, ssl.SSLError):
             self._peer_log.log(host or "member", f"connection lost: {error}")
 

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 
 from dqlite_dbapi.core.escaping import get_logger
+from dqlite_node.data.damage import LIMITS_HINT
 from dqlite_node.data.exchange import finish_exchange
 from dqlite_node.errors import NodeStartError
 from dqlite_node.process.base_keeper import BaseKeeper
@@ -61,7 +62,7 @@ class Server:
                     if self.exits_on_failure:
                         # libdqlite keeps the port, so the parent has to start a new process.
                         _log.error("%s", error)
-                        os._exit(os.EX_IOERR)
+                        os._exit(os.EX_OSERR if error.hint == LIMITS_HINT else os.EX_IOERR)
                     raise
 
     def close(self) -> None:

@@ -134,6 +134,7 @@ static void drop_slow_reader(struct connection *c)
 
 void statement_rests(struct connection *c, bool waits)
 {
+	note_answer(c);
 	atomic_store(&c->waits, waits);
 	drop_slow_reader(c);
 	if (c->shown[0] != '\0') {

@@ -114,7 +114,8 @@ static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int
 {
 	if (!(flags & SQLITE_OPEN_MAIN_DB)) {
 		sqlite3_vfs *system = vfs->pAppData;
-		return system->xOpen(system, name, file, flags, given);
+		file->pMethods = NULL;
+		return has_descriptors_left() ? system->xOpen(system, name, file, flags, given) : MEMBER_TOO_MANY_FILES;
 	}
 	file->pMethods = &methods;
 	((struct file *)file)->copy = opening;
@@ -332,21 +333,6 @@ void drop_copy(struct copy *copy)
 	*place = copy->next;
 	end_look(copy);
 	forget(copy);
-}
-
-sqlite3_int64 database_size(const char *name)
-{
-	struct vfsSnapshot snapshot;
-	sqlite3_int64 size = 0;
-	sqlite3 *engine = NULL;
-	if (is_database_name(name) &&
-	    __wrap_sqlite3_open_v2(name, &engine, SQLITE_OPEN_READWRITE, engine_vfs()) == SQLITE_OK &&
-	    __wrap_VfsAcquireSnapshot(engine, &snapshot) == SQLITE_OK) {
-		size = (sqlite3_int64)(snapshot.count * snapshot.size);
-		VfsReleaseSnapshot(engine, &snapshot);
-	}
-	sqlite3_close(engine);
-	return size;
 }
 
 void end_look(struct copy *copy)

@@ -19,7 +19,8 @@ static int (*engine_close)(sqlite3_file *);
 static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int flags, int *given)
 {
 	if (name == NULL) { /* a temporary file, on the disk */
-		return engine_open(vfs, name, file, flags, given);
+		file->pMethods = NULL;
+		return has_descriptors_left() ? engine_open(vfs, name, file, flags, given) : MEMBER_TOO_MANY_FILES;
 	}
 	pthread_mutex_lock(&list);
 	int rc = engine_open(vfs, name, file, flags, given);

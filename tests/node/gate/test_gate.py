@@ -317,28 +317,6 @@ def test_certificates_without_roles(make_gate, dial, certificates, role, passes,
         assert rest(peer)[4] == FAILURE
 
 
-def test_connections_of_one_address_are_counted(make_gate, dial, certificates):
-    make_gate(certificates.member(connections=2))
-    peers = [dial(), dial()]
-    for peer in peers:
-        peer.sendall(LEADER)
-        assert read(peer, len(LEADER)) == LEADER
-    assert rest(dial()) == b""
-    member = dial("member")
-    member.sendall(LEADER)
-    assert read(member, len(LEADER)) == LEADER
-    peers[0].close()
-    deadline = time.monotonic() + 5
-    while True:
-        again = dial()
-        try:
-            again.sendall(LEADER)
-            if read(again, len(LEADER)) == LEADER:
-                break
-        except OSError:
-            assert time.monotonic() < deadline
-
-
 def test_the_end_of_the_engine_is_passed_on(make_gate, dial, echo):
     make_gate()
     peer = dial()

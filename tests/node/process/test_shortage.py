@@ -4,27 +4,21 @@ from __future__ import annotations
 
 import os
 import signal
-import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from dqlite_dbapi import Error, connect
+from dqlite_dbapi import OperationalError, connect
 from dqlite_node import NodeCrashed
-from dqlite_node.cluster.catch_up import LONGEST_LAG
 
 
-def test_clients_take_all_descriptors(make_node, eventually):
-    """The member cannot connect to itself any more, but it leads as before."""
+def test_clients_take_all_connections(make_node, eventually):
     with make_node(launcher=["prlimit", "--nofile=64"]) as node, ExitStack() as clients:
         node.wait_caught_up()
-        try:
+        with suppress(OperationalError):
             while True:
-                clients.enter_context(closing(connect(node.address, connect_timeout=1)))
-        except Error:
-            eventually(lambda: "64 file descriptors" in node.trouble)
-        time.sleep(LONGEST_LAG + 2)
-        assert "64 file descriptors" in node.trouble
+                clients.enter_context(closing(connect(node.address)))
+        eventually(lambda: "64 file descriptors" in node.trouble)
         assert node.has_caught_up
         clients.close()
         eventually(lambda: not node.trouble)

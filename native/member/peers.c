@@ -1,0 +1,357 @@
+/* Knows who is at the other end of each socket, and shares the file descriptors out (docs/reference/limits.md).
+ *
+ * libdqlite accepts connections until the process has no descriptor left, not even for its log. Here the member keeps a part
+ * for its own files and for Raft. Databases, which take one descriptor each, and connections share the rest.
+ *
+ * Nobody can be refused when it connects, since it may be a member or an operator. So each connection begins as a visitor, and
+ * becomes a client when it opens or reads a database, if there is room. Some room is for visitors only. When that is used up
+ * too, an idle visitor gives way to the new one.
+ *
+ * All of this but has_descriptors_left() and member_clients() happens in the thread of the event loop.
+ */
+#include "binding.h"
+#include "engine.h"
+
+#include <arpa/inet.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/un.h>
+#include <unistd.h>
+#include <uv.h>
+
+enum {
+	OPEN = 3, READ = 200, LONG_READ = 202, /* types of requests */
+	OWN = 64, OWN_PART = 16, /* descriptors of the member itself: so many, and this part of all */
+	FOR_VISITORS = 32,       /* connections */
+	MOST_VISITORS = 4096,
+	LEAST_CLIENTS = 4,       /* so that databases can be removed from a member that has too many */
+	MOST_ADDRESS = 80
+};
+
+enum standing { SILENT, VISITOR, CLIENT, CLOSING, STANDINGS }; /* SILENT: a visitor that has sent nothing yet */
+
+struct peer {
+	struct peer *older, *newer; /* of the same standing: clients by their admission, visitors by their last request */
+	enum standing standing;
+	struct conn *conn;
+	uv_stream_t *stream;
+	int socket;
+	bool is_operator;
+	long most_of_host; /* clients at its address; 0: no limit */
+	size_t host_size;  /* bytes of the address before the port */
+	char address[MOST_ADDRESS];
+};
+
+static struct {
+	struct peer *oldest, *newest;
+	long count;
+} lists[STANDINGS];
+static struct peer **by_socket;
+static size_t sockets; /* places there */
+
+/* Descriptors: of the process; for databases and connections; for one connection; and the lowest number that is in reserve. */
+static long granted = INT_MAX, shared = INT_MAX, cost = 1, reserve_begins = INT_MAX;
+static long for_visitors = FOR_VISITORS;
+static atomic_long client_count, client_limit; /* for other threads */
+
+static long least(long a, long b)
+{
+	return a < b ? a : b;
+}
+
+void member_share_descriptors(long count, long per_connection)
+{
+	long own = least(OWN + count / OWN_PART, count / 2);
+	granted = count;
+	cost = per_connection;
+	shared = count - own;
+	for_visitors = least(FOR_VISITORS, shared / cost / 4);
+	reserve_begins = count - own / 4 - for_visitors * cost;
+}
+
+/* The system gives out the lowest number that is free. So this counts whatever takes descriptors. */
+bool has_descriptors_left(void)
+{
+	int next = fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 0);
+	if (next >= 0) {
+		close(next);
+	}
+	return next >= 0 && next < reserve_begins;
+}
+
+static long most_databases(void)
+{
+	return shared / 2;
+}
+
+/* A member that follows cannot refuse the databases that its leader creates, so it keeps room for them. */
+static long most_connections(void)
+{
+	long databases = held_databases();
+	if (raft_state(member_raft()) != RAFT_LEADER && databases < most_databases()) {
+		databases = most_databases();
+	}
+	return (shared - databases) / cost;
+}
+
+static long most_clients(void)
+{
+	long most = most_connections() - for_visitors;
+	return most > LEAST_CLIENTS ? most : LEAST_CLIENTS;
+}
+
+/* --- the lists ------------------------------------------------------------------------------------ */
+
+static void unlist(struct peer *p)
+{
+	*(p->older != NULL ? &p->older->newer : &lists[p->standing].oldest) = p->newer;
+	*(p->newer != NULL ? &p->newer->older : &lists[p->standing].newest) = p->older;
+	lists[p->standing].count--;
+}
+
+static void list_as(struct peer *p, enum standing standing)
+{
+	p->standing = standing;
+	p->older = lists[standing].newest;
+	p->newer = NULL;
+	*(p->older != NULL ? &p->older->newer : &lists[standing].oldest) = p;
+	lists[standing].newest = p;
+	lists[standing].count++;
+}
+
+static void move(struct peer *p, enum standing standing)
+{
+	unlist(p);
+	list_as(p, standing);
+}
+
+static struct peer *peer_at(int socket)
+{
+	return socket >= 0 && (size_t)socket < sockets ? by_socket[socket] : NULL;
+}
+
+static struct peer *peer_of(uv_handle_t *handle)
+{
+	int socket = -1;
+	struct peer *p = uv_fileno(handle, &socket) == 0 ? peer_at(socket) : NULL;
+	return p != NULL && p->stream == (uv_stream_t *)handle ? p : NULL;
+}
+
+static void forget(struct peer *p)
+{
+	if (p != NULL) {
+		by_socket[p->socket] = NULL;
+		unlist(p);
+		free(p);
+	}
+}
+
+static void disconnect(struct peer *p)
+{
+	move(p, CLOSING);
+	shutdown(p->socket, SHUT_RDWR); /* ends its statement */
+	conn__stop(p->conn);
+}
+
+/* Close visitors until so many more fit. With `is_short`, only their own room counts. */
+static void make_room(long more, bool is_short)
+{
+	long most = is_short ? 0 : least(most_connections() - lists[CLIENT].count, MOST_VISITORS);
+	most = (most > for_visitors ? most : for_visitors) - more;
+	while (lists[SILENT].count + lists[VISITOR].count > (most > 0 ? most : 0)) {
+		/* The newest silent ones are about to speak. */
+		bool is_silent = lists[SILENT].count > for_visitors / 2 || lists[VISITOR].count == 0;
+		disconnect(lists[is_silent ? SILENT : VISITOR].oldest);
+	}
+}
+
+void keep_reserve(void)
+{
+	while (raft_state(member_raft()) != RAFT_LEADER && lists[CLIENT].count > most_clients()) {
+		disconnect(lists[CLIENT].newest);
+	}
+	make_room(0, false);
+	atomic_store(&client_count, lists[CLIENT].count);
+	atomic_store(&client_limit, most_clients());
+}
+
+void member_clients(long *count, long *most)
+{
+	*count = atomic_load(&client_count);
+	*most = atomic_load(&client_limit);
+}
+
+/* --- who comes and goes --------------------------------------------------------------------------- */
+
+/* The TLS gate tells about its peer by the name of its socket (dqlite_node/gate/gate.py). libdqlite accepts Unix sockets of its
+ * own process only. Without TLS everybody may do everything.
+ */
+static void identify(struct peer *p)
+{
+	union {
+		struct sockaddr any;
+		struct sockaddr_in v4;
+		struct sockaddr_in6 v6;
+		struct sockaddr_un local;
+		char ended[sizeof(struct sockaddr_un) + 1];
+	} name = { .ended = { 0 } };
+	socklen_t size = sizeof name.local;
+	char host[INET6_ADDRSTRLEN], role = 'o';
+	strcpy(p->address, "unknown");
+	getpeername(p->socket, &name.any, &size);
+	if (name.any.sa_family == AF_INET && inet_ntop(AF_INET, &name.v4.sin_addr, host, sizeof host) != NULL) {
+		snprintf(p->address, sizeof p->address, "%s:%u", host, ntohs(name.v4.sin_port));
+	} else if (name.any.sa_family == AF_INET6 && inet_ntop(AF_INET6, &name.v6.sin6_addr, host, sizeof host) != NULL) {
+		snprintf(p->address, sizeof p->address, "[%s]:%u", host, ntohs(name.v6.sin6_port));
+	} else if (name.any.sa_family == AF_UNIX) {
+		sscanf(name.local.sun_path + 1, "%*s %c %ld %79s", &role, &p->most_of_host, p->address);
+	}
+	p->is_operator = role == 'o';
+	const char *port = strrchr(p->address, ':');
+	p->host_size = port == NULL ? strlen(p->address) : (size_t)(port - p->address);
+}
+
+static bool has_place_for(int socket)
+{
+	if ((size_t)socket >= sockets) {
+		size_t count = 2 * (size_t)socket + 1;
+		struct peer **larger = realloc(by_socket, count * sizeof *larger);
+		if (larger == NULL) {
+			return false;
+		}
+		memset(larger + sockets, 0, (count - sockets) * sizeof *larger);
+		by_socket = larger;
+		sockets = count;
+	}
+	return true;
+}
+
+/* libdqlite calls this for each connection that it has accepted, and closes the stream after an error. */
+int __wrap_conn__start(struct conn *conn, struct config *config, struct uv_loop_s *loop, struct registry *registry,
+		       struct raft *raft, uv_stream_t *stream, struct raft_uv_transport *transport, void (*closed)(struct conn *conn))
+{
+	int socket = -1;
+	struct peer *p = uv_fileno((uv_handle_t *)stream, &socket) == 0 && has_place_for(socket) ? calloc(1, sizeof *p) : NULL;
+	if (p == NULL) {
+		return RAFT_NOMEM;
+	}
+	make_room(1, socket >= reserve_begins);
+	p->conn = conn;
+	p->stream = stream;
+	p->socket = socket;
+	identify(p);
+	by_socket[socket] = p;
+	list_as(p, SILENT);
+	return conn__start(conn, config, loop, registry, raft, stream, transport, closed);
+}
+
+void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed)
+{
+	forget(peer_of(handle));
+	uv_close(handle, closed);
+}
+
+/* Another member takes the connection over for Raft. */
+void __wrap_raftProxyAccept(struct raft_uv_transport *transport, unsigned long long id, const char *address, uv_stream_t *stream)
+{
+	forget(peer_of((uv_handle_t *)stream));
+	raftProxyAccept(transport, id, address, stream);
+}
+
+void note_heard(uv_stream_t *stream)
+{
+	struct peer *p = peer_of((uv_handle_t *)stream);
+	if (p != NULL && p->standing < CLIENT) {
+		move(p, VISITOR);
+	}
+}
+
+const char *peer_address(int socket)
+{
+	struct peer *p = peer_at(socket);
+	return p == NULL ? "unknown" : p->address;
+}
+
+bool is_operator(int socket)
+{
+	struct peer *p = peer_at(socket);
+	return p != NULL && p->is_operator;
+}
+
+/* --- becoming a client ---------------------------------------------------------------------------- */
+
+static bool is_host_full(const struct peer *p)
+{
+	long count = 0;
+	if (p->most_of_host == 0 || lists[CLIENT].count < p->most_of_host) {
+		return false;
+	}
+	for (const struct peer *other = lists[CLIENT].newest; other != NULL && count < p->most_of_host; other = other->older) {
+		count += other->host_size == p->host_size && memcmp(other->address, p->address, p->host_size) == 0;
+	}
+	return count >= p->most_of_host;
+}
+
+/* Return 0 if the peer may use the database, else a code, with the reason in `text`. */
+static int check_room(const struct peer *p, const char *name, bool creates, char *text, size_t size)
+{
+	long clients = lists[CLIENT].count;
+	if (creates && !is_database_in_use(name) && used_databases() >= most_databases()) {
+		snprintf(text, size, "too many databases: the member takes %ld with its limit of %ld file descriptors; remove a database,"
+			 " or raise that limit on all members (LimitNOFILE, ulimit -Hn)", most_databases(), granted);
+		return MEMBER_TOO_MANY_DATABASES;
+	}
+	if (p->standing == CLIENT) {
+		return 0;
+	}
+	if (clients >= most_clients() || (clients >= LEAST_CLIENTS && p->socket >= reserve_begins && !has_descriptors_left())) {
+		snprintf(text, size, "too many connections: the member takes %ld with its limit of %ld file descriptors; close unused"
+			 " connections, make pools smaller, or raise that limit (LimitNOFILE, ulimit -Hn)", clients, granted);
+		return MEMBER_TOO_MANY_CLIENTS;
+	}
+	if (is_host_full(p)) {
+		snprintf(text, size, "too many connections from %.*s: the member takes %ld from one address; close unused connections,"
+			 " make pools smaller, or raise that limit (--tls-connections)", (int)p->host_size, p->address, p->most_of_host);
+		return MEMBER_TOO_MANY_CLIENTS;
+	}
+	return 0;
+}
+
+/* The database that a request is about to use; NULL if it uses none, or cannot be decoded. */
+static const char *wanted_database(struct gateway *g, struct cursor body, int type)
+{
+	const char *name = NULL;
+	unsigned long long unused;
+	if (type == OPEN && g->leader == NULL && raft_state(g->raft) == RAFT_LEADER) {
+		take_text(&body, &name);
+	} else if ((type == READ || type == LONG_READ) && take_number(&body, &unused) && take_number(&body, &unused)) {
+		take_text(&body, &name);
+	}
+	return name != NULL && name[0] != '\0' && strcmp(name, MEMBERS_DATABASE) != 0 ? name : NULL;
+}
+
+bool admits(struct gateway *g, struct handle *request, int type, struct buffer *out)
+{
+	const char *name = wanted_database(g, request->cursor, type);
+	struct peer *p = name == NULL ? NULL : peer_at(client_socket());
+	if (p == NULL) {
+		return true;
+	}
+	char text[400];
+	int code = check_room(p, name, type == OPEN, text, sizeof text);
+	if (code != 0) {
+		write_failure(out, type == OPEN ? code : MEMBER_TOO_OLD, text); /* after that code, readers ask other members */
+	} else if (p->standing < CLIENT) {
+		move(p, CLIENT);
+	}
+	return code == 0;
+}
+
+void tell_usage(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count, (void)values;
+	char *text = sqlite3_mprintf("[%ld,%ld,%ld,%ld]", lists[CLIENT].count, most_clients(), used_databases(), most_databases());
+	sqlite3_result_text(context, text, -1, sqlite3_free);
+}

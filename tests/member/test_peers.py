@@ -1,0 +1,214 @@
+"""Limits for connections and databases, and the reserve of file descriptors behind them."""
+
+from __future__ import annotations
+
+import resource
+import socket
+from contextlib import ExitStack, closing
+
+import pytest
+
+from dqlite_dbapi import Client, OperationalError, connect
+from dqlite_dbapi.errors import COPY_TOO_OLD, TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES
+from dqlite_dbapi.options import split_address
+from dqlite_dbapi.wire.constants import Request
+from dqlite_node import LocalCluster, NodeStartError
+from tests.support.pools import wait_until
+from tests.support.raw import RawClient, Refused
+
+FEW = ["prlimit", "--nofile=256"]
+#: As in limits.md for 256 descriptors; the connections beside one database, without and with TLS.
+DATABASES, CONNECTIONS = 88, {False: 142, True: 44}
+
+
+def fill(stack, addresses, **options):
+    """Connect until the leader refuses; return the connections and the error."""
+    held = []
+    while len(held) < 300:
+        try:
+            held.append(stack.enter_context(closing(connect(addresses, "app", **options))))
+        except OperationalError as error:
+            return held, error
+    raise AssertionError("there is no limit")
+
+
+def create(addresses, name):
+    with closing(connect(addresses, name, autocommit=True)) as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS t (a)")
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_clients_take_all_connections(has_tls, certificates):
+    """Those that were there go on, members find each other, and operators see what is wrong."""
+    options = certificates.options("client") if has_tls else {}
+    tls = {"tls": certificates.member()} if has_tls else {}
+    with LocalCluster(3, launcher=FEW, **tls) as cluster, ExitStack() as stack:
+        client = stack.enter_context(Client(cluster.addresses, **options))
+        wait_until(lambda: client.health().is_healthy, 30)
+        held, error = fill(stack, cluster.addresses, autocommit=True, **options)
+        assert error.code == TOO_MANY_CONNECTIONS
+        assert len(held) == CONNECTIONS[has_tls]
+        assert f"takes {len(held)} with its limit of 256 file descriptors" in str(error)
+        assert "LimitNOFILE" in str(error)
+        leader = client.leader()
+        for _ in range(300):  # such as a health check that never closes
+            stack.enter_context(socket.create_connection(split_address(leader)))
+        held[0].execute("CREATE TABLE t (a)")
+        follower = next(each for each in cluster.members if each.address != leader)
+        follower.stop()
+        for _ in range(20):  # several files of the log
+            held[0].execute("INSERT INTO t VALUES (zeroblob(1000000))")
+        follower.start()
+        wait_until(lambda: client.health(database="app").is_healthy, 30)
+        assert all(each.execute("SELECT count(*) FROM t").fetchone() == (20,) for each in held)
+        with ExitStack() as more:  # a busy machine may have changed the leader
+            fill(more, cluster.addresses, **options)
+            health = client.health(5, database="app")
+            assert health.confirmed
+            assert health.usage.connections == health.usage.max_connections
+            assert any(f"has {len(held)} connections" in each for each in health.warnings)
+            held.pop().close()
+            wait_until(lambda: client.health(5).usage.connections == len(held))
+            connect(cluster.addresses, "app", **options).close()
+
+
+def test_connections_of_one_address(certificates):
+    options = certificates.options("client")
+    with LocalCluster(1, tls=certificates.member(connections=3)) as cluster, ExitStack() as stack:
+        held, error = fill(stack, cluster.addresses, **options)
+        assert len(held) == 3
+        assert "too many connections from 127.0.0.1: the member takes 3" in str(error)
+        assert "--tls-connections" in str(error)
+        connect(cluster.addresses, "app", **certificates.options("member")).close()
+        with Client(cluster.addresses, **options) as client:
+            assert client.health(5).is_healthy
+
+
+def test_readers_of_copies_count_as_clients():
+    with LocalCluster(1, launcher=FEW) as cluster, ExitStack() as stack:
+        create(cluster.addresses, "app")
+        held, _ = fill(stack, cluster.addresses)
+        reader = stack.enter_context(RawClient(cluster.addresses[0]))
+        with pytest.raises(Refused, match="too many connections") as caught:
+            reader.read_copy("app", "SELECT 1")
+        assert caught.value.code == COPY_TOO_OLD
+        held.pop().close()
+        wait_until(lambda: reader.read_copy("", "SELECT dqlite_usage() ->> 0") == [(len(held),)])
+        assert reader.read_copy("app", "SELECT 1") == [(1,)]
+        assert fill(stack, cluster.addresses)[0] == []
+
+
+def test_a_follower_keeps_room_for_new_databases():
+    with LocalCluster(3, launcher=FEW) as cluster, ExitStack() as stack:
+        client = stack.enter_context(Client(cluster.addresses))
+        create(cluster.addresses, "app")
+        follower = next(each for each in cluster.addresses if each != client.leader())
+        wait_until(lambda: client.databases(follower))
+        for _ in range(250):
+            reader = stack.enter_context(RawClient(follower))
+            reader.send(Request.READ, 2**64 - 1, 0, "app", "SELECT 1", ())
+            reader.receive()
+        for number in range(DATABASES - 1):
+            create(cluster.addresses, f"d{number}")
+        wait_until(lambda: len(client.databases(follower)) == DATABASES)
+
+
+def test_temporary_files_leave_the_reserve():
+    with LocalCluster(1, launcher=FEW) as cluster, ExitStack() as stack:
+        held, _ = fill(stack, cluster.addresses, autocommit=True)
+        refusals = []
+        for each in held[1:]:
+            try:
+                each.execute("PRAGMA temp.cache_size = 2")
+                each.execute("CREATE TEMP TABLE large AS SELECT zeroblob(100000)")
+            except OperationalError as error:
+                refusals.append(str(error))
+        assert 0 < len(refusals) < len(held) - 1
+        assert "no file descriptor left for a temporary file" in refusals[0]
+        held[0].execute("CREATE TABLE t (a)")
+        for _ in range(20):
+            held[0].execute("INSERT INTO t VALUES (zeroblob(1000000))")
+        with Client(cluster.addresses) as client:
+            assert client.health(5).is_healthy
+
+
+def test_the_number_of_databases():
+    with LocalCluster(1, launcher=FEW) as cluster, Client(cluster.addresses) as client:
+        for number in range(DATABASES - 1):
+            create(cluster.addresses, f"d{number}")
+        with closing(connect(cluster.addresses, "last", autocommit=True)) as last:
+            with pytest.raises(OperationalError, match=f"databases: the member takes {DATABASES}"):
+                connect(cluster.addresses, "one more")  # a name that is open counts
+            last.execute("CREATE TABLE t (a)")
+        with pytest.raises(OperationalError, match="remove a database") as caught:
+            connect(cluster.addresses, "one more")
+        assert caught.value.code == TOO_MANY_DATABASES
+        assert not client.drop_database("one more", missing_ok=True)
+        assert any(f"has {DATABASES} databases" in each for each in client.health(5).warnings)
+        client.drop_database("d0")
+        create(cluster.addresses, "one more")
+
+
+def test_a_directory_with_more_databases_than_the_limit(tmp_path):
+    """It opens as long as the descriptors suffice at all; else the error names them."""
+    limit = tmp_path / "limit"
+    launcher = ["sh", "-c", f'exec prlimit --nofile=$(cat {limit}) "$@"', "sh"]
+    limit.write_text("1024")
+    with LocalCluster(1, launcher=launcher) as cluster, Client(cluster.addresses) as client:
+        (member,) = cluster.members
+        for number in range(190):
+            create(cluster.addresses, f"d{number}")
+        member.stop()
+        limit.write_text("128")
+        with pytest.raises(NodeStartError, match="file descriptors") as caught:
+            member.start()
+        assert "disk" not in str(caught.value)
+        limit.write_text("256")
+        member.start()
+        for number in range(190):
+            with closing(connect(cluster.addresses, f"d{number}", autocommit=True)) as connection:
+                connection.execute("INSERT INTO t VALUES (1)")
+        assert client.drop_database("d0")
+        assert len(client.databases()) == 189
+
+
+@pytest.mark.crashes
+@pytest.mark.parametrize("lacks", ["file descriptors", "memory"])
+def test_a_member_says_what_it_lacks(lacks, caplog):
+    """Here its limit is lowered while it runs, so that no reserve helps."""
+    with LocalCluster(3) as cluster, closing(connect(cluster.addresses, autocommit=True)) as db:
+        db.execute("CREATE TABLE t (a)")
+        follower = next(each for each in cluster.members if each.address != db.server.address)
+        kind = resource.RLIMIT_AS if lacks == "memory" else resource.RLIMIT_NOFILE
+        pid = follower.pid
+        resource.prlimit(pid, kind, (3, resource.prlimit(pid, kind)[1]))
+
+        def has_ended():
+            db.execute("INSERT INTO t VALUES (zeroblob(1000000))")
+            return follower.pid != pid
+
+        wait_until(has_ended, 60)
+        wait_until(lambda: "crashed: Raft has ended: the process has" in caplog.text)
+        assert lacks in caplog.text
+        assert "disk" not in caplog.text
+        follower.start()
+
+
+def test_many_databases_with_long_names_are_listed(single, database):
+    """The list comes in several parts."""
+    names = [f"{database}{number}".ljust(255, "\x01") for number in range(60)]
+    for name in names:
+        create(single.addresses, name)
+    with Client(single.addresses) as client:
+        sizes = client.databases()
+        assert [sizes[name] for name in names] == [8192] * len(names)
+        for name in names:
+            client.drop_database(name)
+
+
+def test_a_long_write_lock_is_logged(raw, caplog):
+    raw.execute("BEGIN IMMEDIATE")
+    line = "{}:{} (session".format(*raw.socket.getsockname())
+    wait_until(lambda: line in caplog.text, 30)
+    assert caplog.text.count(line) == 1
+    raw.execute("COMMIT")
