@@ -13,6 +13,13 @@ from sqlalchemy.engine import Connection, reflection
 from .schema_changes.definition import Clause, Column, Definition, columns_of
 from .schema_changes.text import fold
 
+_MANY = 20  #: tables
+_LOOKUPS, _ROWS = "dqlite lookups", "dqlite rows"  #: keys in an inspector's cache
+_ALL_ROWS = "SELECT name, rowid FROM main.sqlite_master WHERE type IN ('table', 'view')"
+_BY_ROW = (
+    "SELECT sql FROM main.sqlite_master WHERE rowid = ? AND name = ? AND type IN ('table', 'view')"
+)
+
 
 class InlineKeys(SQLiteDialect):
     """Completes SQLAlchemy's reflection from the stored definition of a table."""
@@ -53,11 +60,31 @@ class InlineKeys(SQLiteDialect):
                 same["name"] = clause.name
         return keys
 
+    @reflection.cache
+    def _get_table_sql(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> Any:
+        """Return the stored definition of a table.
+
+        sqlite_master has no index, so SQLAlchemy's query reads all of it for each table. When many
+        tables are reflected, their rows are found by number instead. The text is always read anew.
+        """
+        cache = kw.get("info_cache")
+        if cache is not None and schema is None:
+            cache[_LOOKUPS] = cache.get(_LOOKUPS, 0) + 1
+            if cache[_LOOKUPS] == _MANY:
+                cache[_ROWS] = {row[0]: row[1] for row in connection.exec_driver_sql(_ALL_ROWS)}
+            if (row := cache.get(_ROWS, {}).get(table_name)) is not None:
+                sql = connection.exec_driver_sql(_BY_ROW, (row, table_name)).scalar()
+                if sql is not None:
+                    return sql
+        return super()._get_table_sql(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+
     def _stored(
         self, kind: str, connection: Connection, table: str, schema: str | None, kw: dict[str, Any]
     ) -> list[tuple[Clause, Column | None]]:
         """The constraints of one kind, each with the column in which it stands."""
-        sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""  # type: ignore[no-untyped-call]
+        sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""
         word = "REFERENCES" if kind == "FOREIGN" else kind
         if not sql.startswith("CREATE TABLE") or word not in sql.upper():
             return []
