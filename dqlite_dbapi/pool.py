@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -11,6 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, overload
 
 from dqlite_dbapi.connection import Connection, connect
+from dqlite_dbapi.core.executor import LAST_CHANCE
 from dqlite_dbapi.core.pool import (
     BasePool,
     baseline,
@@ -128,27 +130,34 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         """Lend a connection; return it with `putconn`. Prefer `connection()`, which does both.
 
         Raises `PoolClosed`, and `PoolTimeout` if no connection becomes free within `timeout`
-        seconds (default: the pool's).
+        seconds (default: the pool's), which include the time of the option `check`.
         """
         self._enter()
-        give_up = time.monotonic() + (self.timeout if timeout is None else timeout)
+        started = time.monotonic()
+        give_up = started + (self.timeout if timeout is None else timeout)
         while True:
             with self._lock:
                 connection = self._state.take(time.monotonic())
             if connection is None:
-                connection = self._wait_for_one(give_up)
-            if self._hooks.check is None or self._passes(connection):
+                connection = self._wait_for_one(started, give_up)
+            if self._hooks.check is None:
                 return connection
+            failure = self._failure_of_check(connection, give_up)
+            if failure is None:
+                return connection
+            if time.monotonic() >= max(give_up, started + LAST_CHANCE):
+                with self._lock:
+                    raise self._state.unchecked(time.monotonic() - started, failure) from failure
 
-    def _wait_for_one(self, give_up: float) -> Connection[R]:
-        """Wait until a connection is free, or until `give_up` (monotonic)."""
+    def _wait_for_one(self, started: float, give_up: float) -> Connection[R]:
+        """Wait until a connection is free, for a request from `started` to `give_up`."""
         gate = tasks.Signal()
         with self._lock:
             now = time.monotonic()
             connection = self._state.take(now)
             if connection is not None:
                 return connection
-            waiter = self._state.queue(now, gate.set)
+            waiter = self._state.queue(started, gate.set)
             self._wake()
         try:
             gate.wait(give_up - now)
@@ -162,19 +171,27 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         with self._lock:
             return self._state.settle(waiter, time.monotonic())
 
-    def _passes(self, connection: Connection[R]) -> bool:
-        """Check a lent connection; remove it from the pool if the check fails."""
-        check = self._hooks.check or self.check_connection
-        keep = False
+    def _failure_of_check(
+        self, connection: Connection[R], give_up: float = math.inf
+    ) -> Exception | None:
+        """Check a lent connection before `give_up`. If that fails, remove it and return why."""
+        check, executor = self._hooks.check or self.check_connection, connection.executor
+        now, keep = time.monotonic(), False
         try:
-            check(connection)
+            if give_up + LAST_CHANCE >= now + executor.timeout:  # its own limit is soon enough
+                check(connection)
+            else:
+                with executor.until(max(give_up, now + LAST_CHANCE)):
+                    check(connection)
+                connection._run(executor.limit_transaction())
             keep = True
         except Exception as error:
             log.warning("%s: a connection failed its check: %s", self._name, details_of(error))
+            return error
         finally:
             if not keep:
                 self._give_back(connection, keep=False, is_check=True)
-        return keep
+        return None
 
     def putconn(self, connection: Connection[R]) -> None:
         """Return a connection to the pool. An open transaction is rolled back.
@@ -263,7 +280,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         try:
             while borrowed:
                 connection = borrowed.pop()
-                if self._passes(connection):
+                if self._failure_of_check(connection) is None:
                     self._give_back(connection, keep=True, is_check=True)
         finally:
             for connection in borrowed:

@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields, replace
 from typing import Any, Generic, TypeVar
 
-from dqlite_dbapi.errors import InterfaceError, PoolClosed, PoolTimeout
+from dqlite_dbapi.errors import Error, InterfaceError, PoolClosed, PoolTimeout
 from dqlite_dbapi.protocol.backoff import delays
 
+_TOO_LATE = "could not get a connection from the pool within {:.3g} s (its `timeout`)"
 C = TypeVar("C")
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 10.0  # seconds between failed attempts to open a connection
 _SHORTEST_IDLE = 0.1  # seconds between two searches for unused connections, at least
@@ -190,11 +191,17 @@ class PoolState(Generic[C]):
         if waiter.error is not None:
             raise waiter.error
         raise PoolTimeout(
-            f"could not get a connection from the pool within {now - waiter.since:.3g} s"
-            " (its `timeout`)",
+            _TOO_LATE.format(round(now - waiter.since, 3)),
             hint=f"{len(self._leased)} of {self.limits.max_size} connections are in use"
             + (f"; opening another failed: {self._error}" if self._error is not None else ""),
         ) from self._error
+
+    def unchecked(self, seconds: float, failure: Exception) -> PoolTimeout:
+        """Return the error for a request whose time was over when a check failed."""
+        self.counters.requests_errors += 1
+        reason = failure.message if isinstance(failure, Error) else repr(failure)
+        hint = f"a connection failed its check: {reason}"
+        return PoolTimeout(_TOO_LATE.format(round(seconds, 3)), hint=hint)
 
     def give_up(self, waiter: Waiter[C], now: float) -> C | None:
         """End a wait that was interrupted. The caller has to return the connection, if any."""

@@ -70,7 +70,8 @@ class Name:
         self._host, self._port = split_address(address)
         self._known: tuple[Target, ...] = ()
         self._failed: frozenset[Target] = frozenset()
-        self._family: int | None = None  # of the address that worked last
+        self._winner: Target | None = None  # the address that worked last
+        self._passed_over: tuple[Target, ...] = ()  # the most recent one at the end
         self._look_up: LookUp | None = None
         self.is_slow = False  #: whether the last look-up took longer than `GRACE`
 
@@ -80,16 +81,27 @@ class Name:
         The families take turns, first the one that worked last; addresses that failed come at the
         end. Otherwise the name servers' order holds, since they may use it to spread the load.
         """
+        usual = self._winner and self._winner.family
         families: dict[int, list[Target]] = {}
-        for target in sorted(self._known, key=lambda each: each.family != self._family):
+        for target in sorted(self._known, key=lambda each: each.family != usual):
             families.setdefault(target.family, []).append(target)
         in_turns = filter(None, chain.from_iterable(zip_longest(*families.values())))
-        return sorted(in_turns, key=self._failed.__contains__)
+        ranks = {target: rank for rank, target in enumerate(self._passed_over, 1)}
+        return sorted(in_turns, key=lambda each: (each in self._failed, ranks.get(each, 0)))
 
     def remember(self, winner: Target, losers: Iterable[Target]) -> None:
         """Record the address that accepted a connection, and those that were tried before it."""
-        self._family = winner.family
+        self._winner = winner
         self._failed = self._failed.union(losers).intersection(self._known) - {winner}
+
+    def pass_over(self) -> None:
+        """Give the other addresses their turn: the last one accepted, but was of no use.
+
+        One name may stand for all members, of which one hangs or has not joined yet.
+        """
+        if (winner := self._winner) is not None:
+            others = (each for each in self._passed_over if each != winner and each in self._known)
+            self._passed_over = (*others, winner)
 
     def look_up(self) -> LookUp:
         """Begin to look the name up, unless that is under way."""
@@ -126,6 +138,12 @@ class Name:
 def name_of(address: str) -> Name:
     """Return what this process knows about `host:port`."""
     return Name(address)
+
+
+def pass_over(address: str) -> None:
+    """Do `Name.pass_over`, if `address` has a name; call it before you connect there again."""
+    if not literal(address):
+        name_of(address).pass_over()
 
 
 def resolve(address: str) -> list[Target]:

@@ -1,8 +1,6 @@
 from __future__ import annotations
 
-import socket
 import threading
-from contextlib import closing
 
 import pytest
 
@@ -28,15 +26,3 @@ def test_set_twice_it_wakes_once():
     event.set()
     assert event.wait(0.0)
     assert not event.wait(0.0)
-
-
-def test_a_host_name_whose_first_address_does_not_respond(
-    driver_connect, single, database, full, monkeypatch
-):
-    """As with IPv6 that the network does not carry."""
-    numeric = [(address.split(":")[0], int(address.split(":")[1]))
-               for address in (full, *single.addresses)]  # fmt: skip
-    found = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", target) for target in numeric]
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
-    with closing(driver_connect("member.test:1", database, connect_timeout=2)) as connection:
-        assert connection.execute("SELECT 1").fetchone() == (1,)

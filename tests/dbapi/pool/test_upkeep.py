@@ -70,6 +70,22 @@ def test_check_replaces_what_does_not_answer(pool_of, capabilities):
     assert pool.get_stats()["connections_lost"] == 1
 
 
+def test_the_timeout_of_a_request_holds_for_its_checks(pool_of, capabilities):
+    endless = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
+    pool = pool_of(min_size=3, check=lambda connection: connection.execute(endless))
+    pool.wait()
+    with pytest.raises(PoolTimeout, match="failed its check: no answer within 0"):
+        pool.getconn(0.1)
+    assert pool.get_stats()["connections_lost"] == 1
+
+
+def test_the_limit_of_a_check_ends_with_it(pool_of, capabilities):
+    kind = ConnectionPool if capabilities == "sync" else AsyncConnectionPool
+    pool = pool_of(min_size=1, check=kind.check_connection)
+    with pool.connection(timeout=10) as connection:
+        assert (connection._io._limit, connection.executor.is_special) == (30, False)
+
+
 def test_a_check_takes_no_lock(pool_of):
     pool = pool_of(min_size=2, begin="immediate", busy_timeout=0.01)
     pool.wait()

@@ -1,0 +1,173 @@
+"""Host names: their addresses side by side, and name servers that are slow or down."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import uuid
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import ConnectionLost, NoLeader
+from dqlite_dbapi.network import dialing, names
+from dqlite_dbapi.options import split_address
+from tests.support.pools import sockets, wait_until
+
+DOWN = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+
+class NameServer:
+    """Answers for one new name with `answer`: addresses or an error; once `is_up` is set."""
+
+    def __init__(self):
+        self.address = f"{uuid.uuid4().hex}.test:1"
+        self.answer = UNKNOWN
+        self.is_up = threading.Event()
+        self.is_up.set()
+        self.questions = 0
+        self._usual = socket.getaddrinfo
+
+    def __call__(self, host, *arguments, **options):
+        if not self.address.startswith(f"{host}:"):
+            return self._usual(host, *arguments, **options)
+        self.questions += 1
+        self.is_up.wait()
+        if isinstance(self.answer, Exception):
+            raise self.answer
+        places = map(split_address, self.answer)
+        families = {True: socket.AF_INET6, False: socket.AF_INET}
+        return [(families[":" in each[0]], socket.SOCK_STREAM, 6, "", each) for each in places]
+
+    def order(self):
+        return ["{}:{}".format(*each.place) for each in names.name_of(self.address).targets()]
+
+
+@pytest.fixture
+def server(monkeypatch):
+    made = NameServer()
+    monkeypatch.setattr(socket, "getaddrinfo", made)
+    yield made
+    made.is_up.set()
+
+
+@pytest.fixture
+def reach(driver_connect, server, database):
+    def connect(**options):
+        with closing(driver_connect(server.address, database, **options)) as connection:
+            assert connection.execute("SELECT 1").fetchone() == (1,)
+
+    return connect
+
+
+@pytest.fixture
+def listener():
+    """An address that accepts connections and never answers, like a frozen member."""
+    with socket.create_server(("127.0.0.1", 0)) as made:
+        yield "{}:{}".format(*made.getsockname())
+
+
+def dialled(server):
+    with dialing.connect(server.address, 60) as connected:
+        return "{}:{}".format(*connected.getpeername())
+
+
+def test_an_address_that_does_not_respond_is_tried_last_from_then_on(server, reach, single, full):
+    server.answer = [full, *single.addresses]
+    reach()
+    assert server.order() == [*single.addresses, full]
+
+
+def test_the_attempts_that_lose_are_closed(server, full, listener):
+    server.answer = [full, "127.0.0.1:1", listener]
+    before = sockets()
+    assert dialled(server) == listener
+    assert sockets() <= before
+
+
+def test_a_slow_address_goes_on_while_the_next_one_is_tried(server):
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as slow,
+        socket.create_connection(slow.getsockname()),  # fills its queue
+    ):
+        server.answer = ["{}:{}".format(*slow.getsockname()), "127.0.0.1:1"]
+        names.resolve(server.address)
+        with closing(dialing.Dial(server.address, 60, lambda: None)) as dial:
+            wait_until(lambda: dial.advance() is None and dial.sockets and dial.pause > 1)
+            slow.accept()[0].close()
+            while (connected := dial.advance()) is None:
+                dialing.settled(dial.sockets, 1)
+        with connected:
+            assert connected.getpeername() == slow.getsockname()
+
+
+def test_the_families_take_turns(server, listener):
+    server.answer = ["[::1]:1", "[::1]:2", "127.0.0.1:1", listener]
+    names.resolve(server.address)
+    assert server.order() == ["::1:1", "127.0.0.1:1", "::1:2", listener]
+
+
+def test_a_name_for_all_members_of_which_the_first_hangs(server, reach, single, listener):
+    server.answer = [listener, *single.addresses]
+    reach(connect_timeout=30)
+
+
+def test_the_last_known_addresses_serve_while_the_name_server_fails(server, listener):
+    server.answer = [listener]
+    assert dialled(server) == listener
+    server.answer = DOWN
+    assert [dialled(server), dialled(server)] == [listener, listener]
+    assert names.resolve(server.address)
+
+
+def test_connections_share_one_question_to_a_name_server_that_hangs(server, reach, single):
+    server.answer = single.addresses
+    reach()
+    server.is_up.clear()
+    before = server.questions
+    for _ in range(3):
+        dialled(server)
+    reach()
+    assert server.questions == before + 1
+
+
+def test_a_host_that_has_moved_is_followed(server, full, listener):
+    server.answer = [full]
+    names.resolve(server.address)
+    server.answer = [listener]
+    assert dialled(server) == listener
+    assert server.order() == [listener]
+
+
+def test_a_name_that_is_gone_has_no_addresses(server, listener):
+    server.answer = [listener]
+    dialled(server)
+    server.answer = UNKNOWN
+    with pytest.raises(ConnectionLost, match="not known"):
+        names.resolve(server.address)
+    with pytest.raises(ConnectionLost, match="not known"):
+        dialled(server)
+
+
+def test_a_name_that_hangs_does_not_hide_the_other_members(
+    driver_connect, server, single, database
+):
+    server.is_up.clear()
+    with closing(driver_connect([server.address, *single.addresses], database)) as connection:
+        assert connection.server.address == single.addresses[0]
+
+
+def test_the_time_limit_holds_for_the_name_server(server, reach):
+    server.is_up.clear()
+    with pytest.raises(NoLeader, match="the host name was not resolved within"):
+        reach(connect_timeout=0.2)
+
+
+def test_without_threads_the_name_is_looked_up_all_the_same(server, listener, monkeypatch):
+    def refuse(*_):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    monkeypatch.setattr(names, "begin", refuse)
+    server.answer = [listener]
+    assert dialled(server) == listener
