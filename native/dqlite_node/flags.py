@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from types import NoneType, UnionType
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import click
 
-from dqlite_node.app import App
-from dqlite_node.settings import Flag, NodeOptions, Settings
+from dqlite_node.settings import Flag, NodeOptions, RoleOptions, Settings
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -41,7 +39,7 @@ def member_flags(first: str, *, before: str | None = None) -> Callable[[Command]
 
 def app_flag(name: str, text: str) -> Callable[[Command], Command]:
     """Return a decorator that adds the flag for an argument of `App`; `text` is its help."""
-    default = inspect.signature(App).parameters[name].default
+    default = getattr(RoleOptions, name.removeprefix("adjust_"))
     return click.option(_spelled(name), default=default, show_default=True, help=text)
 
 
