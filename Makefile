@@ -10,9 +10,11 @@ export PYTHONDONTWRITEBYTECODE :=
 run := $(VENV)/bin/python
 # Three tests at a time, since many wait. A worker that has run its share takes tests from others.
 spread := --numprocesses 3 --dist worksteal
+# With --local, the matrix makes no network namespaces.
+network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test programs browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages
+.PHONY: help demo test programs browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
 help: ## this list
 	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' Makefile
@@ -23,28 +25,28 @@ demo: ready-demo ## a cluster that loses its leader (KEEP=1: keep it running)
 test: ready-test-core ## the tests, against real clusters
 	@$(run) -m pytest -m "not programs" $(or $(ARGS),$(spread))
 
-programs: ready-test ## tests of installs, services, whole programs and large libraries (not part of test)
+programs: ready-test ready-network ## tests of installs, services, whole programs and large libraries (not part of test)
 	@$(run) -m pytest $(or $(ARGS),-m programs $(spread))
 
 browser: ready-test-core ready-browser ## the status page in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 
-faults: ready-test-core ready-outages ## long trials on clusters that lose and freeze members (not part of test)
+faults: ready-test-core ready-outages ready-network ## long trials on clusters that lose and freeze members (not part of test)
 	@$(run) -m pytest $(if $(findstring tests/,$(ARGS)),,tests/faults) -s -p no:randomly $(ARGS)
 
 outages: ready-test-core ready-outages ## kills between any two file operations, and power cuts (ARGS=--quick: a minute)
 	@$(run) -m tests.faults.outages $(ARGS)
 
-matrix: ready-test-core ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
+matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
 	@$(run) -m tests.faults.matrix $(ARGS)
 
-slice: ready-test-core ## minutes of the matrix: each fault once, each workload several times
+slice: ready-test-core $(network) ## minutes of the matrix: each fault once, each workload several times
 	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
 
 upgrade: ready-test-core ## members that another program hosts are replaced by ours, one by one
 	@$(run) -m pytest tests/faults/test_rolling.py -k replaced -s $(ARGS)
 
-hazards: ready-test-core ## what members defend themselves against (not part of test)
+hazards: ready-test-core ready-network ## what members defend themselves against (not part of test)
 	@$(run) -m pytest tests/member $(or $(ARGS),$(spread))
 
 suites: ready-test ## test suites that others wrote, on a live member and beside SQLite (an hour)
@@ -125,3 +127,6 @@ ready-browser:
 
 ready-outages:
 	@sh .ci/bootstrap.sh outages
+
+ready-network:
+	@sh .ci/bootstrap.sh network

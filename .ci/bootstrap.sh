@@ -1,9 +1,9 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|site|environment|browser|outages
+# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|site|environment|browser|outages|network
 # Makes what `make` needs: Debian packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
-# only installs FUSE's library and the programs that make file systems.
+# only installs FUSE's library and the programs that make file systems, and `network` only `ip`.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
 # compares file times.
 set -eu
@@ -48,6 +48,10 @@ missing_packages() {
     if [ "$extra" = browser ]; then
         command -v chromium-headless-shell >/dev/null || command -v chromium >/dev/null ||
             echo chromium-headless-shell
+        return
+    fi
+    if [ "$extra" = network ]; then
+        command -v ip >/dev/null || echo iproute2
         return
     fi
     if [ "$extra" = outages ]; then
@@ -97,7 +101,7 @@ make_venv() {
     fi
 }
 
-if [ "$extra" = browser ] || [ "$extra" = outages ]; then
+if [ "$extra" = browser ] || [ "$extra" = outages ] || [ "$extra" = network ]; then
     install_packages
     exit 0
 fi

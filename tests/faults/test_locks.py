@@ -12,10 +12,9 @@ from pathlib import Path
 import pytest
 
 import dqlite_dbapi
-from dqlite_node import LocalCluster, Node
+from dqlite_node import LocalCluster
 from dqlite_node.data.log import closed_segments
 from tests.support.locks import claims
-from tests.support.netns import Network
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
@@ -36,7 +35,6 @@ for turn in itertools.count():
     except dqlite_dbapi.OperationalError:
         db.rollback()
 """
-ROWS = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT zeroblob(999) FROM c"
 
 
 def count(observer):
@@ -93,32 +91,6 @@ def test_holders_never_overlap(database, capsys):
         print(f"\n{len(rows)} rows in {len(turns)} turns, {ROUNDS} leaders and holders hurt")
     assert [number for number, _ in rows] == list(range(len(rows)))
     assert len(turns) == len(set(turns))
-
-
-@pytest.mark.timeout(300)
-def test_a_lost_machine_loses_its_lock_and_a_slow_reader_does_not(database, tmp_path):
-    with Network(2) as network, network.inside(), ExitStack() as stack:
-        address = f"{network.host(1)}:9001"
-        stack.enter_context(Node(address, tmp_path, 1, launcher=network.launcher(1)))
-
-        def connect():
-            return stack.enter_context(closing(dqlite_dbapi.connect(address, database)))
-
-        reader, waiter = connect(), connect()
-        reader.acquire_lock("slow")
-        rows = reader.execute(f"{ROWS} LIMIT 50000")
-        wait_until(lambda: claims(waiter)[0]["ms"] > 10000)  # so that its limit would end first
-        with network.inside(2):
-            lost = connect()
-        lost.acquire_lock("job")
-        network.cut(2)
-        assert not waiter.acquire_lock("job", blocking=False)
-        assert waiter.acquire_lock("job", timeout=60)
-        assert len(rows.fetchall()) == 50000
-        reader.release_lock("slow")
-        network.heal(2)
-        with pytest.raises(dqlite_dbapi.LockLost):
-            lost.execute("SELECT 1")
 
 
 @pytest.mark.timeout(300)

@@ -13,7 +13,7 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 
 from tests.faults.matrix import detour
@@ -26,6 +26,7 @@ HOW = (
 CLIENTS = 0  #: members have the numbers 1 to n
 _TUN = "/dev/net/tun"
 _TUNSETIFF = 0x400454CA
+_FORGOTTEN = "77"  # the routing table, and the priority of its rules
 _IFF_TUN, _IFF_NO_PI = 0x0001, 0x1000
 
 
@@ -44,9 +45,31 @@ class Links:
     def cut(self, source: int, target: int) -> None:
         """Lose what one sends to the other."""
         with self._inside(source):
-            if source not in self._voids:
-                self._voids[source] = self._device("void")
-            self._route("void", source, target)
+            self._route(self._void(source), source, target)
+
+    def forget(self, members: Sequence[int], *, clients: bool) -> int:
+        """Lose the packets of the connections that members have now, as a firewall without state.
+
+        New connections work. `clients`: also those of clients. Returns the number of sockets.
+        """
+        peers = {self._network.host(number) for number in members}
+        ends = {}
+        for number in (*members, CLIENTS) if clients else members:
+            with self._inside(number):
+                ends[number] = [
+                    (own, other) for own, other in _connections() if clients or other[0] in peers
+                ]
+        for number, found in ends.items():
+            with self._inside(number):
+                _ip("route", "replace", "default", "dev", self._void(number), "table", _FORGOTTEN)
+                rules = [
+                    f"pref {_FORGOTTEN} to {host} ipproto tcp sport {own} dport {port}"
+                    f" table {_FORGOTTEN}"
+                    for (_, own), (host, port) in found
+                ]
+                _ip("-batch", "-", lines=[f"rule add {rule}" for rule in rules])
+                self._resources.callback(self._remove_rules, number, rules)
+        return sum(map(len, ends.values()))
 
     def separate(self, one: int, other: int) -> None:
         """Lose what two send each other."""
@@ -82,6 +105,16 @@ class Links:
         self._voids.clear()
         self._resources.close()
 
+    def _void(self, number: int) -> str:
+        """Return the name of the device without a reader in this namespace."""
+        if number not in self._voids:
+            self._voids[number] = self._device("void")
+        return "void"
+
+    def _remove_rules(self, number: int, rules: list[str]) -> None:
+        with self._inside(number):
+            _ip("-batch", "-", lines=[f"rule delete {rule}" for rule in rules])
+
     def _targets(self, source: int) -> Iterable[int]:
         return (number for number in self._numbers if number != source)
 
@@ -116,7 +149,20 @@ class Links:
         return raw.fileno()
 
 
-def _ip(*words: str) -> None:
-    done = subprocess.run(["ip", *words], capture_output=True, text=True, check=False)
+def _connections() -> list[tuple[tuple[str, int], tuple[str, int]]]:
+    """Return host and port of both ends of the established connections in this namespace."""
+
+    def end(text: str) -> tuple[str, int]:
+        host, port = (int(number, 16) for number in text.split(":"))
+        return socket.inet_ntoa(struct.pack("=I", host)), port
+
+    with open("/proc/thread-self/net/tcp") as table:
+        rows = {tuple(line.split()[1:4]) for line in table}
+    return [(end(own), end(other)) for own, other, state in rows if state == "01"]
+
+
+def _ip(*words: str, lines: Iterable[str] = ()) -> None:
+    text = "".join(f"{line}\n" for line in lines)
+    done = subprocess.run(["ip", *words], input=text, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise RuntimeError(f"ip {' '.join(words)}: {done.stderr.strip()}")

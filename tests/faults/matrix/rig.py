@@ -21,6 +21,7 @@ from tests.support.rotation import Rotation
 
 #: Members keep the last 8192 entries of their log. With `copies` these take up to 1.1 GB.
 LARGE_DISK = 2 << 30
+DATABASE = "matrix"
 READY = 30.0
 PATIENCE = 60.0  #: seconds for members to be well after a fault
 RESTARTS = 1000  #: within a minute, since faults may end members often
@@ -163,6 +164,16 @@ class Rig:
         """Move this thread to the network of a host."""
         return self._network.inside(number + 1) if self._network else nullcontext()
 
+    @contextmanager
+    def visitor(self) -> Iterator[None]:
+        """Run the block on a client's machine, which loses its power at the end of the block."""
+        assert self._network is not None, "the hosts are on loopback"
+        number = len(self.hosts) + 1
+        self._network.heal(number)
+        with self._network.inside(number):
+            yield
+        self._network.cut(number)
+
     @property
     def options(self) -> dict[str, Any]:
         """Options for clients to connect with."""
@@ -239,7 +250,7 @@ def running_rig(
             network = None
             places = [stack.enter_context(reserve_port()).getsockname() for _ in range(count)]
         else:
-            network = stack.enter_context(Network(count))
+            network = stack.enter_context(Network(count + 1))  # the last one for `visitor`
             stack.enter_context(network.inside())
             places = [(network.host(number + 1), port) for number in range(count)]
         rig = Rig(network, folder, ["{}:{}".format(*place) for place in places], voters)

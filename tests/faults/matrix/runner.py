@@ -17,12 +17,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.faults.matrix.faults import FAULTS
-from tests.faults.matrix.rig import Rig, running_rig
+from tests.faults.matrix.rig import DATABASE, Rig, running_rig
 from tests.faults.matrix.workloads import WORKLOADS, Target, Verdict
 from tests.faults.replicas import replicas_agree
 from tests.support.crashes import GAVE_UP, crashes
 
-DATABASE = "matrix"
 FIRST_PORT = 9001
 CALM = 1.0  #: seconds at the end in which nothing hurts
 

@@ -13,11 +13,13 @@ from tests.faults.matrix.faults.disks import (
     WipedFirstUp,
 )
 from tests.faults.matrix.faults.networks import (
+    ClientLosesPower,
     LossyNetwork,
     PartitionAsymmetric,
     PartitionHalves,
     PartitionOne,
     PartitionRing,
+    SilentDrop,
     SlowNetwork,
 )
 from tests.faults.matrix.faults.processes import (
@@ -57,6 +59,8 @@ FAULTS: dict[str, type[Fault]] = {
         RestoredDisk,
         EngineUpgrade,
         RollingCertificates,
+        SilentDrop,
+        ClientLosesPower,
     )
 }
 

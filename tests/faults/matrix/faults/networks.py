@@ -1,10 +1,14 @@
-"""Links that lose everything, some, or time. Clients still reach every member, if slowly."""
+"""Links that lose everything, some, or time; and connections that end without a packet."""
 
 from __future__ import annotations
 
+import time
+from contextlib import ExitStack, closing, suppress
 from itertools import permutations, product
 
+from dqlite_dbapi import Connection, OperationalError, connect, run_transaction
 from tests.faults.matrix.faults.base import Fault
+from tests.faults.matrix.rig import DATABASE, PATIENCE, Rig
 
 
 class _Cut(Fault):
@@ -100,3 +104,76 @@ class LossyNetwork(SlowNetwork):
         loss = self.chance.uniform(0.02, 0.25)
         self.rig.links.slow((0.0, 0.001), loss, self.chance.getrandbits(32))
         return f"{self.name}: {loss:.0%}"
+
+
+class _Unannounced(Fault):
+    """Connections end without a packet. That lasts until a new client can write again."""
+
+    needs_root = True
+    hold = (1.0, 2.0)
+
+    def connect(self) -> Connection:
+        """Connect to the workload's database."""
+        return connect(self.rig.addresses, DATABASE, timeout=4.0, **self.rig.options)
+
+    def wait_for_write(self) -> str:
+        """Say how long that took; TimeoutError if the cluster does not help itself."""
+        began = time.monotonic()
+        while (seconds := time.monotonic() - began) < PATIENCE:
+            with suppress(OperationalError), closing(self.connect()) as connection:
+                connection.execute("CREATE TABLE IF NOT EXISTS writes_go_on (a)")
+                connection.execute("INSERT INTO writes_go_on VALUES (1)")
+                connection.commit()
+                return f"a write after {time.monotonic() - began:.1f} s"
+            time.sleep(0.05)
+        raise TimeoutError(f"{self.name}: no write for {seconds:.0f} s")
+
+
+class SilentDrop(_Unannounced):
+    """A firewall forgets all connections, of members and clients; new ones pass."""
+
+    name = "silent drop"
+
+    def inflict(self) -> str:
+        count = self.rig.links.forget(range(1, self.hosts + 1), clients=True)
+        return f"{self.name}: {count} sockets, {self.wait_for_write()}"
+
+    def heal(self) -> None:
+        self.rig.links.heal()
+
+
+class ClientLosesPower(_Unannounced):
+    """A client's machine goes while it has the write lock, and a named lock."""
+
+    name = "client loses power"
+
+    def __init__(self, rig: Rig, seed: int) -> None:
+        super().__init__(rig, seed)
+        self._left_behind = ExitStack()
+
+    def inflict(self) -> str:
+        with self.rig.visitor():
+            self._take_locks()
+        note = self.wait_for_write()
+        with closing(self.connect()) as connection:
+            tables = run_transaction(
+                connection, lambda db: db.execute("SELECT name FROM sqlite_master").fetchall()
+            )
+        assert ("never_committed",) not in tables
+        return f"{self.name}: {note}"
+
+    def _take_locks(self) -> None:
+        give_up = time.monotonic() + PATIENCE
+        while True:
+            try:
+                connection = self._left_behind.enter_context(closing(self.connect()))
+                assert connection.acquire_lock("visitor", timeout=PATIENCE), "the last one kept it"
+                connection.execute("CREATE TABLE never_committed (a)")
+                return
+            except OperationalError:  # the workload's writers, or an election
+                self._left_behind.close()
+                if time.monotonic() > give_up:
+                    raise
+
+    def heal(self) -> None:
+        self._left_behind.close()
