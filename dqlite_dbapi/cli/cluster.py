@@ -47,7 +47,8 @@ def ready(url: Options, timeout: float) -> int:
             say(f"{address} is not ready: {member.error or describe_member(member)}")
         is_ready = is_ready and member is not None and member.takes_part
     if health.leader is None and health.is_known:
-        say("the cluster has no leader")
+        is_hidden = health.is_out_of_reach
+        say("the leader cannot be reached from here" if is_hidden else "the cluster has no leader")
     return DONE if is_ready else FAILED
 
 

@@ -31,11 +31,11 @@ def state_of(health: Health) -> int:
     """Return one of four states, which are also exit statuses.
 
     `HEALTHY`, `DEGRADED` (it works, with problems), `DOWN` (no leader or no quorum), or `UNKNOWN`:
-    nobody told who the members are, so others may serve.
+    too few members can be reached from here to tell.
     """
     if health.is_healthy:
         return HEALTHY
-    if not health.is_known:
+    if not health.is_known or health.is_out_of_reach:
         return UNKNOWN
     serves = health.leader is not None and health.confirmed is not False and health.has_quorum
     return DEGRADED if serves else DOWN
@@ -86,6 +86,12 @@ def describe_member(member: MemberHealth) -> str:
     return "leader" if member.is_leader else "answers"
 
 
+def describe_reach(health: Health) -> str:
+    """Say how many voters do not answer, for a cluster that `is_out_of_reach`."""
+    silent = sum(each.role_name == "voter" and not each.reachable for each in health.members)
+    return f"{silent} of {health.voters} voters cannot be reached from here"
+
+
 def describe_change(change: Change) -> str:
     """Describe a change in a few words, such as `leader h1:9001 -> h2:9001`."""
     moved = f"{change.before or 'none'} -> {change.after or 'none'}"
@@ -115,6 +121,8 @@ def table_lines(health: Health) -> list[str]:
     state = state_of(health)
     reached = f": {health.voters_reachable} of {health.voters} voters, {health.quorum} needed"
     reached += f", survives the loss of {health.survives}"
+    if health.is_out_of_reach:
+        reached = f": {describe_reach(health)}"
     lines.append(click.style(STATES[state] + reached * health.is_known, fg=_COLOURS[state]))
     lines += [f"- {printable(warning)}" for warning in health.warnings]
     return lines + _lock_lines(health)
@@ -195,8 +203,8 @@ def status(
     """Show every member with its role and its state.
 
     The exit status is 0 if the cluster is healthy, 1 if it works with problems, 2 if it has no
-    quorum or no leader, and 3 if no member could list the others. With --watch it is the status of
-    the last check.
+    quorum or no leader, and 3 if too few members can be reached to tell. With --watch it is the
+    status of the last check.
     """
     state = UNKNOWN
     show = _print_json if as_lines else StatusDisplay().show

@@ -10,7 +10,7 @@ from html import escape
 from rich import filesize
 
 from dqlite_dbapi import Health, Inspection, MemberHealth
-from dqlite_dbapi.cli.status import STATES, describe_member, state_of
+from dqlite_dbapi.cli.status import STATES, describe_member, describe_reach, state_of
 from dqlite_dbapi.cli.status_server.history import HistoryView, LogEntry, Sample
 
 _MARKS = ("\N{CHECK MARK}", "!", "\N{MULTIPLICATION X}", "?")
@@ -86,6 +86,8 @@ def _verdict(health: Health, at: float, cluster: str) -> str:
     )
     told = f"{voters} {_DASH} {margin}" if health.is_known else "the list of members is unknown"
     leader = f"led by {escape(health.leader)}" if health.leader else "no leader"
+    if health.is_out_of_reach:
+        told, leader = describe_reach(health), leader if health.leader else "leader not reached"
     return (
         f'<header class="{name}"><p class="light {name}" aria-hidden="true">{_MARKS[state]}</p>'
         f"<div><h1>{cluster}: {_TITLES[name].lower()}</h1><p>{told}</p>"

@@ -20,7 +20,7 @@ from dqlite_dbapi import Client, Error, Health, Options, Role
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.cli.status import describe_member
+from dqlite_dbapi.cli.status import describe_member, describe_reach
 from dqlite_dbapi.options import split_address
 
 _PACKAGES = ("cffi", "PyYAML", "SQLAlchemy", "alembic", "click", "rich", "litecli", "cryptography")
@@ -101,8 +101,12 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
     except Error as error:
         yield Fact("members", "unknown", error.details)
         return
-    yield Fact("leader", health.leader or "none")
-    if health.is_known:
+    is_certain = health.is_known and not health.is_out_of_reach
+    unseen = "none" if is_certain else "cannot be reached from here"
+    yield Fact("leader", health.leader or unseen)
+    if health.is_out_of_reach:
+        yield Fact("voters", describe_reach(health))
+    if is_certain:
         yield Fact("voters", f"{health.voters}, of which {health.voters_reachable} take part")
         if health.voters_wanted:
             yield Fact("voters wanted", health.voters_wanted)

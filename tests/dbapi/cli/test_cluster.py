@@ -9,10 +9,12 @@ from contextlib import ExitStack
 
 import pytest
 
+import dqlite_dbapi
 from dqlite_dbapi import Client
 from dqlite_dbapi.cli import exit_status
-from dqlite_dbapi.cli.status import DEGRADED, DOWN, HEALTHY
+from dqlite_dbapi.cli.status import DEGRADED, DOWN, HEALTHY, UNKNOWN
 from dqlite_node import LocalCluster, Node
+from dqlite_node.local_cluster import reserve_port
 from tests.support.netns import Network
 from tests.support.pools import wait_until
 
@@ -88,6 +90,21 @@ def test_status_while_members_die_and_return(run, url, dqlite_cluster):
     dqlite_cluster.heal()
     dqlite_cluster.wait_leader()
     assert run("cluster", "status", url, "--timeout", 10).exit_code == HEALTHY
+
+
+def test_through_a_port_forward_the_state_is_unknown(run, tmp_path):
+    with reserve_port() as own, reserve_port() as other:
+        inside, forwarded = ("{}:{}".format(*each.getsockname()) for each in (own, other))
+        with Node(inside, tmp_path, 1, bind_address=forwarded):
+            dqlite_dbapi.connect(forwarded).close()
+            status, doctor = run("cluster", "status", forwarded), run("doctor", forwarded)
+    assert status.exit_code == UNKNOWN
+    assert f"{forwarded} answers and says that {inside} leads" in status.stdout
+    for said in (status.stdout, doctor.stdout):
+        assert f"{inside} cannot be reached from here" in said
+        assert [
+            words for words in ("no quorum", "no leader", "leader: none") if words in said
+        ] == []
 
 
 def test_a_voter_that_has_lost_its_peers_answers_but_takes_no_part(run, tmp_path):
