@@ -114,7 +114,8 @@ class _Unannounced(Fault):
 
     def connect(self) -> Connection:
         """Connect to the workload's database."""
-        return connect(self.rig.addresses, DATABASE, timeout=4.0, **self.rig.options)
+        options = {"begin": "immediate", "timeout": 4.0, **self.rig.options}
+        return connect(self.rig.addresses, DATABASE, **options)
 
     def wait_for_write(self) -> str:
         """Say how long that took; TimeoutError if the cluster does not help itself."""
