@@ -336,7 +336,8 @@ class Gate:
         try:
             inner = self._connect_inner(peer, certificate, files.connections if is_client else 0)
         except OSError as error:
-            level = logging.WARNING if self._server else logging.DEBUG
+            has_left = error.errno == errno.ENOTCONN  # as clients do that ask several members
+            level = logging.WARNING if self._server and not has_left else logging.DEBUG
             self._peer_log.log(host, f"cannot be connected to libdqlite: {error}", level)
             peer.close()
             return
