@@ -10,11 +10,21 @@ export PYTHONDONTWRITEBYTECODE :=
 run := $(VENV)/bin/python
 # Three tests at a time, since many wait. A worker that has run its share takes tests from others.
 spread := --numprocesses 3 --dist worksteal
+# The main tests of the driver, the dialects and the module sqlite3, for `newest` and `oldest`.
+main := $(addprefix tests/dbapi/,compliance drop_in core/test_functions.py test_connection.py \
+	test_module.py test_options.py test_rowfactory.py test_sqlite3_habits.py test_types.py) \
+	$(addprefix tests/sqlalchemy/test_,aio.py alembic.py alembic_autogenerate.py base.py dbapi.py \
+	ddl.py orm.py reflection.py url.py) tests/apps/test_django.py \
+	--deselect tests/dbapi/drop_in/test_objects.py::test_type_checkers_see_sqlite3
+# One test file for each of the other dependencies.
+extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/gate/test_certificates.py \
+	tests/node/archive/test_bucket.py::test_a_large_content_on_a_slow_line \
+	$(addprefix tests/ecosystem/test_,instrumentor.py litecli.py)
 # With --local, the matrix makes no network namespaces.
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test programs browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test programs newest oldest browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
 help: ## this list
 	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' Makefile
@@ -27,6 +37,14 @@ test: ready-test-core ## the tests, against real clusters
 
 programs: ready-test ready-network ## tests of installs, services, whole programs and large libraries (not part of test)
 	@$(run) -m pytest $(or $(ARGS),-m programs $(spread))
+
+newest: ready-test-core ## the main tests on the newest Python, with the newest libraries; a warning is an error
+	@sh .ci/versions.sh newest
+	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(main) $(spread))
+
+oldest: ready-test-core ## the main tests on the oldest Python, with each dependency at its lower bound
+	@sh .ci/versions.sh oldest
+	@.venv-oldest/bin/python -m pytest $(or $(ARGS),$(main) $(extras) $(spread))
 
 browser: ready-test-core ready-browser ## the status page in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
@@ -98,7 +116,7 @@ installs: ready-environment ## the last commit, installed in each way there is, 
 check: lint types test ## lint, types and tests
 
 clean: ## remove what the other targets made
-	rm -rf .engines .venv* build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf .engines .pythons .venv* build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
 	find dqlite_dbapi native -name "*.so" -delete
 
 ready-environment:

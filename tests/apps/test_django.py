@@ -25,6 +25,11 @@ print([each["number"] for each in months.annotate(number=Count("id"))])
 ann = User.objects.get(username__regex="^a.n$")
 print(User.objects.aggregate(spread=StdDev("id")), ann.username)
 """
+IN_BULK = """
+from django.contrib.auth.models import Group
+groups = Group.objects.bulk_create(Group(name=str(number)) for number in range(3000))
+print(len(Group.objects.in_bulk([each.pk for each in groups])), Group.objects.all().delete()[0])
+"""
 
 
 @pytest.fixture
@@ -67,3 +72,13 @@ def test_an_unchanged_project(project):
                 program.stdin.write("\n")
                 assert program.stdout.readline() == f"{number}\n"
         assert program.returncode == 0
+
+
+def test_a_new_database(tmp_path, project):
+    """Django 6 asks the connection for its limits, and the module for SQLite's version."""
+    with LocalCluster(1, functions=["django"]) as cluster:
+        (tmp_path / "db.sqlite3").unlink()
+        link = f"--link=db.sqlite3=dqlite://{cluster.addresses[0]}/shop"
+        manage = ("-m", "dqlite_dbapi", "run", link, sys.executable, "manage.py")
+        project(*manage, "migrate", check=True)
+        assert project(*manage, "shell", "-v0", "-c", IN_BULK, check=True).stdout == "3000 3000\n"

@@ -8,6 +8,7 @@ import unittest
 from pathlib import Path
 from typing import Any
 
+import django
 from django.test.runner import DiscoverRunner
 
 FOLDER = Path(os.environ["SUITES_FILES"])
@@ -22,7 +23,8 @@ DATABASES = {
 SECRET_KEY = "of tests"
 USE_TZ = False
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
+if django.VERSION < (6,):  # its tests expect the default of their version, without a warning
+    DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 TEST_RUNNER = f"{__name__}.Runner"
 
 

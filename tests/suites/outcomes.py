@@ -81,5 +81,5 @@ def compare(
 
 def own_name(test: str) -> str:
     """Class and test, without the module."""
-    place, _, rest = test.partition("::")
+    place, _, rest = test.partition("::") if "::" in test else test.rpartition(".")  # Django's
     return f"{place.rpartition('.')[2]}::{rest}"

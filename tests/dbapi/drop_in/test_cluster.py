@@ -280,6 +280,10 @@ def test_what_needs_a_file_says_so(connection):
     with pytest.raises(standard.NotSupportedError, match="set_authorizer"):
         connection.set_authorizer(print)
     connection.set_authorizer(None)
+    connection.execute("CREATE TABLE t (a)")
+    with pytest.raises(standard.NotSupportedError) as caught:
+        connection.execute("VACUUM INTO 'copy.db'")
+    assert "dqlite-py dump" in caught.value.hint
 
 
 def test_a_progress_handler_ends_a_statement(connection):
