@@ -32,7 +32,7 @@ help: ## this list
 demo: ready-demo ## a cluster that loses its leader (KEEP=1: keep it running)
 	@$(run) -m dqlite_node demo $(if $(KEEP),--keep)
 
-test: ready-test-core ## the tests, against real clusters
+test: ready-test-core ready-network ## the tests, against real clusters
 	@$(run) -m pytest -m "not programs" $(or $(ARGS),$(spread))
 
 programs: ready-test ready-network ## tests of installs, services, whole programs and large libraries (not part of test)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 import uuid
 from contextlib import closing
 
@@ -11,7 +12,9 @@ import pytest
 
 from dqlite_dbapi import ConnectionLost, NoLeader
 from dqlite_dbapi.network import dialing, names
-from dqlite_dbapi.options import split_address
+from dqlite_dbapi.network.sync_io import SyncIO
+from dqlite_dbapi.options import parse, split_address
+from dqlite_dbapi.protocol import health
 from tests.support.pools import sockets, wait_until
 
 DOWN = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
@@ -162,6 +165,13 @@ def test_the_time_limit_holds_for_the_name_server(server, reach):
     server.is_up.clear()
     with pytest.raises(NoLeader, match="the host name was not resolved within"):
         reach(connect_timeout=0.2)
+
+
+def test_a_health_check_says_that_it_is_the_name_server(server):
+    server.is_up.clear()
+    probe = health.probe(server.address, time.monotonic() + 0.1, time.monotonic, print)
+    with closing(SyncIO(parse(server.address))) as runner:
+        assert "not resolved within 0.0" in runner.run(probe).error
 
 
 def test_without_threads_the_name_is_looked_up_all_the_same(server, listener, monkeypatch):
