@@ -14,6 +14,7 @@
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
+#include <time.h>
 #include <unistd.h>
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
@@ -66,6 +67,19 @@ long syscall(long number, ...)
 		usleep(10000);
 	}
 	return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
+}
+
+int clock_gettime(clockid_t clock, struct timespec *now)
+{
+	static __typeof__(&clock_gettime) real;
+	real = real == NULL ? REAL(clock_gettime) : real;
+	int rc = real(clock, now);
+	if (rc == 0 && clock == CLOCK_REALTIME) {
+		char own[32], argument[PATH_MAX];
+		snprintf(own, sizeof own, "clock of %d", getpid());
+		now->tv_sec += is_on("clock ahead", argument) || is_on(own, argument) ? atoll(argument) : 0;
+	}
+	return rc;
 }
 
 void *realloc(void *memory, size_t size)

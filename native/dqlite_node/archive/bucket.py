@@ -13,10 +13,14 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
+from dqlite_dbapi import Options
 from dqlite_node.errors import ArchiveError
 
-TIMEOUT, CONNECT_TIMEOUT = 20, 5  #: seconds for a request, or for the next bytes of an answer
-LARGE = 1 << 23  #: bytes of a content that gets more time
+#: Seconds for a request, or for the next bytes of an answer: as long as for every silent peer. The
+#: store's client has its own sockets, whose options cannot be set.
+TIMEOUT = round(Options.peer_timeout)
+CONNECT_TIMEOUT = 5
+LARGE = 1 << 18  #: bytes of a content that gets more time
 SLOWEST = 1 << 17  #: bytes a second in which it has to be sent
 LONGEST = "1d"  #: for an answer that does not stall
 RETRIES = 2
@@ -24,6 +28,20 @@ MOST_SHOWN = 300  #: characters of an error
 _AT_ONCE = 1000
 _METADATA = "169.254.169.254"  #: where a cloud's machine asks for the keys of its role
 _ANSWER = re.compile(r"<Code>(\w+)</Code>.*?<Message>(.*?)</Message>")
+_WANTS_CHECKSUM = re.compile("Content-MD5|x-amz-checksum|MissingContentMD5", re.IGNORECASE)
+#: By the scheme: the variables that name the server, and the one that allows it to have no TLS.
+_VARIABLES = {
+    "s3": (("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"), "AWS_ALLOW_HTTP"),
+    "az": (("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"), "AZURE_ALLOW_HTTP"),
+    "gs": (("GOOGLE_BASE_URL",), "GOOGLE_ALLOW_HTTP"),
+}
+
+
+def _allows_http(location: str) -> bool:
+    """Whether the environment names a server without TLS, or allows one."""
+    servers, switch = _VARIABLES[location.partition("://")[0]]
+    is_named = any(os.environ.get(each, "").lower().startswith("http://") for each in servers)
+    return is_named or os.environ.get(switch, "").lower() in ("1", "true", "on", "yes", "y")
 
 
 class Bucket:
@@ -33,18 +51,20 @@ class Bucket:
         """`location`: such as `s3://bucket/folder`."""
         self._location = location
         self._is_checked = False
+        self._config: dict[str, str] = {}
         self._store = self._open(timeout=LONGEST, read_timeout=f"{TIMEOUT}s")
-        self._writer = self._open(timeout=f"{TIMEOUT}s")
+        self._writers: dict[int, Any] = {}  # by their timeouts
 
     def _open(self, **timeouts: str) -> Any:
         from obstore.store import from_url
 
         client = {**timeouts, "connect_timeout": f"{CONNECT_TIMEOUT}s"}
-        if os.environ.get("AWS_ENDPOINT_URL", "").startswith("http://"):
+        if _allows_http(self._location):  # these options replace those of the environment
             client["allow_http"] = "true"
         options: Any = {
             "client_options": client,
-            "retry_config": {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=20)},
+            "retry_config": {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=5)},
+            **self._config,
         }
         with self._told():
             return from_url(self._location, **options)
@@ -62,14 +82,27 @@ class Bucket:
         return True
 
     def _create(self, name: str, content: bytes) -> bool:
+        try:
+            return self._put(name, content)
+        except ArchiveError as error:
+            if self._config or not _WANTS_CHECKSUM.search(error.message):
+                raise
+        # A bucket with Object Lock wants a checksum, which some other stores refuse.
+        self._config, self._writers = {"checksum_algorithm": "sha256"}, {}
+        return self._put(name, content)
+
+    def _put(self, name: str, content: bytes) -> bool:
         from obstore.exceptions import AlreadyExistsError
 
-        store = self._writer
-        if len(content) > LARGE:  # as after one large transaction
-            store = self._open(timeout=f"{TIMEOUT + len(content) // SLOWEST}s")
+        # The client does not tell how much it has sent, so a large content gets more time.
+        seconds = TIMEOUT
+        if len(content) > LARGE:
+            seconds += 1 << (len(content) // SLOWEST - 1).bit_length()
+        if seconds not in self._writers:
+            self._writers[seconds] = self._open(timeout=f"{seconds}s")
         with self._told():
             try:
-                store.put(name, content, mode="create")
+                self._writers[seconds].put(name, content, mode="create")
             except AlreadyExistsError:
                 return False
         return True
@@ -92,6 +125,11 @@ class Bucket:
                 if most is not None and len(found) >= most:
                     break
         return sorted(found)[:most]
+
+    def folders(self) -> list[str]:
+        """See `Store`."""
+        with self._told():
+            return sorted(self._store.list_with_delimiter()["common_prefixes"])
 
     def remove(self, names: Iterable[str]) -> None:
         """See `Store`."""

@@ -8,18 +8,31 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
-from dqlite_node.archive.copy import Copy, Reached, Survey
+from dqlite_node.archive.copy import Copy, Period, Reached, Survey
 from dqlite_node.data.base import Mark
-from dqlite_node.data.history import BEFORE, LANDMARKS, LOG, REMOVED, SEGMENT, landmarks
+from dqlite_node.data.clock import Tick, Timeline, jumps_in
+from dqlite_node.data.history import (
+    BEFORE,
+    CLOCK,
+    LANDMARKS,
+    LOG,
+    REMOVED,
+    SEGMENT,
+    clock_of,
+    landmarks,
+)
 from dqlite_node.data.log_reader import HISTORY, Files, LogReader
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut
 
+NEWEST = 2**58  #: later than every stamp
 AT_ONCE = 1 << 25  #: bytes that are read at a time
 TOO_OLD = "the history of this member does not reach back so far"
 SEE = "`dqlite-py history` shows from when on it does"
+_ATTEMPTS = 3
 _STEP = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{BEFORE}")
 _PART = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.(?:{LOG}|{SEGMENT})")
 _LANDMARKS = re.compile(rf"{HISTORY}/\d+-\d+\.{LANDMARKS}")
@@ -36,8 +49,10 @@ class MemberHistory:
     def restore(self, until: int, copy: Copy) -> None:
         """Put the databases together as they were at `until`, in microseconds since 1970.
 
-        ArchiveError if the history does not reach so far.
+        ArchiveError if the history does not reach so far; see also `Copy.aim`.
         """
+        is_newest = until >= NEWEST  # then jumps do not matter, and the log is read only once
+        until = copy.aim(until, Timeline() if is_newest else self._scan()[0])
         try:
             state = self._begin(until, copy)
         except FileNotFoundError:  # the oldest files are deleted now and then
@@ -103,31 +118,54 @@ class MemberHistory:
 
     def survey(self, most: int) -> Survey:
         """Find out from when to when it reaches, and at least its `most` newest landmarks."""
+        return Survey.of(self.periods(most))
+
+    def periods(self, most: int) -> list[Period]:
+        """Do the same as `survey`, with stamps in place of times."""
         while True:
             try:
-                return self._survey(most)
+                return [self._period(most)]
             except FileNotFoundError:  # the oldest files are deleted now and then
                 continue
 
-    def _survey(self, most: int) -> Survey:
+    def _period(self, most: int) -> Period:
+        timeline, last_at, found = self._scan()
         names = self._files.names()
-        kept = [int(match[2]) for name in names if (match := _PART.fullmatch(name))]
-        last = max(kept, default=self._first_entry(names) - 1)
         first_at = self._first_state(names)
-        last_entry, last_at = self._files.last_entry(), first_at
-        found: list[Landmark] = []
+        for name in sorted(filter(_LANDMARKS.fullmatch, names), reverse=True):
+            if len(found) >= most:
+                break
+            # The segment may have been in the log a moment ago.
+            found = list(dict.fromkeys([*found, *landmarks(self._read(name))]))
+        return Period(first_at, max(first_at, last_at), found, timeline)
+
+    def _scan(self) -> tuple[Timeline, int, list[Landmark]]:
+        """Read the log that is not in the history yet: for all jumps, last stamp and landmarks."""
+        for _ in range(_ATTEMPTS):
+            names = self._files.names()
+            kept = [int(match[2]) for name in names if (match := _PART.fullmatch(name))]
+            with suppress(LogCut):  # it was cut meanwhile
+                return self._scan_after(max(kept, default=self._first_entry(names) - 1))
+        return self._scan_after(self._mark().index)
+
+    def _scan_after(self, last: int) -> tuple[Timeline, int, list[Landmark]]:
+        try:
+            known = self._read(f"{HISTORY}/{CLOCK}")
+        except FileNotFoundError:
+            known = Part(0, 0, [], {})
+        jumps, tick = clock_of(known)
+        if known.last < last:  # an earlier release has kept the log since then
+            tick = Tick()
+        last_entry, found = self._files.last_entry(), list[Landmark]()
         while last < last_entry:
             before = last
             last, transactions = self._log.read(last, last_entry, AT_ONCE)
             found += Landmark.of(transactions)
-            last_at = max([last_at, *(each.at for each in transactions)])
+            new, tick = jumps_in((each for each in transactions if each.entry > known.last), tick)
+            jumps += new
             if last == before:
                 break
-        for name in sorted(filter(_LANDMARKS.fullmatch, names), reverse=True):
-            if len(found) >= most:
-                break
-            found += landmarks(self._read(name))
-        return Survey([(first_at, last_at)], found)
+        return Timeline(jumps, tick), tick.at, found
 
     def _first_state(self, names: Mapping[str, int]) -> int:
         """Return the time of the first state to which the files and the log lead."""

@@ -12,12 +12,14 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.core.durable import write_file
+from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.core.snapshot import FileSink, beside
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node.addresses import check_advertised
 from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.copy import Copy, Survey
+from dqlite_node.archive.copy import Copy, Period, Survey
 from dqlite_node.archive.member import SEE, MemberHistory
+from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.data.base import DatabaseFile, Mark
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
 from dqlite_node.data.lineage import restored_origin
@@ -30,6 +32,8 @@ T = TypeVar("T")
 NOTHING = "there was no database at that time"
 _FIRST_TERM = 1
 
+_log = get_logger("dqlite_node")
+
 
 class History(Protocol):
     """Something that can go back in time."""
@@ -39,6 +43,9 @@ class History(Protocol):
 
     def survey(self, most: int) -> Survey:
         """Find out from when to when it reaches, and at least its `most` newest landmarks."""
+
+    def periods(self, most: int) -> list[Period]:
+        """Do the same as `survey`, with stamps in place of times."""
 
 
 class Restored(NamedTuple):
@@ -73,8 +80,13 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
 
 def survey(source: Options | str, key_file: str | None = None, most: int = 20) -> Survey:
     """Find out what `source` can give back, with `most` landmarks or more: see `open_histories`."""
+    return Survey.of(periods(source, key_file, most))
+
+
+def periods(source: Options | str, key_file: str | None = None, most: int = 20) -> list[Period]:
+    """Do the same as `survey`, with stamps in place of times, and with the jumps of the clock."""
     with open_histories(source, key_file) as histories:
-        return _first(histories, lambda history: history.survey(most))
+        return _first(histories, lambda history: history.periods(most))
 
 
 def restore_file(
@@ -88,9 +100,10 @@ def restore_file(
 ) -> Restored:
     """Write a database as it was at `until`, in seconds since 1970, to an ordinary SQLite file.
 
-    An existing file is replaced only when the new one is complete. `database` may be None if there
-    is only one. `check`: run SQLite's integrity check. `source` and `key_file`: see
-    `open_histories`. ArchiveError if it does not reach so far, DataError for a damaged database.
+    `until` may also be a `Stamp`. An existing file is replaced only when the new one is complete.
+    `database` may be None if there is only one. `check`: run SQLite's integrity check. `source` and
+    `key_file`: see `open_histories`. ArchiveError if it does not reach so far, or if a jump of the
+    clock has made the time ambiguous; DataError for a damaged database.
     """
 
     def restore(history: History) -> Restored:
@@ -112,7 +125,7 @@ def restore_file(
             history.restore(_moment(until), copy)
             sink = sinks[_chosen(copy, database)]
             size = sink.finish(target.absolute(), check=check)
-        return Restored(copy.reached.at / 1e6, size)
+        return _restored(copy, size)
 
     with open_histories(source, key_file) as histories:
         return _first(histories, restore)
@@ -176,7 +189,7 @@ def _restore_all(history: History, directory: Path, address: str, until: float) 
     own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
     make_alone(directory, identity, _FIRST_TERM, restored_origin(identity, own))
     size = sum((base / str(place)).stat().st_size for place in range(len(names)))
-    return Restored(copy.reached.at / 1e6, size)
+    return _restored(copy, size)
 
 
 def _first(histories: list[History], call: Callable[[History], T]) -> T:
@@ -206,7 +219,19 @@ def _chosen(copy: Copy, database: str | None) -> str:
 
 
 def _moment(seconds: float) -> int:
-    return round(seconds * 1e6)
+    return seconds if isinstance(seconds, Stamp) else round(seconds * 1e6)
+
+
+def _restored(copy: Copy, size: int) -> Restored:
+    """Return the result of a copy, and log the jumps of the clock that may matter for it."""
+    for period in copy.timeline.wrong:
+        if period.before <= copy.reached.at < period.after:
+            text = "the leader's clock was %s %s around that time, which was taken into account"
+            _log.warning(text, duration(period.error), "ahead" if period.error > 0 else "behind")
+    for jump in copy.timeline.open[-1:]:
+        text = "the leader's clock jumped %s by %s, so times may be wrong: see `dqlite-py history`"
+        _log.warning(text, "ahead" if jump.step > 0 else "back", duration(jump.step))
+    return Restored(copy.time, size)
 
 
 class PagedFile:

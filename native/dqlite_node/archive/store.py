@@ -33,6 +33,9 @@ class Store(Protocol):
         `after`: only those behind this name. `most`: no more than so many.
         """
 
+    def folders(self) -> list[str]:
+        """Return what names have before their first slash, in order."""
+
     def remove(self, names: Iterable[str]) -> None:
         """Remove contents; those that do not exist are left out."""
 
@@ -94,6 +97,14 @@ class FolderStore:
         except OSError as error:
             raise self._failure(error) from error
         return sorted(name for name in found if name > after)[:most]
+
+    def folders(self) -> list[str]:
+        """See `Store`."""
+        self._check()
+        try:
+            return sorted(each.name for each in self._folder.iterdir() if each.is_dir())
+        except OSError as error:
+            raise self._failure(error) from error
 
     def remove(self, names: Iterable[str]) -> None:
         """See `Store`."""

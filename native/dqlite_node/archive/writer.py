@@ -16,6 +16,7 @@ from dqlite_node.archive.archive import Archive, Place, Start
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
 from dqlite_node.data.base import Mark
+from dqlite_node.data.clock import Tick, jumps_in
 from dqlite_node.data.log_reader import LocalFiles, LogReader
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut, NodeStartError
@@ -29,7 +30,7 @@ RETRY = 1.0  #: seconds after a failure of the store
 MARGIN = 0.7  #: the part of the interval that is used; the rest is for a busy machine
 LATE = 5.0  #: seconds for which something may be missing before there is a warning
 FINISH = 3.0  #: seconds for the last part, when the member stops
-LOOK = 60.0  #: seconds between looks for another cluster that writes there, too
+LOOK = 60.0  #: seconds between looks for lost contents, and for another cluster that writes there
 
 _log = get_logger("dqlite_node")
 
@@ -47,11 +48,13 @@ class ArchiveWriter:
         self._place: Place | None = None
         self._looked = 0  # the last entry that was looked at; it may be none of a transaction
         self._stored_at = 0  # the time of the archive's last transaction
+        self._tick = Tick()  # of the transaction before the next part
         self._complete_at = time.monotonic()  # when the archive had everything
         self._upload_time = 0.0  # of the last part, in seconds
         self._reason = ""  # why the last attempt failed
         self._next_look = 0.0
         self._has_rival = False
+        self._seems_lost = False  # at the last look, the archive lacked something that it needs
         self._has_told = False  # that this member writes now
         self._finishing, self._finished = threading.Event(), threading.Event()
         self._upkeep = Upkeep(settings, keeper, lambda: self._place)
@@ -124,7 +127,7 @@ class ArchiveWriter:
         if self._archive is None:
             self._archive = Archive(self._location, self._settings.archive_key)
         began, committed = time.monotonic(), libdqlite.committed()
-        self._look_for_others(self._archive, self._place)
+        self._look_after(self._archive)
         place = self._place or self._take_over(self._archive, committed)
         while place is not None and self._looked < committed:
             try:
@@ -142,8 +145,8 @@ class ArchiveWriter:
                 place = self._put(self._archive, place, part)
             self._looked = last
         self._place = place
-        if place is None:
-            return 0.0
+        if place is None:  # another member has stored the same, or the store lists it late
+            return TICK
         is_usable = self._upkeep.has_base(place)
         if is_usable:
             self._complete_at = began
@@ -156,11 +159,13 @@ class ArchiveWriter:
         """Store a part; None if somebody else has stored one that begins there."""
         about = {"bytes": place.bytes, "parts": place.parts}
         name = f"{place.generation:06}/log/{part.first:016}"
+        jumps, tick = jumps_in(part.transactions, self._tick)
+        archive.put_jumps(place.generation, jumps)
         size = archive.put(name, *part._replace(about=about).encode())
         if not size:
             return None
         archive.put_landmarks(place.generation, part.first, Landmark.of(part.transactions))
-        self._stored_at = part.transactions[-1].at
+        self._stored_at, self._tick = part.transactions[-1].at, tick
         total, parts = place.bytes + size, place.parts + 1
         return place._replace(next=part.last + 1, bytes=total, parts=parts)
 
@@ -171,6 +176,8 @@ class ArchiveWriter:
         self._log = self._reader()  # the log may have been cut while another member led
         generations = archive.generations()
         newest = generations[-1] if generations else 0
+        while archive.store.read(f"generation/{newest + 1:06}") is not None:  # not listed yet
+            newest += 1
         self._stored_at = 0
         place = self._continued(archive, newest, committed) if newest else None
         if place is None:
@@ -183,15 +190,16 @@ class ArchiveWriter:
 
     def _continued(self, archive: Archive, generation: int, committed: int) -> Place | None:
         start = archive.start(generation)
-        names = archive.part_names(generation, committed)
+        part = archive.last_part(generation, committed)
+        self._tick = Tick(start.transaction_at)
         is_own = generation == self._upkeep.generation
         self._stored_at = start.at - 1
         if start.first != 1 and not is_own and not archive.bases(generation):
             return None  # whoever has begun it did not store the databases
-        if not names:
+        if part is None:
             is_ours = start.first == 1 or self._has(start.transaction, start.transaction_at)
             return Place(generation, start, start.first) if is_ours else None
-        part = archive.part(names[-1])
+        self._tick = jumps_in(part.transactions, self._tick)[1]
         # Whoever stored the part may have failed before this.
         archive.put_landmarks(generation, part.first, Landmark.of(part.transactions))
         last = part.transactions[-1]
@@ -218,15 +226,15 @@ class ArchiveWriter:
     def _reader(self) -> LogReader:
         return LogReader(LocalFiles(self._keeper.directory), libdqlite.checksum)
 
-    def _begin(self, archive: Archive, generation: int) -> Place | None:
-        """Begin a generation; None if another member has."""
+    def _begin(self, archive: Archive, generation: int, at: int = 0) -> Place | None:
+        """Begin a generation, which counts from the stamp `at` on; None if another member has."""
         with self._keeper.lock:
             mark = self._keeper.base.mark
-        start = Start(mark.index + 1, self._first_new(mark), mark.transaction, mark.at)
+        start = Start(mark.index + 1, at or self._first_new(mark), mark.transaction, mark.at)
         if not archive.begin(generation, start):
             return None
         self._upkeep.generation = generation
-        self._looked = mark.index
+        self._looked, self._tick = mark.index, Tick(mark.at)
         _log.info("member %s begins generation %d of the archive %s", self._settings.address,
                   generation, self._location)  # fmt: skip
         return Place(generation, start, start.first)
@@ -248,10 +256,28 @@ class ArchiveWriter:
                     return each.at
         return max(round(time.time() * 1e6), self._stored_at + 1)
 
-    def _look_for_others(self, archive: Archive, place: Place | None) -> None:
-        """Raise ArchiveError if another cluster writes to the same archive."""
+    def _look_after(self, archive: Archive) -> None:
+        """Now and then, replace what is lost; ArchiveError if another cluster writes there, too."""
+        place = self._place
         if place is not None and time.monotonic() > self._next_look:
             self._next_look = time.monotonic() + LOOK
-            self._has_rival = self._has_rival or archive.generations()[-1] > place.generation
+            newest = max(archive.generations(), default=0)
+            self._has_rival = self._has_rival or newest > place.generation
+            if not self._has_rival:
+                self._replace_lost(archive, place)
         if self._has_rival:
             raise ArchiveError("another cluster writes there; give each cluster its own archive")
+
+    def _replace_lost(self, archive: Archive, place: Place) -> None:
+        """Store again what others have deleted, as a lifecycle rule of a bucket does."""
+        if not archive.store.names("generation/", f"generation/{place.generation - 1:06}", 1):
+            archive.begin(place.generation, place.start)  # earlier releases need it
+        is_lost = self._upkeep.has_base(place) and not archive.can_restore(place)
+        was_lost, self._seems_lost = self._seems_lost, is_lost  # a store may list contents late
+        if is_lost and was_lost:
+            _log.warning(
+                "member %s begins the archive %s again: something else, such as a lifecycle rule,"
+                " has deleted contents that it needs", self._settings.address, self._location,
+            )  # fmt: skip
+            at = max(self._stored_at, self._keeper.base.mark.at)
+            self._place, self._seems_lost = self._begin(archive, place.generation + 1, at), False

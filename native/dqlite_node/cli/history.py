@@ -6,21 +6,25 @@ import sqlite3
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from dqlite_dbapi import Options
 from dqlite_dbapi.cli.arguments import UrlCommand, read_url
 from dqlite_dbapi.cli.formats import WRITERS
-from dqlite_dbapi.cli.moment import NEWEST, show_moment
+from dqlite_dbapi.cli.moment import NEWEST, read_moment, show_moment
 from dqlite_dbapi.cli.table_text import table_text
 from dqlite_dbapi.core.escaping import printable
 from dqlite_dbapi.core.snapshot import open_copy
 from dqlite_dbapi.core.stand_ins import add_collations
 
-_MICROSECOND = 1e-6
+if TYPE_CHECKING:
+    from dqlite_node.archive.copy import Period
+
 _STEPS = 1 << 20  #: of SQLite's machine, after which Ctrl-C can end a query
 
 
@@ -30,6 +34,14 @@ def read_source(text: str) -> Options | str:
         return read_url(text)
     is_place = "://" in text or "/" in text or Path(text).is_dir()
     return text if is_place else read_url(text)
+
+
+def read_time(text: str) -> float:
+    """Parse a time as `read_moment` does, or a stamp as `history` prints it."""
+    from dqlite_node.archive.moments import PREFIX, Stamp
+
+    digits = text.removeprefix(PREFIX)
+    return Stamp(digits) if digits != text and digits.isdecimal() else read_moment(text)
 
 
 source_argument = click.argument("url", type=read_source, metavar="URL")
@@ -55,10 +67,10 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     URL is that of a cluster, whose members know the last hours; or the folder or bucket of an
     archive; or a member's data directory. Large changes have removed or changed many rows,
     dropped a table, or removed a database. The time in front of each is the last moment before it,
-    for `restore --at`.
+    for `restore --at`. If the leader's clock has jumped, that is shown too.
     """
     from dqlite_node.archive.archive import Archive
-    from dqlite_node.archive.restore import survey
+    from dqlite_node.archive.restore import periods
 
     if check:
         if not isinstance(url, str):
@@ -67,22 +79,46 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
         if not contents:
             raise click.ClickException(f"{url} contains no archive")
         click.echo(f"{contents} contents are intact")
-    found = survey(url, key, most)
-    if not found.spans:
+    found = periods(url, key, most)
+    if not found:
         place = url if isinstance(url, str) else "the cluster"
         raise click.ClickException(f"{place} has nothing to go back to yet")
-    for first, last in found.spans:
-        click.echo(f"from {show_moment(first / 1e6)} to {show_moment(last / 1e6)}")
+    for period in found:
+        click.echo(f"from {_shown(period, period.first)} to {_shown(period, period.last)}")
+        for line in _jumps(period):
+            click.echo(f"  {line}")
+    marks = [(period, each) for period in found for each in sorted(period.landmarks)]
     rows = [
-        (
-            show_moment(each.at / 1e6 - _MICROSECOND),
-            printable(each.database),
-            *_what(each.rows, each.kind),
-        )
-        for each in sorted(found.landmarks)[-most:]
+        (_shown(period, each.at - 1), printable(each.database), *_what(each.rows, each.kind))
+        for period, each in marks[-most:]
     ]
     if rows:
         WRITERS["table"](("before", "database", "rows", "what"), rows, sys.stdout)
+
+
+def _shown(period: Period, stamp: int) -> str:
+    """Return what `restore --at` needs for a stamp: its time, unless that is ambiguous."""
+    from dqlite_node.archive.moments import Stamp, now
+
+    moment = period.timeline.name(stamp, now())
+    return str(Stamp(stamp)) if moment is None else show_moment(moment / 1e6)
+
+
+def _jumps(period: Period) -> Iterator[str]:
+    """Yield a line for each jump of the clock in a period."""
+    from dqlite_node.archive.moments import duration
+
+    timeline = period.timeline
+    for before, after, error in timeline.wrong:
+        if after > period.first:
+            first, last = (show_moment(timeline.time(each) / 1e6) for each in (before, after))
+            how = f"{duration(error)} {'ahead' if error > 0 else 'behind'}"
+            yield f"the leader's clock was {how} between {first} and {last}"
+    for jump in timeline.open:
+        if jump.at > period.first:
+            old, new = (show_moment(e / 1e6) for e in (jump.before + jump.old, jump.at + jump.new))
+            how = f"{'ahead' if jump.step > 0 else 'back'} by {duration(jump.step)}"
+            yield f"the leader's clock jumped {how}: it showed {old}, and then {new}"
 
 
 def _what(rows: int, kind: int) -> tuple[str, str]:
@@ -107,7 +143,7 @@ def restore_at(
     from dqlite_node.archive.restore import restore_file, restore_member
 
     name = database or (source.database if isinstance(source, Options) else None)
-    if time.time() < moment < NEWEST:
+    if isinstance(moment, float) and time.time() < moment < NEWEST:
         click.echo("dqlite-py: by this machine's clock, this time is still to come", err=True)
     if address is not None:
         if target is None:

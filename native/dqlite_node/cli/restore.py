@@ -12,8 +12,7 @@ from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.backup import copy_in, load_options
 from dqlite_dbapi.cli.formats import WRITERS
-from dqlite_dbapi.cli.moment import read_moment
-from dqlite_node.cli.history import key_option, restore_at, source_argument
+from dqlite_node.cli.history import key_option, read_time, restore_at, source_argument
 
 
 def _back_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -42,7 +41,7 @@ def _back_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--at",
             "moment",
-            type=read_moment,
+            type=read_time,
             metavar="TIME",
             help="Go back in time: see above. 14:30, 20m (ago), '2026-03-01 14:30' or now.",
         ),

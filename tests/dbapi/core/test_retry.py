@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import time
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -312,6 +313,18 @@ def test_old_tokens_are_pruned_a_few_at_a_time(world, member):
         before = after
     fresh = "SELECT count(*) FROM dqlite_transactions WHERE expires = ?"
     assert world.state.execute(fresh, (never,)).fetchone() == (500,)
+
+
+def test_a_leader_whose_clock_is_ahead_prunes_no_fresh_token(world, member):
+    """The model's leader has this machine's clock, which is far ahead of the client's."""
+    world.state.execute(DDL)
+    expires = int(time.time()) - 1000
+    world.state.execute(
+        "INSERT INTO dqlite_transactions VALUES (?, NULL, ?)", (b"\xff" * 17, expires)
+    )
+    world.chance = 0.0
+    run(attempts(world), member)
+    assert rows(world)[0] == 2
 
 
 def test_the_token_is_not_counted_as_a_change(world, member):

@@ -20,25 +20,10 @@ from dqlite_node.archive.upkeep import remove_older
 from dqlite_node.errors import ArchiveError
 from dqlite_node.local_cluster import reserve_port
 from tests.node.data.test_history import rows, write_and_read
-from tests.support.pools import wait_until
 from tests.support.processes import file_sizes
 
 KEPT = 1 << 20
 SOON = 0.1  #: `archive_interval` of tests that only wait for the archive
-
-
-@pytest.fixture
-def folder(tmp_path):
-    """An empty folder for an archive."""
-    path = tmp_path / "archive"
-    path.mkdir()
-    return path
-
-
-@pytest.fixture
-def eventually():
-    """Looks less often than elsewhere: most conditions here restore a database."""
-    return lambda condition, seconds=10.0: wait_until(condition, seconds, pause=0.05)
 
 
 def numbers(path):
@@ -271,6 +256,14 @@ def test_only_encrypted_contents_count_with_a_key(folder, tmp_path):
     (tmp_path / "key").write_text("0f" * 32)
     with pytest.raises(ArchiveError, match="is not encrypted"):
         Archive(str(folder), tmp_path / "key").start(1)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_key_with_a_byte_order_mark(folder, tmp_path, encoding):
+    (tmp_path / "key").write_text("0f" * 32)
+    Archive(str(folder), tmp_path / "key").put("a", b"content")
+    (tmp_path / "key").write_text("0f" * 32 + "\r\n", encoding=encoding)
+    assert Archive(str(folder), tmp_path / "key").get("a") == b"content"
 
 
 def test_a_key_that_cannot_be_used(make_node, tmp_path, folder):

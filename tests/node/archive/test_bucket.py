@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 import time
 from contextlib import closing
@@ -54,6 +55,7 @@ def test_names_are_created_once(bucket):
     assert store.names("a/") == ["a/1", "a/2"]
     assert store.names("a/", "a/1") == ["a/2"]
     assert store.names("a/", "", 1) == ["a/1"]
+    assert store.folders() == ["a", "ab"]
     store.remove(["a/1", "a/3"])
     assert store.names("a/") == ["a/2"]
 
@@ -141,3 +143,56 @@ def test_a_bucket_that_does_not_exist(bucket, eventually):
                 connection.execute("INSERT INTO t VALUES (NULL, 1)")
                 connection.commit()
         eventually(lambda: "NoSuchBucket" in cluster.members[0].trouble)
+
+
+class _Locked(BaseHTTPRequestHandler):
+    """A bucket with Object Lock and a default retention."""
+
+    names: ClassVar[set[str]] = set()
+
+    def do_PUT(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        status, text = 412 if self.path in self.names else 200, b""
+        if "x-amz-checksum-sha256" in self.headers:
+            self.names.add(self.path)
+        else:
+            status = 400
+            text = (
+                b"<Error><Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP"
+                b" header is required for Put Object requests with Object Lock parameters</Message>"
+            )
+        self.send_response(status)
+        self.send_header("ETag", "1")
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text)
+
+
+def _use_server(monkeypatch, port, variable="AWS_ENDPOINT_URL"):
+    """Name the test's server. Without `variable`, a client would try TLS at the same port."""
+    elsewhere = {"AWS_ENDPOINT_URL": f"https://127.0.0.1:{port}"}
+    for name, value in {**KEYS, **elsewhere, variable: f"http://127.0.0.1:{port}"}.items():
+        monkeypatch.setenv(name, value)
+
+
+@pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"])
+def test_a_bucket_with_object_lock(monkeypatch, variable):
+    with ThreadingHTTPServer(("127.0.0.1", 0), _Locked) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        _use_server(monkeypatch, server.server_port, variable)
+        store = Bucket("s3://backups/books")
+        assert store.create(variable, b"first")
+        assert not store.create(variable, b"second")
+        server.shutdown()
+
+
+def test_a_store_that_has_stopped_answering(monkeypatch):
+    assert bucket_module.TIMEOUT <= 10
+    monkeypatch.setattr(bucket_module, "TIMEOUT", 0.05)
+    monkeypatch.setattr(bucket_module, "RETRIES", 0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        _use_server(monkeypatch, silent.getsockname()[1])
+        store = Bucket("s3://backups/books")
+        for call in (store.read, store.names, lambda name: store.create(name, b"")):
+            with pytest.raises(ArchiveError, match="sending request"):
+                call("a/")

@@ -9,12 +9,15 @@ import time
 import pytest
 
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_node.archive.archive import Archive, Place, Start
+from dqlite_node.archive import writer as writer_module
+from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
+from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
 from dqlite_node.process import libdqlite
 from dqlite_node.process.base_keeper import BaseKeeper
+from tests.node.archive.test_archive import begin, insert, last_number
 
 
 def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
@@ -56,3 +59,55 @@ def test_two_clusters_in_one_archive(monkeypatch, make_node, tmp_path):
             writer._write()
         writer._place = None  # as after each error
     assert archive.generations() == [1, 2]
+
+
+def _writer(make_node, folder, monkeypatch):
+    """A writer for the log of a stopped member, which has written ten rows."""
+    with make_node() as member:
+        begin([member.address])
+        insert([member.address], 10)
+    settings = make_node(archive=folder)._settings
+    keeper = BaseKeeper(settings, threading.Event())
+    monkeypatch.setattr(libdqlite, "committed", lambda: keeper.base.last_entry)
+    monkeypatch.setattr(writer_module, "MOST", 1)
+    monkeypatch.setattr(writer_module, "LOOK", -1)
+    return ArchiveWriter(settings, keeper)
+
+
+def test_a_store_that_lists_late(monkeypatch, make_node, folder, tmp_path):
+    """The next leader finds the end without a listing, and uploads nothing again."""
+    writer = _writer(make_node, folder, monkeypatch)
+    writer._write()
+    end, writer._place = writer._place, None
+    monkeypatch.setattr(FolderStore, "names", lambda *_: [])
+    monkeypatch.setattr(FolderStore, "folders", lambda _: [])
+    monkeypatch.setattr(FolderStore, "create", lambda *_: pytest.fail("it is all there"))
+    writer._write()
+    assert writer._place[:3] == end[:3]
+
+
+def test_a_lifecycle_rule(monkeypatch, make_node, folder, tmp_path, caplog):
+    """It deletes the oldest contents, one after the other."""
+    writer = _writer(make_node, folder, monkeypatch)
+    writer._write()
+    (folder / "generation" / "000001").unlink()
+    assert last_number(folder, tmp_path / "then") == 10
+    writer._write()
+    assert (folder / "generation" / "000001").exists()
+    min(folder.glob("000001/log/*")).unlink()
+    assert last_number(folder, tmp_path / "then") == 0
+    for _ in range(2):
+        writer._write()
+    assert "lifecycle rule" in caplog.text
+    assert last_number(folder, tmp_path / "then") == 10
+
+
+def test_a_base_of_which_a_piece_has_expired(tmp_path):
+    archive, place = Archive(str(tmp_path)), Place(1, Start(5, 1, 4, 1), 5)
+    archive.begin(1, place.start)
+    archive.put_base(1, StoredBase("copy", 4, 1, 4, 1, ["app"], [2], 0, 0))
+    for number in range(2):
+        archive.put(f"000001/data/copy/0-{number:06}", b"")
+    assert archive.can_restore(place)
+    archive.store.remove([f"000001/data/copy/0-{0:06}"])
+    assert not archive.can_restore(place)
