@@ -1,10 +1,11 @@
-"""Reflects the keys that are declared within a column, where SQLAlchemy's patterns miss them.
+"""Reads stored definitions for reflection, and finds keys in them that SQLAlchemy's patterns miss.
 
-`ALTER TABLE ADD COLUMN` can add a foreign key only in that form.
+Those are declared within a column, the only form in which `ALTER TABLE ADD COLUMN` can add one.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
@@ -13,12 +14,20 @@ from sqlalchemy.engine import Connection, reflection
 from .schema_changes.definition import Clause, Column, Definition, columns_of
 from .schema_changes.text import fold
 
-_MANY = 20  #: tables
-_LOOKUPS, _ROWS = "dqlite lookups", "dqlite rows"  #: keys in an inspector's cache
+_MANY = 20  #: scans of sqlite_master, after which its rows are listed
+_KNOWN = "dqlite rows of sqlite_master"  #: key in `Connection.info`
 _ALL_ROWS = "SELECT name, rowid FROM main.sqlite_master WHERE type IN ('table', 'view')"
 _BY_ROW = (
     "SELECT sql FROM main.sqlite_master WHERE rowid = ? AND name = ? AND type IN ('table', 'view')"
 )
+
+
+@dataclass
+class _Rows:
+    """Where tables were last seen in sqlite_master, and how often it was scanned since."""
+
+    numbers: dict[str, int] = field(default_factory=dict)
+    scans: int = 0
 
 
 class InlineKeys(SQLiteDialect):
@@ -69,15 +78,16 @@ class InlineKeys(SQLiteDialect):
         sqlite_master has no index, so SQLAlchemy's query reads all of it for each table. When many
         tables are reflected, their rows are found by number instead. The text is always read anew.
         """
-        cache = kw.get("info_cache")
-        if cache is not None and schema is None:
-            cache[_LOOKUPS] = cache.get(_LOOKUPS, 0) + 1
-            if cache[_LOOKUPS] == _MANY:
-                cache[_ROWS] = {row[0]: row[1] for row in connection.exec_driver_sql(_ALL_ROWS)}
-            if (row := cache.get(_ROWS, {}).get(table_name)) is not None:
-                sql = connection.exec_driver_sql(_BY_ROW, (row, table_name)).scalar()
+        if schema is None or schema == "main":
+            known = connection.info.setdefault(_KNOWN, _Rows())
+            if known.scans >= _MANY:
+                known.numbers = {row[0]: row[1] for row in connection.exec_driver_sql(_ALL_ROWS)}
+                known.scans = 0
+            if (number := known.numbers.get(table_name)) is not None:
+                sql = connection.exec_driver_sql(_BY_ROW, (number, table_name)).scalar()
                 if sql is not None:
                     return sql
+            known.scans += 1
         return super()._get_table_sql(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
 
     def _stored(

@@ -215,3 +215,22 @@ def test_keys_within_a_column(db):
     assert key["options"] == {"ondelete": "SET NULL", "deferrable": True, "initially": "DEFERRED"}
     unique = {key["name"]: key["column_names"] for key in found.get_unique_constraints("t")}
     assert unique == {None: ["mail"], "uq": ["n"]}
+
+
+def test_many_tables_take_few_scans_of_the_schema(db):
+    """And what the connection remembers for that is never taken for the definition."""
+    sent = []
+    with db.begin() as connection:
+        for number in range(60):
+            connection.exec_driver_sql(f"CREATE TABLE t{number} (a CHECK (a > {number}))")
+        sa.event.listen(connection, "before_cursor_execute", lambda *args: sent.append(args[2]))
+        sa.MetaData().reflect(connection)
+        assert sum("sqlite_master" in sql and "rowid = ?" not in sql for sql in sent) < 30
+        connection.exec_driver_sql("DROP TABLE t58")
+        connection.exec_driver_sql("DROP TABLE t59")
+        connection.exec_driver_sql("CREATE TABLE t59 (a CHECK (a < 0))")  # in the row of t58
+        inspector = sa.inspect(connection)
+        assert inspector.get_check_constraints("t59")[0]["sqltext"] == "a < 0"
+        assert inspector.get_check_constraints("t7")[0]["sqltext"] == "a > 7"
+        with pytest.raises(sa.exc.NoSuchTableError):
+            inspector.get_check_constraints("t58")
