@@ -106,22 +106,31 @@ static void forget(struct database *d)
 	free(d);
 }
 
-/* libdqlite would compare the name with all others, for each transaction. */
+/* Let libdqlite create its record in an empty registry, where it has nothing to search, and move it to the real one. */
+static int create(const char *name, struct db **db)
+{
+	struct registry empty = { registry->config, { &empty.databases, &empty.databases }, 0 };
+	int rc = registry__get_or_create(&empty, name, db);
+	if (rc == 0) {
+		struct link *link = empty.databases.next, *end = &registry->databases;
+		*link = (struct link){ end, end->before };
+		end->before->next = link;
+		end->before = link;
+		registry->count++;
+	}
+	return rc;
+}
+
+/* libdqlite would compare the name with all others, for each connection and each transaction. */
 int __wrap_registry__get_or_create(struct registry *r, const char *name, struct db **db)
 {
 	struct database *d = *find(name);
 	registry = r;
-	if (d != NULL && d->pages != 0) {
-		*db = d->db;
-		return 0;
-	}
-	int rc = registry__get_or_create(r, name, db);
-	if (rc == 0 && d == NULL && (d = add(name)) == NULL) {
+	if (d == NULL && (d = add(name)) == NULL) {
 		return RAFT_NOMEM;
 	}
-	if (rc == 0) {
-		d->db = *db;
-	}
+	int rc = d->pages == 0 ? registry__get_or_create(r, name, &d->db) : d->db == NULL ? create(name, &d->db) : 0;
+	*db = d->db;
 	return rc;
 }
 
@@ -139,7 +148,7 @@ sqlite3_int64 database_size(const char *name)
 
 static bool is_in_use(const struct database *d)
 {
-	return d->exists || (d->pages != 0 && d->db->leaders > 0);
+	return d->exists || (d->pages != 0 && d->db != NULL && d->db->leaders > 0);
 }
 
 bool is_database_in_use(const char *name)

@@ -117,6 +117,12 @@ static void compare_database(struct registry *registry, struct raft *raft)
 	expect(strcmp(db->name, "trial") == 0 && db->leaders == 1 && db->writer == NULL &&
 		       db->waiting[0] == (void *)db->waiting && db->waiting[1] == (void *)db->waiting,
 	       "struct db");
+	struct link *link = registry->databases.next;
+	expect(registry->config == db->config && registry->count == 1 && registry->databases.before == link &&
+		       link->next == &registry->databases && link->before == link->next,
+	       "struct registry");
+	const struct vfs_files *files = db->vfs->pAppData;
+	expect(files->count == 1 && strcmp(files->databases[0]->name, "trial") == 0, "struct vfs_files");
 	struct vfsTransaction *transaction = make_room();
 	struct vfsSnapshot *snapshot = make_room();
 	rc = sqlite3_exec(l->conn, "CREATE TABLE t (a)", NULL, NULL, NULL);

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import random
 from concurrent.futures import ThreadPoolExecutor
 
+from dqlite_dbapi import Client
 from dqlite_node import LocalCluster
 from tests.support.raw import RawClient
 
@@ -26,3 +28,21 @@ def test_many_clients_create_databases(monkeypatch):
     with LocalCluster(1) as cluster, ThreadPoolExecutor(CLIENTS) as pool:
         list(pool.map(create_many, cluster.addresses * CLIENTS, range(CLIENTS)))
         assert cluster.members[0].crash is None
+
+
+def test_similar_names_stay_apart(victim, database):
+    """The list of names is searched by halves, while databases come and go."""
+    draw = random.Random(53)
+    ends = ["", "-", "-w", "-wa", "-wall", "-wal-", "-journal2", " ", "a", "a-", "é", "\x01", "~"]
+    values = {}
+    for step in range(150):
+        name = database + draw.choice(ends)
+        if name in values and draw.random() < 0.3:
+            with Client(victim.address) as client:
+                assert client.drop_database(name)
+            del values[name]
+            continue
+        with RawClient(victim.address, name) as raw:
+            assert raw.query("PRAGMA user_version") == [(values.get(name, 0),)]
+            values[name] = step + 1
+            raw.execute(f"PRAGMA user_version = {step + 1}")
