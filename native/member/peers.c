@@ -148,11 +148,14 @@ static void forget(struct peer *p)
 	}
 }
 
+/* If libdqlite waits for a request, the descriptor is free at once: it may accept many more before it reads again. */
 static void disconnect(struct peer *p)
 {
 	move(p, CLOSING);
-	shutdown(p->socket, SHUT_RDWR); /* ends its statement */
-	conn__stop(p->conn);
+	shutdown(p->socket, SHUT_RDWR);
+	if (uv_is_active((uv_handle_t *)p->stream)) {
+		conn__stop(p->conn);
+	}
 }
 
 /* Close visitors until so many more fit. With `is_short`, only their own room counts. */
