@@ -83,7 +83,7 @@ static void compare_requests(void)
 static struct buffer *response;
 static bool was_answered;
 
-static void note_answer(struct handle *request, int status, uint8_t type, uint8_t schema)
+static void check_answer(struct handle *request, int status, uint8_t type, uint8_t schema)
 {
 	(void)type, (void)schema;
 	was_answered = status == 0 && request->type == CLIENT && request->schema == 0 && request->buffer == response &&
@@ -101,7 +101,7 @@ static void compare_client(struct config *config, struct registry *registry, str
 	response = make_room();
 	buffer__init(response);
 	request->cursor = (struct cursor){ number, sizeof number };
-	expect(gateway__handle(g, request, CLIENT, 0, response, note_answer) == 0 && was_answered, "struct handle");
+	expect(gateway__handle(g, request, CLIENT, 0, response, check_answer) == 0 && was_answered, "struct handle");
 }
 
 static void compare_database(struct registry *registry, struct raft *raft)
