@@ -38,6 +38,7 @@ _WRONG = re.compile(
     r'near "(?!(?:EXPLAIN|WINDOW|OVER|FILTER)").*syntax error|unrecognized token: "[0-9#$]',
     re.IGNORECASE | re.DOTALL,
 )
+_MAYBE_NEWER = re.compile("syntax error|unrecognized token|no such function|number of arguments")
 #: How a dump declares a virtual table: it writes the schema table directly.
 _DECLARED = re.compile(
     r"INSERT INTO sqlite_(?:master|schema)\s*\(type,name,tbl_name,rootpage,sql\)\s*"
@@ -205,6 +206,11 @@ def _remedy(error: str, statement: str) -> str | None:
         return (
             "a script must create the tables that it uses; to run it on those of the database,"
             " use dqlite-py sql URL < SCRIPT"
+        )
+    if advice(error) is None and statement[:6].upper() == "CREATE" and _MAYBE_NEWER.search(error):
+        return (
+            "if that is no mistake, it needs the members' newer SQLite or their functions; they run"
+            " the script with dqlite-py sql URL < SCRIPT"
         )
     return advice(error)
 

@@ -3,8 +3,8 @@ FROM python:3.13-slim-trixie
 RUN --mount=from=wheels,target=/wheels --mount=source=requirements.txt,target=/requirements.txt \
     pip install --no-cache-dir "$(ls /wheels/dqlite_python-*_$(uname -m).whl)[alembic]" -r /requirements.txt
 
-RUN useradd --create-home catalogue && install -d -o catalogue /data
-USER catalogue
+RUN useradd --create-home --uid 1000 catalogue && install -d -o catalogue /data
+USER 1000:1000
 WORKDIR /home/catalogue
 COPY . .
 

@@ -11,10 +11,16 @@ spec:
       template:
         spec:
           restartPolicy: OnFailure
-          securityContext: {fsGroup: 1000}
+          securityContext:
+            runAsNonRoot: true
+            fsGroup: 1000
+            seccompProfile: {type: RuntimeDefault}
           containers:
             - name: dump
               image: books:1
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities: {drop: [ALL]}
               command: [sh, -c, 'dqlite-py dump - "/backup/$(date +%a).db" --check']
               env:
                 - name: DQLITE_URL

@@ -33,7 +33,10 @@ spec:
       labels: {app: books}
     spec:
       terminationGracePeriodSeconds: 30
-      securityContext: {fsGroup: 1000}
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 1000
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -43,6 +46,9 @@ spec:
       containers:
         - name: member
           image: books:1
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -137,6 +137,17 @@ def test_the_compose_file(machines, eventually):
         connection.execute("CREATE TABLE book (title)")
 
 
+@pytest.mark.parametrize("name", ["books.yaml", "backup.yaml"])
+def test_a_restricted_namespace_takes_the_manifest(name):
+    spec = list(yaml.safe_load_all(MANIFEST.with_name(name).read_text()))[-1]["spec"]
+    pod = spec.get("jobTemplate", {"spec": spec})["spec"]["template"]["spec"]
+    assert pod["securityContext"]["runAsNonRoot"]
+    assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+    wanted = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
+    assert [each["securityContext"] for each in pod["containers"]] == [wanted]
+    assert re.search(r"^USER [1-9]\d*\b", (CONTAINERS / "Dockerfile").read_text(), re.M)
+
+
 @pytest.mark.programs
 def test_the_manifest(machines, eventually):
     """A pod that is replaced has another IP address and the same name."""

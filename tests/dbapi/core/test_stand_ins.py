@@ -15,7 +15,7 @@ from dqlite_dbapi import DataError, NotSupportedError
 from dqlite_dbapi.core import stand_ins
 from dqlite_dbapi.core.integrity import check_integrity
 from dqlite_dbapi.options import parse
-from dqlite_dbapi.snapshot import dump, restore, snapshot
+from dqlite_dbapi.snapshot import dump, load, restore, snapshot
 from dqlite_node import LocalCluster
 
 ROWS = "INSERT INTO t (a, b) VALUES ('x y', 1), ('Z', 2), ('ä', 3), ('a10', 4), ('a9', 5)"
@@ -142,6 +142,12 @@ def test_what_cannot_be_computed_is_an_error_not_another_value(tmp_path):
         check_integrity(database)
     with pytest.raises(NotSupportedError, match="cannot read the table u"):
         restore("127.0.0.1:1", tmp_path / "future.db")  # before it connects
+
+
+def test_a_script_that_only_members_can_run(create):
+    script = SCHEMAS["own_function"]
+    with pytest.raises(DataError, match="dqlite-py sql URL < SCRIPT"):
+        load(create(""), script)
 
 
 def test_the_check_names_what_it_leaves_out(create, tmp_path, caplog):
