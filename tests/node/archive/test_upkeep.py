@@ -11,6 +11,7 @@ from dqlite_node.archive import upkeep
 from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
 from dqlite_node.archive.upkeep import Replaced, Upkeep, remove_older
 from dqlite_node.data.base import Mark
+from dqlite_node.data.clock import MOST_JUMPS, Jump
 from dqlite_node.errors import ArchiveError
 from dqlite_node.process import libdqlite
 from dqlite_node.process.base_keeper import BaseKeeper
@@ -31,6 +32,15 @@ def test_few_names_are_listed_to_remove_older_parts(monkeypatch, tmp_path):
     remove_older(archive, 2000 / 1e6)
     assert max(map(len, listed)) <= 1001
     assert names("000001/log/")[0] == f"000001/log/{1501:016}"
+
+
+def test_the_last_jumps_before_a_base_stay(tmp_path):
+    archive = Archive(str(tmp_path))
+    archive.begin(1, Start(1, 1, 0, 0))
+    archive.put_base(1, StoredBase("", 20, 20, 20, 20, [], [], 0, 0))
+    archive.put_jumps(1, [Jump(at - 1, at, 0, 0, False) for at in range(2, 30)])
+    remove_older(archive, 25 / 1e6)
+    assert [each.at for each in archive.jumps(1)] == list(range(20 - MOST_JUMPS, 30))
 
 
 def test_files_that_have_parts_of_later_entries(monkeypatch, make_node, tmp_path):
