@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import closing
 
 import pytest
 
-from dqlite_dbapi import IntegrityError, connect
+from dqlite_dbapi import IntegrityError, NotSupportedError, connect
 from dqlite_node import LocalCluster
 from tests.support.plain import plain
 
@@ -38,3 +39,20 @@ def test_a_large_transaction_keeps_what_it_did_not_roll_back(addresses, database
             counted = connection.execute("SELECT count(*) FROM t", consistency=consistency)
             assert counted.fetchone() == (3000,)
         assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
+
+
+def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(addresses, database):
+    with closing(connect(addresses, database, autocommit=True)) as connection:
+        connection.create_function("log", 1, math.log)
+        connection.executescript("CREATE TABLE log_entry (a); INSERT INTO log_entry VALUES (1)")
+        for sql in (
+            "SELECT LOG (100)",
+            "DELETE FROM log_entry; INSERT INTO log_entry SELECT log(9)",
+        ):
+            with pytest.raises(NotSupportedError, match="function 'log'"):
+                connection.executescript(sql)
+    with closing(connect(addresses, database, autocommit=True)) as connection:
+        connection.execute("CREATE VIEW v AS SELECT log(100)")
+        connection.create_function("log", 1, math.log)
+        with pytest.raises(NotSupportedError, match="function 'log'"):
+            connection.execute("SELECT * FROM v")
