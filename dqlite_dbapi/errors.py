@@ -250,6 +250,15 @@ class Interrupted(OperationalError):
         super().__init__(message, code=code, address=address, hint=hint)
 
 
+class MemberCrashed(InternalError):
+    """The member crashed while it ran the statement, so the driver sends that to no other one.
+
+    An open transaction is rolled back. The next statement connects to the new leader.
+    """
+
+    is_disconnect = True
+
+
 class PoolTimeout(OperationalError):
     """No connection of the pool became free in time; nothing was sent."""
 
@@ -291,6 +300,8 @@ READ_TOO_LONG, READ_FOR_LEADER, COPY_TOO_OLD = 521, 274, 4101
 DEADLOCK = 4102
 #: Our leaders send them for a connection that is past a limit (native/member/peers.c).
 TOO_MANY_DATABASES, TOO_MANY_CONNECTIONS = 4109, 4110
+#: The last answer of one of our members that a statement has crashed (native/member/member.h).
+MEMBER_CRASHED = 258
 
 _NAMES: dict[int, str] = {
     0: "SQLITE_OK", 1: "SQLITE_ERROR", 2: "SQLITE_INTERNAL", 3: "SQLITE_PERM", 4: "SQLITE_ABORT",
@@ -329,6 +340,7 @@ _CLASSES: dict[int, type[Error]] = {
     23: NotSupportedError,
     25: ProgrammingError,
     100: InternalError,
+    MEMBER_CRASHED: MemberCrashed,
     STATEMENT_ENDED: Interrupted,
     READ_TOO_LONG: OperationalError,
     517: BusySnapshot,
@@ -339,6 +351,7 @@ _CLASSES: dict[int, type[Error]] = {
 }
 
 _HINTS = {
+    MEMBER_CRASHED: "it may crash the next one, too: look at the member's log and its extensions",
     5386: "the member has too many connections for its memory mappings: close some, end old read"
     " transactions, or raise vm.max_map_count",
 }

@@ -357,7 +357,7 @@ static void close_clients(void)
 			return;
 		}
 		c->is_closing = true;
-		__wrap_gateway__close_leader(c->leader->data);
+		gateway__close_leader(c->leader->data);
 	}
 }
 

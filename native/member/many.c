@@ -75,8 +75,9 @@ static sqlite3_stmt *bind_next(struct connection *c, sqlite3_stmt *statement)
 static sqlite3_stmt *compile_next(struct connection *c)
 {
 	sqlite3_stmt *next = NULL;
-	if (__wrap_sqlite3_prepare_v2(c->db, c->many.rest, -1, &next, NULL) != SQLITE_OK) {
-		refuse(c, sqlite3_extended_errcode(c->db), "%s", sqlite3_errmsg(c->db));
+	const char *rest;
+	if (compile_statement(c, c->many.rest, &next, &rest) != SQLITE_OK) {
+		keep_error(c);
 	} else if (next != NULL && sqlite3_bind_parameter_count(next) > 0) {
 		refuse(c, SQLITE_RANGE, "a statement that follows others cannot have parameters");
 	}
@@ -106,7 +107,7 @@ static int run_next(struct connection *c, sqlite3_stmt *statement)
 		bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
 		c->many.changed += changes_rows ? (unsigned long long)sqlite3_changes64(c->db) : 0;
 	} else { /* libdqlite asks for the error when other functions of SQLite have succeeded */
-		refuse(c, sqlite3_extended_errcode(c->db), "%s", sqlite3_errmsg(c->db));
+		keep_error(c);
 	}
 	return rc;
 }

@@ -40,10 +40,19 @@ static void begin(struct connection *c, sqlite3_stmt *statement)
 				  sqlite3_exec(c->db, "BEGIN", NULL, NULL, NULL) == SQLITE_OK;
 }
 
+void keep_error(struct connection *c)
+{
+	if (sqlite3_errcode(c->db) == SQLITE_TOOBIG) {
+		refuse(c, SQLITE_TOOBIG, "%s: a statement, a value or a row may have %d bytes; divide it", sqlite3_errmsg(c->db),
+		       sqlite3_limit(c->db, SQLITE_LIMIT_LENGTH, -1));
+	}
+	refuse(c, sqlite3_extended_errcode(c->db), "%s", __wrap_sqlite3_errmsg(c->db));
+}
+
 /* Keep SQLite's error, roll back, and return `rc`. */
 static int roll_back(struct connection *c, int rc)
 {
-	refuse(c, sqlite3_extended_errcode(c->db), "%s", __wrap_sqlite3_errmsg(c->db));
+	keep_error(c);
 	sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
 	c->many.changed = 0;
 	return rc;
@@ -68,11 +77,14 @@ static int finish(struct connection *c, int rc)
 {
 	if (rc == SQLITE_DONE) {
 		note_rows(c, c->handle);
+	} else if (rc == SQLITE_TOOBIG && !was_too_long_here(rc)) {
+		keep_error(c);
 	}
 	if (rc != SQLITE_DONE || !c->many.is_running) { /* else many.c ends it */
 		rc = end_own_transaction(c, rc);
 	}
 	note_schema_change(c, c->handle);
+	note_duration(c, c->handle);
 	if (!c->may_write && sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE) {
 		refuse_write(c);
 		return roll_back(c, SQLITE_ERROR);
@@ -80,9 +92,16 @@ static int finish(struct connection *c, int rc)
 	return rc;
 }
 
+static bool may_begin(struct connection *c, sqlite3_stmt *statement)
+{
+	bool writes = (statement_actions(c, statement) & ACTION_WRITE) != 0;
+	c->held = 0;
+	return allows_statement(c, statement) && (!writes || may_hold_more(c));
+}
+
 static int step(struct connection *c, sqlite3_stmt *statement)
 {
-	if (c->code != 0 || (!c->has_begun && !allows_statement(c, statement)) || has_to_end(c)) {
+	if (c->code != 0 || (!c->has_begun && !may_begin(c, statement)) || has_to_end(c)) {
 		return end_own_transaction(c, SQLITE_ERROR);
 	}
 	if (!c->has_begun) {
@@ -122,7 +141,13 @@ int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder)
 		       given);
 	}
 	note_values(c, wanted, decoder);
-	return bind__params(statement, decoder);
+	int rc = bind__params(statement, decoder);
+	if (rc != 0 && sqlite3_errcode(c->db) == SQLITE_TOOBIG) { /* libdqlite would blame the format */
+		keep_error(c);
+		decoder->next = decoder->count;
+		return 0;
+	}
+	return rc;
 }
 
 int run_to_end(struct connection *c, sqlite3_stmt *statement)
@@ -191,7 +216,7 @@ int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer)
 		c->is_ahead = false;
 		buffer__reset(buffer);
 		buffer__advance(buffer, start);
-		if (was_too_long_here()) {
+		if (was_too_long_here(rc)) {
 			c->has_begun = false;
 			sqlite3_reset(statement);
 		}

@@ -35,17 +35,19 @@ unsigned asked_patience(void)
  *
  * Another client may have changed the schema. SQLite notices that when it reads something.
  */
-static bool has_nothing_to_write(struct connection *c, sqlite3_stmt *statement)
+bool has_nothing_to_write(struct connection *c, sqlite3_stmt *statement)
 {
 	bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
-	bool begins = statement_pace(c, statement) == ENDS_TRANSACTION; /* BEGIN IMMEDIATE is as short as COMMIT */
+	bool begins = ends_transaction(c, statement); /* BEGIN IMMEDIATE is as short as COMMIT */
 	if (changes_rows || begins || !sqlite3_get_autocommit(c->db) || sqlite3_stmt_isexplain(statement) ||
 	    sqlite3_exec(c->db, "SELECT 1 FROM sqlite_schema LIMIT 0", NULL, NULL, NULL) != SQLITE_OK) {
 		return false;
 	}
 	sqlite3_stmt *operations = NULL;
 	char *sql = sqlite3_mprintf("EXPLAIN %s", sqlite3_sql(statement));
+	c->is_compiling = true;
 	int rc = sql == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(c->db, sql, -1, &operations, NULL);
+	c->is_compiling = false;
 	bool writes = rc != SQLITE_OK;
 	while (!writes && (rc = sqlite3_step(operations)) == SQLITE_ROW) {
 		const char *name = (const char *)sqlite3_column_text(operations, 1);
@@ -65,7 +67,7 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 	struct connection *c = connection_of(sqlite3_db_handle(statement));
 	if (c != NULL) {
 		struct leader *writer = c->leader->db->writer;
-		c->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && has_nothing_to_write(c, statement);
+		c->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && c->has_nothing_to_write;
 		is_read |= c->is_out_of_turn;
 		note_statement(c, statement, is_read);
 	}

@@ -35,7 +35,7 @@ void note_statement(struct connection *c, sqlite3_stmt *statement, bool is_read)
 		}
 		note_turn(c);
 	}
-	const char *sql = sqlite3_sql(statement);
+	const char *sql = statement_text(c, statement);
 	size_t size = sql == NULL ? 0 : strnlen(sql, sizeof c->writing.last - 1);
 	while (size > 0 && (sql[size] & 0xc0) == 0x80) { /* cut it between two characters */
 		size--;

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+import socket
+from contextlib import ExitStack, closing
 
 import pytest
 
+from dqlite_dbapi import ConnectionLost, DataError, OperationalError, connect
+from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_node import LocalCluster
+from tests.support.large_sql import SELECTS
 from tests.support.processes import peak_memory
 from tests.support.raw import RawClient, Refused
 
@@ -46,3 +50,106 @@ def test_a_regular_expression_that_needs_much_memory(member, database):
         with pytest.raises(Refused):
             client.query("SELECT ? REGEXP ?", "a" * 300_000, "(?:a|b)*[cd]" + "()" * 500)
         assert peak_memory(member.pid) < 300
+
+
+MIB = 2**20
+TOO_BIG = 18
+ROWS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n)"
+
+
+@pytest.fixture(scope="module")
+def small():
+    """A member that grants a statement 32 MiB."""
+    with LocalCluster(1, statement_memory=32 * MIB) as cluster:
+        yield cluster.members[0]
+        assert peak_memory(cluster.members[0].pid) < 350
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT length(randomblob({33 * MIB}))",
+        f"{ROWS} SELECT group_concat(hex(randomblob(999))) FROM n",
+        f"{ROWS} SELECT x FROM n ORDER BY randomblob(9999)",
+        f"INSERT INTO t {ROWS} SELECT randomblob(9999) FROM n",
+        f"CREATE TEMP TABLE u AS {ROWS} SELECT randomblob(9999) FROM n",
+        SELECTS["WITH that squares"](40, "SELECT a AS x FROM t"),
+        SELECTS["values"](150_000, "SELECT 1 AS x"),
+    ],
+    ids=["value", "aggregate", "sort", "changes", "temporary table", "expansion", "compiled"],
+)
+def test_the_memory_of_a_statement(small, database, sql):
+    with closing(connect(small.address, database, autocommit=True)) as db:
+        db.executescript("PRAGMA temp_store = memory; CREATE TABLE t (a)")
+        with pytest.raises(OperationalError, match=r"32 MiB of memory.*statement_memory"):
+            db.execute(sql).fetchall()
+        assert db.execute(f"SELECT length(randomblob({31 * MIB}))").fetchone() == (31 * MIB,)
+        assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
+
+
+def test_the_memory_of_a_read_of_the_copy(small, database):
+    with RawClient(small.address, database) as client:
+        client.execute("CREATE TABLE t (a)")
+        with pytest.raises(Refused, match="statement_memory"):
+            client.read_copy(database, "SELECT randomblob(?)", 33 * MIB, kind=Request.LONG_READ)
+
+
+def test_the_memory_of_a_transaction_of_small_statements(small, database):
+    with closing(connect(small.address, database)) as db:
+        db.executescript("CREATE TABLE t (a)")
+        with pytest.raises(OperationalError, match="what its connection holds"):
+            db.executemany("INSERT INTO t VALUES (zeroblob(?))", [(MIB,)] * 40)
+        db.rollback()
+        assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
+
+
+def test_the_driver_knows_of_a_transaction_that_lack_of_memory_has_ended(small, database):
+    with closing(connect(small.address, database)) as db:
+        db.executescript("CREATE TABLE t (a)")
+        db.execute("INSERT INTO t VALUES (1)")
+        with pytest.raises(OperationalError, match="statement_memory"):
+            db.execute("SELECT randomblob(? + a) FROM t", (33 * MIB,))
+        assert not db.in_transaction
+        assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
+
+
+@pytest.mark.parametrize("rows", [1, 3000], ids=["number", "size"])
+def test_statements_that_are_never_given_back(small, database, rows):
+    sql = SELECTS["values"](rows, "SELECT 1 AS x")
+    with RawClient(small.address, database) as client:
+        with pytest.raises(Refused, match="10000 prepared" if rows == 1 else "statement_memory"):
+            [client.ask(Request.PREPARE, 0, sql) for _ in range(10_001)]
+        assert client.query("SELECT 1") == [(1,)]
+
+
+@pytest.mark.parametrize("sql", ["SELECT length(?)", "INSERT INTO t VALUES (?)"])
+def test_a_request_that_is_larger_than_that_memory(small, database, sql):
+    with closing(connect(small.address, database)) as db:
+        db.executescript("CREATE TABLE t (a)")
+        db.execute("INSERT INTO t VALUES (1)")
+        with pytest.raises(DataError, match="takes 33,554,432 at a time"):
+            db.execute(sql, (bytes(32 * MIB),))
+        assert db.execute("SELECT length(?) FROM t", (bytes(31 * MIB),)).fetchall() == [(31 * MIB,)]
+    with RawClient(small.address, database) as client, pytest.raises((OSError, ConnectionLost)):
+        client.query(sql, bytes(32 * MIB))
+
+
+def test_all_statements_together_leave_the_member_a_reserve(database):
+    """Each keeps a row while its client does not read."""
+    limit = ("env", "MALLOC_ARENA_MAX=1", "prlimit", f"--data={1536 * MIB}")
+    with LocalCluster(1, launcher=limit, pool_threads=2) as cluster, ExitStack() as stack:
+        for _ in range(20):
+            client = stack.enter_context(RawClient(cluster.addresses[0], database))
+            client.send(Request.QUERY_SQL, 0, f"{ROWS} SELECT zeroblob(?) FROM n", (33 * MIB,))
+            if client.socket.recv(8, socket.MSG_PEEK)[4] == Response.FAILURE:
+                break
+        with pytest.raises(Refused, match="may take 1228 MiB together"):
+            client.read()
+        client.execute("CREATE TABLE t (a)")
+
+
+def test_the_length_of_a_value(raw):
+    with pytest.raises(Refused, match=r"too big.*1000000000 bytes") as caught:
+        raw.query("SELECT zeroblob(?)", 10**9 + 1)
+    assert caught.value.code == TOO_BIG
+    assert raw.query("SELECT length(zeroblob(?))", 10**9) == [(10**9,)]

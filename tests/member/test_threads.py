@@ -94,7 +94,7 @@ def make_tables(client):
     client.execute("COMMIT")
 
 
-def test_a_large_schema_is_read_in_another_thread(raw, connect, victim):
+def test_a_large_schema_is_read_in_another_thread(raw, connect, victim, database):
     make_tables(raw)
     pid = victim.cluster.members[0].pid
     all_threads = ~pid << 3 | 2  # the clock of the processor time of a process
@@ -118,6 +118,9 @@ def test_a_large_schema_is_read_in_another_thread(raw, connect, victim):
     by_reading = spent(lambda: [client.query("SELECT b FROM t1") for client in clients])
     raw.execute("CREATE TABLE another (a)")
     by_change = spent(lambda: [client.query("SELECT a FROM another") for client in clients])
+    read_copy = partial(raw.read_copy, database, "SELECT b FROM t1", kind=Request.LONG_READ)
+    by_copies = spent(lambda: [read_copy() for _ in range(10)])
+    assert by_copies[loop] < by_reading["all"] / 2  # they open the database as a follower does
     assert by_opening[loop] < by_reading["all"] / 2
     for found in by_reading, by_change:
         assert found[loop] < found["all"] / 2

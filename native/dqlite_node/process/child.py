@@ -29,7 +29,7 @@ from dqlite_node.settings import Settings
 
 T = TypeVar("T")
 STOP_DEADLINE = 4.0  #: seconds that a child without parent may take to stop
-POOL_THREADS = 64  #: unless the host sets another number
+DISK_THREADS = 4  #: of the pool, which no statement gets
 RELOAD = "reload"  #: the order to read the certificate again
 PARENT_CHECK = 1.0  #: seconds between checks for another parent
 
@@ -114,13 +114,9 @@ def raise_descriptor_limit() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def set_pool_threads(count: int | None) -> None:
-    """Tell libuv how many threads to start.
-
-    Each long statement takes one. With libuv's usual 4, that many statements would hold up all
-    other clients and the disk.
-    """
-    os.environ["UV_THREADPOOL_SIZE"] = str(count or POOL_THREADS)
+def set_pool_threads(for_statements: int) -> None:
+    """Tell libuv how many threads to start; each long statement takes one."""
+    os.environ["UV_THREADPOOL_SIZE"] = str(for_statements + DISK_THREADS)
 
 
 def describe(error: NodeError) -> dict[str, str | None]:
@@ -142,7 +138,7 @@ def main(descriptor: int) -> int:
     signal.signal(signal.SIGTERM, channel.on_signal)
     signal.signal(signal.SIGHUP, channel.on_signal)
     settings, returns = channel.settings()
-    set_pool_threads(settings.pool_threads)
+    set_pool_threads(settings.statement_threads)
     member = HostedMember(settings, channel.send_phase, channel.send_roles)
     channel.listen()
     try:

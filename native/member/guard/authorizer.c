@@ -5,7 +5,6 @@
 
 enum policy {
 	ALLOWED,
-	FROM_SCHEMA, /* Allowed, and short: it tells what SQLite has read of the schema. */
 	KEPT,      /* A new value has no effect. The PRAGMA returns the old one, as SQLite does if it cannot
 		    * change the journal mode. */
 	NO_EFFECT, /* The member does this by itself. */
@@ -35,17 +34,17 @@ static const struct {
 	{ "defer_foreign_keys", ALLOWED },
 	{ "encoding", ALLOWED },
 	{ "foreign_key_check", ALLOWED },
-	{ "foreign_key_list", FROM_SCHEMA },
-	{ "foreign_keys", FROM_SCHEMA },
+	{ "foreign_key_list", ALLOWED },
+	{ "foreign_keys", ALLOWED },
 	{ "freelist_count", ALLOWED },
 	{ "full_column_names", ALLOWED },
 	{ "function_list", ALLOWED },
 	{ "hard_heap_limit", REFUSED },
 	{ "ignore_check_constraints", ALLOWED },
 	{ "incremental_vacuum", ALLOWED },
-	{ "index_info", FROM_SCHEMA },
-	{ "index_list", FROM_SCHEMA },
-	{ "index_xinfo", FROM_SCHEMA },
+	{ "index_info", ALLOWED },
+	{ "index_list", ALLOWED },
+	{ "index_xinfo", ALLOWED },
 	{ "integrity_check", ALLOWED },
 	{ "journal_mode", KEPT },
 	{ "journal_size_limit", KEPT },
@@ -70,9 +69,9 @@ static const struct {
 	{ "soft_heap_limit", REFUSED },
 	{ "stats", ALLOWED },
 	{ "synchronous", KEPT },
-	{ "table_info", FROM_SCHEMA },
+	{ "table_info", ALLOWED },
 	{ "table_list", ALLOWED },
-	{ "table_xinfo", FROM_SCHEMA },
+	{ "table_xinfo", ALLOWED },
 	{ "temp_store", ALLOWED },
 	{ "temp_store_directory", REFUSED },
 	{ "threads", ALLOWED },
@@ -120,8 +119,8 @@ static int authorize_pragma(struct connection *c, const char *name, const char *
 	if (i == sizeof pragmas / sizeof pragmas[0] || pragmas[i].policy == NO_EFFECT) {
 		return SQLITE_IGNORE;
 	}
-	c->work |= pragmas[i].policy == FROM_SCHEMA ? WORK_SCHEMA : WORK_ROWS;
-	if (value == NULL || pragmas[i].policy <= FROM_SCHEMA || c->is_set_up) {
+	c->work |= WORK_ROWS;
+	if (value == NULL || pragmas[i].policy == ALLOWED || c->is_set_up) {
 		return SQLITE_OK;
 	}
 	if (pragmas[i].policy == KEPT) {

@@ -88,7 +88,8 @@ int check_progress(void *connection)
 		return 1;
 	}
 	long long now = now_ms();
-	if (has_to_end(c)) {
+	/* An aggregate such as group_concat() would go on without its memory, and fail at the end. */
+	if (has_to_end(c) || (c->is_stepping && c->code == SQLITE_NOMEM)) {
 		return 1;
 	}
 	if (c->until != 0 && worked_ms() > c->until) {
@@ -202,7 +203,7 @@ void __wrap_sqlite3_progress_handler(sqlite3 *db, int steps, int (*handler)(void
 		atomic_store(&c->ends, GOES_ON);
 		c->code = 0;
 		c->is_bound = c->is_ahead = c->has_begun = c->is_committed = c->returns_rows = false;
-		c->worked = 0;
+		c->worked = c->taken = c->held = 0;
 		c->begun_at = c->looked_at = now_ms();
 	}
 }

@@ -6,7 +6,9 @@
  *
  * It also counts the bytes of a buffer with 32 bits. From 2 GiB on, it freed the buffer and went on writing.
  *
- * This can go when libdqlite sends rows of any width and size: tests/member/test_buffer.py passes without it.
+ * Large buffers count as the member's memory (memory.c), and another thread frees them: 1 GB takes as long as an election.
+ *
+ * The rest can go when libdqlite sends rows of any width and size: tests/member/test_buffer.py passes without it.
  */
 #include "engine.h"
 #include "member.h"
@@ -34,23 +36,57 @@ static const size_t MOST_ROWS = 2UL << 30, MOST_MESSAGE = 32UL << 30;
 
 static _Thread_local bool has_rows; /* the message that is being written */
 
-static int resize(struct buffer *b, unsigned size)
+static long long size_of(const struct buffer *b)
 {
-	void *data = realloc(b->data, size + ROW_START);
+	return (long long)b->n_pages * b->page_size;
+}
+
+static int resize(struct buffer *b, unsigned page_size, size_t pages)
+{
+	void *data = realloc(b->data, pages * page_size + ROW_START);
 	if (data == NULL) {
 		return SQLITE_NOMEM;
 	}
+	note_buffer((long long)(pages * page_size) - size_of(b));
 	b->data = data;
-	b->page_size = size;
-	b->n_pages = 1;
+	b->page_size = page_size;
+	b->n_pages = (unsigned)pages;
 	return SQLITE_OK;
+}
+
+static int free_data(struct raft_io_async_work *task)
+{
+	free(task->data);
+	return 0;
+}
+
+static void free_task(struct raft_io_async_work *task, int status)
+{
+	(void)status;
+	free(task);
+}
+
+void __wrap_buffer__close(struct buffer *b)
+{
+	struct raft_io_async_work *task = size_of(b) > MOST_KEPT ? malloc(sizeof *task) : NULL;
+	note_buffer(-size_of(b));
+	if (task != NULL) {
+		*task = (struct raft_io_async_work){ .data = b->data, .work = free_data };
+	}
+	if (task == NULL || run_in_pool(task, free_task) != 0) {
+		free(task);
+		buffer__close(b);
+	}
 }
 
 int __wrap_buffer__init(struct buffer *b)
 {
 	int rc = buffer__init(b);
+	if (rc == 0) {
+		note_buffer(size_of(b));
+	}
 	if (rc == 0 && b->n_pages == 1 && b->page_size == (unsigned)sysconf(_SC_PAGESIZE)) {
-		resize(b, PART);
+		resize(b, PART, 1);
 	}
 	return rc;
 }
@@ -58,17 +94,15 @@ int __wrap_buffer__init(struct buffer *b)
 void *__wrap_buffer__advance(struct buffer *b, size_t size)
 {
 	size_t pages = b->n_pages, needed = b->offset + size;
+	bool is_request = b->offset == 0; /* a response begins with its header */
 	while (pages * b->page_size < needed) {
-		pages *= 2;
+		pages = is_request ? needed / b->page_size + 1 : pages * 2;
 	}
 	if (pages > b->n_pages) {
-		bool is_too_large = needed > (has_rows ? MOST_ROWS : MOST_MESSAGE);
-		void *data = is_too_large ? NULL : realloc(b->data, pages * b->page_size + ROW_START);
-		if (data == NULL) {
-			return NULL;
+		bool is_too_large = is_request ? !has_room_for_request(size) : needed > (has_rows ? MOST_ROWS : MOST_MESSAGE);
+		if (is_too_large || resize(b, b->page_size, pages) != SQLITE_OK) {
+			return NULL; /* for a request, libdqlite closes the connection */
 		}
-		b->data = data;
-		b->n_pages = (unsigned)pages;
 	}
 	b->offset = needed;
 	return (char *)b->data + needed - size;
@@ -76,9 +110,11 @@ void *__wrap_buffer__advance(struct buffer *b, size_t size)
 
 void __wrap_buffer__reset(struct buffer *b)
 {
+	struct buffer small;
 	buffer__reset(b);
-	if ((size_t)b->n_pages * b->page_size > MOST_KEPT) {
-		resize(b, PART);
+	if (size_of(b) > MOST_KEPT && __wrap_buffer__init(&small) == 0) {
+		__wrap_buffer__close(b);
+		*b = small;
 	}
 }
 
@@ -96,5 +132,5 @@ int write_rows(struct connection *c, sqlite3_stmt *statement, struct buffer *b)
 int enlarge(struct buffer *b, bool is_long)
 {
 	unsigned size = is_long ? MOST_LONG_READ : MOST_READ;
-	return b->page_size >= size ? SQLITE_OK : resize(b, size);
+	return b->page_size >= size ? SQLITE_OK : resize(b, size, 1);
 }

@@ -118,6 +118,25 @@ static int unmap(sqlite3_file *file, int deletes)
 	return engine_unmap(file, deletes);
 }
 
+/* libdqlite's files refuse this, and SQLite reads the schema before it lets a connection do without: see connection.c. */
+static int sync_nothing(sqlite3_file *file, int flags)
+{
+	(void)file, (void)flags;
+	return SQLITE_OK;
+}
+
+static void guard_log(sqlite3_file *file)
+{
+	static sqlite3_io_methods of_logs;
+	pthread_mutex_lock(&lock);
+	if (of_logs.xSync == NULL) {
+		of_logs = *file->pMethods;
+		of_logs.xSync = sync_nothing;
+	}
+	pthread_mutex_unlock(&lock);
+	file->pMethods = &of_logs;
+}
+
 static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int flags, int *given)
 {
 	int rc = engine_open(vfs, name, file, flags, given);
@@ -129,6 +148,7 @@ static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int
 			methods.xShmMap = map_in_order;
 			engine_unmap = methods.xShmUnmap;
 			methods.xShmUnmap = unmap;
+			methods.xSync = sync_nothing;
 			guard_index(&methods);
 			guard_writing(&methods);
 			guard_closing(&methods);
@@ -136,6 +156,8 @@ static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int
 		pthread_mutex_unlock(&lock);
 		file->pMethods = &methods;
 		*index_of(file) = (struct index){ 0 };
+	} else if (rc == SQLITE_OK && flags & SQLITE_OPEN_WAL) {
+		guard_log(file);
 	}
 	return rc;
 }

@@ -52,9 +52,9 @@ int __wrap_VfsRestore(sqlite3 *conn, const struct vfsSnapshot *snapshot)
 	changes++;
 	note_pages(conn, NULL);
 	end_long_reads(); /* it frees the pages */
-	hold_schema_reads(true);
+	hold_first_reads(true);
 	int rc = VfsRestore(conn, snapshot);
-	hold_schema_reads(false);
+	hold_first_reads(false);
 	if (rc == SQLITE_OK) {
 		note_restored(conn, snapshot);
 	}

@@ -73,12 +73,14 @@ static bool is_one_of(const char *name, const char *const *names)
 	return *names != NULL;
 }
 
-/* The operations of SQLite's machine that run for long by themselves, and those that go back to an earlier one. */
+/* The operations of SQLite's machine that run for long by themselves, and those that go back to an earlier one or
+ * let a value grow.
+ */
 static const char *const long_operations[] = {
 	"Clear", "Count", "Destroy", "Function", "IntegrityCk", "Program", "PureFunc", "VFilter", "VUpdate", "Vacuum",
 	NULL,
 };
-static const char *const loops[] = { "Next", "Prev", "SorterNext", "VNext", "Yield", NULL };
+static const char *const loops[] = { "Concat", "Next", "Prev", "SorterNext", "VNext", "Yield", NULL };
 
 static const char *const transaction_ends[] = { "AutoCommit", "Savepoint", NULL };
 

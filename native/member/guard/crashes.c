@@ -1,0 +1,72 @@
+/* Tells a client that its statement has crashed the member, for example in an extension.
+ *
+ * A client that only loses its connection cannot tell that from any other failure, and sends its read to the next leader.
+ */
+#include "binding.h"
+
+#include <poll.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <sys/socket.h>
+
+enum {
+	STACK = 64 << 10, /* bytes, for the handler: the thread's own may be used up */
+	GATE_MS = 500     /* for which the TLS gate, a thread of this process, may need to pass the answer on */
+};
+
+/* A FAILURE response (protocol.md, 6.1). */
+static const struct {
+	uint32_t words;
+	uint8_t type, schema;
+	uint16_t unused;
+	uint64_t code;
+	char text[48];
+} answer = { (sizeof answer - 8) / 8, 0, 0, 0, MEMBER_CRASHED, "the member crashed while it ran this statement" };
+
+static const int faults[] = { SIGSEGV, SIGBUS, SIGABRT, SIGILL, SIGFPE };
+static struct sigaction earlier[NSIG];
+
+static void tell(int socket)
+{
+	struct sockaddr_storage own;
+	socklen_t size = sizeof own;
+	if (send(socket, &answer, sizeof answer, MSG_NOSIGNAL | MSG_DONTWAIT) > 0 &&
+	    getsockname(socket, (struct sockaddr *)&own, &size) == 0 && own.ss_family == AF_UNIX) {
+		struct pollfd end = { .fd = socket, .events = POLLIN }; /* the client closes it */
+		poll(&end, 1, GATE_MS);
+	}
+}
+
+static void on_fault(int number, siginfo_t *about, void *context)
+{
+	(void)context;
+	struct connection *c = metered_connection();
+	bool is_sent = about->si_code == SI_USER; /* by kill(), to any thread */
+	if (c != NULL && !is_sent) {
+		tell(c->until != 0 ? client_socket() : c->socket);
+	}
+	sigaction(number, &earlier[number], NULL);
+	if (about->si_code <= 0) { /* else the instruction faults again */
+		raise(number);
+	}
+}
+
+void member_watch_crashes(void)
+{
+	struct sigaction action = { .sa_sigaction = on_fault, .sa_flags = SA_SIGINFO | SA_ONSTACK };
+	for (size_t i = 0; i < sizeof faults / sizeof faults[0]; i++) {
+		sigaction(faults[i], &action, &earlier[faults[i]]);
+	}
+}
+
+void prepare_for_crash(void)
+{
+	static _Thread_local stack_t stack; /* the pool's threads last as long as the process */
+	stack_t present;
+	if (stack.ss_size == 0) {
+		stack.ss_size = STACK;
+		if (sigaltstack(NULL, &present) == 0 && (present.ss_flags & SS_DISABLE) && (stack.ss_sp = malloc(STACK)) != NULL) {
+			sigaltstack(&stack, NULL);
+		}
+	}
+}

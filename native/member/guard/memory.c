@@ -1,0 +1,172 @@
+/* Limits the memory and the stack that a statement takes, and ends the compiling of one that nobody waits for.
+ *
+ * SQLite has limits for some ways to nest, but none for WITH, views, or triggers that cause each other, and it seldom asks
+ * whether to go on while it compiles. But in all of these it asks for memory, and it bears a refusal at any point. So this file
+ * stands between SQLite and malloc().
+ */
+#include "binding.h"
+
+#include <limits.h>
+#include <malloc.h>
+
+enum {
+	MIB = 1 << 20,
+	/* libuv's threads have 8 MiB. SQLite also walks through what it has built without asking for memory. */
+	MOST_STACK = 2 * MIB,
+	MOST_STACK_OF_READ = MIB / 8, /* in the thread of the event loop, whose size the host decides */
+	GRANTED = 8 * MIB,            /* to each statement, so that ROLLBACK and small ones always run */
+	MUCH = 4 * MIB,               /* after which a statement gives memory back to the system */
+	LOOK_EVERY = 256,             /* requests for memory */
+};
+
+static sqlite3_mem_methods plain;
+static atomic_llong used; /* bytes, by all databases, connections and their messages */
+static long long statement_limit = LLONG_MAX, member_limit = LLONG_MAX; /* set before a node starts */
+
+/* The statement that this thread works on. */
+static _Thread_local struct metered {
+	struct connection *connection;
+	uintptr_t stack_end;
+	unsigned requests;
+	bool took_much;
+} metered;
+
+void member_limit_memory(long long statement, long long member)
+{
+	statement_limit = statement;
+	member_limit = member;
+}
+
+void meter(struct connection *c)
+{
+	/* Else the C library keeps it for this thread, and as much for each other one that has its turn. */
+	if (metered.took_much && metered.connection->until == 0) {
+		malloc_trim(0);
+	}
+	size_t stack = c != NULL && c->until != 0 ? MOST_STACK_OF_READ : MOST_STACK;
+	metered = (struct metered){ .connection = c, .stack_end = (uintptr_t)__builtin_frame_address(0) - stack };
+}
+
+struct connection *metered_connection(void)
+{
+	return metered.connection;
+}
+
+/* Whether the connection may have `more` bytes. */
+static bool has_memory(struct connection *c, long long more)
+{
+	if (c->held + c->taken + more > statement_limit) {
+		refuse(c, SQLITE_NOMEM,
+		       "the statement%s more than the %lld MiB of memory that a member grants: work on fewer rows or smaller"
+		       " values at a time, or raise the members' option statement_memory",
+		       c->held > GRANTED ? " and what its connection holds need" : " needs", statement_limit / MIB);
+		return false;
+	}
+	if (atomic_load_explicit(&used, memory_order_relaxed) + more > member_limit) {
+		refuse(c, SQLITE_NOMEM,
+		       "the member has too little memory for the statement: its databases and statements may take %lld MiB"
+		       " together; run fewer large statements at a time, or give it more memory",
+		       member_limit / MIB);
+		return false;
+	}
+	return true;
+}
+
+bool may_hold_more(struct connection *c)
+{
+	int cached = 0, highest;
+	if (!sqlite3_get_autocommit(c->db) || c->has_temporary) {
+		sqlite3_db_status(c->db, SQLITE_DBSTATUS_CACHE_USED, &cached, &highest, 0);
+	}
+	c->held = (unsigned)cached + c->prepared;
+	return c->held <= GRANTED || has_memory(c, 0);
+}
+
+bool has_room_for_request(size_t size)
+{
+	long long bytes = (long long)size;
+	return bytes <= GRANTED || (bytes <= statement_limit && atomic_load(&used) + bytes <= member_limit);
+}
+
+void note_buffer(long long more)
+{
+	atomic_fetch_add_explicit(&used, more, memory_order_relaxed);
+}
+
+static void refuse_depth(struct connection *c)
+{
+	if (c->until != 0) {
+		refuse(c, MEMBER_TOO_LONG, "the statement is nested too deeply for a short read of this member's copy");
+	}
+	refuse(c, SQLITE_NOMEM,
+	       "the statement is nested too deeply: its WITH steps, views, triggers or subqueries need more than the %d MiB of"
+	       " stack that a member grants; store the rows of some level in a table, and go on from there",
+	       MOST_STACK / MIB);
+}
+
+static bool grants(struct connection *c, long long size)
+{
+	if (c->is_committed) { /* libdqlite copies the pages */
+		return true;
+	}
+	if ((uintptr_t)__builtin_frame_address(0) < metered.stack_end) {
+		refuse_depth(c);
+		return false;
+	}
+	/* A refusal while a statement runs would roll back its transaction, which a cancelled read must not. Reads of a copy have
+	 * none; the functions of about.c hold a lock that check_progress() needs.
+	 */
+	bool may_end = c->is_compiling || (c->leader == NULL && c->vfs != NULL);
+	if (may_end && ++metered.requests % LOOK_EVERY == 0 && check_progress(c)) {
+		return false;
+	}
+	return size <= 0 || c->taken + size <= GRANTED || has_memory(c, size);
+}
+
+static void count(struct connection *c, long long size)
+{
+	atomic_fetch_add_explicit(&used, size, memory_order_relaxed);
+	if (c != NULL) {
+		c->taken += size;
+		metered.took_much |= size > 0 && c->taken > MUCH;
+	}
+}
+
+static void *take(int size)
+{
+	struct connection *c = metered.connection;
+	void *memory = c == NULL || grants(c, size) ? plain.xMalloc(size) : NULL;
+	if (memory != NULL) {
+		count(c, plain.xSize(memory));
+	}
+	return memory;
+}
+
+static void *resize(void *old, int size)
+{
+	struct connection *c = metered.connection;
+	long long before = plain.xSize(old);
+	void *memory = c == NULL || grants(c, size - before) ? plain.xRealloc(old, size) : NULL;
+	if (memory != NULL) {
+		count(c, plain.xSize(memory) - before);
+	}
+	return memory;
+}
+
+static void give_back(void *memory)
+{
+	count(metered.connection, -(long long)plain.xSize(memory));
+	plain.xFree(memory);
+}
+
+/* SQLite's own counting takes one lock for all threads, so the event loop would wait while another thread frees a large value. */
+__attribute__((constructor)) static void stand_between(void)
+{
+	sqlite3_config(SQLITE_CONFIG_GETMALLOC, &plain);
+	sqlite3_mem_methods methods = plain;
+	methods.xMalloc = take;
+	methods.xRealloc = resize;
+	methods.xFree = give_back;
+	sqlite3_config(SQLITE_CONFIG_MALLOC, &methods);
+	sqlite3_config(SQLITE_CONFIG_MEMSTATUS, 0);
+}

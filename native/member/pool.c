@@ -1,0 +1,77 @@
+/* Gives clients' statements to the threads of libuv's pool, but never to all of them: Raft needs some for the disk. */
+#include "binding.h"
+#include "engine.h"
+
+#include <stdlib.h>
+
+struct job {
+	struct raft_io_async_work work;
+	struct job *next;
+	struct raft_io_async_work *task;
+	raft_io_async_work_cb done;
+};
+
+static unsigned most_running = 1; /* set before a node starts */
+
+/* Of the thread of the event loop. */
+static unsigned running;
+static struct job *first, *last; /* that wait for a thread */
+
+void member_limit_threads(unsigned count)
+{
+	most_running = count;
+}
+
+static int run(struct raft_io_async_work *work)
+{
+	struct job *job = work->data;
+	return job->task->work(job->task);
+}
+
+static void end(struct job *job, int status)
+{
+	job->done(job->task, status);
+	free(job);
+}
+
+static void finish(struct raft_io_async_work *work, int status);
+
+static int start(struct job *job)
+{
+	int rc = UvAsyncWork(member_io(), &job->work, finish);
+	running += rc == 0;
+	return rc;
+}
+
+static void finish(struct raft_io_async_work *work, int status)
+{
+	running--;
+	while (first != NULL && running < most_running) {
+		struct job *job = first;
+		first = job->next;
+		/* A member that stops takes no more work, and has told all statements to end. */
+		if (is_member_stopping() || start(job) != 0) {
+			end(job, run(&job->work));
+		}
+	}
+	end(work->data, status);
+}
+
+int run_in_pool(struct raft_io_async_work *task, void (*done)(struct raft_io_async_work *task, int status))
+{
+	struct job *job = is_member_stopping() ? NULL : malloc(sizeof *job);
+	if (job == NULL) {
+		return RAFT_NOMEM;
+	}
+	*job = (struct job){ .work = { .data = job, .work = run }, .task = task, .done = done };
+	if (running >= most_running) {
+		*(first == NULL ? &first : &last->next) = job;
+		last = job;
+		return 0;
+	}
+	int rc = start(job);
+	if (rc != 0) {
+		free(job);
+	}
+	return rc;
+}

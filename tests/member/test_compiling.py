@@ -1,0 +1,176 @@
+"""Statements are compiled where Raft does not wait for them, and nobody has to wait for the end."""
+
+from __future__ import annotations
+
+import json
+from contextlib import ExitStack, closing
+from functools import partial
+
+import pytest
+
+import dqlite_dbapi
+from dqlite_dbapi.wire.constants import Request
+from dqlite_node import LocalCluster
+from tests.support.large_sql import SELECTS, each
+from tests.support.pools import wait_until
+from tests.support.processes import answers_during
+from tests.support.raw import FOREVER, RawClient, Refused
+
+FEW = 8
+ENDED, TOO_LONG = 265, 521
+#: SQLite compares each name with all before it: these take tenths of a second, and many minutes.
+SLOW = f"WITH {each(6000, 'c{0} AS (SELECT 1)')} SELECT 1 AS x"
+ENDLESS = f"WITH {each(200_000, 'c{0} AS (SELECT 1)')} SELECT 1 AS x"
+
+
+def running(client):
+    """Return the numbers of the connections whose statements the member lists, with their texts."""
+    ((listed,),) = client.read_copy("", "SELECT dqlite_statements()")
+    return {session: sql for session, _, sql in json.loads(listed)}
+
+
+def begin_endless(client, observer):
+    ((session,),) = client.query("SELECT dqlite_session()")
+    client.send(Request.QUERY_SQL, 0, ENDLESS, ())
+    wait_until(lambda: session in running(observer))
+    return session
+
+
+@pytest.mark.parametrize(
+    "send",
+    [
+        lambda client: client.query(SLOW),
+        lambda client: client.execute(f"INSERT INTO t(a) {SLOW}"),
+        lambda client: client.execute(f"DELETE FROM t; {SLOW}"),
+        lambda client: client.execute_many(0, f"DELETE FROM t; {SLOW}"),
+        lambda client: client.ask(Request.PREPARE, 0, SLOW),
+        lambda client: client.execute(f"CREATE VIEW IF NOT EXISTS v AS {SLOW}"),
+    ],
+    ids=["query", "write", "second statement", "many", "prepare", "view"],
+)
+def test_others_are_served_while_a_statement_is_compiled(raw, connect, send):
+    assert answers_during(partial(send, raw), partial(connect().query, "SELECT 1")) > FEW
+
+
+def test_named_parameters_by_the_thousand(raw, connect, victim, database):
+    values = {f"id_{n}": n for n in range(10_000)}
+    sql = f"SELECT count(*) FROM t WHERE id IN ({', '.join(f':{name}' for name in values)})"
+    found = []
+
+    def ask():
+        with closing(dqlite_dbapi.connect(victim.address, database)) as db:
+            found.extend(db.execute(sql, values))
+
+    assert answers_during(ask, partial(connect().query, "SELECT 1")) > FEW
+    assert found == [(1,)]
+
+
+@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
+def test_a_short_text_that_a_new_view_makes_slow(raw, connect, begin):
+    """Also if the connection has kept the statement, and then learns of the view late."""
+    other, sql = connect(), "SELECT x FROM v"
+    raw.execute("CREATE VIEW v AS SELECT a AS x FROM t WHERE id = 1")
+    raw.execute(begin)
+    for _ in range(8):
+        raw.query(sql)
+    other.execute(f"DROP VIEW v; CREATE VIEW v AS {SLOW}")
+    if begin == "BEGIN":
+        raw.query(sql)
+        raw.execute("COMMIT")
+    assert answers_during(partial(raw.query, sql), partial(other.query, "SELECT 1")) > FEW
+
+
+def test_a_short_read_of_a_copy_gives_up_compiling(raw, database):
+    raw.execute(f"CREATE VIEW v AS {SELECTS['WITH that doubles'](14, 'SELECT 1 AS x')}")
+    with pytest.raises(Refused) as caught:
+        raw.read_copy(database, "SELECT x FROM v")
+    assert caught.value.code == TOO_LONG
+
+
+def test_compiling_is_listed_and_can_be_cancelled(raw, connect):
+    other = connect()
+    raw.execute("BEGIN; UPDATE t SET a = 'kept'")
+    session = begin_endless(raw, other)
+    assert running(other)[session].startswith("WITH c1 AS")
+    other.read_copy("", "SELECT dqlite_cancel(?)", session)
+    with pytest.raises(Refused) as caught:
+        raw.read()
+    assert caught.value.code == ENDED
+    raw.execute("COMMIT")
+    assert other.query("SELECT a FROM t") == [("kept",)]
+    assert session not in running(other)
+
+
+def test_compiling_ends_when_its_client_goes(raw, connect):
+    client = connect()
+    session = begin_endless(client, raw)
+    client.close()
+    wait_until(lambda: session not in running(raw))
+
+
+def test_the_limit_for_a_statement_holds_for_compiling(database):
+    with (
+        LocalCluster(1, statement_timeout=0.2) as cluster,
+        RawClient(cluster.addresses[0], database) as client,
+        pytest.raises(Refused, match="limit of 200 ms"),
+    ):
+        client.query(ENDLESS)
+
+
+@pytest.mark.parametrize("tail", ["", ";", " -- note", "; /* note */ ;\n-- note\n", "/* open"])
+def test_what_may_follow_a_query(raw, tail):
+    assert raw.query(f"SELECT a FROM t{tail}") == [("x",)]
+    assert raw.ask(Request.PREPARE, 0, f"SELECT a FROM t{tail}").params == 0
+
+
+@pytest.mark.parametrize("tail", ["; SELECT 1", "; /* note */ nonsense", f"; {SLOW}"], ids=len)
+def test_what_may_not_follow_a_query(raw, tail):
+    for send in raw.query, partial(raw.ask, Request.PREPARE, 0):
+        with pytest.raises(Refused, match="nonempty statement tail"):
+            send(f"SELECT a FROM t{tail}")
+
+
+def test_a_large_value_is_read_and_written_in_another_thread(raw, connect):
+    ask, value = partial(connect().query, "SELECT 1"), bytes(40 << 20)
+    write, read = "UPDATE t SET a = ? WHERE id = 1", "SELECT a < 'x' FROM t WHERE id = 1"
+    for _ in range(8):
+        raw.execute(write, b"")
+        raw.query(read)
+    assert answers_during(partial(raw.execute, write, value), ask) > FEW
+    assert raw.query(read) == [(0,)]
+    assert answers_during(lambda: [raw.query(read) for _ in range(FEW)], ask) > 3 * FEW
+
+
+def test_a_member_steps_down_and_stops_while_it_compiles(database):
+    with LocalCluster(3) as cluster, dqlite_dbapi.Client(cluster.addresses) as client:
+        for ends in ("leadership", "process"):
+            leader = cluster.members[cluster.addresses.index(client.leader())]
+            with RawClient(leader.address, database) as raw, RawClient(leader.address) as observer:
+                begin_endless(raw, observer)
+                if ends == "process":
+                    leader.stop(handover=False)  # raises if it has to be killed
+                    continue
+                client.transfer(next(each.id for each in cluster.members if each is not leader))
+                with pytest.raises(Refused, match="interrupted"):
+                    raw.read()
+
+
+def test_the_disk_has_threads_while_statements_have_all_theirs(database):
+    endless = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n) SELECT count(*) FROM n"
+    with (
+        LocalCluster(3, pool_threads=1) as cluster,
+        closing(dqlite_dbapi.connect(cluster.addresses, database, autocommit=True)) as db,
+        ExitStack() as stack,
+    ):
+        db.execute("CREATE TABLE t (a)")
+        address = next(each for each in cluster.addresses if each != db.server.address)
+        observer, *readers = (stack.enter_context(RawClient(address)) for _ in range(7))
+        wait_until(lambda: observer.read_copy("", "SELECT dqlite_size(?)", database) != [(None,)])
+        for reader in readers:
+            reader.send(Request.LONG_READ, FOREVER, 0, database, endless, ())
+        wait_until(lambda: running(observer))
+        for _ in range(40):  # the log needs new files
+            db.execute("INSERT INTO t VALUES (zeroblob(1000000))")
+        count = "SELECT max(rowid) FROM t"
+        wait_until(lambda: observer.read_copy(database, count) == [(40,)])
+        assert len(running(observer)) == 1

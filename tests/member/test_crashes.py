@@ -1,0 +1,63 @@
+"""A statement that crashes one member is not sent to the next."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import closing
+
+import pytest
+
+import dqlite_dbapi
+from dqlite_node import LocalCluster
+from tests.support.pools import wait_until
+
+FUNCTIONS = """
+#include <stdlib.h>
+static int descend(volatile char *above)
+{
+    volatile char here[256] = { *above };
+    return descend(here) + here[1];
+}
+static void crash(sqlite3_context *context, int count, sqlite3_value **values)
+{
+    char top = 0;
+    sqlite3_value_int(values[0]) ? abort() : sqlite3_result_int(context, descend(&top));
+}
+"""
+ADD = 'return sqlite3_create_function(db, "crash", 1, SQLITE_UTF8, 0, crash, 0, 0);'
+
+
+def read(db):
+    db.execute("SELECT crash(0)")
+
+
+def read_copy(db):
+    db.execute("SELECT crash(1)", consistency="stale")
+
+
+def write_once(db):
+    dqlite_dbapi.run_transaction(db, lambda db: db.execute("INSERT INTO t VALUES (crash(1))"))
+
+
+@pytest.mark.crashes
+@pytest.mark.parametrize(
+    ("use", "fault", "has_tls"),
+    [
+        (read, signal.SIGSEGV, False),
+        (read, signal.SIGSEGV, True),
+        (read_copy, signal.SIGABRT, False),
+        (write_once, signal.SIGABRT, False),
+    ],
+)
+def test_only_one_member_ends(build_extension, certificates, database, use, fault, has_tls):
+    tls = certificates.member() if has_tls else None
+    extensions = [str(build_extension(ADD, FUNCTIONS))]
+    with LocalCluster(3, extensions=extensions, tls=tls) as cluster:
+        options = tls.client_options if tls else {}
+        with closing(dqlite_dbapi.connect(cluster.addresses, database, **options)) as db:
+            db.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+            with pytest.raises(dqlite_dbapi.MemberCrashed, match="while it ran this statement"):
+                use(db)
+            assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
+        wait_until(lambda: any(member.crash for member in cluster.members))
+        assert [member.crash.signal for member in cluster.members if member.crash] == [fault]
