@@ -82,7 +82,7 @@ types: ready-dev ## mypy, strict
 sanitize: ready-test ## the C parts under the sanitizers for addresses, undefined behaviour and threads
 	@sh .ci/sanitize.sh $(ARGS)
 
-fuzz: ready-fuzz ## decoders, gate, options, classifier and members, MINUTES=10 each (ARGS=rows: one of them)
+fuzz: ready-fuzz ## decoders, gate, options, classifier, members and large SQL, MINUTES=10 each (ARGS=rows: one of them)
 	@$(run) -m tests.fuzz.run --minutes $(or $(MINUTES),10) $(ARGS)
 
 soak: ready-test-core ## MINUTES=30 of churn: memory, descriptors, threads and latency must stay flat

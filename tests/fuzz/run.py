@@ -17,6 +17,7 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
+from tests.fuzz import large
 from tests.fuzz.seeds import SEEDS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -30,6 +31,7 @@ TARGETS = {
     "statements": (100, False),
     "many": (60, False),
 }
+LARGE = "large"  #: a target with a grammar of its own, instead of atheris
 _SANITIZERS = ["-fsanitize=fuzzer-no-link,address,undefined", "-fno-sanitize-recover=all"]
 
 
@@ -100,17 +102,19 @@ def main() -> int:
     """Fuzz the targets one after the other; 1 if any found something."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=10)
-    parser.add_argument("targets", nargs="*", metavar="target", help=", ".join(TARGETS))
+    parser.add_argument("targets", nargs="*", metavar="target", help=", ".join([*TARGETS, LARGE]))
     options = parser.parse_args()
-    unknown = set(options.targets) - TARGETS.keys()
+    unknown = set(options.targets) - {*TARGETS, LARGE}
     if unknown:
         parser.error(f"no target {', '.join(sorted(unknown))}")
     with tempfile.TemporaryDirectory() as folder:
-        _build(Path(folder))
+        names, seconds = options.targets or [*TARGETS, LARGE], options.minutes * 60
+        if names != [LARGE]:
+            _build(Path(folder))
         found = [
             name
-            for name in options.targets or TARGETS
-            if not fuzz(name, options.minutes * 60, Path(folder))
+            for name in names
+            if not (large.fuzz(seconds) if name == LARGE else fuzz(name, seconds, Path(folder)))
         ]
     print(f"findings: {', '.join(found) or 'none'}")
     return bool(found)
