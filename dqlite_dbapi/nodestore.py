@@ -43,6 +43,7 @@ class MemoryNodeStore:
         self._leader = ""
         self._slow: frozenset[str] = frozenset()
         self._learned_at = -math.inf
+        self._logged: tuple[ListedMember, ...] = ()
         self.members = tuple(known)  #: as the last leader has listed them
 
     def candidates(self) -> tuple[str, ...]:
@@ -56,9 +57,20 @@ class MemoryNodeStore:
         self._leader = session.address
         self._slow -= {session.address}
         if session.members:
+            self._note_other_cluster(session)
             self._learned = _ranked(session.members)
             self._learned_at = time.monotonic()
             self.members = session.members
+
+    def _note_other_cluster(self, session: Session) -> None:
+        """Log it once if clients go on with another cluster, whose data may differ."""
+        if are_strangers(self.members, session.members) and session.members != self._logged:
+            self._logged = session.members
+            _log.warning(
+                "no leader was found among %s; going on with another cluster, which %s leads",
+                ", ".join(member.address for member in self.members),
+                session.address,
+            )
 
     def expect(self, members: Sequence[ListedMember]) -> None:
         """Prefer the cluster with these members to another one at the same addresses."""

@@ -163,6 +163,7 @@ def directory(path: Path) -> Iterator[Fact]:
     try:
         identity = read_identity(path)
         check_damage(path)
+        lineage = list(_lineage(path, identity.id)) if identity else []
     except NodeError as error:
         yield Fact("content", "damaged", error.message)
         return
@@ -171,6 +172,20 @@ def directory(path: Path) -> Iterator[Fact]:
     else:
         yield Fact("member", f"{identity.id} at {identity.address}")
         yield Fact("port", _listener(identity.address))
+        yield from lineage
+
+
+def _lineage(path: Path, member_id: int) -> Iterator[Fact]:
+    """Whether the member's cluster replaces another one, or was replaced."""
+    from dqlite_node.data.lineage import read_origin, read_successor
+
+    see = "see docs/how-to/recovery.md"
+    if origin := read_origin(path, member_id):
+        waits = f"it does not serve, since it has met a cluster at work: {see}"
+        yield Fact("cluster", f"{origin.how} on {origin.at}", waits if origin.rivals else "")
+    if successor := read_successor(path, member_id):
+        value = f"by the cluster at {', '.join(successor.addresses)}, on {successor.at}"
+        yield Fact("replaced", value, f"the member does not serve any more: {see}")
 
 
 def _listener(address: str) -> str:

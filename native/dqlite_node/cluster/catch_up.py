@@ -248,7 +248,8 @@ class CatchUp:
         token = f"{_last_number(known) + 1}-{secrets.token_hex(16)}"
         # First where it is needed to know the directory again.
         write_yaml(self._path, [*known[1 - KEPT :], token])
-        with closing(self._connect(self._address, *self._members.addresses)) as connection:
+        addresses = self._members.preferred(self._address, *self._members.addresses)
+        with closing(self._connect(*addresses)) as connection:
             connection.execute(_TABLE)
             connection.execute("INSERT OR REPLACE INTO token VALUES (?, ?)", [str(self._id), token])
             connection.execute(_ADDRESSES)
@@ -263,8 +264,7 @@ class CatchUp:
 
     def _connect(self, *addresses: str) -> Connection[Any]:
         options = {"connect_timeout": TIMEOUT, **self._options}
-        known = self._members.preferred(*addresses)
-        return connect(known, MEMBERS_DATABASE, autocommit=True, **options)
+        return connect(addresses, MEMBERS_DATABASE, autocommit=True, **options)
 
     def _known(self) -> list[str]:
         """Return the tokens in the directory, the newest last."""

@@ -93,7 +93,7 @@ class Succession:
             )
             return {"reason": reason, "successor": asdict(successor)}
         if self._origin and self.is_pending:
-            reason = f"it was {self._origin.how}, and does not serve yet: {self._awaited}"
+            reason = f"it was {self._origin.how}, and has to wait: {self._awaited}"
             return {"reason": reason, "is_undecided": not self._origin.rivals}
         return {}
 

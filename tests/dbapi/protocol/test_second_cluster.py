@@ -100,7 +100,7 @@ def test_a_client_stays_with_the_cluster_that_it_knows():
     assert clusters.leader(store) == "a:1"
 
 
-def test_a_client_follows_to_another_cluster_only_if_its_own_is_gone():
+def test_a_client_follows_to_another_cluster_only_if_its_own_is_gone(caplog):
     clusters, store = Clusters({"x:1": ("refused", THEIRS)}), MemoryNodeStore(("x:1", "a:1"))
     assert clusters.leader(store) == "a:1"
     clusters.members.update({"x:1": "x:1", "a:1": "refused", "b:1": "", "c:1": ""})
@@ -108,3 +108,4 @@ def test_a_client_follows_to_another_cluster_only_if_its_own_is_gone():
         clusters.leader(store)
     clusters.members["b:1"] = "refused"
     assert clusters.leader(store) == "x:1"
+    assert "going on with another cluster, which x:1 leads" in caplog.text

@@ -15,6 +15,7 @@ from dqlite_dbapi import Client, ClusterConflict, NoLeader, connect
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node import NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
+from dqlite_node.cli import doctor
 from dqlite_node.data.lineage import ORIGIN_FILE, REPLACED_FILE, read_origin
 from dqlite_node.data.recovery import Recovery
 from tests.support.crashes import crashes
@@ -112,6 +113,7 @@ def test_the_old_majority_returns_after_a_recovery(old, tmp_path):
     (first,) = launch(old, 0)
     wait_for("replaced", first, saying=f"dqlite-py restore {old.directories[0]} old.db --at now")
     assert not first.node.has_caught_up
+    assert any(fact.name == "replaced" for fact in doctor.directory(old.directories[0]))
     restore_file(str(old.directories[0]), "library", tmp_path / "old.db", time.time())
     with closing(sqlite3.connect(tmp_path / "old.db")) as copy:
         assert copy.execute("SELECT title FROM book").fetchall() == [("early",), ("late",)]
@@ -126,6 +128,7 @@ def test_the_old_majority_returns_after_a_recovery(old, tmp_path):
     assert read(old.apps[0]) == ["after", "early"]
 
 
+@pytest.mark.programs
 def test_a_cluster_that_runs_meets_a_later_member_of_its_successor(old):
     """It was recovered twice, at an address that the old cluster does not know."""
     spare = [old.addresses[3]]
@@ -142,6 +145,7 @@ def test_a_cluster_that_runs_meets_a_later_member_of_its_successor(old):
     assert read(returned[0]) == ["after", "after", "early"]
 
 
+@pytest.mark.programs
 @pytest.mark.parametrize("is_listed", [True, False], ids=["with cluster", "without"])
 def test_one_machine_is_restored_beside_the_running_ones(old, is_listed):
     restore(old, 2, 1)
@@ -164,6 +168,7 @@ def test_one_machine_is_restored_beside_the_running_ones(old, is_listed):
     wait_for("replaced", *launch(old, 1))
 
 
+@pytest.mark.programs
 def test_a_copy_for_staging_stops_nothing(old):
     """Not even if it was made while the original was down, at an address that this one lists."""
     restore(old, 3, 1)
@@ -176,6 +181,7 @@ def test_a_copy_for_staging_stops_nothing(old):
         connect(list(reversed(old.addresses)), "library")
 
 
+@pytest.mark.programs
 def test_a_rehearsal_of_a_recovery_stops_nothing(old):
     shutil.copytree(old.directories[2], old.directories[3])
     recover(old.directories[3], address=old.addresses[3])
@@ -189,6 +195,7 @@ def test_a_rehearsal_of_a_recovery_stops_nothing(old):
     assert read(again) == ["early", "late", "more"]
 
 
+@pytest.mark.programs
 def test_both_sides_of_a_partition_are_recovered(old):
     """Neither is the successor of the other, so both go on, and clients do not choose."""
     for number in (0, 2):
@@ -203,6 +210,7 @@ def test_both_sides_of_a_partition_are_recovered(old):
         connect(list(reversed(old.addresses)), "library")
 
 
+@pytest.mark.programs
 def test_every_machine_is_restored(old):
     """One of them serves; the others say how to join it."""
     for number in (0, 2):
@@ -212,6 +220,22 @@ def test_every_machine_is_restored(old):
         list(pool.map(lambda app: app.start(), apps))
     wait_until(lambda: any("have a leader" in app.node.trouble for app in apps), 30)
     assert sorted(app.node.status for app in apps) == ["joining", "serving"]
+
+
+@pytest.mark.programs
+def test_with_tls(old, certificates):
+    """The waiting room tells its reason through the gate."""
+
+    def start(number):
+        old.make(number, old.addresses[:3], tls=certificates.member()).start()
+        return old.apps[number]
+
+    recover(old.directories[2])
+    survivor = start(2)
+    write(survivor, "after")
+    wait_for("replaced", start(0))
+    survivor.close(0)
+    wait_for("replaced", start(1))
 
 
 def test_a_damaged_file_is_named(old):
