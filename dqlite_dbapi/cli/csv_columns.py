@@ -19,8 +19,8 @@ _AFFINITIES = {
     "REAL": "REAL|FLOA|DOUB",
     "NUMERIC": "",
 }
-#: In values between NULs: what `as_number` has to look at.
-_UNUSUAL_SIGN = re.compile(r"[(\u2212\u2013]|- *\0").search
+#: Signs that SQLite does not know, and exponents, in values that each end with a NUL.
+_UNUSUAL = ("(", "\N{MINUS SIGN}", "\N{EN DASH}", "-\0", "- ", "e", "E")
 _EXACT_DIGITS = 15
 
 
@@ -73,9 +73,9 @@ def conversion(
 def _needs_help(values: Sequence[str]) -> bool:
     """Whether SQLite may misread one of these numbers."""
     text = "\0".join((*values, ""))
-    if _UNUSUAL_SIGN(text):
+    if any(part in text for part in _UNUSUAL):
         return True
-    return "e" in text or "E" in text or ("." in text and max(map(len, values)) > _EXACT_DIGITS)
+    return "." in text and max(map(len, values)) > _EXACT_DIGITS
 
 
 def distinct(header: Iterable[str]) -> list[str]:

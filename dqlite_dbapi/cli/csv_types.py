@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from enum import Enum, auto
 from math import isfinite
+from unicodedata import normalize
 
 #: What people and programs write for a missing value. It says nothing about the others.
 MISSING = frozenset({
@@ -116,7 +117,9 @@ def form_of(value: str) -> Form:
         return Form.INEXACT
     if "," in plain and _MAYBE_COMMA(plain):
         return Form.COMMA
-    return Form.AMOUNT if _AMOUNT(text.strip()) or _IS_LITERAL(plain.strip()) else Form.WORDS
+    usual = normalize("NFKC", plain).strip()  # without wide digits and no-break spaces
+    is_amount = _AMOUNT(text.strip()) or _AMOUNT(usual) or _IS_LITERAL(usual)
+    return Form.AMOUNT if is_amount else Form.WORDS
 
 
 def _number_form(text: str) -> Form | None:

@@ -108,6 +108,8 @@ def _write_markdown(names: Sequence[str], rows: Rows, out: TextIO) -> None:
 _FORMULA = re.compile(
     r"(?!-[0-9][0-9.,]*(?:[eE][-+]?[0-9]+)?\Z)\s*[-=+@\uff0d\uff1d\uff0b\uff20]\s*\S"
 ).match
+#: The same in a whole line of CSV, roughly, which is faster than to look at each value.
+_SIGN = re.compile(r'[-=+@\uff0d\uff1d\uff0b\uff20](?<![^\s,"].)').search
 _MARKED: WeakSet[TextIO] = WeakSet()  #: the files that have got a byte-order mark
 
 
@@ -117,8 +119,10 @@ class _Lines:
     def __init__(self, out: TextIO) -> None:
         self._out = out
 
-    def write(self, line: str) -> int:
-        return self._out.write(f"{line[:-2]}\n")
+    def write(self, line: str) -> str:
+        """Return the line, which `writerow` passes on."""
+        self._out.write(f"{line[:-2]}\n")
+        return line
 
 
 def write_csv(
@@ -139,11 +143,11 @@ def write_csv(
     writer = csv.writer(_Lines(out), lineterminator="\r\n", delimiter=separator, quoting=quoting)
     shows = is_told = out.isatty()
     for number, row in enumerate(chain([names] * has_header, rows), 1):
-        writer.writerow([
+        line = writer.writerow([
             cell(value) if isinstance(value, bytes) or (shows and value is not None) else value
             for value in row
         ])  # fmt: skip
-        if is_told:
+        if is_told or not _SIGN(line):
             continue
         for value in row:
             if isinstance(value, str) and _FORMULA(value):

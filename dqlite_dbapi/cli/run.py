@@ -12,6 +12,7 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi.cli.arguments import read_url
+from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.core.escaping import shell_words
 from dqlite_dbapi.drop_in.links import SCHEME, VARIABLE, read_link, told_links, write_link
 from dqlite_dbapi.snapshot import restore
@@ -40,14 +41,14 @@ def _lay(file: Path, url: str) -> None:
         write_link(file, url, is_kept=False)
     except FileNotFoundError:
         # A program that opens files without `sqlite3` would make a local database there.
-        click.echo(
+        say(
             f"dqlite-py: {file.parent} does not exist yet, so the link {file.name} will be written"
             " when the program opens it with sqlite3",
             err=True,
         )
     except OSError as error:
         # The variable is enough to open the database, but not for os.path.exists().
-        click.echo(f"dqlite-py: cannot write the link {file}: {error.strerror}", err=True)
+        say(f"dqlite-py: cannot write the link {file}: {error.strerror}", err=True)
 
 
 @click.command(
@@ -118,7 +119,7 @@ def _move(file: Path, url: str) -> str:
         raise click.ClickException(f"{file}: {error}") from error
     # SQLite refuses writes to a file that was renamed, unless it keeps no journal on disk.
     if users := _processes_with(old):
-        click.echo(
+        say(
             f"dqlite-py: the old file is still open in process {', '.join(users)}, whose changes"
             " do not reach the cluster: restart that program with `dqlite-py run`",
             err=True,
@@ -161,4 +162,4 @@ def link(file: Path, url: str) -> None:
         done = _move(file, url)
     else:
         write_link(file, url)
-    click.echo(f"{file} is now {url}{done}")
+    say(f"{file} is now {url}{done}")

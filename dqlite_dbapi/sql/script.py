@@ -16,6 +16,7 @@ _VALUES = r"""
     [^;'"`\[\ufeff/-]*
     (?:(?:'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|-(?!-)|/(?!\*))[^;'"`\[\ufeff/-]*){0,1000}
 """
+_END = re.compile(r"[ \t\n\f\r;]*").fullmatch
 _MORE = re.compile(_VALUES, re.VERBOSE)
 _WRITE = re.compile(
     rf"[ \t\n\f\r;]*((?:INSERT|REPLACE|UPDATE|DELETE)[ \t\n\f\r]{_VALUES})",
@@ -137,6 +138,8 @@ def _spans(sql: str) -> Iterator[tuple[int, int]]:
         while (write := _find_write(sql, position)) is not None:
             yield write
             position = write[1]
+            if _END(sql, position):  # as in each line of a dump
+                return
         found = next(statements(sql, position, in_outline=True), None)
         if found is None:
             return

@@ -19,7 +19,7 @@ from typing import Any
 
 import click
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.core.escaping import get_logger, printable
 from dqlite_node.app import App
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
@@ -155,16 +155,20 @@ def serve(options: dict[str, Any]) -> int:
         app = App(**options)
         app.start()
     except NodeError as error:
-        click.echo(f"Error: {error}", err=True)
+        _say(f"Error: {error}", err=True)
         return CANNOT_START
     status = watch(app, signals)
     notify("STOPPING=1")
     try:
         app.close()
     except NodeError as error:
-        click.echo(f"Error: {error}", err=True)
+        _say(f"Error: {error}", err=True)
         return status or KILLED
     return status
+
+
+def _say(text: str, *, err: bool = False) -> None:
+    click.echo(printable(text, keep="\n"), err=err)
 
 
 def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
@@ -178,7 +182,7 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
             with suppress(NodeNotRunningError):  # it will read them when it starts again
                 app.node.reload_tls()
         if app.node.is_lost:
-            click.echo(f"the member has ended by itself: {app.node.crash}", err=True)
+            _say(f"the member has ended by itself: {app.node.crash}", err=True)
             return ENDED
         trouble = app.node.trouble
         waits = app.node.status != SERVING and bool(trouble)
@@ -189,7 +193,7 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
         status = trouble or (f"member {app.id} at {app.address}" if app.is_ready else "")
         if has_started and status not in ("", told):
             told = status
-            notify(f"STATUS={status}")
+            notify(f"STATUS={printable(status)}")
     return 0
 
 
@@ -221,11 +225,11 @@ def recover(directories: tuple[Path, ...], dry_run: bool, **options: Any) -> Non
     also when the address of a cluster's only member has changed.
     """
     try:
-        with Recovery(directories, click.echo, **options) as recovery:
+        with Recovery(directories, _say, **options) as recovery:
             chosen = recovery.prepare()
             if dry_run:
                 recovery.rehearse(chosen)
             else:
                 recovery.carry_out(chosen)
     except (NodeError, OSError) as error:
-        raise click.ClickException(str(error)) from error
+        raise click.ClickException(printable(str(error), "\n")) from error

@@ -15,7 +15,7 @@ import click
 
 from dqlite_dbapi import Options
 from dqlite_dbapi.cli.arguments import UrlCommand, read_url
-from dqlite_dbapi.cli.formats import WRITERS
+from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.moment import NEWEST, read_moment, show_moment
 from dqlite_dbapi.cli.table_text import table_text
 from dqlite_dbapi.core.escaping import printable
@@ -78,15 +78,15 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
         contents = Archive(url, key).check()
         if not contents:
             raise click.ClickException(f"{url} contains no archive")
-        click.echo(f"{contents} contents are intact")
+        say(f"{contents} contents are intact")
     found = periods(url, key, most)
     if not found:
         place = url if isinstance(url, str) else "the cluster"
         raise click.ClickException(f"{place} has nothing to go back to yet")
     for period in found:
-        click.echo(f"from {_shown(period, period.first)} to {_shown(period, period.last)}")
+        say(f"from {_shown(period, period.first)} to {_shown(period, period.last)}")
         for line in _jumps(period):
-            click.echo(f"  {line}")
+            say(f"  {line}")
     marks = [(period, each) for period in found for each in sorted(period.landmarks)]
     rows = [
         (_shown(period, each.at - 1), printable(each.database), *_what(each.rows, each.kind))
@@ -144,17 +144,15 @@ def restore_at(
 
     name = database or (source.database if isinstance(source, Options) else None)
     if isinstance(moment, float) and time.time() < moment < NEWEST:
-        click.echo("dqlite-py: by this machine's clock, this time is still to come", err=True)
+        say("dqlite-py: by this machine's clock, this time is still to come", err=True)
     if address is not None:
         if target is None:
             raise click.UsageError("--address needs the new member's directory in place of FILE")
         if check or any(each is not None for each in (database, table, sql)):
             raise click.UsageError("--address restores all databases: it only goes with --key")
         done = restore_member(source, target, address, moment, key_file=key)
-        click.echo(
-            f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}"
-        )
-        click.echo(f"start the member at {address} with this data directory")
+        say(f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}")
+        say(f"start the member at {address} with this data directory")
         return
     if target is not None and target.exists():
         raise click.ClickException(f"{target} exists already; name a new file")
@@ -162,7 +160,7 @@ def restore_at(
         path = target or Path(folder) / "then.db"
         done = restore_file(source, name, path, moment, key_file=key, check=check)
         told = f"{done.size} bytes; last change {show_moment(done.at)}"
-        click.echo(f"{target or 'read'}: {told}", err=target is None)
+        say(f"{target or 'read'}: {told}", err=target is None)
         if table is not None or sql is not None:
             _print(path, table, sql, style)
 
@@ -173,7 +171,8 @@ def _print(path: Path, table: str | None, sql: str | None, style: str) -> None:
             with closing(_opened(path)) as database:
                 add_collations(database)  # good for reading a whole table, but not for queries
                 for statement in table_text(database, table):
-                    sys.stdout.write(f"{statement}\n")
+                    text = printable(statement, "\n\t") if sys.stdout.isatty() else statement
+                    sys.stdout.write(f"{text}\n")
         if sql is not None:
             with closing(_opened(path)) as database:
                 database.set_progress_handler(lambda: 0, _STEPS)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from dqlite_dbapi.core.escaping import printable
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import ROLES
 from dqlite_node.gate.tls import ID_URI, MEMBER, ROLE_URI
@@ -305,12 +306,12 @@ def certs(
     wanted += [(name, ["operator"], []) for name in operators]
     try:
         pair, is_new = make_authority(directory)
-        click.echo(f"{'made' if is_new else 'kept'} {pair.cert}, {pair.key}")
+        click.echo(printable(f"{'made' if is_new else 'kept'} {pair.cert}, {pair.key}"))
         for name, roles, hosts in wanted:
             pair = pair_in(directory, name)
             if not renew and any(path.exists() for path in pair):
                 raise NodeError(f"{pair.cert} already exists", hint="use --renew to replace it")
             issue(directory, name, roles, hosts=hosts, ids=ids if hosts else (), days=days)
-            click.echo(f"made {pair.cert}, {pair.key}")
+            click.echo(printable(f"made {pair.cert}, {pair.key}"))
     except NodeError as error:
-        raise click.ClickException(str(error)) from None
+        raise click.ClickException(printable(str(error))) from None

@@ -100,6 +100,7 @@ def test_values_that_go_in_come_out(load, url, tmp_path, declared, seed):
         ("1.5 1234567890123456789", None, "1234567890123456789"),
         ("12% 15%", None, "12%"),
         ("1'234.50 9.99", None, "1'234.50"),
+        ("\uff11\uff12 \uff13", None, "\uff11\uff12"),
         ("7 8", "", "7"),
         ("1234.50 87.25 9.00 0.10", None, None),
         ("12.50 3 4.25", None, None),
