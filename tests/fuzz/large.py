@@ -8,6 +8,7 @@ an error, or if a statement gets no answer. `make fuzz ARGS=large` runs it;
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import random
 import re
 import sys
@@ -15,6 +16,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, suppress
 from itertools import count, islice
 
@@ -116,21 +118,22 @@ class Writer(threading.Thread):
         self._db.close()
 
 
-def play(cluster: LocalCluster, seed: int, answers: Counter) -> list[object]:
-    """Play one round, count its answers by kind, and return its findings."""
+def play(addresses: list[str], seed: int) -> tuple[str, list[str], list[object]]:
+    """Play one round; return its title, the kinds of its answers, and its findings."""
     title, statements = make_round(seed)
+    answers: list[str] = []
     findings: list[object] = []
     try:
-        for error in _outcomes(cluster.addresses, f"d{seed}", statements, "copy" in title):
-            words = "no error" if error is None else re.sub(r"\d+", "N", error.message[:45])
-            answers[words.partition(":")[0]] += 1
+        for error in _outcomes(addresses, f"d{seed}", statements, "copy" in title):
+            words = "no error" if error is None else re.sub(r"\b\d+", "N", error.message[:45])
+            answers.append(words.partition(":")[0])
             if error is not None and error.is_disconnect:
                 findings.append(error)
-        with dqlite_dbapi.Client(cluster.addresses, timeout=PATIENCE) as client:
+        with dqlite_dbapi.Client(addresses, timeout=PATIENCE) as client:
             client.drop_database(f"d{seed}")
     except dqlite_dbapi.Error as error:
         findings.append(error)
-    return findings
+    return f"seed {seed}: {title}", answers, findings
 
 
 def fuzz(seconds: float, seed: int | None = None, rounds: int | None = None) -> bool:
@@ -138,7 +141,9 @@ def fuzz(seconds: float, seed: int | None = None, rounds: int | None = None) -> 
     first = random.randrange(10**9) if seed is None else seed
     answers: Counter[str] = Counter()
     found, played, longest = 0, 0, (0.0, "")
-    with LocalCluster(3, **LIMITS) as cluster:
+    # In a process of its own, the work on long texts does not keep the writer from the interpreter.
+    player = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+    with player, LocalCluster(3, **LIMITS) as cluster:
         pids = [member.pid for member in cluster.members]
         writer = Writer(cluster.addresses)
         writer.start()
@@ -146,8 +151,9 @@ def fuzz(seconds: float, seed: int | None = None, rounds: int | None = None) -> 
         with suppress(KeyboardInterrupt):
             for each in islice(count(first), rounds):
                 writes, events = len(writer.waits), len(writer.events)
-                findings = play(cluster, each, answers) + writer.events[events:]
-                title = f"seed {each}: {make_round(each)[0]}"
+                title, kinds, findings = player.submit(play, cluster.addresses, each).result()
+                answers.update(kinds)
+                findings += writer.events[events:]
                 longest = max(longest, (max(writer.waits[writes - 1 :]), title))
                 found, played = found + bool(findings), played + 1
                 if findings:

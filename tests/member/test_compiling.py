@@ -11,7 +11,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
-from tests.support.large_sql import SELECTS, each
+from tests.support.large_sql import SELECTS, TABLES, each
 from tests.support.pools import wait_until
 from tests.support.processes import answers_during
 from tests.support.raw import FOREVER, RawClient, Refused
@@ -108,13 +108,17 @@ def test_compiling_ends_when_its_client_goes(raw, connect):
     wait_until(lambda: session not in running(raw))
 
 
-def test_the_limit_for_a_statement_holds_for_compiling(database):
+@pytest.mark.parametrize(
+    "sql", [ENDLESS, SELECTS["FTS5 alternatives"](10**6, "")], ids=["statement", "full-text query"]
+)
+def test_the_limit_for_a_statement_holds_for_compiling(database, sql):
     with (
         LocalCluster(1, statement_timeout=0.2) as cluster,
-        RawClient(cluster.addresses[0], database) as client,
-        pytest.raises(Refused, match="limit of 200 ms"),
+        RawClient(cluster.addresses[0], database, timeout=60) as client,
     ):
-        client.query(ENDLESS)
+        client.execute(";".join(TABLES))
+        with pytest.raises(Refused, match="limit of 200 ms"):
+            client.query(sql)
 
 
 @pytest.mark.parametrize("tail", ["", ";", " -- note", "; /* note */ ;\n-- note\n", "/* open"])

@@ -1,8 +1,8 @@
-/* Limits the memory and the stack that a statement takes, and ends the compiling of one that nobody waits for.
+/* Limits the memory and the stack that a statement takes, and ends one that nobody waits for where SQLite would not.
  *
  * SQLite has limits for some ways to nest, but none for WITH, views, or triggers that cause each other, and it seldom asks
- * whether to go on while it compiles. But in all of these it asks for memory, and it bears a refusal at any point. So this file
- * stands between SQLite and malloc().
+ * whether to go on while it compiles a statement or a full-text query. But in all of these it asks for memory, and it bears a
+ * refusal at any point. So this file stands between SQLite and malloc().
  */
 #include "binding.h"
 
@@ -17,6 +17,7 @@ enum {
 	GRANTED = 8 * MIB,            /* to each statement, so that ROLLBACK and small ones always run */
 	MUCH = 4 * MIB,               /* after which a statement gives memory back to the system */
 	LOOK_EVERY = 256,             /* requests for memory */
+	GRACE_MS = 1000,              /* see has_ended() */
 };
 
 static sqlite3_mem_methods plain;
@@ -29,6 +30,7 @@ static _Thread_local struct metered {
 	uintptr_t stack_end;
 	unsigned requests;
 	bool took_much;
+	long long ends_at; /* ms; 0 while it may go on */
 } metered;
 
 void member_limit_memory(long long statement, long long member)
@@ -104,6 +106,19 @@ static void refuse_depth(struct connection *c)
 	       MOST_STACK / MIB);
 }
 
+/* A refusal while a statement runs rolls back its transaction, which a cancelled read should not. So SQLite first gets the time
+ * to end it by itself, as it does between any two steps. Reads of a copy have no transaction.
+ */
+static bool has_ended(struct connection *c)
+{
+	bool is_about_member = c->vfs == NULL; /* the functions of about.c hold a lock that check_progress() needs */
+	if (!(c->is_compiling || (c->is_stepping && !is_about_member)) || !check_progress(c)) {
+		return false;
+	}
+	metered.ends_at = metered.ends_at == 0 ? now_ms() + GRACE_MS : metered.ends_at;
+	return c->is_compiling || c->leader == NULL || now_ms() >= metered.ends_at;
+}
+
 static bool grants(struct connection *c, long long size)
 {
 	if (c->is_committed) { /* libdqlite copies the pages */
@@ -113,11 +128,7 @@ static bool grants(struct connection *c, long long size)
 		refuse_depth(c);
 		return false;
 	}
-	/* A refusal while a statement runs would roll back its transaction, which a cancelled read must not. Reads of a copy have
-	 * none; the functions of about.c hold a lock that check_progress() needs.
-	 */
-	bool may_end = c->is_compiling || (c->leader == NULL && c->vfs != NULL);
-	if (may_end && ++metered.requests % LOOK_EVERY == 0 && check_progress(c)) {
+	if (++metered.requests % LOOK_EVERY == 0 && has_ended(c)) {
 		return false;
 	}
 	return size <= 0 || c->taken + size <= GRANTED || has_memory(c, size);
