@@ -61,8 +61,8 @@ class Options:
     Time limits: `connect_timeout` to find the leader; `timeout` for a call with all its retries
     (for a long result, for each part of it); `transaction_timeout` from BEGIN to COMMIT;
     `busy_timeout` to wait for another writer; `peer_timeout` for a member's machine that answers no
-    packet. `keepalive` (idle time before a probe) and `tcp_user_timeout` (for data that is not
-    acknowledged) can shorten the two parts of that check, or with 0 leave them to the system.
+    packet. Unless they have their defaults, `tcp_user_timeout` replaces that, and `keepalive` is
+    the idle time before a probe; 0 leaves either to the system.
 
     Transactions: mode of `begin`; `autocommit`; `isolation_level`, which sets both (as in
     `sqlite3`); `consistency` of reads: `leader`, `linearizable`, or `session` and `stale` with a

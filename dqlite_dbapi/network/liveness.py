@@ -34,15 +34,15 @@ _UNANSWERED = 2  # the answer to a single packet may be on its way
 
 
 @lru_cache(maxsize=64)
-def socket_options(limit: float, idle: float = inf) -> tuple[tuple[int, int, int], ...]:
+def socket_options(limit: float, idle: float | None = None) -> tuple[tuple[int, int, int], ...]:
     """Return level, name and value of the options that close a connection after `limit` seconds.
 
-    `idle`: the most seconds before the first probe; 0 for no probes. A `limit` of 0 leaves it to
-    the system how long data may stay unacknowledged.
+    `idle`: seconds before the first probe, by default a quarter of `limit`; 0 for no probes. A
+    `limit` of 0 leaves it to the system how long data may stay unacknowledged.
     """
     found = []
-    if idle:
-        first = max(int(min(idle, limit / 4 or inf, _MAX_SECONDS)), 1)
+    if idle != 0:
+        first = max(int(min(idle or limit / 4 or Options.keepalive, _MAX_SECONDS)), 1)
         interval = max(first // 3, ceil(min(limit / _MAX_PROBES, _MAX_SECONDS)), 1)
         count = min(max(ceil((limit - first) / interval), 3), _MAX_PROBES)
         # macOS calls TCP_KEEPIDLE TCP_KEEPALIVE.
@@ -57,7 +57,7 @@ def socket_options(limit: float, idle: float = inf) -> tuple[tuple[int, int, int
     return tuple(found)
 
 
-def tune(connected: socket.socket, limit: float, idle: float = inf) -> None:
+def tune(connected: socket.socket, limit: float, idle: float | None = None) -> None:
     """Make a TCP socket send without delay, and set the `socket_options` that the system knows."""
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     for option in socket_options(limit, idle):
@@ -85,7 +85,13 @@ def discard_unsent(connected: socket.socket) -> None:
 
 def client_limit(options: Options) -> float:
     """Return the seconds for which a member's machine may be silent; 0: as the system decides."""
-    return min(options.peer_timeout, options.tcp_user_timeout)
+    is_chosen = options.tcp_user_timeout != Options.tcp_user_timeout
+    return options.tcp_user_timeout if is_chosen else options.peer_timeout
+
+
+def client_idle(options: Options) -> float | None:
+    """Return the seconds before the first probe, if the program has chosen them."""
+    return None if options.keepalive == Options.keepalive else options.keepalive
 
 
 def why_gone(
@@ -96,8 +102,9 @@ def why_gone(
     `hurry`: seconds of silence that are enough, if they are fewer than the options allow.
     """
     limit = min(client_limit(options), hurry)
-    # Without probes, the silence before the call means nothing.
-    if not limit or (not options.keepalive and waited < limit) or not is_silent(connected, limit):
+    # Without frequent probes, the silence before the call means nothing.
+    is_early = client_idle(options) is not None and waited < limit
+    if not limit or is_early or not is_silent(connected, limit):
         return None
     discard_unsent(connected)
     return f"the member's machine has not answered for {limit:.3g} s"

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from dqlite_dbapi.network.liveness import client_limit, tune
+from dqlite_dbapi.network.liveness import client_idle, client_limit, tune
 from dqlite_dbapi.options import parse
 
 
@@ -22,13 +22,15 @@ from dqlite_dbapi.options import parse
             dict.fromkeys(("peer_timeout", "keepalive", "tcp_user_timeout"), 1e8),
             (32767, 32767, 127),
         ),
+        ({"keepalive": 300}, (300, 100, 3)),
+        ({"tcp_user_timeout": 120}, (30, 10, 9)),
         ({"keepalive": 0}, None),
     ],
 )
 def test_idle_time_interval_and_number_of_probes(options, expected):
     given = parse("m:1", **options)
     with socket.socket() as fresh:
-        tune(fresh, client_limit(given), given.keepalive)
+        tune(fresh, client_limit(given), client_idle(given))
         names = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
         found = tuple(fresh.getsockopt(socket.IPPROTO_TCP, name) for name in names)
         is_on = fresh.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
