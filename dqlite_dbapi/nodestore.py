@@ -5,6 +5,7 @@ A store in a file has go-dqlite's form: a YAML list of mappings with the keys ID
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import threading
@@ -66,10 +67,13 @@ class MemoryNodeStore:
         """Log it once if clients go on with another cluster, whose data may differ."""
         if are_strangers(self.members, session.members) and session.members != self._logged:
             self._logged = session.members
-            _log.warning(
-                "no leader was found among %s; going on with another cluster, which %s leads",
-                ", ".join(member.address for member in self.members),
+            before = sorted(member.address for member in self.members)
+            is_rebuilt = before == sorted(member.address for member in session.members)
+            _log.log(
+                logging.INFO if is_rebuilt else logging.WARNING,
+                "going on with another cluster, which %s leads; the last one was at %s",
                 session.address,
+                ", ".join(before),
             )
 
     def expect(self, members: Sequence[ListedMember]) -> None:
