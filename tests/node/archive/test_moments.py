@@ -44,9 +44,9 @@ def run(*words):
 
 
 def wait_for(moment, eventually):
-    """Let a moment be far enough from the next transaction, for stamps that are estimates."""
-    eventually(lambda: time.time() > moment + 0.6)
-    return moment + 0.3
+    """Keep a moment apart from the next transaction, whose stamp may be an early estimate."""
+    eventually(lambda: time.time() > moment + 1)
+    return moment
 
 
 @pytest.mark.parametrize("error", [HOUR, -30 * DAY])
