@@ -5,6 +5,11 @@
 /* Whose statement runs in this thread. */
 static __thread struct connection *running;
 
+struct connection *running_connection(void)
+{
+	return running;
+}
+
 static struct connection *resume(sqlite3_stmt *statement)
 {
 	running = connection_of(sqlite3_db_handle(statement));

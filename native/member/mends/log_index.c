@@ -132,6 +132,7 @@ static void guard_log(sqlite3_file *file)
 	if (of_logs.xSync == NULL) {
 		of_logs = *file->pMethods;
 		of_logs.xSync = sync_nothing;
+		guard_size(&of_logs);
 	}
 	pthread_mutex_unlock(&lock);
 	file->pMethods = &of_logs;
