@@ -75,3 +75,32 @@ int run_in_pool(struct raft_io_async_work *task, void (*done)(struct raft_io_asy
 	}
 	return rc;
 }
+
+struct garbage {
+	struct raft_io_async_work task;
+	void (*release)(void *memory);
+};
+
+static int release_garbage(struct raft_io_async_work *task)
+{
+	((struct garbage *)task)->release(task->data);
+	return 0;
+}
+
+static void forget_garbage(struct raft_io_async_work *task, int status)
+{
+	(void)status;
+	free(task);
+}
+
+void free_in_pool(void *memory, void (*release)(void *memory))
+{
+	struct garbage *garbage = malloc(sizeof *garbage);
+	if (garbage != NULL) {
+		*garbage = (struct garbage){ { .data = memory, .work = release_garbage }, release };
+	}
+	if (garbage == NULL || run_in_pool(&garbage->task, forget_garbage) != 0) {
+		free(garbage);
+		release(memory);
+	}
+}

@@ -7,7 +7,7 @@ static __thread struct connection *running;
 
 struct connection *running_connection(void)
 {
-	return running;
+	return metered_connection() != NULL ? metered_connection() : running;
 }
 
 static struct connection *resume(sqlite3_stmt *statement)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import resource
 import socket
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +13,7 @@ from dqlite_dbapi import ConnectionLost, DataError, OperationalError, connect
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_node import LocalCluster
 from tests.support.large_sql import SELECTS
+from tests.support.pools import wait_until
 from tests.support.processes import peak_memory
 from tests.support.raw import RawClient, Refused
 
@@ -153,3 +156,18 @@ def test_the_length_of_a_value(raw):
         raw.query("SELECT zeroblob(?)", 10**9 + 1)
     assert caught.value.code == TOO_BIG
     assert raw.query("SELECT length(zeroblob(?))", 10**9) == [(10**9,)]
+
+
+def test_the_memory_of_an_abandoned_transaction_comes_back(member, database):
+    """Another thread than that of the event loop frees it."""
+
+    def resident():
+        pages = int(Path(f"/proc/{member.pid}/statm").read_text().split()[1])
+        return pages * resource.getpagesize()
+
+    before = resident()
+    with RawClient(member.address, database) as client:
+        client.execute("CREATE TABLE t (a); BEGIN")
+        client.execute(f"INSERT INTO t {ROWS} SELECT zeroblob(?) FROM n LIMIT 200", MIB)
+        assert resident() > before + 190 * MIB
+    wait_until(lambda: resident() < before + 50 * MIB)

@@ -164,10 +164,48 @@ static void *resize(void *old, int size)
 	return memory;
 }
 
+/* What the event loop leaves to another thread to free. Each piece begins with the address of the next. */
+static _Thread_local struct pieces {
+	bool is_open;
+	long long size;
+	void *first;
+} left_over;
+
 static void give_back(void *memory)
 {
-	count(metered.connection, -(long long)plain.xSize(memory));
-	plain.xFree(memory);
+	long long size = plain.xSize(memory);
+	count(metered.connection, -size);
+	left_over.size += left_over.is_open ? size : 0;
+	if (left_over.size > MUCH) {
+		*(void **)memory = left_over.first;
+		left_over.first = memory;
+	} else {
+		plain.xFree(memory);
+	}
+}
+
+static void free_pieces(void *first)
+{
+	while (first != NULL) {
+		void *next = *(void **)first;
+		plain.xFree(first);
+		first = next;
+	}
+	malloc_trim(0);
+}
+
+void begin_freeing(void)
+{
+	left_over.is_open = true;
+}
+
+void end_freeing(void)
+{
+	void *first = left_over.first;
+	left_over = (struct pieces){ 0 };
+	if (first != NULL) {
+		free_in_pool(first, free_pieces);
+	}
 }
 
 /* SQLite's own counting takes one lock for all threads, so the event loop would wait while another thread frees a large value. */

@@ -6,7 +6,7 @@
  *
  * It also counts the bytes of a buffer with 32 bits. From 2 GiB on, it freed the buffer and went on writing.
  *
- * Large buffers count as the member's memory (memory.c), and another thread frees them: 1 GB takes as long as an election.
+ * Large buffers count as the member's memory (memory.c), and another thread frees them.
  *
  * The rest can go when libdqlite sends rows of any width and size: tests/member/test_buffer.py passes without it.
  */
@@ -54,27 +54,12 @@ static int resize(struct buffer *b, unsigned page_size, size_t pages)
 	return SQLITE_OK;
 }
 
-static int free_data(struct raft_io_async_work *task)
-{
-	free(task->data);
-	return 0;
-}
-
-static void free_task(struct raft_io_async_work *task, int status)
-{
-	(void)status;
-	free(task);
-}
-
 void __wrap_buffer__close(struct buffer *b)
 {
-	struct raft_io_async_work *task = size_of(b) > MOST_KEPT ? malloc(sizeof *task) : NULL;
 	note_buffer(-size_of(b));
-	if (task != NULL) {
-		*task = (struct raft_io_async_work){ .data = b->data, .work = free_data };
-	}
-	if (task == NULL || run_in_pool(task, free_task) != 0) {
-		free(task);
+	if (size_of(b) > MOST_KEPT) {
+		free_in_pool(b->data, free);
+	} else {
 		buffer__close(b);
 	}
 }
