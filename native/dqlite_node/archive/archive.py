@@ -85,11 +85,16 @@ class StoredBase:
 class Archive:
     """One archive. Methods raise ArchiveError if the store fails, or if something is damaged."""
 
-    def __init__(self, location: str, key_file: str | PathLike[str] | None = None) -> None:
-        """`location`: a folder, or a bucket such as `s3://bucket/folder`."""
+    def __init__(
+        self,
+        location: str,
+        key_file: str | PathLike[str] | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        """`location`: a folder, or a bucket such as `s3://bucket/folder`; see `open_store`."""
         self.location = location
         self.seal = Seal(key_file)
-        self.store = open_store(location)
+        self.store = open_store(location, timeout)
 
     # --- contents ---------------------------------------------------------------------------------
 

@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from dqlite_dbapi import Options
+from dqlite_dbapi.options import PEER_TIMEOUT
 from dqlite_node.errors import ArchiveError
 
-#: Seconds for a request, or for the next bytes of an answer: as long as for every silent peer. The
-#: store's client has its own sockets, whose options cannot be set.
-TIMEOUT = round(Options.peer_timeout)
+#: Seconds for a request, or for the next bytes of an answer, unless a member has its own
+#: `peer_timeout`. The store's client has its own sockets, whose options cannot be set.
+TIMEOUT = PEER_TIMEOUT
 CONNECT_TIMEOUT = 5
 LARGE = 1 << 18  #: bytes of a content that gets more time
 SLOWEST = 1 << 17  #: bytes a second in which it has to be sent
@@ -47,13 +47,14 @@ def _allows_http(location: str) -> bool:
 class Bucket:
     """Implements `Store`."""
 
-    def __init__(self, location: str) -> None:
-        """`location`: such as `s3://bucket/folder`."""
+    def __init__(self, location: str, timeout: float | None = None) -> None:
+        """`location`: such as `s3://bucket/folder`. `timeout`: in place of `TIMEOUT`."""
+        self._timeout = timeout or TIMEOUT
         self._location = location
         self._is_checked = False
         self._config: dict[str, str] = {}
-        self._store = self._open(timeout=LONGEST, read_timeout=f"{TIMEOUT}s")
-        self._writers: dict[int, Any] = {}  # by their timeouts
+        self._store = self._open(timeout=LONGEST, read_timeout=f"{self._timeout}s")
+        self._writers: dict[float, Any] = {}  # by their timeouts
 
     def _open(self, **timeouts: str) -> Any:
         from obstore.store import from_url
@@ -95,7 +96,7 @@ class Bucket:
         from obstore.exceptions import AlreadyExistsError
 
         # The client does not tell how much it has sent, so a large content gets more time.
-        seconds = TIMEOUT
+        seconds = self._timeout
         if len(content) > LARGE:
             seconds += 1 << (len(content) // SLOWEST - 1).bit_length()
         if seconds not in self._writers:

@@ -160,14 +160,15 @@ def check_location(location: str) -> None:
         raise ArchiveError(f"the archive {location} needs the package obstore", hint=hint)
 
 
-def open_store(location: str) -> Store:
+def open_store(location: str, timeout: float | None = None) -> Store:
     """Open a folder, or a bucket such as `s3://bucket/folder`; ArchiveError if that is impossible.
 
-    The same if the package `obstore` is missing, which buckets need.
+    The same if the package `obstore` is missing, which buckets need. `timeout`: seconds for which
+    a bucket's server may be silent.
     """
     check_location(location)
     if "://" not in location:
         return FolderStore(Path(location))
     from dqlite_node.archive.bucket import Bucket
 
-    return Bucket(location)
+    return Bucket(location, timeout)

@@ -125,7 +125,8 @@ class ArchiveWriter:
     def _write(self) -> float:
         """Store what is committed; return the seconds until the next time."""
         if self._archive is None:
-            self._archive = Archive(self._location, self._settings.archive_key)
+            own = self._settings
+            self._archive = Archive(self._location, own.archive_key, own.peer_timeout)
         began, committed = time.monotonic(), libdqlite.committed()
         self._look_after(self._archive)
         place = self._place or self._take_over(self._archive, committed)

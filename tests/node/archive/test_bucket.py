@@ -188,11 +188,10 @@ def test_a_bucket_with_object_lock(monkeypatch, variable):
 
 def test_a_store_that_has_stopped_answering(monkeypatch):
     assert bucket_module.TIMEOUT <= 10
-    monkeypatch.setattr(bucket_module, "TIMEOUT", 0.05)
     monkeypatch.setattr(bucket_module, "RETRIES", 0)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         _use_server(monkeypatch, silent.getsockname()[1])
-        store = Bucket("s3://backups/books")
+        store = Archive("s3://backups/books", timeout=0.05).store
         for call in (store.read, store.names, lambda name: store.create(name, b"")):
             with pytest.raises(ArchiveError, match="sending request"):
                 call("a/")
