@@ -43,23 +43,28 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
         """Run a statement. If an error ends an open transaction, its hint says so."""
         was_open = self.conn is not None and self.conn.in_transaction
         statement = statement.strip()
-        word = parse_special_command(statement)[0]
+        try:
+            # litecli's own way to split SQL takes long for long statements.
+            for each in [statement] if _command(statement) else split(statement):
+                if self.conn is None or _command(each) or each.endswith("\\G"):
+                    yield from self._run_in_litecli(each)
+                else:
+                    yield self.get_result(self.conn.execute(each))
+        except Error as error:
+            if was_open and error.is_disconnect and error.hint is None:
+                error.hint = "the transaction was lost: enter ROLLBACK, then start it again"
+            raise click.ClickException(error.details) from error
+
+    def _run_in_litecli(self, statement: str) -> Iterable[tuple[Any, ...]]:
+        word = _command(statement)
         if word.startswith("."):
             if word.lower() not in COMMANDS:
                 raise click.ClickException(f"there is no {word} here; \\? lists the commands")
             statement = statement.replace(word, word.lower(), 1)
         try:
-            if word.lower() in COMMANDS or statement.endswith("\\G") or self.conn is None:
-                yield from super().run(statement)
-                return
-            for each in split(statement):  # litecli's own way takes long for long statements
-                yield self.get_result(self.conn.execute(each))
+            yield from super().run(statement)
         except (TypeError, RuntimeError) as error:  # as litecli's commands refuse arguments
             raise click.ClickException(f"{word}: {str(error) or 'it needs a terminal'}") from error
-        except Error as error:
-            if was_open and error.is_disconnect and error.hint is None:
-                error.hint = "the transaction was lost: enter ROLLBACK, then start it again"
-            raise click.ClickException(error.details) from error
 
     def get_result(self, cursor: Any) -> tuple[Any, ...]:
         """Return title, rows, column names and status of a statement."""
@@ -90,6 +95,12 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
     def transaction_mark(self) -> str:
         """`*` while a transaction is open."""
         return "*" if self.conn is not None and self.conn.in_transaction else ""
+
+
+def _command(text: str) -> str:
+    """Return the first word of a command of the shell; "" for SQL."""
+    word: str = parse_special_command(text)[0]
+    return word if word.startswith((".", "\\")) or word.lower() in COMMANDS else ""
 
 
 def _rows(cursor: Iterable[Any]) -> Iterator[Any]:
