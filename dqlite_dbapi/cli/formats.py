@@ -98,6 +98,26 @@ def markdown(value: object) -> str:
     return _OUTER_BLANK.sub(lambda found: f"&#{ord(found[0])};", text)
 
 
+#: A command in backticks, as messages have them; or else a word.
+_WORD = re.compile(r"(\(?`[^`]+`[).,;:]*(?!\S))|\S+")
+
+
+def markdown_message(text: str) -> str:
+    """Format a message for Markdown that is also read as it is: words with markup become code.
+
+    So a path or a command can still be copied from the terminal.
+    """
+
+    def as_text(found: re.Match[str]) -> str:
+        word = found[0]
+        if found[1] or not ("$" in word or _MARKUP.search(word)):
+            return word
+        fence, blank = "`" * (word.count("`") + 1), " " * ("`" in word)
+        return f"{fence}{blank}{word}{blank}{fence}"
+
+    return _WORD.sub(as_text, printable(text))
+
+
 def _write_markdown(names: Sequence[str], rows: Rows, out: TextIO) -> None:
     for row in chain([names, ["---"] * len(names)], rows):
         out.write(f"| {' | '.join(map(markdown, row))} |\n")

@@ -24,9 +24,8 @@ from prompt_toolkit.application import get_app
 from prompt_toolkit.filters import Condition, Filter
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.cli.formats import markdown
 from dqlite_dbapi.cli.shell_commands import Output, register_cluster_commands, split_words
-from dqlite_dbapi.cli.shell_formats import DATA_WRITERS, Writer
+from dqlite_dbapi.cli.shell_formats import DATA_WRITERS, ESCAPES, Writer
 from dqlite_dbapi.cli.shell_session import ShellSession
 from dqlite_dbapi.core.escaping import CONTROL, get_logger, printable
 
@@ -161,7 +160,7 @@ class Shell(LiteCli):  # type: ignore[misc]
                 lines: Iterable[str] = _lines_of(DATA_WRITERS[style])(rows, headers)
                 return list(map(_shown, chain([title] if title else [], lines)))
             # What a database or a member contains must not control the terminal.
-            escape = self._escape(for_terminal=True)
+            escape = _escape(style, for_terminal=True)
             shown = [tuple(map(escape, row)) for row in rows]
             names = headers and list(map(escape, headers))
             lines = super().format_output(_shown(title), shown, names, expanded, *options)
@@ -181,7 +180,7 @@ class Shell(LiteCli):  # type: ignore[misc]
         if style in DATA_WRITERS:
             DATA_WRITERS[style](names, rows, out)
             return
-        escape = self._escape(for_terminal=False)
+        escape = _escape(style, for_terminal=False)
         lines = self.formatter.format_output(
             [tuple(map(escape, row)) for row in rows],
             list(map(escape, names)),
@@ -195,13 +194,6 @@ class Shell(LiteCli):  # type: ignore[misc]
         # The formatter keeps the options of its last call, and a terminal needs the limit.
         self.formatter.format_output([], [], format_name=style, max_field_width=MAX_FIELD_WIDTH)
 
-    def _escape(self, *, for_terminal: bool) -> Callable[[Any], Any]:
-        """Return the function that keeps a value from being taken for markup or for controls."""
-        style = self.formatter.format_name
-        if style in ("github", "pipe"):
-            return lambda value: markdown(value) if isinstance(value, str | bytes) else value
-        return (lambda value: value) if style.startswith("json") and not for_terminal else _shown
-
     def output(self, output: Iterable[str], status: str | None = None) -> None:
         """Print rows, and the line below them."""
         super().output(list(output), _shown(status))
@@ -213,6 +205,13 @@ class Shell(LiteCli):  # type: ignore[misc]
 
 def _shown(value: Any) -> Any:
     return printable(value, keep="\n\t") if isinstance(value, str) else value
+
+
+def _escape(style: str, *, for_terminal: bool) -> Callable[[Any], Any]:
+    """Return the function that keeps a value from being taken for markup or for controls."""
+    if escape := ESCAPES.get(style):
+        return lambda value: escape(value) if isinstance(value, str | bytes) else value
+    return (lambda value: value) if style.startswith("json") and not for_terminal else _shown
 
 
 def _settings() -> Path:

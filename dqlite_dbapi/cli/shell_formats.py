@@ -1,7 +1,8 @@
-"""The shell's formats that other programs read. litecli would round, pad or cut their values."""
+"""The shell's formats that other programs read. litecli would change values, or not escape them."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
@@ -9,10 +10,29 @@ from typing import Any, TextIO
 
 from cli_helpers.utils import bytes_to_string
 
-from dqlite_dbapi.cli.formats import WRITERS, Rows, cell, say, write_csv
+from dqlite_dbapi.cli.formats import WRITERS, Rows, cell, markdown, say, write_csv
 
 Writer = Callable[[Sequence[str], Rows, TextIO], None]
 _TSV = str.maketrans({"\t": "\\t", "\n": "\\n", "\r": "\\r"})
+
+#: What the languages of wikis take for markup. Signs within a word or before a number are none.
+_OF_WIKIS = re.compile(
+    r"[|<&{\[*~^!#=`\\]|''|\?\?|,,|(?<![^\W_])(?:[_@%]|[-+](?![0-9]))|_(?![^\W_])"
+)
+_OF_RST = re.compile(r"[|*`\\]|_(?![^\W_])")
+
+
+def _for_wikis(value: object) -> str:
+    return _OF_WIKIS.sub(lambda found: "".join(f"&#{ord(c)};" for c in found[0]), cell(value))
+
+
+#: How a text is written in the formats with markup that litecli does not escape.
+ESCAPES: dict[str, Callable[[object], str]] = {
+    **dict.fromkeys(("github", "pipe"), markdown),
+    **dict.fromkeys(("jira", "mediawiki", "moinmoin", "textile"), _for_wikis),
+    "orgtbl": lambda value: cell(value).replace("|", "\\vert{}"),
+    "rst": lambda value: _OF_RST.sub(r"\\\g<0>", cell(value)),
+}
 
 
 def _with_text_blobs(rows: Rows) -> Iterator[Sequence[Any]]:

@@ -19,7 +19,7 @@ import dqlite_dbapi
 from dqlite_dbapi import Client, Error, Health, Options, Role
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
-from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.formats import markdown_message, say
 from dqlite_dbapi.cli.status import describe_member, describe_reach
 from dqlite_dbapi.options import split_address
 
@@ -219,13 +219,13 @@ def doctor(url: Options | None, data_dir: Path | None, timeout: float) -> int:
         say("")
         for fact in facts:
             if fact.value != "":
-                say(f"- {fact.name}: {fact.value}")
+                say(markdown_message(f"- {fact.name}: {fact.value}"))
         say("")
     advice = [fact for _, facts in sections for fact in facts if fact.advice]
     say("## Advice")
     say("")
     for fact in advice:
-        say(f"- {fact.name}: {fact.advice}")
+        say(markdown_message(f"- {fact.name}: {fact.advice}"))
     if not advice:
         say("- none")
     return FAILED if advice else DONE

@@ -63,6 +63,11 @@ def test_advice_on_a_directory(run, tmp_path, state):
     assert ("older-copy: 3 MiB" in done.stdout) == (state == "put aside")
 
 
+def test_a_name_is_no_markup(run, tmp_path):
+    directory = tmp_path / "__init__<b>"
+    assert f"there is no directory `{directory}`" in advice(run("doctor", "--data-dir", directory))
+
+
 def test_a_wrong_host_name_is_told(run):
     done = run("doctor", "nowhere.invalid:9001", "--timeout", 1)
     assert done.exit_code == exit_status.FAILED

@@ -60,6 +60,15 @@ def test_markdown_shows_each_text():
     assert rendered(written("md", TEXTS))[1:] == list(map(printable, TEXTS))
 
 
+def test_a_message_in_markdown_shows_each_word():
+    for text in TEXTS:
+        line = formats.markdown_message(f"a{text}z")
+        shown = "".join(each.content for each in MarkdownIt().parseInline(line)[0].children)
+        assert shown.replace("`", "") == printable(f"a{text}z").replace("`", "")
+    advice = "run `rm -f '__x__ *'`, or (`ls`) for archive_key"
+    assert formats.markdown_message(advice) == advice
+
+
 def test_a_table_larger_than_its_memory(monkeypatch):
     monkeypatch.setattr(formats, "_IN_MEMORY", 100)
     lines = written("table", TEXTS).splitlines()

@@ -15,8 +15,9 @@ from contextlib import closing
 import pexpect
 import pytest
 
-from dqlite_dbapi import Client
+from dqlite_dbapi import Client, parse_options
 from dqlite_dbapi.cli import exit_status
+from dqlite_dbapi.cli.shell_session import ShellSession
 from tests.support.pools import wait_until
 
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b[()][A-Z0-9]|\x1b[=>]")
@@ -217,6 +218,21 @@ def test_statements_and_commands_from_a_pipe(pipe, tmp_path):
     assert "Köln" in done.stdout
     assert "in line 3 of" in done.stderr
     assert pipe("SELECT count(*) FROM book;").returncode == exit_status.DONE
+
+
+def test_commands_in_capitals_and_after_a_statement(books, pipe):
+    assert pipe("\\T list\nSELECT 7 AS n;").stdout == "n\n7\n"
+    session = ShellSession(parse_options(books))
+    with closing(session.conn):
+        results = [list(rows) for _, rows, _, _ in session.run("SELECT 7; \\dt; SELECT 8")]
+    assert (results[0], ("book",) in results[1], results[2]) == ([(7,)], True, [(8,)])
+
+
+def test_markup_in_values_stays_text(pipe):
+    modes = ("jira", "mediawiki", "moinmoin", "textile", "orgtbl", "rst", "github")
+    done = pipe("".join(f".mode {mode}\nSELECT 'a|b' AS \"c|d\";\n" for mode in modes))
+    for escaped, count in (("&#124;", 4), ("\\vert{}", 1), ("\\|", 2)):
+        assert done.stdout.count(f"a{escaped}b") == done.stdout.count(f"c{escaped}d") == count
 
 
 def test_rows_for_other_programs(pipe, tmp_path):
