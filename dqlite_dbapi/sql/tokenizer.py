@@ -30,6 +30,10 @@ _SINGLE = r"""
 """
 _TOKEN = re.compile(rf"(?P<list>{_LIST})|{_SINGLE}", re.VERBOSE | re.DOTALL)
 BLANK = " \t\n\f\r"  #: white space of SQL
+_OPERATORS = frozenset({"GLOB", "LIKE", "MATCH", "REGEXP"})  #: functions without parentheses
+#: After these, a name with parentheses is that of a table with its columns. VIEW and WITH are not
+#: reserved, but no expression follows a column that has such a name.
+_BEFORE_TABLE = frozenset({".", "EXISTS", "INTO", "REFERENCES", "TABLE", "VIEW", "WITH"})
 
 
 class Token(NamedTuple):
@@ -78,6 +82,21 @@ def without_values(sql: str) -> str:
         parts.append(" " * (token.start > end) + ("?" if is_value else token.text))
         end, last, has_values = token.end, token.text, has_values or token.upper == "VALUES"
     return "".join(parts).strip()
+
+
+def used_names(sql: str) -> tuple[set[str], set[str]]:
+    """Return the names of the functions that `sql` may call, and those of its collations."""
+    functions, collations = set(), set()
+    found = single_tokens(sql)
+    words = ["", "", "", *(token.upper or token.text for token in found), ""]
+    for at, token in enumerate(found):
+        third, _, last, word, following = words[at : at + 5]
+        is_table = last in _BEFORE_TABLE or (last == "ON" and third in ("INDEX", "EXISTS"))
+        if last == "COLLATE":
+            collations.add(token.name)
+        elif word in _OPERATORS or (following == "(" and not is_table):
+            functions.add(token.name)
+    return functions, collations
 
 
 def tokens(sql: str, start: int = 0, pattern: re.Pattern[str] | None = None) -> Iterator[Token]:

@@ -56,3 +56,17 @@ def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(addresse
         connection.create_function("log", 1, math.log)
         with pytest.raises(NotSupportedError, match="function 'log'"):
             connection.execute("SELECT * FROM v")
+
+
+def test_a_table_or_a_text_with_the_name_of_such_a_function(addresses, database):
+    for _ in range(2):  # the second connection finds them in the schema
+        with closing(connect(addresses, database, autocommit=True)) as connection:
+            connection.create_function("log", 1, math.log)
+            connection.executescript(
+                "CREATE TABLE IF NOT EXISTS log (a PRIMARY KEY REFERENCES log (a)); -- log(1)\n"
+                "CREATE INDEX IF NOT EXISTS by_a ON log (a);"
+                "REPLACE INTO main.log (a) VALUES ('log(2)')"
+            )
+            assert connection.execute("SELECT a FROM log").fetchall() == [("log(2)",)]
+            with pytest.raises(NotSupportedError, match="function 'log'"):
+                connection.execute('SELECT * FROM log JOIN main.log AS b ON "log"/**/(b.a)')
