@@ -56,3 +56,9 @@ def test_the_limit_of_a_control_group(tmp_path, groups, folder):
         (tmp_path / folder / f"memory.{name}").write_text(text)
     assert list(shortage._group_memory(groups, tmp_path)) == [(1000, 150)]
     assert not list(shortage._group_memory(groups, tmp_path / "elsewhere"))
+
+
+def test_a_sandbox_that_hides_the_files_of_the_system(monkeypatch, tmp_path):
+    monkeypatch.setattr(shortage, "Path", lambda name: tmp_path / name.lstrip("/"))
+    assert not shortage.lack_of_memory(shortage.MIB)
+    assert "MiB of memory" in shortage.lack_of_memory(2**60)
