@@ -210,7 +210,7 @@ def _shown(value: Any) -> Any:
 def _escape(style: str, *, for_terminal: bool) -> Callable[[Any], Any]:
     """Return the function that keeps a value from being taken for markup or for controls."""
     if escape := ESCAPES.get(style):
-        return lambda value: escape(value) if isinstance(value, str | bytes) else value
+        return lambda value: value if isinstance(value, int | float) else escape(value)
     return (lambda value: value) if style.startswith("json") and not for_terminal else _shown
 
 

@@ -230,9 +230,10 @@ def test_commands_in_capitals_and_after_a_statement(books, pipe):
 
 def test_markup_in_values_stays_text(pipe):
     modes = ("jira", "mediawiki", "moinmoin", "textile", "orgtbl", "rst", "github")
-    done = pipe("".join(f".mode {mode}\nSELECT 'a|b' AS \"c|d\";\n" for mode in modes))
+    done = pipe("".join(f".mode {mode}\nSELECT 'a|b' AS \"c|d\", NULL;\n" for mode in modes))
     for escaped, count in (("&#124;", 4), ("\\vert{}", 1), ("\\|", 2)):
         assert done.stdout.count(f"a{escaped}b") == done.stdout.count(f"c{escaped}d") == count
+    assert "<null>" not in done.stdout  # a tag, which nobody would see
 
 
 def test_rows_for_other_programs(pipe, tmp_path):
