@@ -19,6 +19,8 @@ _NUMBERS = (
     "busy_timeout_ms",
     "idle_transaction_timeout",
     "network_latency_ms",
+    "peer_timeout",
+    "statement_memory",
     "statement_timeout",
 )
 _CREDENTIALS = re.compile(r"(?<=://).*@|[?#].*")

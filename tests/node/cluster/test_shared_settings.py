@@ -110,3 +110,10 @@ def test_a_number_is_the_same_however_it_is_written():
 )
 def test_wanted_voters(machines, voters, wanted):
     assert wanted_voters(settings(machines, roles=RoleOptions(voters))) == wanted
+
+
+@pytest.mark.parametrize("name", ["peer_timeout", "statement_memory"])
+def test_limits_that_the_leader_applies_to_all_clients(name):
+    value = {"peer_timeout": 60, "statement_memory": 2**30}[name]
+    both = {"h0:1": settings(), "h1:1": settings(**{name: value})}
+    assert list(differences({at: shared_settings(each) for at, each in both.items()})) == [name]
