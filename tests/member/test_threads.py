@@ -77,6 +77,17 @@ def test_a_statement_that_was_short_before_a_change_of_the_schema(raw, connect, 
     assert answers_during(lambda: raw.execute(insert), partial(connect().query, "SELECT 1")) > FEW
 
 
+def test_a_new_trigger_that_is_slow_for_some_rows_only(raw, connect):
+    insert = "INSERT INTO t(a) VALUES (?)"
+    trigger = f"CREATE TRIGGER slow AFTER INSERT ON t WHEN new.a BEGIN {SLOW}; END"
+    for change in "SELECT 1", trigger:
+        raw.execute(change)
+        for _ in range(8):
+            raw.execute(insert, 0)
+    ask = partial(connect().query, "SELECT 1")
+    assert answers_during(lambda: raw.execute(insert, 1), ask) > FEW
+
+
 def test_vacuum_after_it_was_short(raw, connect):
     for _ in range(8):
         raw.execute("VACUUM")

@@ -112,7 +112,9 @@ enum pace measure_pace(struct connection *c, sqlite3_stmt *statement)
 	}
 	sqlite3 *db = find(c->db);
 	sqlite3_stmt *operations = NULL;
-	char *sql = db == NULL ? NULL : sqlite3_mprintf("EXPLAIN %s", sqlite3_sql(statement));
+	/* An EXPLAIN does not look whether the schema has changed. */
+	bool is_current = db != NULL && sqlite3_exec(db, "SELECT 1 FROM sqlite_schema LIMIT 0", NULL, NULL, NULL) == SQLITE_OK;
+	char *sql = is_current ? sqlite3_mprintf("EXPLAIN %s", sqlite3_sql(statement)) : NULL;
 	if (sql != NULL) {
 		pace = sqlite3_prepare_v2(db, sql, -1, &operations, NULL) == SQLITE_OK ? pace_of(operations) : LONG;
 	}
