@@ -165,7 +165,7 @@ int step_for_program(struct connection *c, sqlite3_stmt *statement)
 	/* What the statement has written can only be taken back with its transaction, as after sqlite3_interrupt(). */
 	sqlite3_reset(statement);
 	if (!sqlite3_stmt_readonly(statement) && !sqlite3_get_autocommit(c->db)) {
-		sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
+		end_by_rollback(c);
 	}
 	return SQLITE_ERROR;
 }

@@ -54,11 +54,17 @@ void keep_error(struct connection *c)
 	refuse(c, sqlite3_extended_errcode(c->db), "%s", __wrap_sqlite3_errmsg(c->db));
 }
 
+void end_by_rollback(struct connection *c)
+{
+	c->taken = c->held = 0; /* or memory.c may refuse this, too, and the transaction would stay open */
+	sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
+}
+
 /* Keep SQLite's error, roll back, and return `rc`. */
 static int roll_back(struct connection *c, int rc)
 {
 	keep_error(c);
-	sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
+	end_by_rollback(c);
 	c->many.changed = 0;
 	return rc;
 }
@@ -106,11 +112,11 @@ static bool may_begin(struct connection *c, sqlite3_stmt *statement)
 
 static int step(struct connection *c, sqlite3_stmt *statement)
 {
-	if (c->code != 0 || (!c->has_begun && !may_begin(c, statement)) || has_to_end(c)) {
-		return end_own_transaction(c, SQLITE_ERROR);
+	if (c->code == 0 && !c->has_begun && may_begin(c, statement) && !has_to_end(c)) {
+		begin(c, statement); /* its BEGIN may lack memory */
 	}
-	if (!c->has_begun) {
-		begin(c, statement);
+	if (c->code != 0 || has_to_end(c)) {
+		return end_own_transaction(c, SQLITE_ERROR);
 	}
 	c->is_stepping = true;
 	int rc = result_of_step(c, step_for_program(c, statement));
@@ -147,7 +153,7 @@ int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder)
 	}
 	note_values(c, wanted, decoder);
 	int rc = bind__params(statement, decoder);
-	if (rc != 0 && sqlite3_errcode(c->db) == SQLITE_TOOBIG) { /* libdqlite would blame the format */
+	if (rc != 0 && (sqlite3_errcode(c->db) == SQLITE_TOOBIG || c->code == SQLITE_NOMEM)) { /* libdqlite would blame the format */
 		keep_error(c);
 		decoder->next = decoder->count;
 		return 0;
@@ -215,6 +221,9 @@ int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer)
 		}
 	}
 	int rc = c->ahead == SQLITE_ROW || c->ahead == SQLITE_DONE ? write_rows(c, statement, buffer) : c->ahead;
+	if (rc == SQLITE_ROW && c->code == SQLITE_NOMEM) { /* the last row may lack a value */
+		rc = SQLITE_NOMEM;
+	}
 	if (rc != SQLITE_ROW && rc != SQLITE_DONE) {
 		rc = end_own_transaction(c, rc);
 		/* The error's message has to begin where these rows do. */

@@ -116,6 +116,26 @@ def test_the_driver_knows_of_a_transaction_that_lack_of_memory_has_ended(small, 
         assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
 
 
+def test_rows_that_lack_memory_leave_no_transaction_open(small, database):
+    """Later writes would be acknowledged, and never committed."""
+    with RawClient(small.address, database) as client, RawClient(small.address, database) as other:
+        client.execute("CREATE TABLE t (a)")
+        sizes = [10 * MIB, 7 * MIB, 20 * MIB]
+        client.execute_many(len(sizes), "INSERT INTO t VALUES (zeroblob(?))", *sizes)
+        client.execute("INSERT INTO t VALUES ('later')")
+        assert other.query("SELECT count(*) FROM t WHERE a = 'later'") == [(1,)]
+
+
+def test_a_text_that_lacks_memory_while_it_is_sent(small, database):
+    """SQLite copies it to add a NUL. The first column fills a part of the result."""
+    with RawClient(small.address, database) as client:
+        sql = "SELECT randomblob(99999), CAST(randomblob(?) AS TEXT)"
+        client.send(Request.QUERY_SQL, 0, sql, (20 * MIB,))
+        with pytest.raises(Refused, match="statement_memory"):
+            client.read()
+        assert client.query("SELECT 1") == [(1,)]
+
+
 @pytest.mark.parametrize("rows", [1, 3000], ids=["number", "size"])
 def test_statements_that_are_never_given_back(small, database, rows):
     sql = SELECTS["values"](rows, "SELECT 1 AS x")

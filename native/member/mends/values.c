@@ -14,7 +14,10 @@ int __wrap_sqlite3_column_type(sqlite3_stmt *statement, int column)
 	if (type == SQLITE_TEXT) {
 		const unsigned char *text = sqlite3_column_text(statement, column);
 		size_t size = (size_t)sqlite3_column_bytes(statement, column);
-		if (text != NULL && memchr(text, '\0', size) != NULL) {
+		if (text == NULL) { /* memory is short, and the statement fails; libdqlite would crash before */
+			return SQLITE_NULL;
+		}
+		if (memchr(text, '\0', size) != NULL) {
 			return SQLITE_BLOB;
 		}
 	}
