@@ -96,7 +96,7 @@ static int run_next(struct connection *c, sqlite3_stmt *statement)
 {
 	c->handle = statement;
 	c->has_begun = false;
-	c->worked = 0;
+	c->worked = c->taken = 0;
 	int rc = run_to_end(c, statement);
 	if (rc == SQLITE_DONE && breaks_keys(c)) {
 		refuse(c, SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed");

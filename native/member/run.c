@@ -2,6 +2,8 @@
 #include "engine.h"
 #include "member.h"
 
+#include <sys/socket.h>
+
 /* Whose statement runs in this thread. */
 static __thread struct connection *running;
 
@@ -58,6 +60,9 @@ void end_by_rollback(struct connection *c)
 {
 	c->taken = c->held = 0; /* or memory.c may refuse this, too, and the transaction would stay open */
 	sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
+	if (!sqlite3_get_autocommit(c->db)) { /* the system has no memory: later writes must not join that transaction */
+		shutdown(c->socket, SHUT_RDWR);
+	}
 }
 
 /* Keep SQLite's error, roll back, and return `rc`. */
@@ -121,6 +126,12 @@ static int step(struct connection *c, sqlite3_stmt *statement)
 	c->is_stepping = true;
 	int rc = result_of_step(c, step_for_program(c, statement));
 	c->is_stepping = false;
+	/* A function that was refused memory may have returned NULL instead of an error. */
+	bool has_written = (rc == SQLITE_DONE || rc == SQLITE_ROW) && c->code == SQLITE_NOMEM && !sqlite3_stmt_readonly(statement);
+	if (has_written && !sqlite3_get_autocommit(c->db)) {
+		sqlite3_reset(statement);
+		rc = roll_back(c, SQLITE_NOMEM);
+	}
 	return rc == SQLITE_ROW ? rc : finish(c, rc);
 }
 

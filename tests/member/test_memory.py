@@ -191,3 +191,26 @@ def test_the_memory_of_an_abandoned_transaction_comes_back(member, database):
         client.execute(f"INSERT INTO t {ROWS} SELECT zeroblob(?) FROM n LIMIT 200", MIB)
         assert resident() > before + 190 * MIB
     wait_until(lambda: resident() < before + 50 * MIB)
+
+
+CARELESS = """
+static void careless(sqlite3_context *context, int count, sqlite3_value **values)
+{
+    sqlite3_result_blob(context, sqlite3_malloc(99 << 20), 1, sqlite3_free);
+}
+"""
+
+
+@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
+def test_a_function_that_takes_a_refusal_of_memory_for_null(build_extension, database, begin):
+    add = 'return sqlite3_create_function(db, "careless", 0, SQLITE_UTF8, 0, careless, 0, 0);'
+    options = {"extensions": [str(build_extension(add, CARELESS))], "statement_memory": 32 * MIB}
+    with LocalCluster(1, **options) as cluster, RawClient(cluster.addresses[0], database) as client:
+        client.execute("CREATE TABLE t (a)")
+        with pytest.raises(Refused, match="statement_memory"):
+            client.query("SELECT careless()")
+        for send, ending in (client.execute, ""), (client.query, "RETURNING 1"):
+            client.execute(begin)
+            with pytest.raises(Refused, match="statement_memory"):
+                send(f"INSERT INTO t VALUES (careless()) {ending}")
+            assert client.query("SELECT * FROM t") == []
