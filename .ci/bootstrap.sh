@@ -12,7 +12,7 @@ set -eu
 extra=$1
 venv=${VENV:-.venv}
 stamp=$venv/.ready-$extra
-inputs='pyproject.toml .ci/bootstrap.sh .ci/engine.sh native/native_build.py native/member native/rows'
+inputs='pyproject.toml .ci/bootstrap.sh .ci/engine.sh native/native_*.py native/libdqlite native/member native/rows'
 
 say() { printf 'bootstrap: %s\n' "$*" >&2; }
 

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the C parts with sanitizers and runs their tests: the codec and the members with those for
-# addresses and undefined behaviour, then the members with that for threads.
+# Builds the C parts and libdqlite with sanitizers and runs their tests: the codec and the members with
+# those for addresses and undefined behaviour, then the members with that for threads.
 # Usage: sh .ci/sanitize.sh [OPTION OF PYTEST...]
 set -eu
 
@@ -16,13 +16,14 @@ build() {
     cp -R dqlite_dbapi native/dqlite_node tests pyproject.toml "$work/code"
     cp -R docs/reference "$work/code/docs"
     # Some tests build an extension, others read the sources and the page beside them.
-    cp -R native/native_*.py native/member "$work/code/native"
+    cp -R native/native_*.py native/libdqlite native/member "$work/code/native"
     ln -s "$PWD/.engines" "$work/code"
     rm -f "$work"/code/dqlite_*/*.so
     CFLAGS="-g -O1 -fno-omit-frame-pointer $1" LDFLAGS="$1" PYTHONPATH=native "$python" -c '
 import native_build, setuptools
 for each in native_build.extensions():
     each.extra_link_args = [word for word in each.extra_link_args or () if word != "-s"]
+    each.extra_compile_args = [word for word in each.extra_compile_args or () if word != "-g0"]
 setuptools.setup(
     ext_modules=native_build.extensions(), cmdclass={"build_ext": native_build.build_ext}
 )' --quiet build_ext --build-lib "$work/code" --build-temp "$work/temp"
@@ -51,7 +52,9 @@ PYTHONPATH='' build -fsanitize=thread
 # Large transactions and limits of memory and of milliseconds are left out: members need too much of both here.
 run libtsan.so tests/member \
     -k 'not (build or checkpoint or kept or large or long_statements or meanwhile or much or restart or vacuum)' "$@"
-# libdqlite and libuv are built without the sanitizer, so it cannot see how they keep their threads apart.
+# libuv is built without the sanitizer, which cannot see how it keeps threads apart. So what is found in
+# libdqlite (src/) is listed, and only what is found in our own code is a failure.
+cat "$work"/race.* 2>/dev/null | grep '^SUMMARY.* src/' | sort | uniq -c
 if cat "$work"/race.* 2>/dev/null | grep '^SUMMARY.* native/'; then
     cat "$work"/race.*
     exit 1

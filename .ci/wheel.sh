@@ -41,10 +41,13 @@ copy_sources() {
     cp -R .ci LICENSE README.md pyproject.toml dqlite_dbapi sqlalchemy_dqlite native examples "$source"
     ln -s "$PWD/.engines" "$source"
     sed -i "s/^license = .*/license = \"$licence\"/" "$source/pyproject.toml"
-    cp "$1/packages" "$source/LICENSE.versions"
+    grep -v '^libdqlite' "$1/packages" >"$source/LICENSE.versions"
     while read -r package _; do
         cp "$1/usr/share/doc/$package/copyright" "$source/LICENSE.$package"
-    done <"$1/packages"
+    done <"$source/LICENSE.versions"
+    libdqlite=$(PYTHONPATH=native python -c 'import native_source; print(*native_source.find_source()[:2])')
+    cp "${libdqlite% *}/LICENSE" "$source/LICENSE.libdqlite"
+    echo "libdqlite ${libdqlite#* }" >>"$source/LICENSE.versions"
     cp "$zig/LICENSE" "$source/LICENSE.zig"
     for text in GPL-3 LGPL-3; do
         cp "/usr/share/common-licenses/$text" "$source/LICENSE.$text"

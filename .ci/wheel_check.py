@@ -17,7 +17,7 @@ import dqlite_node
 
 #: Packages that are linked in; wheel.sh names their licences in the wheel's metadata.
 LINKED = {
-    *("libdqlite-dev", "liblz4-dev", "libpcre2-dev", "libsqlite3-dev", "libuv1-dev"),
+    *("libdqlite", "liblz4-dev", "libpcre2-dev", "libsqlite3-dev", "libuv1-dev"),
     *("libxxhash-dev", "zig"),
 }
 TEXTS = {"GPL-3", "LGPL-3", "versions"}

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tarfile
 import zipfile
 from pathlib import Path
 
@@ -80,6 +81,7 @@ def test_a_wheel_has_its_parts(sources, native, environment, compiled):
     [
         pytest.param(NO_COMPILER, "apt-get install gcc", id="no compiler"),
         pytest.param(NO_ENGINE, "DQLITE_ENGINE=nowhere", id="no libdqlite"),
+        pytest.param({"DQLITE_SOURCE": "nowhere"}, "DQLITE_SOURCE=nowhere", id="no source"),
     ],
 )
 def test_require_fails_and_gives_the_command_that_helps(sources, environment, command):
@@ -87,3 +89,32 @@ def test_require_fails_and_gives_the_command_that_helps(sources, environment, co
     assert done.returncode != 0
     assert wheels == []
     assert command in done.stdout + done.stderr
+
+
+def test_an_sdist_carries_the_tested_source_of_libdqlite(sources):
+    def backend(code, folder):
+        command = [sys.executable, "-c", f"import native_build as b; {code}"]
+        environment = {**os.environ, "PYTHONPATH": "native", "DQLITE_SOURCE": ""}
+        subprocess.run(command, cwd=folder, env=environment, check=True)
+
+    backend("b.build_sdist('built')", sources)
+    with tarfile.open(*sources.glob("built/*.tar.gz")) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(sources / "unpacked")  # noqa: S202 - it was just made
+    (folder,) = (sources / "unpacked").iterdir()
+    backend("assert b.find_source().is_tested", folder)
+    assert not (folder / ".engines/download").exists()
+
+
+def test_without_apt_the_error_says_what_to_do(sources):
+    (sources / ".engines").unlink()
+    tools = sources / "tools"
+    tools.mkdir()
+    for name in ("sed", "paste", "uname", "ls"):
+        (tools / name).symlink_to(shutil.which(name))
+    command = ["/bin/sh", ".ci/engine.sh"]
+    done = subprocess.run(
+        command, cwd=sources, env={"PATH": str(tools)}, capture_output=True, text=True, check=False
+    )
+    assert done.returncode
+    assert all(word in done.stderr for word in ("wheel", "DQLITE_ENGINE", "DQLITE_SOURCE"))

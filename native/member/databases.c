@@ -109,14 +109,11 @@ static void forget(struct database *d)
 /* Let libdqlite create its record in an empty registry, where it has nothing to search, and move it to the real one. */
 static int create(const char *name, struct db **db)
 {
-	struct registry empty = { registry->config, { &empty.databases, &empty.databases }, 0 };
+	struct registry empty = { registry->config, { &empty.dbs, &empty.dbs }, 0 };
 	int rc = registry__get_or_create(&empty, name, db);
 	if (rc == 0) {
-		struct link *link = empty.databases.next, *end = &registry->databases;
-		*link = (struct link){ end, end->before };
-		end->before->next = link;
-		end->before = link;
-		registry->count++;
+		queue_insert_tail(&registry->dbs, empty.dbs.next);
+		registry->size++;
 	}
 	return rc;
 }
@@ -210,7 +207,7 @@ static bool has_content(const void *first)
 
 static bool is_client_of(const struct connection *c, const char *name)
 {
-	return c->leader != NULL && strcmp(c->leader->db->name, name) == 0;
+	return c->leader != NULL && strcmp(c->leader->db->filename, name) == 0;
 }
 
 static bool end_if(struct connection *c, void *name)
@@ -245,8 +242,8 @@ static void note_first_page(struct database *d, const void *first)
 
 void note_transaction(sqlite3 *db, const struct vfsTransaction *transaction)
 {
-	for (uint32_t i = 0; i < transaction->count; i++) {
-		struct database *d = transaction->numbers[i] == 1 ? *find(sqlite3_db_filename(db, "main")) : NULL;
+	for (uint32_t i = 0; i < transaction->n_pages; i++) {
+		struct database *d = transaction->page_numbers[i] == 1 ? *find(sqlite3_db_filename(db, "main")) : NULL;
 		if (d != NULL) {
 			note_first_page(d, transaction->pages[i]);
 			if (d->pages == 0) {
@@ -296,7 +293,7 @@ static void discard(struct database *d, struct db *db, bool is_obsolete)
 		return;
 	}
 	if (__wrap_VfsAcquireSnapshot(connection, &snapshot) == SQLITE_OK) {
-		bool is_needed = snapshot.count == 0 || (!is_obsolete && (snapshot.count > 1 || has_content(snapshot.pages[0])));
+		bool is_needed = snapshot.page_count == 0 || (!is_obsolete && (snapshot.page_count > 1 || has_content(snapshot.pages[0])));
 		if (!is_needed) {
 			make_tombstone(page, snapshot.pages[0]);
 		}

@@ -42,13 +42,13 @@ struct claim {
 };
 
 struct barrier {
-	union raft_room request;
+	struct raft_barrier request;
 	struct locker *locker; /* NULL if its connection was closed meanwhile */
 };
 
 /* A connection that has sent a LOCK request. */
 struct locker {
-	union raft_room timer;   /* the first field, so that expire() finds the others */
+	struct raft_timer timer; /* the first field, so that expire() finds the others */
 	struct connection *connection;
 	const struct db *database;
 	char client[MOST_TEXT + 1];
@@ -175,7 +175,7 @@ static bool is_deadlock(const struct locker *l)
 
 static void stop_timer(struct locker *l)
 {
-	raft_timer_stop(member_raft(), (struct raft_timer *)&l->timer);
+	raft_timer_stop(member_raft(), &l->timer);
 }
 
 /* If the answer cannot be sent, libdqlite closes the connection at once: do not use `l` afterwards. */
@@ -323,7 +323,7 @@ static void expire(struct raft_timer *timer)
 static bool set_timer(struct locker *l, unsigned long long ms)
 {
 	stop_timer(l);
-	return can_write_log() && raft_timer_start(member_raft(), (struct raft_timer *)&l->timer, ms, 0, expire) == 0;
+	return can_write_log() && raft_timer_start(member_raft(), &l->timer, ms, 0, expire) == 0;
 }
 
 static void acquire(struct locker *l, const char *name, unsigned long long ms)

@@ -15,12 +15,12 @@ enum {
 bool begin_many(struct gateway *g, struct handle *request)
 {
 	struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
-	if (c == NULL || request->cursor.left < WORD) {
+	if (c == NULL || request->cursor.cap < WORD) {
 		return false; /* libdqlite refuses the request */
 	}
 	c->many = (struct many){ .is_running = true, .client = request->data };
-	memcpy(&c->many.rows, request->cursor.next, WORD);
-	memset((char *)request->cursor.next, 0, WORD); /* where EXEC_SQL has the id of the database */
+	memcpy(&c->many.rows, request->cursor.p, WORD);
+	memset((char *)request->cursor.p, 0, WORD); /* where EXEC_SQL has the id of the database */
 	request->data = c;
 	return true;
 }

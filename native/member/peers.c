@@ -257,7 +257,7 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed)
 }
 
 /* Another member takes the connection over for Raft. */
-void __wrap_raftProxyAccept(struct raft_uv_transport *transport, unsigned long long id, const char *address, uv_stream_t *stream)
+void __wrap_raftProxyAccept(struct raft_uv_transport *transport, raft_id id, const char *address, uv_stream_t *stream)
 {
 	forget(peer_of((uv_handle_t *)stream));
 	raftProxyAccept(transport, id, address, stream);

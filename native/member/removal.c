@@ -56,7 +56,7 @@ static void ask_for_removal(struct connection *c)
 {
 	if (c->has_own_transaction || sqlite3_txn_state(c->db, "main") != SQLITE_TXN_WRITE) {
 		refuse(c, SQLITE_ERROR, "PRAGMA delete_database has to stand between BEGIN IMMEDIATE and COMMIT");
-	} else if (strcmp(c->leader->db->name, MEMBERS_DATABASE) == 0) {
+	} else if (strcmp(c->leader->db->filename, MEMBERS_DATABASE) == 0) {
 		refuse(c, SQLITE_AUTH, "the database %s cannot be removed: the members need it", MEMBERS_DATABASE);
 	}
 	pthread_mutex_lock(&lock);
@@ -79,7 +79,7 @@ bool allows_statement(struct connection *c, sqlite3_stmt *statement)
 		c->removal = IS_NOT_ASKED;
 	}
 	if (atomic_load(&c->is_removed)) {
-		refuse(c, SQLITE_NOTFOUND, "the database %s was removed", c->leader->db->name);
+		refuse(c, SQLITE_NOTFOUND, "the database %s was removed", c->leader->db->filename);
 	} else if (sqlite3_stmt_isexplain(statement)) {
 		return true;
 	} else if ((actions & ACTION_REMOVE) != 0) {

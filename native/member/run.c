@@ -166,7 +166,7 @@ int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder)
 	int rc = bind__params(statement, decoder);
 	if (rc != 0 && (sqlite3_errcode(c->db) == SQLITE_TOOBIG || c->code == SQLITE_NOMEM)) { /* libdqlite would blame the format */
 		keep_error(c);
-		decoder->next = decoder->count;
+		decoder->i = decoder->n;
 		return 0;
 	}
 	return rc;

@@ -1,4 +1,5 @@
 /* Tells the declared types of a result's columns, which Python's sqlite3 needs for its converters, to clients that ask. */
+#include "engine.h"
 #include "member.h"
 
 /* A query that begins with this comment asks (dqlite_dbapi/sql/statement.py). So no copy of the schema can be out of date,

@@ -66,7 +66,7 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 	bool is_read = sqlite3_stmt_readonly(statement);
 	struct connection *c = connection_of(sqlite3_db_handle(statement));
 	if (c != NULL) {
-		struct leader *writer = c->leader->db->writer;
+		struct leader *writer = c->leader->db->active_leader;
 		c->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && c->has_nothing_to_write;
 		is_read |= c->is_out_of_turn;
 		note_statement(c, statement, is_read);

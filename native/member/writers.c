@@ -18,7 +18,7 @@ enum {
 
 static bool holds_lock(const struct connection *c)
 {
-	return c->leader != NULL && c->leader->db->writer == c->leader;
+	return c->leader != NULL && c->leader->db->active_leader == c->leader;
 }
 
 void note_turn(struct connection *c)
@@ -61,7 +61,7 @@ static bool log_if_long(struct connection *c, void *unused)
 	if (holds_lock(c) && !c->writing.is_logged && now_ms() - c->writing.since > LONG_MS && can_log()) {
 		c->writing.is_logged = true;
 		sqlite3_str *name = sqlite3_str_new(NULL);
-		append_json(name, c->leader->db->name);
+		append_json(name, c->leader->db->filename);
 		char *quoted = sqlite3_str_finish(name);
 		fprintf(stderr, "<30>%s (session %lld) has held the write lock of %s for more than %d s\n", peer_address(c->socket),
 			c->session, quoted == NULL ? "a database" : quoted, LONG_MS / 1000);
@@ -88,7 +88,7 @@ struct listing {
 static bool list_if_holder(struct connection *c, void *listing)
 {
 	struct listing *l = listing;
-	if (holds_lock(c) && (l->database == NULL || strcmp(c->leader->db->name, l->database) == 0)) {
+	if (holds_lock(c) && (l->database == NULL || strcmp(c->leader->db->filename, l->database) == 0)) {
 		int i = l->count;
 		for (; i > 0 && l->oldest[i - 1]->writing.since > c->writing.since; i--) {
 			l->oldest[i] = l->oldest[i - 1];
@@ -102,7 +102,7 @@ static bool list_if_holder(struct connection *c, void *listing)
 static int count_waiting(const struct db *db)
 {
 	int count = 0;
-	for (void *const *link = db->waiting[0]; link != db->waiting; link = link[0]) {
+	for (const queue *link = db->pending_queue.next; link != &db->pending_queue; link = link->next) {
 		count++;
 	}
 	return count;
@@ -112,7 +112,7 @@ static void append_holder(sqlite3_str *out, const struct connection *c)
 {
 	long long now = now_ms();
 	sqlite3_str_appendall(out, ",{\"database\":");
-	append_json(out, c->leader->db->name);
+	append_json(out, c->leader->db->filename);
 	sqlite3_str_appendall(out, ",\"address\":");
 	append_json(out, peer_address(c->socket));
 	sqlite3_str_appendall(out, ",\"sql\":");

@@ -30,7 +30,7 @@ void member_close_segment(void)
 	atomic_store(&is_wanted, true);
 }
 
-int __wrap_UvBarrier(struct uv *uv, unsigned long long next_index, struct UvBarrierReq *request)
+int __wrap_UvBarrier(struct uv *uv, raft_index next_index, struct UvBarrierReq *request)
 {
 	barriers++; /* first, since the request may be done at once */
 	int rc = UvBarrier(uv, next_index, request);
@@ -55,8 +55,8 @@ void close_segment_if_wanted(struct raft *r)
 {
 	static struct UvBarrierReq request;
 	if (barriers == 0 && can_write_log() && atomic_exchange(&is_wanted, false)) {
-		struct uv *uv = ((struct raft_io_head *)member_io())->uv;
-		request = (struct UvBarrierReq){ .is_blocking = true, .data = uv, .done = go_on };
+		struct uv *uv = member_io()->impl;
+		request = (struct UvBarrierReq){ .blocking = true, .data = uv, .cb = go_on };
 		__wrap_UvBarrier(uv, raft_last_index(r) + 1, &request);
 	}
 }

@@ -155,7 +155,7 @@ static bool end_if(struct connection *c, void *db)
 	}
 	atomic_store(&c->ends, ENDED_BY_ENGINE);
 	if (is_stepping_down()) {
-		c->is_deposed = c->leader->db->writer == c->leader;
+		c->is_deposed = c->leader->db->active_leader == c->leader;
 		may_have_deposed |= c->is_deposed;
 		drop_slow_reader(c);
 		*(sqlite3 **)db = NULL;

@@ -17,14 +17,6 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-/* As in libdqlite's lib/buffer.h. */
-struct buffer {
-	void *data;
-	unsigned page_size;
-	unsigned n_pages;
-	size_t offset;
-};
-
 enum {
 	PART = 32768,
 	MOST_READ = 1 << 20,

@@ -6,6 +6,7 @@
  * This can go when libdqlite compares in 64 bits: tests/faults/test_large_database.py passes without it.
  */
 #include "engine.h"
+#include "engine_vfs.h"
 #include "member.h"
 
 static int (*engine_write)(sqlite3_file *file, const void *page, int size, sqlite3_int64 offset);

@@ -12,6 +12,7 @@
  * tests/member/test_log_index.py passes without it.
  */
 #include "binding.h"
+#include "engine.h"
 #include "member.h"
 
 #include <limits.h>

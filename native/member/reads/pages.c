@@ -71,13 +71,13 @@ static void put_number(unsigned char *out, uint32_t number)
 static int read_page(sqlite3_file *file, void *out, int amount, sqlite3_int64 offset)
 {
 	struct copy *copy = ((struct file *)file)->copy;
-	size_t size = copy->snapshot.size;
+	size_t size = copy->snapshot.page_size;
 	/* Some steps of SQLite's machine, such as count(*), read all pages of a table. */
 	if (copy->reader != NULL && check_progress(connection_of(copy->reader))) {
 		return SQLITE_IOERR_READ;
 	}
 	size_t index = (size_t)offset / size, start = (size_t)offset % size;
-	if (index >= copy->snapshot.count || start + (size_t)amount > size) {
+	if (index >= copy->snapshot.page_count || start + (size_t)amount > size) {
 		memset(out, 0, (size_t)amount);
 		return SQLITE_IOERR_SHORT_READ;
 	}
@@ -89,7 +89,7 @@ static int read_page(sqlite3_file *file, void *out, int amount, sqlite3_int64 of
 static int get_size(sqlite3_file *file, sqlite3_int64 *size)
 {
 	struct vfsSnapshot *snapshot = &((struct file *)file)->copy->snapshot;
-	*size = (sqlite3_int64)(snapshot->count * snapshot->size);
+	*size = (sqlite3_int64)(snapshot->page_count * snapshot->page_size);
 	return SQLITE_OK;
 }
 
@@ -232,16 +232,16 @@ static const char *engine_vfs(void)
 
 static bool is_database(const struct vfsSnapshot *snapshot)
 {
-	return snapshot->count > 0 && snapshot->size <= LARGEST_PAGE &&
+	return snapshot->page_count > 0 && snapshot->page_size <= LARGEST_PAGE &&
 	       memcmp(snapshot->pages[0], "SQLite format 3", 16) == 0 && !is_tombstone(snapshot->pages[0]);
 }
 
 static void make_header(struct copy *copy)
 {
-	memcpy(copy->first, copy->snapshot.pages[0], copy->snapshot.size);
+	memcpy(copy->first, copy->snapshot.pages[0], copy->snapshot.page_size);
 	copy->first[VERSIONS] = copy->first[VERSIONS + 1] = 1;
 	put_number(copy->first + CHANGES, changes);
-	put_number(copy->first + PAGES, (uint32_t)copy->snapshot.count);
+	put_number(copy->first + PAGES, (uint32_t)copy->snapshot.page_count);
 	put_number(copy->first + VALID_FOR, changes);
 }
 

@@ -9,6 +9,7 @@
  */
 #define _GNU_SOURCE /* PTHREAD_RECURSIVE_MUTEX_INITIALIZER_NP */
 #include "engine.h"
+#include "engine_vfs.h"
 #include "member.h"
 
 #include <pthread.h>
