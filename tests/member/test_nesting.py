@@ -9,15 +9,23 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
-from tests.support.large_sql import EXPRESSIONS, SCHEMAS, SELECTS, TABLES
+from tests.support.large_sql import EXPRESSIONS, SCHEMAS, SELECTS, TABLES, each
 from tests.support.processes import peak_memory
 from tests.support.raw import Refused
 
 TOO_DEEP = "nested too deeply.*2 MiB of stack"
 TOO_LONG = 521
+TRIGGER = "CREATE TRIGGER g AFTER UPDATE ON t BEGIN SELECT CASE WHEN 1 THEN 1 END; {}; END"
+#: Places where SQLite begins anew to count the levels of an expression.
+UNCOUNTED = [
+    ("tests", "collations"),
+    *(("sums", name) for name in ("collations", "rows", "branches")),
+]
 #: A rule of the grammar, the size that works, the one that does not, and its error.
 LIMITS = [
     ("sum", 999, 1000, "maximum depth 1000"),
+    ("collations", 1000, 10_001, "maximum depth 1000"),
+    *((f"{rule} in {outer}", 1, 12, "maximum depth 1000") for rule, outer in UNCOUNTED),
     ("parentheses", 2400, 2500, "Recursion limit"),
     ("calls", 800, 850, "Recursion limit"),
     ("subqueries", 400, 420, "Recursion limit"),
@@ -70,6 +78,26 @@ def test_a_limit(member, database, rule, works, fails, error):
             with pytest.raises(dqlite_dbapi.OperationalError, match=error):
                 db.execute(last, consistency=consistency)
         assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("place", ["CREATE VIEW v AS {}", TRIGGER])
+def test_a_deep_expression_is_never_stored(raw, place):
+    with pytest.raises(Refused, match="maximum depth 1000"):
+        raw.execute(place.format(*statements("collations", 500_000)))
+
+
+@pytest.mark.parametrize(
+    "wide",
+    [
+        each(900, "id = {0} AND " + "a COLLATE nocase <> -1 AND " * 9 + "1", " OR "),
+        f"CASE {each(11_000, 'WHEN a BETWEEN {1} AND -{0} AND id > 0 THEN -1', ' ')} END",
+        f"a IN ({each(11_000, '-{0} + 1')})",
+        f"a = '{'+' * 11_000}' /* {'+' * 11_000} */ -- {'+' * 11_000}\n",
+    ],
+    ids=["alternatives", "branches", "list", "text"],
+)
+def test_what_is_only_wide_is_not_too_deep(raw, wide):
+    assert raw.query(f"SELECT ({wide}) IS NULL OR 1 AS x FROM t") == [(1,)]
 
 
 def test_a_refusal_leaves_the_transaction_open(raw):

@@ -45,6 +45,13 @@ EXPRESSIONS: dict[str, Callable[[int, str], str]] = {
     "negations": lambda n, e: "NOT " * n + e,
     "calls": lambda n, e: "abs(" * n + e + ")" * n,
     "collations": lambda n, e: e + " COLLATE nocase" * n,
+    "sums in collations": lambda n, e: "(" * n + e + (" + 1" * 900 + ") COLLATE nocase") * n,
+    "tests in collations": lambda n, e: f"({e})" + (" ISNULL" * 900 + " COLLATE nocase") * n,
+    "sums in rows": lambda n, e: "((" * n + e + (" + 1" * 900 + ", 1) = (1, 1))") * n,
+    "sums in bounds": lambda n, e: "(1 BETWEEN 0 AND " * n + e + (" + 1" * 900 + ")") * n,
+    "sums in branches": lambda n, e: (
+        "CASE WHEN 1 THEN " * n + e + (" + 1" * 900 + " ELSE 0 END COLLATE nocase") * n
+    ),
     "betweens": lambda n, e: "(" * n + e + " BETWEEN 0 AND 2)" * n,
     "scalar subqueries": lambda n, e: "(SELECT " * n + e + ")" * n,
     "branches": lambda n, e: f"CASE {e} {each(n, 'WHEN {0} THEN {1}', ' ')} END",
