@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import re
 from contextlib import closing
+from unittest.mock import patch
 from urllib.parse import urlencode, urlsplit
 from urllib.request import urlopen
 
 import pytest
+from litecli.packages.special.main import COMMANDS
 
 from dqlite_dbapi import Client, ConnectionLost, connect
 from tests.support.pools import wait_until
@@ -52,7 +54,8 @@ def test_status_shows_it_and_a_command_ends_it(run, url, lock):
 
 
 def test_the_shell_shows_and_ends_it(run, url, lock):
-    done = run("shell", url, text=f".statements\n.terminate {lock.session}\n")
+    with patch.dict(COMMANDS):  # the shell replaces some for the whole process
+        done = run("shell", url, text=f".statements\n.terminate {lock.session}\n")
     assert done.exit_code == 0, done.stderr
     assert lock.address in done.stdout
     assert WRITE in done.stdout
