@@ -94,8 +94,8 @@ audit: ready-dev ## known vulnerabilities in what is installed here (asks the ne
 bench: ready-test ## floor, peers and the driver, measured in turns (ARGS=--quick: a minute)
 	@$(run) benchmarks/run.py $(ARGS)
 
-figures: ready-test ## the same, written into the tables and pictures of docs/explanation/performance.md
-	@$(run) benchmarks/run.py --page docs/explanation/performance.md --plots docs/explanation/img $(ARGS)
+figures: ready-test ## the same, written into the tables and pictures of performance.md and benchmarks/README.md
+	@$(run) benchmarks/run.py --page docs/explanation/performance.md --page benchmarks/README.md --plots docs/explanation/img $(ARGS)
 
 docs: ready-site ## the documentation as web pages, in build/site; a warning is an error
 	@NO_MKDOCS_2_WARNING=1 $(run) -m mkdocs build --strict --config-file docs/site/mkdocs.yml

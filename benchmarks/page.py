@@ -1,4 +1,4 @@
-"""Puts a run's tables between the marks in docs/explanation/performance.md."""
+"""Puts a run's tables between the marks in README.md here and docs/explanation/performance.md."""
 
 from __future__ import annotations
 
@@ -20,6 +20,20 @@ COLUMNS = {
     "C": ("C", "C, 60 rows, prepared, pipelined"),
     "sqlite3": (LOCAL, LOCAL_ORM, "ordinary work, in memory"),
 }
+#: The rows and columns of the short table, for users.
+HEADLINE = (
+    "SELECT 1, us",
+    "connect, SELECT 1, close, us",
+    "autocommit INSERT, 3 member(s), disk, us",
+    "executemany, 10,000 rows in one transaction, rows/s",
+    "fetch all of 100,000 x 4, rows/s",
+    "SELECT 1, 16 connections, calls/s",
+    "SQLAlchemy Core, insert 10,000, rows/s",
+    "SQLAlchemy Core, select 20,000 x 4, rows/s",
+    "ORM, add 5,000 objects, rows/s",
+    "ORM, load 20,000 objects, rows/s",
+)
+HEADLINE_COLUMNS = ("case", "driver", "SQLAlchemy", "go-dqlite", "sqlite3")
 
 
 def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -33,12 +47,18 @@ def row(heading: str, medians: dict[str, str]) -> list[str]:
     return [heading, *(each[0] if each else "" for each in found)]
 
 
-def _cases(report: dict[str, Any]) -> str:
+def _rows(report: dict[str, Any]) -> list[list[str]]:
     rows = [
         row(f"{case['title']}, {case['unit']}", {each[0]: each[1] for each in figures.cells(case)})
         for case in report["cases"].values()
     ]
-    return _table(("case", *COLUMNS), [each for each in rows if any(each[1:])])
+    return [each for each in rows if any(each[1:])]
+
+
+def _headline(report: dict[str, Any]) -> str:
+    cells = {each[0]: dict(zip(("case", *COLUMNS), each, strict=True)) for each in _rows(report)}
+    rows = [[cells[case][name] for name in HEADLINE_COLUMNS] for case in HEADLINE if case in cells]
+    return _table(HEADLINE_COLUMNS, rows)
 
 
 def _run(report: dict[str, Any]) -> str:
@@ -55,16 +75,20 @@ def tables(report: dict[str, Any]) -> dict[str, str]:
     """Markdown by the name of its mark."""
     return {
         "run": _run(report),
-        "cases": _cases(report),
+        "cases": _table(("case", *COLUMNS), _rows(report)),
+        "headline": _headline(report),
     }
 
 
 def update(page: Path, report: dict[str, Any]) -> None:
-    """Replace what is between `<!-- NAME -->` and `<!-- end -->`; LookupError without them."""
+    """Replace what is between `<!-- NAME -->` and `<!-- end -->`; LookupError without any."""
     text = page.read_text(encoding="utf-8")
-    for name, table in tables(report).items():
+    marked = {name: table for name, table in tables(report).items() if f"<!-- {name} -->" in text}
+    if not marked:
+        raise LookupError(f"{page} has no mark such as <!-- run -->")
+    for name, table in marked.items():
         found = re.search(rf"(?<=<!-- {name} -->\n).*?(?=<!-- end -->)", text, re.S)
         if found is None:
-            raise LookupError(f"{page} has no mark <!-- {name} -->")
+            raise LookupError(f"{page} has no <!-- end --> after <!-- {name} -->")
         text = f"{text[: found.start()]}{table}\n{text[found.end() :]}"
     page.write_text(text, encoding="utf-8")

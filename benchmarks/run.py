@@ -121,7 +121,9 @@ def _machine(places: Places) -> dict[str, Any]:
 @click.option("--disk", help="Where it lies in the cases about disks. [default: .benchmarks]")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write figures here.")
 @click.option("--plots", type=click.Path(path_type=Path), help="Draw PNG files into this folder.")
-@click.option("--page", type=click.Path(path_type=Path), help="Renew the tables of this page.")
+@click.option(
+    "--page", "pages", multiple=True, type=Path, help="Renew the tables of this page (repeatable)."
+)
 def main(
     patterns: tuple[str, ...],
     listing: bool,
@@ -132,7 +134,7 @@ def main(
     disk: str | None,
     json_path: Path | None,
     plots: Path | None,
-    page: Path | None,
+    pages: tuple[Path, ...],
 ) -> None:
     """Measure the floor, the peers and the driver against members that this command starts."""
     if listing:
@@ -165,7 +167,7 @@ def main(
     _show(console, report)
     if json_path is not None:
         json_path.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
-    _publish(report, page, plots)
+    _publish(report, pages, plots)
 
 
 def _measure_all(
@@ -191,8 +193,8 @@ def _measure_all(
     return summary
 
 
-def _publish(report: dict[str, Any], page: Path | None, plots: Path | None) -> None:
-    if page is not None:
+def _publish(report: dict[str, Any], pages: tuple[Path, ...], plots: Path | None) -> None:
+    for page in pages:
         from benchmarks.page import update
 
         update(page, report)

@@ -151,8 +151,14 @@ def test_a_page_gets_the_tables_between_its_marks(tmp_path: Path) -> None:
 
 
 def test_the_page_in_the_docs_has_the_marks() -> None:
-    text = (ROOT / "docs/explanation/performance.md").read_text(encoding="utf-8")
+    pages = ("docs/explanation/performance.md", "benchmarks/README.md")
+    text = "".join((ROOT / each).read_text(encoding="utf-8") for each in pages)
     assert all(f"<!-- {name} -->" in text for name in page.tables(report()))
+
+
+def test_the_short_table_has_cases_that_are_measured() -> None:
+    assert set(page.HEADLINE) <= {f"{each.title}, {each.unit}" for each in cases.CASES}
+    assert page.tables(report())["headline"].endswith("| SELECT 1, us | 3.00 |  |  |  |")
 
 
 def test_a_contestant_that_cannot_be_built_is_absent_with_the_reason(
