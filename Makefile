@@ -1,10 +1,15 @@
 # Every target makes what it needs first: see .ci/bootstrap.sh.
 # PYTHON=python3.12 VENV=.venv312 choose another interpreter; ARGS goes to pytest.
 # SQLALCHEMY='<2.1' VENV=.venv20 choose another SQLAlchemy.
+# SMALL=1 gives all members a cache of 1 MiB, and sends transactions from 64 kB on in parts.
 PYTHON ?=
 VENV ?= .venv
 SQLALCHEMY ?=
 export PYTHON VENV SQLALCHEMY
+ifdef SMALL
+export DQLITE_CACHE_SIZE := 1048576
+export DQLITE_PART_PAGES := 4
+endif
 # Where it is set, each interpreter that a test starts would compile the sources again.
 export PYTHONDONTWRITEBYTECODE :=
 run := $(VENV)/bin/python

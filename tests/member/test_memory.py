@@ -160,13 +160,14 @@ def test_a_request_that_is_larger_than_that_memory(small, database, sql):
 def test_all_statements_together_leave_the_member_a_reserve(database):
     """Each keeps a row while its client does not read."""
     limit = ("env", "MALLOC_ARENA_MAX=1", "prlimit", f"--data={1536 * MIB}")
-    with LocalCluster(1, launcher=limit, pool_threads=2) as cluster, ExitStack() as stack:
+    options = {"launcher": limit, "pool_threads": 2, "cache_size": 192 * MIB}
+    with LocalCluster(1, **options) as cluster, ExitStack() as stack:
         for _ in range(20):
             client = stack.enter_context(RawClient(cluster.addresses[0], database))
             client.send(Request.QUERY_SQL, 0, f"{ROWS} SELECT zeroblob(?) FROM n", (33 * MIB,))
             if client.socket.recv(8, socket.MSG_PEEK)[4] == Response.FAILURE:
                 break
-        with pytest.raises(Refused, match="may take 1228 MiB together"):
+        with pytest.raises(Refused, match="may take 1036 MiB together"):
             client.read()
         client.execute("CREATE TABLE t (a)")
 

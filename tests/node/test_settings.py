@@ -8,7 +8,9 @@ import socket
 from dataclasses import astuple
 from typing import get_type_hints
 
-from dqlite_node import App, Node
+import pytest
+
+from dqlite_node import App, Node, NodeError
 from dqlite_node.settings import NodeOptions, RoleOptions, Settings, layout_warnings
 
 
@@ -27,6 +29,13 @@ def test_options_for_snapshots_are_accepted():
     settings = Settings("127.0.0.1:9001", "", "", None, 1, snapshot_params=(2_000, 260_000))
     (warning,) = layout_warnings(settings)
     assert "snapshot_params" in warning
+
+
+@pytest.mark.parametrize("name", ["cache_size", "statement_memory", "max_transaction_size"])
+@pytest.mark.parametrize("size", [0, 4096, -1, 2**63, "64M", 1e9, True])
+def test_a_wrong_size(name, size):
+    with pytest.raises(NodeError, match=f"{name} must be from .* not {re.escape(repr(size))}"):
+        Node("127.0.0.1:9001", "unused", **{name: size})
 
 
 def test_each_option_is_a_setting_of_the_same_type():

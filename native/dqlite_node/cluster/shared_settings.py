@@ -18,6 +18,7 @@ from dqlite_node.settings import RoleOptions, Settings
 _NUMBERS = (
     "busy_timeout_ms",
     "idle_transaction_timeout",
+    "max_transaction_size",
     "network_latency_ms",
     "peer_timeout",
     "statement_memory",

@@ -1,0 +1,125 @@
+"""Finds out how much memory a member has, and divides it among its cache and its statements."""
+
+from __future__ import annotations
+
+import os
+import resource
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+from dqlite_node.errors import NodeError
+from dqlite_node.settings import LEAST_CACHE
+
+KIB, MIB = 2**10, 2**20
+#: Gives `cache_size` to each member that is started without that option.
+CACHE_VARIABLE = "DQLITE_CACHE_SIZE"
+BESIDE_CACHE = 150 * 10**6  #: bytes that a member needs at most for all but its cache
+MOST_DEFAULT_CACHE = 2**30
+#: Parts of the memory: for the cache by default, one statement, and the cache with all statements.
+FOR_CACHE, FOR_STATEMENT, FOR_DATA = 0.125, 0.25, 0.8
+
+
+class Budget(NamedTuple):
+    """Bytes for the cache of pages, for one statement, and for all statements together."""
+
+    cache: int
+    statement: int
+    statements: int
+
+
+def divide(total: int, cache_size: int | None, statement_memory: int | None) -> Budget:
+    """Divide `total` bytes as the options say; NodeError if the cache cannot fit."""
+    usual = max(min(int(total * FOR_CACHE), MOST_DEFAULT_CACHE) // MIB * MIB, LEAST_CACHE)
+    most = max(total - BESIDE_CACHE, usual)
+    size = cache_size or _cache_of_environment() or usual
+    if size > most:
+        raise NodeError(
+            f"cache_size is {size:,} bytes, but the member has {total:,} bytes of memory, of which"
+            f" the cache may take {most:,}",
+            hint=f"lower cache_size (--cache-size, {CACHE_VARIABLE}), or omit it for"
+            f" {usual // MIB:,} MiB; or raise the member's limit (MemoryMax, ulimit -d, ulimit -v)",
+        )
+    statements = max(int(total * FOR_DATA) - size, int(total * FOR_CACHE))
+    return Budget(size, statement_memory or int(total * FOR_STATEMENT), statements)
+
+
+def _cache_of_environment() -> int | None:
+    text = os.environ.get(CACHE_VARIABLE, "").strip()
+    if text and not (text.isdecimal() and int(text) >= LEAST_CACHE):
+        raise NodeError(
+            f"{CACHE_VARIABLE} must be a number of bytes, at least {LEAST_CACHE}, not {text!r}",
+            hint="write 268435456 for 256 MiB",
+        )
+    return int(text) if text else None
+
+
+@cache
+def total_memory() -> int:
+    """Return the bytes of the machine, or the lowest limit of this process or its control group."""
+    return min(*(total for total, _ in measure()), process_limit())
+
+
+def process_limit() -> int:
+    """Return the bytes that this process may map, whether it uses them or not."""
+    limits = (resource.getrlimit(each)[0] for each in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
+    return min((each for each in limits if each > 0), default=2**62)
+
+
+def measure() -> Iterator[tuple[int, int]]:
+    """Yield total and free bytes of the machine, and of each control group that has a limit."""
+    try:
+        lines = [line.split() for line in Path("/proc/meminfo").read_text().splitlines()]
+        sizes = {name: int(size) * KIB for name, size, *_ in lines}
+        yield sizes["MemTotal:"], sizes["MemAvailable:"]
+    except FileNotFoundError:  # hidden, as by systemd's ProcSubset: what is free is not known
+        total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        yield total, total
+    with suppress(FileNotFoundError):  # a kernel without control groups
+        yield from _group_memory(Path("/proc/self/cgroup").read_text(), Path("/sys/fs/cgroup"))
+
+
+def _group_memory(groups: str, root: Path) -> Iterator[tuple[int, int]]:
+    """Yield limit and free bytes of the control groups, of version 2 or 1, that have a limit.
+
+    The system's cache of files counts as free: it grows to any limit, and gives way when needed.
+    """
+    for _, controllers, own in (line.split(":", 2) for line in groups.splitlines()):
+        if not controllers:
+            below = Path(own.lstrip("/"))
+            for group in (below, *below.parents):  # such as a service, and its slice
+                yield from _version_2(root / group)
+        elif "memory" in controllers.split(","):
+            group = root / "memory" / own.lstrip("/")
+            # A container has only its own group there.
+            yield from _version_1(group if group.is_dir() else root / "memory")
+
+
+#: The root group has no limit, and a sandbox may show only some of the files and values.
+_HIDDEN = (FileNotFoundError, PermissionError, KeyError)
+
+
+def _version_2(group: Path) -> Iterator[tuple[int, int]]:
+    for name in ("memory.max", "memory.high"):
+        with suppress(*_HIDDEN):
+            limit = (group / name).read_text().strip()
+            if limit != "max":
+                details = _statistics(group)
+                used = int((group / "memory.current").read_text())
+                cached = details["inactive_file"] + details["active_file"]
+                yield int(limit), int(limit) - used + cached
+
+
+def _version_1(group: Path) -> Iterator[tuple[int, int]]:
+    with suppress(*_HIDDEN):
+        details = _statistics(group)
+        most = details["hierarchical_memory_limit"]  # huge if there is none
+        used = int((group / "memory.usage_in_bytes").read_text())
+        yield most, most - used + details["total_inactive_file"] + details["total_active_file"]
+
+
+def _statistics(group: Path) -> dict[str, int]:
+    lines = (group / "memory.stat").read_text().splitlines()
+    return {name: int(value) for name, value in map(str.split, lines)}
