@@ -1,0 +1,162 @@
+"""Works out what some entries of the log do to the files of the base.
+
+A step of the base ends only where no large transaction is incomplete, so it can span gigabytes of
+the log. Then only the numbers of its pages are kept, and their contents are read a second time.
+"""
+
+from __future__ import annotations
+
+import heapq
+import re
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dqlite_dbapi.options import FREE_PLACE
+from dqlite_dbapi.wire.log import CHANGE, Assembly, Completed, Entry, read_transaction
+
+#: Pages by the place of their file, and by their number.
+Contents = dict[int, dict[int, memoryview]]
+_NOT_ZERO = re.compile(rb"[^\0]")
+_BITS = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
+
+
+class PageNumbers:
+    """A set of page numbers, in ascending order. It takes 32 kB for each GB of the database."""
+
+    def __init__(self, numbers: Iterable[int] = ()) -> None:
+        self._bits = bytearray()
+        self.update(numbers)
+
+    def update(self, numbers: Iterable[int]) -> None:
+        """Add some numbers."""
+        bits = self._bits
+        for number in numbers:
+            if number >> 3 >= len(bits):
+                bits.extend(bytes((number >> 3) + 1 - len(bits)))
+            bits[number >> 3] |= 1 << (number & 7)
+
+    def __contains__(self, number: object) -> bool:
+        if not isinstance(number, int) or not 0 <= number >> 3 < len(self._bits):
+            return False
+        return bool(self._bits[number >> 3] >> (number & 7) & 1)
+
+    def __iter__(self) -> Iterator[int]:
+        for match in _NOT_ZERO.finditer(self._bits):
+            for bit in _BITS[self._bits[match.start()]]:
+                yield match.start() * 8 + bit
+
+    def __len__(self) -> int:
+        return int.from_bytes(self._bits, "little").bit_count()
+
+
+@dataclass
+class FileChange:
+    """What a step does to one file of the base: the pages that it writes, and the size in pages.
+
+    `is_replaced`: a database is removed or created there, so that no old page stays; entries before
+    `first` do not count then. `last`: the entry of the last transaction.
+    """
+
+    pages: PageNumbers = field(default_factory=PageNumbers)
+    size: int | None = None
+    is_replaced: bool = False
+    first: int = 0
+    last: int = 0
+
+
+#: The place of each database that a step changes, and the change, by its name before the step.
+Step = Mapping[str, tuple[int, FileChange]]
+
+
+def now() -> int:
+    """Return the time in the unit of the log's stamps."""
+    return round(time.time() * 1e6)
+
+
+class Changes:
+    """What the entries after `start`, up to `index`, do to the files, by place.
+
+    `contents` has the newest pages, or is None if these are left in the log: see `contents_in`.
+    `configuration`: the last entry with a list of members, and that list as hexadecimal digits.
+    `transaction` and `at`: the entry and the time of the last transaction; 0 without one.
+    """
+
+    def __init__(self, start: int, databases: Sequence[str]) -> None:
+        """`databases`: the names at the entry `start`, by place."""
+        self.start = self.index = start
+        self.term = self.transaction = self.at = 0
+        self.configuration: tuple[int, str] | None = None
+        self.databases = list(databases)
+        self.files: dict[int, FileChange] = {}
+        self.contents: Contents | None = {}
+        self.tombstones: Contents = {}
+        self._places = {name: at for at, name in enumerate(databases) if name != FREE_PLACE}
+        self._free = [at for at, name in enumerate(databases) if name == FREE_PLACE]  # a heap
+        self._assembly = Assembly()
+        self._in_parts = PageNumbers()  # of the last large transaction
+        self._committed_parts: set[int] = set()
+
+    @property
+    def incomplete(self) -> int:
+        """The first entry of a transaction that is incomplete at `index`; 0 if there is none."""
+        return self._assembly.first
+
+    def add(self, entry: Entry) -> None:
+        """Add the next entry; MissingParts if its transaction began before `start`."""
+        self._assembly.note_term(entry.term)
+        if transaction := read_transaction(entry):
+            if transaction.place == 1:
+                self._in_parts, self.contents = PageNumbers(), None
+            if transaction.place:
+                self._in_parts.update(transaction.pages)
+            if completed := self._assembly.add(transaction):
+                self._commit(completed)
+        elif entry.kind == CHANGE:
+            self.configuration = entry.index, bytes(entry.content).hex()
+        self.index, self.term = entry.index, entry.term
+
+    def _commit(self, completed: Completed) -> None:
+        transaction, parts = completed
+        self.transaction, self.at = transaction.entry, max(self.at, transaction.at or now())
+        name, databases = transaction.database, self.databases
+        is_new, is_removed = name not in self._places, transaction.removes or name == FREE_PLACE
+        if is_new and not self._free:
+            self._free.append(len(databases))
+            databases.append(FREE_PLACE)
+        place = heapq.heappop(self._free) if is_new else self._places.pop(name)
+        if is_new or is_removed:
+            first = parts[0] if parts else transaction.entry
+            self.files[place] = FileChange(is_replaced=True, first=first)
+            self.tombstones.pop(place, None)
+            if self.contents is not None:
+                self.contents.pop(place, None)
+        if is_removed:
+            databases[place] = FREE_PLACE
+            heapq.heappush(self._free, place)
+            pages = transaction.pages.items()  # copied, since a view keeps its segment in memory
+            self.tombstones[place] = {number: memoryview(bytes(page)) for number, page in pages}
+        else:
+            databases[place], self._places[name] = name, place
+            if self.contents is not None:
+                self.contents.setdefault(place, {}).update(transaction.pages)
+        file = self.files.get(place) or self.files.setdefault(place, FileChange())
+        file.pages.update(self._in_parts if transaction.place else transaction.pages)
+        file.size, file.last = transaction.size or file.size, transaction.entry
+        if transaction.place:
+            self._committed_parts.update(parts, [transaction.entry])
+
+    def contents_in(self, entries: Iterable[Entry]) -> Contents:
+        """Return the newest pages that count among some entries, which are read a second time."""
+        found: Contents = {}
+        for entry in entries:
+            is_within = self.start < entry.index <= self.index
+            transaction = read_transaction(entry) if is_within else None
+            if transaction is None or not transaction.pages:
+                continue
+            if transaction.place and entry.index not in self._committed_parts:
+                continue
+            place = self._places.get(transaction.database)
+            if place is not None and entry.index >= self.files[place].first:
+                found.setdefault(place, {}).update(transaction.pages)
+        return found
