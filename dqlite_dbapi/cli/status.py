@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from dqlite_dbapi import Change, Client, Health, MemberHealth, Options
+from dqlite_dbapi import Change, Client, Health, MemberHealth, Options, PageCache
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, width
 from dqlite_dbapi.core.escaping import printable, shortened
@@ -24,6 +24,7 @@ HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3
 STATES = ("healthy", "degraded", "down", "unknown")
 _COLOURS = ("green", "yellow", "red", "magenta")
 _EVENTS = 8  # changes that --watch shows below the table
+_MIB = 2**20
 _HEAD = 3  # lines of a table above its first row
 
 
@@ -56,6 +57,7 @@ def as_json(health: Health) -> dict[str, Any]:
         "warnings": list(health.warnings),
         "write_locks": [lock._asdict() for lock in health.write_locks],
         "usage": health.usage and health.usage._asdict(),
+        "commits": [commit._asdict() for commit in health.commits],
         "members": [
             {
                 "id": member.id,
@@ -70,6 +72,7 @@ def as_json(health: Health) -> dict[str, Any]:
                 "certificate_days": member.certificate_days,
                 "archive_age": member.archive_age,
                 "settings": dict(member.settings),
+                "cache": member.cache and member.cache._asdict(),
                 "error": member.error,
             }
             for member in health.members
@@ -84,6 +87,14 @@ def describe_member(member: MemberHealth) -> str:
     if not member.takes_part:
         return "behind" if member.is_behind else "not following"
     return "leader" if member.is_leader else "answers"
+
+
+def describe_cache(cache: PageCache) -> str:
+    """Return for example `64 of 64 MiB, 0.4 % misses, 210 MiB of changes wait on disk`."""
+    waiting = f", {cache.overflow / _MIB:,.0f} MiB of changes wait on disk" * (
+        cache.overflow >= _MIB
+    )
+    return f"{cache.describe_use()}, {cache.describe_misses()} misses{waiting}"
 
 
 def describe_reach(health: Health) -> str:
@@ -118,6 +129,7 @@ def table_lines(health: Health) -> list[str]:
     for number, member in enumerate(health.members, start=_HEAD):
         colour = None if member.reachable else "red"
         lines[number] = click.style(lines[number], fg=colour, bold=member.is_leader)
+    lines += _cache_lines(health)
     state = state_of(health)
     reached = f": {health.voters_reachable} of {health.voters} voters, {health.quorum} needed"
     reached += f", survives the loss of {health.survives}"
@@ -125,7 +137,20 @@ def table_lines(health: Health) -> list[str]:
         reached = f": {describe_reach(health)}"
     lines.append(click.style(STATES[state] + reached * health.is_known, fg=_COLOURS[state]))
     lines += [f"- {printable(warning)}" for warning in health.warnings]
+    lines += [
+        f"COMMIT of {printable(each.database)}, session {each.session}: {each.describe()}"
+        for each in health.commits
+    ]
     return lines + _lock_lines(health)
+
+
+def _cache_lines(health: Health) -> list[str]:
+    """Return a line for each member that tells about its cache."""
+    return [
+        f"cache of {printable(member.address)}: {describe_cache(member.cache)}"
+        for member in health.members
+        if member.cache is not None
+    ]
 
 
 def _lock_lines(health: Health) -> list[str]:

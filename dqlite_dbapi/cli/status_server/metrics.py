@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from prometheus_client import CollectorRegistry, Counter, Histogram
-from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
@@ -18,6 +18,18 @@ from dqlite_dbapi.cli.status_server.history import CheckResult
 _ROLES = (*(role.name.lower() for role in Role), "unknown")
 _ROUND_TRIPS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 _ELECTIONS = (0.25, 0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 30.0, 60.0)
+#: Fields of `PageCache` that are bytes, and those that count.
+_CACHE_SIZES = {
+    "size": "Memory that the member may use for pages.",
+    "used": "Memory that has pages.",
+    "changed": "Pages in the cache that the databases' files do not have yet.",
+    "overflow": "Changed pages that wait on disk, since the cache has no room.",
+}
+_CACHE_COUNTS = {
+    "hits": "Pages read from the cache.",
+    "misses": "Pages read from a file.",
+    "loop_waits": "How often Raft's event loop has waited for a page.",
+}
 
 
 class HealthGauges(Collector):
@@ -44,6 +56,8 @@ class HealthGauges(Collector):
             yield from _settings(self.health)
             yield from self._archive(self.health)
             yield from _clients(self.health)
+            yield from _caches(self.health)
+            yield from _commits(self.health)
             quorum = "1 when a member leads and a majority of the voters takes part."
             serves = self.health.has_quorum and self.health.leader is not None
             yield GaugeMetricFamily("dqlite_quorum_ok", quorum, value=float(serves))
@@ -111,6 +125,30 @@ def _clients(health: Health) -> Iterator[Metric]:
             ("dqlite_databases_max", "Databases that the leader takes.", usage.max_databases),
         ):
             yield GaugeMetricFamily(name, text, value=value)
+
+
+def _caches(health: Health) -> Iterator[Metric]:
+    for family, unit, texts in (
+        (GaugeMetricFamily, "_bytes", _CACHE_SIZES),
+        (CounterMetricFamily, "", _CACHE_COUNTS),
+    ):
+        for name, text in texts.items():
+            metric = family(f"dqlite_cache_{name}{unit}", text, labels=["node"])
+            for member in health.members:
+                if member.cache is not None:
+                    metric.add_metric([member.address], getattr(member.cache, name))
+            yield metric
+
+
+def _commits(health: Health) -> Iterator[Metric]:
+    for name, text in (
+        ("sent", "What the leader has sent of a large COMMIT."),
+        ("size", "Size of a large COMMIT that is under way."),
+    ):
+        metric = GaugeMetricFamily(f"dqlite_commit_{name}_bytes", text, labels=["database"])
+        for commit in health.commits:
+            metric.add_metric([commit.database], getattr(commit, name))
+        yield metric
 
 
 def _directory(path: Path) -> Iterator[Metric]:

@@ -57,6 +57,7 @@ def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
         _verdict(view.health, view.samples[-1].at, name),
         _warnings(view.health),
         _members(view),
+        _commits(view.health),
         _write_locks(view.health, token),
         _statements(view, token),
         _databases(view),
@@ -117,6 +118,8 @@ def _members(view: HistoryView) -> str:
             ("State", ""),
             ("Round trip", ' class="number"'),
             ("Age of copy", ' class="number extra"'),
+            ("Cache", ' class="number extra"'),
+            ("Misses", ' class="number extra"'),
             ("Weight", ' class="number extra"'),
             ("Domain", ' class="number extra"'),
         )
@@ -138,13 +141,15 @@ def _member(member: MemberHealth, colour: str, inspection: Inspection | None) ->
     oldest = None if age is None else f"{age:.1f} s old"
     trip = None if member.round_trip is None else f"{member.round_trip:.1f} ms"
     number = "?" if member.id is None else member.id
+    cache = member.cache
+    use, misses = (cache.describe_use(), cache.describe_misses()) if cache else (None, None)
+    extras = (oldest, use, misses, member.weight, member.failure_domain)
     return (
         f'<tr class="{kind}"><th scope="row"><span class="key {colour}"></span>'
         f'{escape(member.address)} <span class="quiet extra">{number}</span></th>'
         f"<td>{escape(member.role_name)}</td>"
         f'<td><span class="state">{state}</span></td>'
-        f"{_number(trip)}{_number(oldest, 'number extra')}{_number(member.weight, 'number extra')}"
-        f"{_number(member.failure_domain, 'number extra')}</tr>"
+        f"{_number(trip)}{''.join(_number(each, 'number extra') for each in extras)}</tr>"
     )
 
 
@@ -158,6 +163,20 @@ def _statements(view: HistoryView, token: str) -> str:
     )
     return rows and (
         '<section class="statements"><h2>Running statements</h2>'
+        f"<table><tbody>{rows}</tbody></table></section>"
+    )
+
+
+def _commits(health: Health) -> str:
+    """Show how far the leader is with large COMMITs."""
+    rows = "".join(
+        f'<tr><td><progress max="{commit.size}" value="{commit.sent}"></progress></td>'
+        f"<td>{escape(commit.database)}: {commit.describe()}"
+        f' <span class="quiet">session {commit.session}</span></td></tr>'
+        for commit in health.commits
+    )
+    return rows and (
+        '<section class="statements"><h2>Large commits</h2>'
         f"<table><tbody>{rows}</tbody></table></section>"
     )
 

@@ -20,7 +20,7 @@ from dqlite_dbapi import Client, Error, Health, Options, Role
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import markdown_message, say
-from dqlite_dbapi.cli.status import describe_member, describe_reach
+from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_reach
 from dqlite_dbapi.options import split_address
 
 _PACKAGES = ("cffi", "PyYAML", "SQLAlchemy", "alembic", "click", "rich", "litecli", "cryptography")
@@ -59,8 +59,9 @@ def versions() -> Iterator[Fact]:
 
 
 def engine() -> Iterator[Fact]:
-    """The version of libdqlite that members started on this machine would use."""
+    """The version of libdqlite, and the memory, that members started from here would have."""
     from dqlite_node import NodeError, engine_version
+    from dqlite_node.process.memory import divide, total_memory
 
     try:
         version = engine_version()
@@ -68,6 +69,13 @@ def engine() -> Iterator[Fact]:
         yield Fact("libdqlite", "none", f"this machine cannot run a member: {error.message}")
         return
     yield Fact("libdqlite", version)
+    yield Fact("memory", f"{total_memory() // _MIB:,} MiB")
+    try:
+        yield Fact(
+            "default cache_size", f"{divide(total_memory(), None, None).cache // _MIB:,} MiB"
+        )
+    except NodeError as error:
+        yield Fact("default cache_size", "none", error.message)
 
 
 def options(url: Options) -> Iterator[Fact]:
@@ -118,6 +126,11 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
         state = f"{member.role_name}{answer}{domain}{problem}"
         name = f"{member.id} {member.address}" if member.id else member.address
         yield Fact(f"member {name}", state)
+    for member in health.members:
+        if member.cache is not None:
+            yield Fact(f"cache of {member.address}", describe_cache(member.cache))
+    for commit in health.commits:
+        yield Fact(f"COMMIT of {commit.database}", commit.describe())
     for warning in health.warnings:
         yield Fact("warning", "", warning)
 

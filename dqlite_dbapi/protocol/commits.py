@@ -1,0 +1,46 @@
+"""How far the leader is with the COMMITs that it sends in parts (protocol.md, 2.5)."""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.membership import read_recent
+from dqlite_dbapi.protocol.session import Session
+
+_COMMITS = "SELECT dqlite_commits()"
+_MB = 10**6
+
+
+class LargeCommit(NamedTuple):
+    """A COMMIT that the leader is sending to the other members in parts.
+
+    `session`: the number of the client's connection. `sent` of its `size` bytes are on their way.
+    """
+
+    session: int
+    database: str
+    sent: int
+    size: int
+
+    def describe(self) -> str:
+        """Return how far it is, such as `1,200.0 of 3,000.0 MB (40 %)`."""
+        percent = 100 * self.sent // max(self.size, 1)
+        return f"{self.sent / _MB:,.1f} of {self.size / _MB:,.1f} MB ({percent} %)"
+
+
+def under_way(session: Session) -> Flow[tuple[LargeCommit, ...]]:
+    """The large COMMITs at the asked member; none if it cannot tell, as older versions."""
+    try:
+        listed = json.loads((yield from read_recent(session, _COMMITS)))
+        return tuple(
+            LargeCommit(int(number), str(database), int(sent), int(size))
+            for number, database, sent, size in listed
+        )
+    except NotSupportedError:
+        return ()
+    except (ValueError, TypeError, OverflowError, RecursionError):
+        reason = "the member sent a list of commits that cannot be read"
+        raise ProtocolViolation(reason, address=session.address) from None

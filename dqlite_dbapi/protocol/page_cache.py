@@ -1,0 +1,53 @@
+"""What a member says about its cache of database pages (protocol.md, 2.5)."""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.membership import read_recent
+from dqlite_dbapi.protocol.session import Session
+
+_CACHE = "SELECT dqlite_cache()"
+_MIB = 2**20
+
+
+class PageCache(NamedTuple):
+    """The memory in which a member keeps pages of its databases.
+
+    In bytes: `size` is the member's option `cache_size`, of which `used` has pages. `changed` are
+    those that the databases' files do not have yet; `overflow` are such pages that wait on disk.
+
+    Counted since the member's start: `hits` are pages that were read from the cache, `misses` those
+    that were read from a file, and `loop_waits` how often Raft's event loop has waited for that.
+    """
+
+    size: int
+    used: int
+    changed: int
+    overflow: int
+    hits: int
+    misses: int
+    loop_waits: int
+
+    def describe_use(self) -> str:
+        """Return for example `12 of 64 MiB`."""
+        return f"{self.used / _MIB:,.0f} of {self.size / _MIB:,.0f} MiB"
+
+    def describe_misses(self) -> str:
+        """Return the share of the reads of pages that went to a file, such as `0.4 %`."""
+        return f"{100 * self.misses / max(self.hits + self.misses, 1):.1f} %"
+
+
+def read(session: Session) -> Flow[PageCache | None]:
+    """The cache of the asked member; None if it cannot tell, as older versions."""
+    try:
+        found = json.loads((yield from read_recent(session, _CACHE)))
+        return PageCache(*(int(found[name]) for name in PageCache._fields))
+    except NotSupportedError:
+        return None
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        reason = "the member sent figures of its cache that cannot be read"
+        raise ProtocolViolation(reason, address=session.address) from None
