@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import faulthandler
+import gc
 import logging
 import os
 import signal
@@ -13,11 +14,14 @@ from collections.abc import Iterator
 import pytest
 
 from dqlite_node import LocalCluster
+from tests.support import ports
 from tests.support.certificates import Certificates
 from tests.support.crashes import crashes
 from tests.support.interposer import Interposer
 
 STDERR = pytest.StashKey[int]()  # not captured
+
+ports.use_for_members()
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -28,6 +32,12 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     config.stash[STDERR] = os.dup(sys.stderr.fileno())
+
+
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector, which stops all threads to walk them."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -10,24 +10,9 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Any
 
+from tests.support.ports import listener
+
 Script = Callable[[socket.socket], None]
-
-_ports: set[int] = set()
-
-
-def _listener() -> socket.socket:
-    """Listen on a port that no other server of this process has used.
-
-    The driver remembers the members that each address has named, and would ask them as well.
-    """
-    with ExitStack() as taken:
-        while True:
-            listener = socket.create_server(("127.0.0.1", 0))
-            port = listener.getsockname()[1]
-            if port not in _ports:
-                _ports.add(port)
-                return listener
-            taken.enter_context(listener)
 
 
 def secured(accepted: socket.socket, context: ssl.SSLContext) -> ssl.SSLSocket:
@@ -57,7 +42,7 @@ class FakeServer:
     def __init__(self, script: Script, context: ssl.SSLContext | None = None) -> None:
         self._script = script
         self._tls = context
-        self._listener = _listener()
+        self._listener = listener()
         self._connections: list[socket.socket] = []
         self._threads: list[threading.Thread] = []
 

@@ -41,7 +41,8 @@ else:
 def greet(peer):
     """Answer as a leader, and wait for the first statement."""
     peer.sendall(ScriptedCluster({"m:1": "m:1"}).answers("m:1", peer.recv(65536)))
-    peer.recv(65536)
+    if not peer.recv(65536):
+        raise ConnectionResetError  # the driver has found the greeting too slow, and connects again
 
 
 @pytest.mark.parametrize("driver", ["sync", "aio"])
@@ -71,8 +72,8 @@ def test_a_repeated_read_gets_the_time_that_is_left(driver_connect, database):
     numbers = count()
 
     def answer(peer):
-        is_first = next(numbers) == 0
         greet(peer)
+        is_first = next(numbers) == 0
         select.select([peer], [], [], 0.3 if is_first else 60)
 
     with (

@@ -8,7 +8,6 @@ import struct
 import threading
 import time
 from contextlib import contextmanager, suppress
-from itertools import count
 
 import pytest
 
@@ -29,10 +28,13 @@ def driver_connect():
 
 
 @contextmanager
-def later(action, delay=0.1):
-    """Run `action` on another thread after `delay` seconds; the block must end soon after."""
+def later(action, delay=0.1, after=None):
+    """Run `action` on another thread after `delay` seconds; the block must end soon after.
+
+    It also waits for the event `after`.
+    """
     start = time.monotonic()
-    timer = threading.Timer(delay, action)
+    timer = threading.Timer(delay, lambda: (after is None or after.wait(SOON)) and action())
     timer.start()
     yield
     assert time.monotonic() - start < SOON
@@ -221,13 +223,15 @@ def test_cancel_while_short_parts_of_a_result_come(database):
     """The C part gathers them, and must not take the end of the stream for a lost connection."""
     part = struct.pack("<Q", 1) + text("a") + b"\1".ljust(8, b"\0") + bytes(8) + b"\xee" * 8
 
-    connections = count()
+    asked = threading.Event()
 
     def answer(peer):
-        if next(connections):
+        if asked.is_set():
             return  # the one that asks to cancel; so the driver has to close the socket
         peer.sendall(ScriptedCluster({"m:1": "m:1"}).answers("m:1", peer.recv(65536)))
-        peer.recv(65536)
+        if not peer.recv(65536):
+            return  # the driver has found this greeting too slow, and connects again
+        asked.set()
         with suppress(OSError):
             while True:
                 peer.sendall(message(7, part))
@@ -235,7 +239,7 @@ def test_cancel_while_short_parts_of_a_result_come(database):
 
     with FakeServer(answer) as server:
         connection = dqlite_dbapi.connect(server.address, database, autocommit=True)
-        with later(connection.cancel), pytest.raises(Interrupted):
+        with later(connection.cancel, after=asked), pytest.raises(Interrupted):
             for _ in connection.execute("SELECT 1"):
                 pass
         connection.close()

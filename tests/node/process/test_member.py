@@ -6,7 +6,7 @@ import os
 import shutil
 import signal
 import socket
-from contextlib import closing, suppress
+from contextlib import suppress
 
 import pytest
 
@@ -80,14 +80,12 @@ def test_auto_recovery_is_a_choice(make_node):
 # --- joining --------------------------------------------------------------------------------------
 
 
-def test_an_id_of_another_member_is_refused(make_node, tmp_path):
+def test_an_id_of_another_member_is_refused(make_node, addresses, tmp_path):
     with LocalCluster(1) as cluster:
         taken, address = cluster.members[0].id, cluster.addresses[0]
         with make_node(node_id=2, cluster=[address]) as first:
             first.wait_ready()
-            with closing(socket.create_server(("127.0.0.1", 0))) as other:
-                port = other.getsockname()[1]
-            second = make_node(f"127.0.0.1:{port}", tmp_path / "second", 2, cluster=[address])
+            second = make_node(addresses[0], tmp_path / "second", 2, cluster=[address])
             second.start()
             with pytest.raises(ClusterJoinError) as caught:
                 second.wait_ready(1.5)
