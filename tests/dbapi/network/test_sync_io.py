@@ -16,6 +16,7 @@ from dqlite_dbapi import ConnectionLost, Error, Interrupted, NoLeader
 from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol.effects import Open, Race, Sleep
+from dqlite_dbapi.wire.constants import LARGE_REQUEST
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, text
 
@@ -28,17 +29,30 @@ def driver_connect():
 
 
 @contextmanager
-def later(action, delay=0.1, after=None):
+def later(action, delay=0.1, when=None):
     """Run `action` on another thread after `delay` seconds; the block must end soon after.
 
-    It also waits for the event `after`.
+    It is a method of a connection or a runner, and waits until that is in a call, or for `when()`.
     """
-    start = time.monotonic()
-    timer = threading.Timer(delay, lambda: (after is None or after.wait(SOON)) and action())
-    timer.start()
-    yield
-    assert time.monotonic() - start < SOON
-    timer.join()
+    runner = getattr(action.__self__, "_io", action.__self__)
+    is_due = when or (lambda: runner.running is not None)
+    over, acted = threading.Event(), []
+
+    def act():
+        over.wait(delay)
+        while not (is_due() or over.wait(0.001)):
+            continue
+        acted.append(time.monotonic())
+        action()
+
+    thread = threading.Thread(target=act)
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
+    assert time.monotonic() - acted[0] < SOON
 
 
 def answer_until_asked(peer):
@@ -84,6 +98,22 @@ def test_cancel_while_a_request_is_sent(silent, database):
             connection.execute("SELECT ?", (bytes(50_000_000),))
         connection.close()
         stop.set()
+
+
+def test_cancel_while_a_large_request_is_built(connection):
+    """A SELECT with large values leaves the fast path after they are encoded."""
+
+    class Slow:
+        def __conform__(self, _protocol):
+            if not cancelling.ident:
+                cancelling.start()
+                cancelling.join()
+            return bytes(LARGE_REQUEST)
+
+    cancelling = threading.Thread(target=connection.cancel)
+    with pytest.raises(Interrupted):
+        connection.execute("SELECT length(?)", (Slow(),))
+    assert connection.execute("SELECT 1").fetchall() == [(1,)]
 
 
 def test_cancel_while_another_writer_is_waited_for(connection, table):
@@ -239,7 +269,7 @@ def test_cancel_while_short_parts_of_a_result_come(database):
 
     with FakeServer(answer) as server:
         connection = dqlite_dbapi.connect(server.address, database, autocommit=True)
-        with later(connection.cancel, after=asked), pytest.raises(Interrupted):
+        with later(connection.cancel, when=asked.is_set), pytest.raises(Interrupted):
             for _ in connection.execute("SELECT 1"):
                 pass
         connection.close()
