@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from dqlite_dbapi import IntegrityError, NotSupportedError, connect
+from dqlite_dbapi import Client, IntegrityError, NotSupportedError, connect
 from dqlite_node import LocalCluster
-from tests.support.plain import plain
+from tests.support.plain import beside_plain, plain
 
 FILL = (
     "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 3000) "
@@ -39,6 +39,19 @@ def test_a_large_transaction_keeps_what_it_did_not_roll_back(addresses, database
             counted = connection.execute("SELECT count(*) FROM t", consistency=consistency)
             assert counted.fetchone() == (3000,)
         assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
+
+
+def test_a_plain_member_takes_over_what_ours_has_committed(database):
+    with (
+        beside_plain() as cluster,
+        closing(connect(cluster.addresses, database, autocommit=True)) as connection,
+        Client(cluster.addresses) as client,
+    ):
+        connection.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1), (2)")
+        assert connection.server.address == cluster.addresses[0]
+        client.transfer(cluster.members[1].id)
+        assert connection.execute("SELECT sum(a) FROM t").fetchone() == (3,)
+        assert connection.server.address == cluster.addresses[1]
 
 
 def test_a_function_that_replaces_sqlites_is_refused_where_it_is_needed(addresses, database):
