@@ -55,6 +55,31 @@ def test_a_regular_expression_that_needs_much_memory(member, database):
         assert peak_memory(member.pid) < 300
 
 
+def test_connections_do_not_each_keep_their_pages(member, database):
+    """SQLite would keep 2 MB for each."""
+    with ExitStack() as stack:
+        clients = [stack.enter_context(RawClient(member.address, database)) for _ in range(100)]
+        clients[0].execute(f"CREATE TABLE t AS {ROWS} SELECT zeroblob(900) AS a FROM n LIMIT 3000")
+        before = peak_memory(member.pid)
+        for client in clients:
+            assert client.query("SELECT sum(length(a)) FROM t") == [(2_700_000,)]
+        assert peak_memory(member.pid) < before + 60
+
+
+def test_threads_do_not_each_keep_what_they_have_freed(member, database):
+    with RawClient(member.address, database) as client:
+        before = peak_memory(member.pid)
+        for _ in range(60):
+            client.query("SELECT length(hex(randomblob(?)))", MIB)
+        assert peak_memory(member.pid) < before + 30
+
+
+def test_a_member_runs_within_a_limit_that_counts_the_stacks_of_its_threads(database):
+    limited = LocalCluster(1, launcher=["prlimit", f"--data={512 * 10**6}"])
+    with limited, RawClient(limited.addresses[0], database) as client:
+        assert client.query("SELECT length(randomblob(?))", 50 * MIB) == [(50 * MIB,)]
+
+
 MIB = 2**20
 TOO_BIG = 18
 ROWS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n)"

@@ -25,11 +25,11 @@ from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.process.member import ALL, LEADERSHIP, HostedMember, disk_problem
+from dqlite_node.process.memory import DISK_THREADS, statement_threads
 from dqlite_node.settings import Settings
 
 T = TypeVar("T")
 STOP_DEADLINE = 4.0  #: seconds that a child without parent may take to stop
-DISK_THREADS = 4  #: of the pool, which no statement gets
 RELOAD = "reload"  #: the order to read the certificate again
 PARENT_CHECK = 1.0  #: seconds between checks for another parent
 
@@ -138,7 +138,7 @@ def main(descriptor: int) -> int:
     signal.signal(signal.SIGTERM, channel.on_signal)
     signal.signal(signal.SIGHUP, channel.on_signal)
     settings, returns = channel.settings()
-    set_pool_threads(settings.statement_threads)
+    set_pool_threads(statement_threads(settings))
     member = HostedMember(settings, channel.send_phase, channel.send_roles)
     channel.listen()
     try:

@@ -11,15 +11,18 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_node.errors import NodeError
-from dqlite_node.settings import LEAST_CACHE
+from dqlite_node.settings import LEAST_CACHE, Settings
 
 KIB, MIB = 2**10, 2**20
 #: Gives `cache_size` to each member that is started without that option.
 CACHE_VARIABLE = "DQLITE_CACHE_SIZE"
 BESIDE_CACHE = 150 * 10**6  #: bytes that a member needs at most for all but its cache
 MOST_DEFAULT_CACHE = 2**30
+DISK_THREADS = 4  #: of the pool, which no statement gets
+STACK = 8 * MIB  #: of each thread of the pool; the limits of a process count it, used or not
 #: Parts of the memory: for the cache by default, one statement, and the cache with all statements.
 FOR_CACHE, FOR_STATEMENT, FOR_DATA = 0.125, 0.25, 0.8
+FOR_STACKS = 0.2  #: part of the limit of a process, by default
 
 
 class Budget(NamedTuple):
@@ -42,8 +45,16 @@ def divide(total: int, cache_size: int | None, statement_memory: int | None) -> 
             hint=f"lower cache_size (--cache-size, {CACHE_VARIABLE}), or omit it for"
             f" {usual // MIB:,} MiB; or raise the member's limit (MemoryMax, ulimit -d, ulimit -v)",
         )
-    statements = max(int(total * FOR_DATA) - size, int(total * FOR_CACHE))
+    for_data = min(int(total * FOR_DATA), total - BESIDE_CACHE)
+    statements = max(for_data - size, int(total * FOR_CACHE))
     return Budget(size, statement_memory or int(total * FOR_STATEMENT), statements)
+
+
+def statement_threads(settings: Settings) -> int:
+    """Return how many statements run at a time; by default fewer if the stacks would not fit."""
+    fit = max(int(process_limit() * FOR_STACKS) // STACK - DISK_THREADS, DISK_THREADS)
+    wanted = settings.statement_threads
+    return wanted if settings.pool_threads else min(wanted, fit)
 
 
 def _cache_of_environment() -> int | None:

@@ -1,8 +1,10 @@
 /* Limits the memory and the stack that a statement takes, and ends one that nobody waits for where SQLite would not.
  *
- * SQLite has limits for some ways to nest, but none for WITH, views, or triggers that cause each other, and it seldom asks
- * whether to go on while it compiles a statement or a full-text query. But in all of these it asks for memory, and it bears a
- * refusal at any point. So this file stands between SQLite and malloc().
+ * SQLite limits how deeply expressions, views and triggers nest, but not the stack that they take together, and not WITH at
+ * all. It also seldom asks whether to go on while it compiles a statement or a full-text query. But in all of these it asks for
+ * memory, and it bears a refusal at any point. So this file stands between SQLite and malloc().
+ *
+ * The pages of the databases are not counted here: they have the store's cache.
  */
 #include "binding.h"
 
@@ -16,12 +18,14 @@ enum {
 	MOST_STACK_OF_READ = MIB / 8, /* in the thread of the event loop, whose size the host decides */
 	GRANTED = 8 * MIB,            /* to each statement, so that ROLLBACK and small ones always run */
 	MUCH = 4 * MIB,               /* after which a statement gives memory back to the system */
+	MOST_AT_REST = 16 * MIB,      /* for all connections, before they give up pages: see shrink_cache() */
+	FEW_PAGES = 64 << 10,         /* bytes, that each may keep even then */
 	LOOK_EVERY = 256,             /* requests for memory */
 	GRACE_MS = 1000,              /* see has_ended() */
 };
 
 static sqlite3_mem_methods plain;
-static atomic_llong used; /* bytes, by all databases, connections and their messages */
+static atomic_llong used; /* bytes, by all connections, their statements and their messages */
 static long long statement_limit = LLONG_MAX, member_limit = LLONG_MAX; /* set before a node starts */
 
 /* The statement that this thread works on. */
@@ -66,8 +70,8 @@ static bool has_memory(struct connection *c, long long more)
 	}
 	if (atomic_load_explicit(&used, memory_order_relaxed) + more > member_limit) {
 		refuse(c, SQLITE_NOMEM,
-		       "the member has too little memory for the statement: its databases and statements may take %lld MiB"
-		       " together; run fewer large statements at a time, or give it more memory",
+		       "the member has too little memory for the statement: all statements may take %lld MiB together;"
+		       " run fewer large statements at a time, lower its cache_size, or give it more memory",
 		       member_limit / MIB);
 		return false;
 	}
@@ -82,6 +86,20 @@ bool may_hold_more(struct connection *c)
 	}
 	c->held = (unsigned)cached + c->prepared;
 	return c->held <= GRANTED || has_memory(c, 0);
+}
+
+/* SQLite keeps up to 2 MB of pages for each connection, or what PRAGMA cache_size says. They are copies of what the store has, so
+ * they save little time, and hundreds of connections would take more than the store's cache.
+ */
+void shrink_cache(struct connection *c)
+{
+	int cached = 0, highest;
+	if (atomic_load_explicit(&used, memory_order_relaxed) > MOST_AT_REST && sqlite3_txn_state(c->db, NULL) != SQLITE_TXN_WRITE) {
+		sqlite3_db_status(c->db, SQLITE_DBSTATUS_CACHE_USED, &cached, &highest, 0);
+	}
+	if (cached > FEW_PAGES) {
+		sqlite3_db_release_memory(c->db);
+	}
 }
 
 bool has_room_for_request(size_t size)
@@ -164,48 +182,11 @@ static void *resize(void *old, int size)
 	return memory;
 }
 
-/* What the event loop leaves to another thread to free. Each piece begins with the address of the next. */
-static _Thread_local struct pieces {
-	bool is_open;
-	long long size;
-	void *first;
-} left_over;
-
 static void give_back(void *memory)
 {
 	long long size = plain.xSize(memory);
 	count(metered.connection, -size);
-	left_over.size += left_over.is_open ? size : 0;
-	if (left_over.size > MUCH) {
-		*(void **)memory = left_over.first;
-		left_over.first = memory;
-	} else {
-		plain.xFree(memory);
-	}
-}
-
-static void free_pieces(void *first)
-{
-	while (first != NULL) {
-		void *next = *(void **)first;
-		plain.xFree(first);
-		first = next;
-	}
-	malloc_trim(0);
-}
-
-void begin_freeing(void)
-{
-	left_over.is_open = true;
-}
-
-void end_freeing(void)
-{
-	void *first = left_over.first;
-	left_over = (struct pieces){ 0 };
-	if (first != NULL) {
-		free_in_pool(first, free_pieces);
-	}
+	free_soon(memory, size, plain.xFree);
 }
 
 /* SQLite's own counting takes one lock for all threads, so the event loop would wait while another thread frees a large value. */

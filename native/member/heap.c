@@ -1,0 +1,71 @@
+/* Has the C library give freed memory back to the system, without keeping the event loop waiting for that. */
+#include "binding.h"
+
+#include <malloc.h>
+#include <stdlib.h>
+
+enum {
+	MIB = 1 << 20,
+	ARENAS = 2,
+	MAPPED_ALONE = MIB + MIB / 4, /* bytes, from which an allocation has its own mapping; more than the buffer of a READ */
+	KEPT_FREE = 4 * MIB,          /* at the end of each arena */
+	FREED_AT_ONCE = 4 * MIB,      /* by the event loop */
+};
+
+/* By itself, glibc makes eight arenas for each processor, and after the first large value lets each keep 64 MB that no other
+ * one can use. Statements run in any of the pool's threads, so in time each arena would keep as much as the largest one took.
+ */
+void member_tune_heap(void)
+{
+	if (getenv("MALLOC_ARENA_MAX") == NULL) {
+		mallopt(M_ARENA_MAX, ARENAS);
+	}
+	mallopt(M_MMAP_THRESHOLD, MAPPED_ALONE);
+	mallopt(M_TRIM_THRESHOLD, KEPT_FREE);
+}
+
+/* What the event loop leaves to another thread to free. Each piece begins with the address of the next. */
+struct piece {
+	struct piece *next;
+	void (*release)(void *memory);
+};
+
+static _Thread_local struct {
+	bool is_open;
+	long long size;
+	struct piece *first;
+} left_over;
+
+void free_soon(void *memory, long long size, void (*release)(void *memory))
+{
+	left_over.size += left_over.is_open ? size : 0;
+	if (left_over.size > FREED_AT_ONCE && size >= (long long)sizeof(struct piece)) {
+		*(struct piece *)memory = (struct piece){ left_over.first, release };
+		left_over.first = memory;
+	} else {
+		release(memory);
+	}
+}
+
+static void free_pieces(void *first)
+{
+	for (struct piece *piece = first, *next; piece != NULL; piece = next) {
+		next = piece->next;
+		piece->release(piece);
+	}
+	malloc_trim(0);
+}
+
+void begin_freeing(void)
+{
+	left_over.is_open = true;
+}
+
+void end_freeing(void)
+{
+	struct piece *first = left_over.first;
+	memset(&left_over, 0, sizeof left_over);
+	if (first != NULL) {
+		free_in_pool(first, free_pieces);
+	}
+}
