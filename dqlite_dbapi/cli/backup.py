@@ -5,10 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from importlib.util import find_spec
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +14,7 @@ import click
 from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.core.escaping import printable
+from dqlite_dbapi.cli.progress import progress
 from dqlite_dbapi.core.text_file import decoded
 from dqlite_dbapi.drop_in.links import read_link
 from dqlite_dbapi.snapshot import Loaded
@@ -81,30 +78,6 @@ def _wanted(text: str, name: str) -> str | None:
     if named or len(found) != 1:
         return named[0] if named else None
     return found[0][0]
-
-
-@contextmanager
-def progress(title: str, unit: str) -> Iterator[Callable[..., None]]:
-    """Show a progress bar if stderr is a terminal.
-
-    Call the function with (done, total), and if need be with another title.
-
-    `unit`: `bytes` or `rows`. Without rich there is no bar.
-    """
-    if not sys.stderr.isatty() or not find_spec("rich"):
-        yield lambda done, total, title=title: None
-        return
-    from rich import progress
-    from rich.console import Console
-
-    amount = progress.DownloadColumn() if unit == "bytes" else progress.MofNCompleteColumn()
-    text = progress.TextColumn("{task.description}", markup=False)
-    columns = (text, progress.BarColumn(), amount, progress.TimeRemainingColumn())
-    with progress.Progress(*columns, console=Console(stderr=True)) as shown:
-        task = shown.add_task(printable(title), total=None)
-        yield lambda done, total, title=title: shown.update(
-            task, completed=done, total=total, description=printable(title)
-        )
 
 
 def _ordinary(_context: object, _parameter: object, path: Path) -> Path:

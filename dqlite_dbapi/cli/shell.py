@@ -12,6 +12,7 @@ import click
 from dqlite_dbapi import Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.progress import showing_commits
 from dqlite_dbapi.cli.sql import script_text
 
 #: What litecli raises if Ctrl-C comes while it waits neither for a key nor for a statement.
@@ -50,5 +51,6 @@ def shell(url: Options) -> None:
             break
     if executor.conn is not None:
         if executor.conn.in_transaction and click.confirm("A transaction is open. Commit it?"):
-            executor.conn.commit()
+            with showing_commits(executor.conn):
+                executor.conn.commit()
         executor.conn.close()

@@ -78,7 +78,7 @@ def _databases(executor: ShellSession, _arg: str) -> list[Output]:
 
 
 def _statements(executor: ShellSession, _arg: str) -> list[Output]:
-    """List the statements that run for more than 0.1 s, and who holds write locks."""
+    """List the statements that run for more than 0.1 s, write locks, and large COMMITs."""
     locks = []
     with executor.client() as client:
         rows = [
@@ -91,9 +91,14 @@ def _statements(executor: ShellSession, _arg: str) -> list[Output]:
                  each.state)
                 for each in client.write_locks()
             ]  # fmt: skip
+        commits = [(each.session, each.database, each.describe()) for each in client.commits()]
     found: list[Output] = [(None, rows, ["session", "seconds", "statement"], "")]
-    names = ["session", "seconds", "last statement", "write lock", "client", "state"]
-    return [*found, (None, locks, names, "")] if locks else found
+    if locks:
+        names = ["session", "seconds", "last statement", "write lock", "client", "state"]
+        found.append((None, locks, names, ""))
+    if commits:
+        found.append((None, commits, ["session", "database", "COMMIT has sent"], ""))
+    return found
 
 
 def _terminate(executor: ShellSession, arg: str) -> list[Output]:

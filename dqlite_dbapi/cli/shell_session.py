@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -12,7 +13,8 @@ from litecli.sqlexecute import SQLExecute
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, Error, Options, ProgrammingError, parse_options
-from dqlite_dbapi.sql import split
+from dqlite_dbapi.cli.progress import showing_commits
+from dqlite_dbapi.sql import Kind, split
 
 
 class ShellSession(SQLExecute):  # type: ignore[misc]
@@ -35,6 +37,8 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
             raise ProgrammingError("a transaction is open", hint="COMMIT or ROLLBACK it first")
         connection = dqlite_dbapi.connect(options, isolation_level=None)
         connection.text_factory = lambda data: data.decode("utf-8", "backslashreplace")
+        if sys.stdin.isatty():  # Ctrl-C ends a write that takes too long
+            connection.executor.long_kinds |= {Kind.WRITE}
         if self.conn is not None:
             self.conn.close()
         self.conn, self.options, self.dbname = connection, options, options.database
@@ -49,7 +53,9 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
                 if self.conn is None or _command(each) or each.endswith("\\G"):
                     yield from self._run_in_litecli(each)
                 else:
-                    yield self.get_result(self.conn.execute(each))
+                    with showing_commits(self.conn):
+                        cursor = self.conn.execute(each)
+                    yield self.get_result(cursor)
         except Error as error:
             if was_open and error.is_disconnect and error.hint is None:
                 error.hint = "the transaction was lost: enter ROLLBACK, then start it again"

@@ -13,6 +13,7 @@ import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, say
+from dqlite_dbapi.cli.progress import showing_commits
 from dqlite_dbapi.core.text_file import decoded, refuse_other_kinds
 from dqlite_dbapi.sql import Line, misleading_name, numbered, shown
 
@@ -73,13 +74,15 @@ def sql(
             if not connection.in_transaction:
                 committed = count
         if transaction:
-            connection.commit()
+            with showing_commits(connection):
+                connection.commit()
         elif connection.in_transaction:
             raise click.ClickException("BEGIN without COMMIT: the transaction was rolled back")
 
 
 def _run(connection: Connection[Any], statement: str, style: str, verbose: bool) -> None:
-    cursor = connection.execute(statement)
+    with showing_commits(connection):
+        cursor = connection.execute(statement)
     if cursor.description is not None:
         names = [str(column[0]) for column in cursor.description]
         WRITERS[style](names, cursor, sys.stdout)

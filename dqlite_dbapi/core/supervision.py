@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from dqlite_dbapi.core.rows import Reply, RowBuffer
 from dqlite_dbapi.errors import Error
+from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql import Kind, Statement
 from dqlite_dbapi.sql.statement import lookup
@@ -33,6 +34,9 @@ class Supervisor(Protocol):
 
     #: Seconds to wait for the answer to a statement; None: the connection's `timeout`.
     statement_timeout: float | None
+
+    def on_progress(self, commit: LargeCommit) -> None:
+        """Hear how far a large COMMIT is; once a second."""
 
     def around(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Yield `PROCEED` to run the program's `statement`, and other steps before and after it.

@@ -12,6 +12,7 @@ rules here hold alike for Alembic's commits, a revision's COMMIT, scripts and au
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
@@ -22,6 +23,7 @@ from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.supervision import PROCEED, Steps, set_pragma
 from dqlite_dbapi.core.transaction import TransactionState, may_change_data
 from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
+from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
 from .key_check import KeyCheck
@@ -31,6 +33,7 @@ from .progress import Progress
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
 _TRUE = frozenset({"on", "yes", "true"})
+_LOG_INTERVAL = 5.0  # seconds between two lines about a large COMMIT
 
 
 class _Unwritten(NamedTuple):
@@ -67,6 +70,7 @@ class MigrationSupervisor:
         self._aside: _Unwritten | None = None  # the caller's transaction, until it is committed
         self._callers_serial: int | None = None  # of a transaction that wrote before the run
         self._failure: str | None = None  # why the run cannot go on
+        self._next_log = 0.0  # monotonic
         # About the open transaction:
         self._serial: int | None = None  # its number, once it is supervised
         self._is_savepoint = False  # whether the RELEASE of its outermost savepoint commits it
@@ -149,6 +153,12 @@ class MigrationSupervisor:
     def around(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a statement of the program."""
         return self.explained(self._run(statement, begins=begins))
+
+    def on_progress(self, commit: LargeCommit) -> None:
+        """Log how far a large COMMIT is."""
+        if time.monotonic() >= self._next_log:
+            self._next_log = time.monotonic() + _LOG_INTERVAL
+            log.info("committing: %s", commit.describe())
 
     def explained(self, steps: Steps[None]) -> Steps[None]:
         """Run `steps`. An error for a lost connection says what is stored, and what to do."""

@@ -15,8 +15,8 @@ from markdown_it import MarkdownIt
 
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status, formats
-from dqlite_dbapi.cli.backup import progress
 from dqlite_dbapi.cli.formats import WRITERS
+from dqlite_dbapi.cli.progress import progress
 from dqlite_dbapi.core.escaping import printable
 from tests.support.texts import odd_texts
 
