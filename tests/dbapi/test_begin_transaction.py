@@ -90,3 +90,15 @@ def test_a_database_that_stays_busy_leaves_no_transaction(driver, connection, co
     token = driver.begin(late)
     late.rollback()
     assert driver.was_applied(connection, token) is False
+
+
+def test_the_token_takes_the_write_lock(driver, connection, connect):
+    """After a BEGIN IMMEDIATE, other writers would wait for one more round trip."""
+    driver.begin(connection)  # makes the table
+    connection.commit()
+    sent = []
+    connection.set_trace_callback(sent.append)
+    driver.begin(connection)
+    assert [each.split()[:2] for each in sent[:2]] == [["BEGIN", "deferred"], ["INSERT", "INTO"]]
+    with pytest.raises(Busy):
+        connect(busy_timeout=0.01).execute("BEGIN IMMEDIATE")

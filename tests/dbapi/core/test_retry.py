@@ -185,7 +185,7 @@ def test_without_a_token_the_unknown_outcome_is_the_callers(world, member):
 
 @pytest.mark.parametrize("outcome", ["answer lost", "request lost"])
 def test_a_token_that_was_given_up_can_be_asked_for_later(world, member, outcome):
-    script(world, outcome, begins=[False, *[True] * 1000])
+    script(world, outcome, begins=[False, False, *[True] * 1000])  # the second makes the table
     with pytest.raises(CommitUnknown) as caught:
         run(attempts(world, deadline=5.0), member)
     assert 5 <= world.now < 7
