@@ -17,6 +17,7 @@ from dqlite_dbapi.wire.log import CHANGE, Assembly, Completed, Entry, read_trans
 
 #: Pages by the place of their file, and by their number.
 Contents = dict[int, dict[int, memoryview]]
+IN_MEMORY = 32 << 20  #: bytes of entries, beyond which their pages are left in the log
 _NOT_ZERO = re.compile(rb"[^\0]")
 _BITS = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
 
@@ -94,6 +95,7 @@ class Changes:
         self._places = {name: at for at, name in enumerate(databases) if name != FREE_PLACE}
         self._free = [at for at, name in enumerate(databases) if name == FREE_PLACE]  # a heap
         self._assembly = Assembly()
+        self._size = 0  # bytes of all entries
         self._in_parts = PageNumbers()  # of the last large transaction
         self._committed_parts: set[int] = set()
 
@@ -105,9 +107,12 @@ class Changes:
     def add(self, entry: Entry) -> None:
         """Add the next entry; MissingParts if its transaction began before `start`."""
         self._assembly.note_term(entry.term)
+        self._size += len(entry.content)
         if transaction := read_transaction(entry):
+            if transaction.place or self._size > IN_MEMORY:
+                self.contents = None
             if transaction.place == 1:
-                self._in_parts, self.contents = PageNumbers(), None
+                self._in_parts = PageNumbers()
             if transaction.place:
                 self._in_parts.update(transaction.pages)
             if completed := self._assembly.add(transaction):
