@@ -33,7 +33,7 @@ from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError
 
 AHEAD = 16  #: contents that are fetched at the same time, if they are small
-MOST_AHEAD = 1 << 26  #: bytes of them; a large transaction alone may have more
+MOST_AHEAD = 1 << 24  #: bytes of them
 NEAR = 1000  #: entries before one in which its part is looked for first
 FARTHER = 8
 _GENERATION = re.compile("[0-9]{6}")

@@ -7,34 +7,29 @@ made meanwhile are undone, and then as many as it takes: see `dqlite_node.data.h
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 from typing import Any
 
 from dqlite_node.archive.copy import Copy, Period, Reached, Survey
 from dqlite_node.data.base import Mark
 from dqlite_node.data.clock import Tick, Timeline, jumps_in
-from dqlite_node.data.history import (
-    BEFORE,
-    CLOCK,
-    LANDMARKS,
-    LOG,
-    REMOVED,
-    SEGMENT,
-    clock_of,
-    landmarks,
-)
+from dqlite_node.data.history import CLOCK, LIMIT, clock_of, landmarks
+from dqlite_node.data.history_room import BEFORE, LANDMARKS, LOG, PARTS, REMOVED, SEGMENT
 from dqlite_node.data.log_reader import HISTORY, Files, LogReader
+from dqlite_node.data.old_pages import read_step
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut
 
 NEWEST = 2**58  #: later than every stamp
-AT_ONCE = 1 << 25  #: bytes that are read at a time
+AT_ONCE = 1 << 23  #: bytes that are read at a time
 TOO_OLD = "the history of this member does not reach back so far"
 SEE = "`dqlite-py history` shows from when on it does"
 _ATTEMPTS = 3
 _STEP = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{BEFORE}")
-_PART = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.(?:{LOG}|{SEGMENT})")
+_PART = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.(?:{LOG}|{SEGMENT}|{PARTS})")
 _LANDMARKS = re.compile(rf"{HISTORY}/\d+-\d+\.{LANDMARKS}")
 
 
@@ -56,7 +51,7 @@ class MemberHistory:
         try:
             state = self._begin(until, copy)
         except FileNotFoundError:  # the oldest files are deleted now and then
-            raise ArchiveError(TOO_OLD, hint=SEE) from None
+            raise self._too_old() from None
         last_entry, last = self._files.last_entry(), state.index
         while last < last_entry:
             before = last
@@ -86,17 +81,38 @@ class MemberHistory:
             step = steps.pop() if steps else (0, 0, "")
             if step[1] != entry:
                 return self._from_the_start(until, copy)
-            part = self._read(step[2])
-            for name, file in part.about.get(REMOVED, {}).items():
-                copy.remove(name)  # a later database may have had the name
-                self._load(f"{HISTORY}/{file}", name, copy)
-            for each in part.transactions:
-                copy.write(each)
-            later, state, entry = state, _mark_of(part), step[0]
+            later, state, entry = state, self._undo(step[2], copy), step[0]
             for name in later.places.keys() - state.places.keys():  # created in this step
                 copy.remove(name)
         copy.begin(state.databases, Reached(state.transaction, state.at))
         return state
+
+    def _undo(self, step: str, copy: Copy) -> Mark:
+        """Write the old pages of a step; return the state before it."""
+        parts = self._parts_of(step)
+        head = next(parts)
+        for name, file in head.about.get(REMOVED, {}).items():
+            copy.remove(name)  # a later database may have had the name
+            self._load(f"{HISTORY}/{file}", name, copy)
+        copy.flush()  # or a later, smaller size could cut off pages that come before their own
+        for part in chain([head], parts):
+            for each in part.transactions:
+                copy.write(each)
+        return _mark_of(head)
+
+    def _parts_of(self, step: str) -> Iterator[Part]:
+        return read_step(step, partial(self._files.read, step))
+
+    def _limit(self) -> str:
+        """Return why the member has deleted older files; "" if it has recorded no reason."""
+        try:
+            return str(self._read(f"{HISTORY}/{LIMIT}").about["why"])
+        except (FileNotFoundError, ArchiveError):
+            return ""
+
+    def _too_old(self) -> ArchiveError:
+        limit = self._limit()
+        return ArchiveError(f"{TOO_OLD}: {limit}" if limit else TOO_OLD, hint=SEE)
 
     def _load(self, file: str, database: str, copy: Copy) -> None:
         """Copy a whole file, if its database is wanted."""
@@ -112,7 +128,7 @@ class MemberHistory:
         except LogCut:
             transactions = []
         if not transactions or transactions[0].at > until:
-            raise ArchiveError(TOO_OLD, hint=SEE)
+            raise self._too_old()
         copy.begin((), Reached(0, 0))
         return Mark()
 
@@ -137,7 +153,7 @@ class MemberHistory:
                 break
             # The segment may have been in the log a moment ago.
             found = list(dict.fromkeys([*found, *landmarks(self._read(name))]))
-        return Period(first_at, max(first_at, last_at), found, timeline)
+        return Period(first_at, max(first_at, last_at), found, timeline, self._limit())
 
     def _scan(self) -> tuple[Timeline, int, list[Landmark]]:
         """Read the log that is not in the history yet: for all jumps, last stamp and landmarks."""
@@ -181,7 +197,7 @@ class MemberHistory:
             if entry != last or index + 1 < first:
                 break
             last, oldest = index, name
-        return _mark_of(self._read(oldest)).at if oldest else state.at
+        return _mark_of(next(self._parts_of(oldest))).at if oldest else state.at
 
     def _first_entry(self, names: Mapping[str, int]) -> int:
         closed = [

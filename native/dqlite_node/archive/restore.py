@@ -6,7 +6,7 @@ import itertools
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -15,18 +15,20 @@ from dqlite_dbapi.core.durable import write_file
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.core.snapshot import FileSink, beside
 from dqlite_dbapi.options import MEMBERS_DATABASE
+from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.addresses import check_advertised
 from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.copy import Copy, Period, Survey
+from dqlite_node.archive.copy import TOGETHER, Copy, Period, Survey
 from dqlite_node.archive.member import SEE, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
-from dqlite_node.data.base import DatabaseFile, Mark
+from dqlite_node.data.base import Mark
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
 from dqlite_node.data.lineage import restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
 from dqlite_node.data.recovery import make_alone, own_files
 from dqlite_node.errors import ArchiveError
+from dqlite_node.process.libdqlite import page_sums
 
 T = TypeVar("T")
 NOTHING = "there was no database at that time"
@@ -121,7 +123,7 @@ def restore_file(
                 sinks[name].close()
                 shutil.rmtree(sinks.pop(name).path.parent)
 
-            copy = Copy(open_sink, drop_sink)
+            copy = stack.enter_context(closing(Copy(open_sink, drop_sink, place.path.parent)))
             history.restore(_moment(until), copy)
             sink = sinks[_chosen(copy, database)]
             size = sink.finish(target.absolute(), check=check)
@@ -167,16 +169,23 @@ def _restore_all(history: History, directory: Path, address: str, until: float) 
         files[name].close()
         files.pop(name).path.unlink()
 
-    copy = Copy(
-        lambda name: files.setdefault(name, PagedFile(base / f"{next(numbers)}.part")), drop_sink
-    )
-    history.restore(_moment(until), copy)
+    def open_sink(name: str) -> PagedFile:
+        files[name] = PagedFile(base / f"{next(numbers)}.part")
+        return files[name]
+
+    try:
+        with closing(Copy(open_sink, drop_sink, base)) as copy:
+            history.restore(_moment(until), copy)
+    except BaseException:  # the next member's history begins with an empty folder
+        for name in list(files):
+            drop_sink(name)
+        raise
     names = [name for name in files if name in copy.databases]
     for name, file in files.items():
         file.close()
         if name in names:
             file.path.rename(base / str(names.index(name)))
-            DatabaseFile.accept_damage(base / str(names.index(name)))
+            _write_sums(base / str(names.index(name)))
         else:
             file.path.unlink()
     if not set(names) - {MEMBERS_DATABASE}:
@@ -190,6 +199,13 @@ def _restore_all(history: History, directory: Path, address: str, until: float) 
     make_alone(directory, identity, _FIRST_TERM, restored_origin(identity, own))
     size = sum((base / str(place)).stat().st_size for place in range(len(names)))
     return _restored(copy, size)
+
+
+def _write_sums(path: Path) -> None:
+    """Write the checksums of a database's pages beside its file."""
+    with path.open("rb") as file:
+        sums = b"".join(map(page_sums, iter(lambda: file.read(TOGETHER * PAGE), b"")))
+    write_file(path.with_name(f"{path.name}.sums"), sums)
 
 
 def _first(histories: list[History], call: Callable[[History], T]) -> T:

@@ -12,6 +12,7 @@ import time
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.wire.log import PAGE, Transaction
 from dqlite_node.archive.archive import Archive, Place, Start
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
@@ -24,7 +25,8 @@ from dqlite_node.process import libdqlite
 from dqlite_node.process.base_keeper import BaseKeeper
 from dqlite_node.settings import Settings
 
-MOST = 1 << 24  #: bytes of pages in a part, unless one transaction has more
+MOST = 1 << 24  #: bytes of pages in a part, unless one entry has more
+MOST_LARGE = 1 << 21  #: bytes of a large transaction in it; readers fetch several parts at once
 TICK = 0.1  #: seconds between looks whether the member leads
 RETRY = 1.0  #: seconds after a failure of the store
 MARGIN = 0.7  #: the part of the interval that is used; the rest is for a busy machine
@@ -141,10 +143,8 @@ class ArchiveWriter:
             if last == self._looked:
                 self._place = place
                 return TICK  # the rest is not on disk yet
-            if transactions:
-                part = Part(place.next, transactions[-1].entry, transactions, {})
-                place = self._put(self._archive, place, part)
-            self._looked = last
+            place = self._put_all(self._archive, place, transactions)
+            self._looked, transactions = last, []  # not in memory beside the next ones
         self._place = place
         if place is None:  # another member has stored the same, or the store lists it late
             return TICK
@@ -155,6 +155,21 @@ class ArchiveWriter:
         libdqlite.note_archive(self._looked if is_usable else 0, lacks_since)
         self._upload_time = max(time.monotonic() - began, self._upload_time / 2)
         return max(self._settings.archive_interval * MARGIN - 2 * self._upload_time, TICK / 2)
+
+    def _put_all(
+        self, archive: Archive, place: Place, transactions: list[Transaction]
+    ) -> Place | None:
+        """Store some transactions in one part, or in several; see `_put`."""
+        start = large = 0
+        for end, each in enumerate(transactions, 1):
+            large += len(each.pages) * PAGE if each.place else 0
+            if large >= MOST_LARGE or end == len(transactions):
+                part = Part(place.next, each.entry, transactions[start:end], {})
+                after = self._put(archive, place, part)
+                if after is None:
+                    return None
+                place, start, large = after, end, 0
+        return place
 
     def _put(self, archive: Archive, place: Place, part: Part) -> Place | None:
         """Store a part; None if somebody else has stored one that begins there."""

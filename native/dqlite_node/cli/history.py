@@ -66,8 +66,9 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
 
     URL is that of a cluster, whose members know the last hours; or the folder or bucket of an
     archive; or a member's data directory. Large changes have removed or changed many rows,
-    dropped a table, or removed a database. The time in front of each is the last moment before it,
-    for `restore --at`. If the leader's clock has jumped, that is shown too.
+    dropped a table, removed a database, or written more than 8 MB, as migrations do. The time in
+    front of each is the last moment before it, for `restore --at`. If the leader's clock has
+    jumped, that is shown too.
     """
     from dqlite_node.archive.archive import Archive
     from dqlite_node.archive.restore import periods
@@ -85,6 +86,8 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
         raise click.ClickException(f"{place} has nothing to go back to yet")
     for period in found:
         say(f"from {_shown(period, period.first)} to {_shown(period, period.last)}")
+        if period.limit:
+            say(f"  earlier moments are gone: {printable(period.limit)}")
         for line in _jumps(period):
             say(f"  {line}")
     marks = [(period, each) for period in found for each in sorted(period.landmarks)]
@@ -122,7 +125,7 @@ def _jumps(period: Period) -> Iterator[str]:
 
 
 def _what(rows: int, kind: int) -> tuple[str, str]:
-    names = ("deleted", "updated", "dropped a table", "removed the database")
+    names = ("deleted", "updated", "dropped a table", "removed the database", "large transaction")
     return str(rows or ""), ", ".join(name for bit, name in enumerate(names) if kind >> bit & 1)
 
 

@@ -249,7 +249,7 @@ def test_the_member_comes_first(stopped, monkeypatch):
     """Its log is cut, and its disk has room, whatever becomes of the history."""
     directory, _ = stopped
     folder = directory / "history"
-    monkeypatch.setattr(history_module, "MOST_FILES", 2)
+    monkeypatch.setattr(history_module, "MOST_FILES", 3)
     base = Base(directory, 0, History(directory, None, 0))
     while base.follow(base.last_entry, lag=0):
         pass
@@ -257,9 +257,9 @@ def test_the_member_comes_first(stopped, monkeypatch):
     os.truncate(segments[0].path, 0)
     base.drop_segments()
     assert len(closed_segments(directory)) == 0
-    assert len(list(folder.iterdir())) == 2
+    assert len(list(folder.iterdir())) == 3
     Base(directory, 0, History(directory, None, 2**60)).follow(0)
-    assert not folder.exists()
+    assert [each.name for each in folder.iterdir()] == [history_module.LIMIT]
 
 
 def test_the_log_need_not_wait_long(stopped, monkeypatch):

@@ -1,0 +1,470 @@
+"""Going back across transactions that have several entries, in logs that the tests make up."""
+
+from __future__ import annotations
+
+import io
+import json
+import random
+import struct
+import sys
+import threading
+import tracemalloc
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+from dqlite_dbapi.wire.log import COMMAND, PAGE, Kind, Segment
+from dqlite_node.archive import writer as writer_module
+from dqlite_node.archive.archive import Archive, Start
+from dqlite_node.archive.copy import Copy
+from dqlite_node.archive.member import MemberHistory
+from dqlite_node.archive.moments import Stamp
+from dqlite_node.archive.restore import PagedFile, survey
+from dqlite_node.archive.upkeep import Upkeep, remove_older
+from dqlite_node.archive.writer import ArchiveWriter
+from dqlite_node.cli.history import history as history_command
+from dqlite_node.data import base as base_module
+from dqlite_node.data import history_room, old_pages
+from dqlite_node.data.base import Base, DatabaseFile
+from dqlite_node.data.directory import START_NEEDS, DiskSpace
+from dqlite_node.data.history import History
+from dqlite_node.data.log_reader import LocalFiles
+from dqlite_node.errors import ArchiveError
+from dqlite_node.process import libdqlite
+from dqlite_node.process.base_keeper import BaseKeeper
+from tests.support.killed import killed_at
+
+FIRST_STAMP = 1_700_000_000_000_000
+
+
+class Log:
+    """Writes a member's log. `states` has the databases at each stamp, as lists of pages."""
+
+    def __init__(self, directory, part=4, segment=16):
+        """`part` and `segment`: their sizes in pages."""
+        directory.mkdir(exist_ok=True)
+        self.directory, self.chance, self.part = directory, random.Random(1), part
+        self.index, self.term, self.files, self.states = 0, 1, {}, {}
+        self._batches, self._segment = [], segment * PAGE
+
+    @property
+    def stamp(self):
+        return FIRST_STAMP + 10 * self.index
+
+    def change(self, name, size, count=None):
+        """Return new pages for a database, which then has `size`; by default all of them."""
+        old = len(self.files.get(name, ()))
+        numbers = self.chance.sample(range(1, size + 1), min(count or size, size))
+        numbers += [1, *range(old + 1, size + 1)] if size != old else []
+        pages = {each: self.chance.randbytes(8) * (PAGE // 8) for each in sorted(set(numbers))}
+        if 1 in pages:
+            pages[1] = pages[1][:28] + struct.pack(">I", size) + pages[1][32:]
+        return pages
+
+    def commit(self, name, size, count=None):
+        pages = self.change(name, size, count)
+        self._apply(name, pages, size)
+        self.add(name, pages)
+
+    def send(self, name, size, count=None):
+        """Write a transaction in parts; yields after each but the last."""
+        pages = self.change(name, size, count)
+        listed = list(pages.items())
+        for place, start in enumerate(range(0, len(listed), self.part), 1):
+            is_last = start + self.part >= len(listed)
+            if is_last:
+                self._apply(name, pages, size)
+            self.add(name, dict(listed[start : start + self.part]), place, is_last)
+            if not is_last:
+                yield
+
+    def migrate(self, name, size):
+        """Replace a database in one large transaction."""
+        list(self.send(name, size))
+
+    def _apply(self, name, pages, size):
+        old = self.files.get(name, [])
+        new = [pages.get(number) or old[number - 1] for number in range(1, size + 1)]
+        self.files = {**self.files, name: new}
+
+    def add(self, name, pages, place=0, commits=True):
+        self.index += 1
+        command = b"".join(
+            [
+                struct.pack("<BB6x8s", 1, 2, name.encode()),
+                struct.pack("<Q4x?3xIHH", self.stamp, commits, len(pages), PAGE, place),
+                struct.pack(f"<{len(pages)}Q", *pages),
+                *pages.values(),
+            ]
+        )
+        header = struct.pack("<QQB3xI", 1, self.term, COMMAND, len(command))
+        sums = struct.pack("<II", libdqlite.checksum(header), libdqlite.checksum(command))
+        self._batches.append(sums + header + command)
+        self.states[self.stamp] = self.files
+        if sum(map(len, self._batches)) >= self._segment:
+            self.close()
+
+    def close(self):
+        if self._batches:
+            name = Segment.name_of(self.index - len(self._batches) + 1, self.index)
+            (self.directory / name).write_bytes(struct.pack("<Q", 1) + b"".join(self._batches))
+            self._batches = []
+
+    def work(self, rounds):
+        """Write large transactions, some of them abandoned in each way; yields after each entry."""
+        chance = self.chance
+        self.commit("other", 3)
+        for number in range(rounds):
+            name = chance.choice(["app", "app", "new"])
+            stops_at = chance.randrange(1, 4) if number % 2 else None
+            for place, _ in enumerate(self.send(name, chance.randrange(17, 40), 17), 1):
+                yield
+                if chance.random() < 0.3:
+                    self.commit("other", chance.randrange(1, 6), 1)
+                if place == stops_at:
+                    self._abandon(name, number // 2 % 3)
+                    break
+            yield
+        self.term += 1
+        self.commit("other", 2)
+        self.close()
+
+    def _abandon(self, name, way):
+        """The third way is the first part of the next transaction."""
+        if way == 0:
+            self.add(name, {})
+        elif way == 1:
+            self.term += 1
+            self.commit("other", 4, 1)
+
+
+class Pages(io.BytesIO):
+    """A sink in memory."""
+
+    def begin(self, _index):
+        self.resize(0)
+
+    def patch(self, offset, piece):
+        self.seek(offset)
+        self.write(piece)
+
+    def resize(self, size):
+        self.truncate(size)
+
+
+def restored(source, stamp):
+    """Return the pages of all databases at a stamp."""
+    sinks = {}
+    with closing(Copy(lambda name: sinks.setdefault(name, Pages()), sinks.pop)) as copy:
+        source.restore(Stamp(stamp), copy)
+    files = {name: sinks[name].getvalue() for name in copy.databases}
+    return {
+        name: [file[at : at + PAGE] for at in range(0, len(file), PAGE)]
+        for name, file in files.items()
+    }
+
+
+def check(source, log, since=0):
+    wrong = [at for at, files in log.states.items() if at >= since if restored(source, at) != files]
+    assert not wrong
+
+
+def member(log):
+    return MemberHistory(LocalFiles(log.directory))
+
+
+def base_of(log, limit=None):
+    return Base(log.directory, 0, History(log.directory, limit, 0))
+
+
+def follow(base, log):
+    while base.follow(log.index, lag=0):
+        base.drop_segments()
+
+
+@pytest.fixture(autouse=True)
+def without_syncs(monkeypatch):
+    for name in ("fsync", "fdatasync"):
+        monkeypatch.setattr(base_module.os, name, lambda _file: None)
+
+
+@pytest.fixture
+def small(monkeypatch):
+    """Steps of one segment or transaction, which are large from some pages on."""
+    monkeypatch.setattr(base_module, "AT_ONCE", 1)
+    monkeypatch.setattr(old_pages, "MOST_IN_ONE", 8 * PAGE)
+    monkeypatch.setattr(old_pages, "TOGETHER", 3)
+    monkeypatch.setattr(old_pages, "_AT_ONCE", 100)
+    monkeypatch.setattr(history_room, "LARGE_STEP", 16 * PAGE)
+
+
+@pytest.fixture
+def log(tmp_path):
+    return Log(tmp_path / "member")
+
+
+@pytest.fixture
+def make_writer(make_node, folder, log, monkeypatch):
+    """Returns the archive's writer of a new leader, which has `log`."""
+    settings = make_node(archive=folder, kept_log=1 << 20)._settings
+    monkeypatch.setattr(libdqlite, "committed", lambda: log.index)
+    monkeypatch.setattr(libdqlite, "leads", lambda: True)
+    monkeypatch.setattr(writer_module, "MOST_LARGE", 8 * PAGE)
+
+    def make():
+        keeper = BaseKeeper(settings, threading.Event())
+        keeper.directory, keeper.base = log.directory, base_of(log)
+        return ArchiveWriter(settings, keeper)
+
+    return make
+
+
+def test_each_moment_comes_back_from_a_member(small, log):
+    """Also while a transaction is incomplete, and while the files lack it."""
+    base = base_of(log)
+    for _ in log.work(8):
+        if log.chance.random() < 0.3:
+            log.close()
+            assert restored(member(log), log.stamp + 1) == log.files
+            follow(base, log)
+    follow(base, log)
+    assert list(log.directory.glob("history/*.parts"))
+    check(member(log), log)
+
+
+def test_each_moment_comes_back_from_an_archive(small, log, folder, make_writer):
+    """Other leaders go on in the middle of transactions, and store copies of their files there."""
+    writer, archive = make_writer(), Archive(str(folder))
+    for _ in log.work(8):
+        if log.chance.random() < 0.4:
+            log.close()
+            writer = make_writer() if log.chance.random() < 0.5 else writer
+            writer._write()
+            assert restored(archive, log.stamp + 1) == log.files
+            follow(writer._keeper.base, log)
+            if writer._keeper.base.mark.index:
+                place = writer._place
+                Upkeep(writer._settings, writer._keeper, lambda at=place: at)._store(archive, place)
+    writer._write()
+    assert archive.generations() == [1]
+    assert len(archive.bases(1)) > 2
+    check(archive, log)
+    middle = (FIRST_STAMP + log.stamp) // 2
+    remove_older(archive, middle / 1e6)
+    assert archive.check()
+    check(archive, log, middle)
+
+
+def test_an_archive_that_begins_within_a_transaction(log, folder, make_writer):
+    log.commit("app", 5)
+    log.close()
+    writer, archive = make_writer(), Archive(str(folder))
+    follow(writer._keeper.base, log)
+    sending = log.send("app", 40)
+    for _ in range(5):
+        next(sending)
+    log.close()
+    follow(writer._keeper.base, log)
+    writer._write()
+    place = writer._place
+    Upkeep(writer._settings, writer._keeper, lambda: place)._store(archive, place)
+    list(sending)
+    log.close()
+    writer._write()
+    assert place.start.first == 2
+    check(archive, log)
+
+
+def test_earlier_releases_refuse_parts_in_an_archive(log, folder, make_writer):
+    """They turn the fourth value of each row into a `Kind`."""
+    log.migrate("app", 20)
+    log.close()
+    make_writer()._write()
+    archive = Archive(str(folder))
+    rows = [
+        row
+        for name in archive.store.names("000001/log/")
+        for row in json.loads(archive.get(name).partition(b"\n")[0])["transactions"]
+    ]
+    assert len(rows) == 5
+    for row in rows:
+        with pytest.raises(ValueError, match="needs a later release"):
+            Kind(row[3])
+
+
+def test_a_large_transaction_is_one_landmark(log, folder, make_writer):
+    """An abandoned one is none."""
+    log.commit("app", 5)
+    next(log.send("app", 20))
+    log.add("app", {})
+    log.migrate("app", 20)
+    log.close()
+    make_writer()._write()
+    expected = [(log.stamp, "app", 0, Kind.LARGE)]
+    assert survey(str(folder)).landmarks == member(log).survey(9).landmarks == expected
+    follow(base_of(log), log)
+    assert member(log).survey(9).landmarks == expected
+    assert "| large transaction |" in CliRunner().invoke(history_command, [str(folder)]).output
+
+
+def begin(log, base, size=40):
+    """Make a database whose first entries are gone; return a stamp before what follows."""
+    log.migrate("app", size)
+    log.close()
+    follow(base, log)
+    base.history.discard()
+    log.commit("app", size, 1)
+    return log.stamp
+
+
+@pytest.mark.parametrize("goes_on", [False, True], ids=["start", "further"])
+def test_a_kill_within_a_large_step(small, tmp_path, monkeypatch, goes_on):
+    """The files have a part of the transaction then. The next attempt may have more entries."""
+    calls = [(base_module.os, "rename"), (DatabaseFile, "write"), (base_module, "write_file")]
+    for number in range(2, 14, 3):
+        log = Log(tmp_path / str(number))
+        base = base_of(log)
+        since = begin(log, base)
+        list(log.send("app", 40, 24))
+        log.close()
+        with killed_at(number, calls, monkeypatch):
+            follow(base, log)
+        check(member(log), log, log.stamp - 10)
+        log.migrate("app", 20)
+        log.close()
+        base = base_of(log)
+        with monkeypatch.context() as patch:
+            patch.setattr(base_module, "AT_ONCE", 1 << 30)
+            base.follow(log.index, lag=0) if goes_on else base.repair()
+        follow(base, log)
+        check(member(log), log, since)
+
+
+def test_the_default_keeps_a_migration(small, log, monkeypatch):
+    """It goes when ordinary transactions have filled the history, or many more large ones."""
+    monkeypatch.setattr(history_room, "MOST", 4 * PAGE)
+    base = base_of(log)
+    since = begin(log, base)
+    for size in (45, 45, 90, 45):  # index, backfill, rebuild, VACUUM
+        log.migrate("app", size)
+        log.close()
+        follow(base, log)
+    assert restored(member(log), since) == log.states[since]
+    for _ in range(10):
+        log.migrate("app", 45)
+        log.close()
+        follow(base, log)
+    with pytest.raises(ArchiveError, match=r"10 times the databases' size \(kept_history\)"):
+        restored(member(log), since)
+    for _ in range(30):
+        log.commit("app", 45, 4)
+        log.close()
+        follow(base, log)
+    assert sum(each.stat().st_size for each in log.directory.glob("history/*")) < 5 * PAGE
+
+
+def test_a_limit_that_is_too_small(small, log, caplog):
+    """The log, `history` and `restore --at` say why; later moments are kept again."""
+    base = base_of(log, 30 * PAGE)
+    since = begin(log, base)
+    log.migrate("app", 40)
+    log.close()
+    base.follow(log.index, lag=0)
+    why = "a large transaction replaced"
+    assert why in caplog.text
+    with pytest.raises(ArchiveError, match=f"does not reach back so far: {why}.*kept_history"):
+        restored(member(log), since)
+    shown = CliRunner().invoke(history_command, [str(log.directory)]).output
+    assert f"earlier moments are gone: {why}" in shown
+    since = log.stamp
+    log.commit("app", 40, 2)
+    log.close()
+    follow(base, log)
+    check(member(log), log, since)
+
+
+def test_the_history_gives_way_as_the_disk_fills(small, log, monkeypatch, caplog):
+    base, moments = base_of(log), []
+    begin(log, base)
+    for _ in range(3):
+        moments.append(log.stamp)
+        log.migrate("app", 40)
+        log.close()
+        follow(base, log)
+    monkeypatch.setattr(DiskSpace, "is_enough", property(lambda space: space.free > space.limit))
+    space = DiskSpace(START_NEEDS + 10 * PAGE, START_NEEDS)
+    monkeypatch.setattr(history_room, "disk_space", lambda *_: space)
+    base.history.make_room()
+    assert "no longer reaches back before a large transaction" in caplog.text
+    with pytest.raises(ArchiveError, match="too little room"):
+        restored(member(log), moments[0])
+    assert restored(member(log), moments[2]) == log.states[moments[2]]
+
+
+@pytest.mark.parametrize("damage", ["cut", "flipped", "zeros"])
+def test_damage_in_a_large_step(small, log, damage):
+    base = base_of(log)
+    since = begin(log, base)
+    log.migrate("app", 40)
+    log.close()
+    follow(base, log)
+    (path,) = log.directory.glob("history/*.before")
+    content = path.read_bytes()
+    second = 12 + int.from_bytes(content[8:12], "little")
+    path.write_bytes(
+        {
+            "cut": content[:second],
+            "flipped": content[:-99] + bytes([content[-99] ^ 1]) + content[-98:],
+            "zeros": content[:second] + bytes(PAGE) + content[second + PAGE :],
+        }[damage]
+    )
+    with pytest.raises(ArchiveError, match="is damaged"):
+        restored(member(log), since)
+
+
+def test_a_damaged_page_is_not_kept(log):
+    base = base_of(log)
+    since = begin(log, base)
+    with (base.folder / "0").open("r+b") as file:
+        file.seek(6 * PAGE)
+        file.write(b"damage")
+    log.migrate("app", 40)
+    log.close()
+    follow(base, log)
+    with pytest.raises(ArchiveError, match="page 7 of database 'app' was damaged"):
+        restored(member(log), since)
+
+
+def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp_path, monkeypatch):
+    """With all buffers at a sixteenth, 16 MB stand for 256."""
+    for name in (
+        "archive.copy.MOST_HELD", "archive.copy.TOGETHER", "archive.member.AT_ONCE",
+        "archive.archive.MOST_AHEAD", "archive.writer.MOST", "data.base.AT_ONCE",
+        "data.old_pages.TOGETHER", "data.old_pages._AT_ONCE", "data.old_pages.MOST_IN_ONE",
+        "data.history_room.LARGE_STEP", "data.log_reader._AT_ONCE",
+    ):  # fmt: skip
+        module, _, constant = f"dqlite_node.{name}".rpartition(".")
+        monkeypatch.setattr(
+            sys.modules[module], constant, getattr(sys.modules[module], constant) // 16
+        )
+    monkeypatch.setattr(writer_module, "MOST_LARGE", 32 * PAGE)
+    log.part, log._segment = 32, 128 * PAGE
+    for _ in range(2):
+        before = log.stamp
+        log.migrate("app", 4000)
+    log.close()
+    writer, target = make_writer(), tmp_path / "then"
+    tracemalloc.start()
+    try:
+        follow(writer._keeper.base, log)
+        Archive(str(folder)).begin(1, Start(1, FIRST_STAMP, 0, 0))
+        writer._write()
+        for source in (member(log), Archive(str(folder))):
+            with closing(PagedFile(target)) as file:
+                source.restore(Stamp(before), Copy(lambda _: file, print, tmp_path))
+            with target.open("rb") as written:
+                assert all(written.read(PAGE) == page for page in log.states[before]["app"])
+        assert tracemalloc.get_traced_memory()[1] < 8 << 20
+    finally:
+        tracemalloc.stop()
