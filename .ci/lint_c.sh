@@ -4,7 +4,6 @@ set -eu
 
 python_headers=$("${VENV:-.venv}/bin/python" -c 'import sysconfig; print(sysconfig.get_path("include"))')
 engine_headers=$(PYTHONPATH=native "${VENV:-.venv}/bin/python" -c 'import native_engine; print(*(f"-isystem {each}" for each in native_engine.find_engine().include_dirs))')
-# reads/pages.c is older than this check, and leaves out the last fields of a structure.
 # shellcheck disable=SC2086
-find native/member native/rows -name '*.c' ! -path native/member/reads/pages.c -exec \
+find native/member native/rows -name '*.c' -exec \
     cc -fsyntax-only -Wall -Wextra -Werror -Inative/member $engine_headers -I"$python_headers" {} +

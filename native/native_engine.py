@@ -156,16 +156,6 @@ def objects(engine: Engine) -> list[Path]:
     return sorted(folder.glob("*.o"))
 
 
-def check_vfs(engine: Engine) -> None:
-    """Begin the trial: raise SetupError unless engine_vfs.h agrees with libdqlite's vfs.c."""
-    if platform.machine() != _machine():
-        raise refusal(engine, "which this machine cannot try for another processor")
-    places = [f"-I{folder}" for folder in engine.include_dirs]
-    command = [*compiler(), *FLAGS, *places, "-fsyntax-only", str(ADDITIONS / "check_vfs.c")]
-    if subprocess.run(command, check=False).returncode:
-        raise refusal(engine, "whose vfs.c differs from native/member/engine_vfs.h")
-
-
 def _compile(command: list[str], program: str = "") -> str:
     done = subprocess.run(command, input=program, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -175,6 +165,8 @@ def _compile(command: list[str], program: str = "") -> str:
 
 def try_members(engine: Engine, module: Path) -> None:
     """Run members with the C extension `module`, and let leaders fail; SetupError for a fault."""
+    if platform.machine() != _machine():
+        raise refusal(engine, "which this machine cannot try for another processor")
     with tempfile.TemporaryDirectory() as folder:
         for package in PACKAGES:
             target = Path(folder, Path(package).name)

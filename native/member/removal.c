@@ -1,11 +1,11 @@
 /* Carries out PRAGMA delete_database.
  *
- * libdqlite acts on that PRAGMA when it is compiled. Then it removes the database after a ROLLBACK as well, ignores the PRAGMA
- * if the transaction has changed something, and aborts if it comes twice or if the client disconnects. So it never sees a
- * client's PRAGMA. It gets ours at the COMMIT, which is turned into a rollback, so that the transaction has nothing else.
+ * The PRAGMA only takes note. The COMMIT is turned into a rollback, so that the transaction has nothing else, and a tombstone is
+ * committed in its place: see databases.c.
  */
 #include "engine.h"
 #include "member.h"
+#include "store/store.h"
 
 #include <pthread.h>
 #include <stdio.h>
@@ -36,19 +36,11 @@ void note_older_members(void)
 static int remove_at_commit(void *connection)
 {
 	struct connection *c = connection;
-	sqlite3_file *file = NULL;
-	char *pragma[] = { NULL, "delete_database", NULL }; /* the error, the name, the value */
 	int rc = note_commit(c);
 	if (c->removal != IS_ASKED) {
 		return rc;
 	}
-	sqlite3_file_control(c->db, "main", SQLITE_FCNTL_FILE_POINTER, &file);
-	if (file->pMethods->xFileControl(file, SQLITE_FCNTL_PRAGMA, pragma) == SQLITE_OK) {
-		c->removal = IS_COMMITTED;
-	} else {
-		refuse(c, SQLITE_ERROR, "%s", pragma[0]);
-		sqlite3_free(pragma[0]);
-	}
+	c->removal = IS_COMMITTED;
 	return 1;
 }
 
@@ -90,11 +82,31 @@ bool allows_statement(struct connection *c, sqlite3_stmt *statement)
 	return c->code == 0;
 }
 
+/* The connection still has its turn as the writer. */
+static int commit_tombstone(struct view *v)
+{
+	bool pins = v->version == NULL;
+	int rc = pins ? begin_view(v) : SQLITE_OK;
+	rc = rc != SQLITE_OK ? rc : begin_draft(v->store, v);
+	rc = rc != SQLITE_OK ? rc : write_tombstone(v->store, v);
+	rc = rc != SQLITE_OK ? rc : commit_draft(v);
+	end_draft(v->store, v);
+	if (pins) {
+		end_view(v);
+	}
+	return rc;
+}
+
 int result_of_step(struct connection *c, int rc)
 {
 	if (c->removal != IS_COMMITTED) {
 		return rc;
 	}
 	c->removal = IS_NOT_ASKED;
-	return SQLITE_DONE;
+	c->view->looks_ahead = true;
+	rc = commit_tombstone(c->view);
+	if (rc != SQLITE_OK) {
+		refuse(c, rc, "the database cannot be removed: %s", sqlite3_errstr(rc));
+	}
+	return rc == SQLITE_OK ? SQLITE_DONE : rc;
 }

@@ -1,6 +1,7 @@
 /* Runs clients' statements. */
 #include "engine.h"
 #include "member.h"
+#include "store/store.h"
 
 #include <sys/socket.h>
 
@@ -39,6 +40,9 @@ static void begin(struct connection *c, sqlite3_stmt *statement)
 	}
 	c->may_write = (!sqlite3_stmt_readonly(statement) && !c->is_out_of_turn) ||
 		       sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE;
+	if (c->view != NULL) {
+		c->view->looks_ahead = c->may_write;
+	}
 	/* A statement that fails may keep the rows that it has changed before, as INSERT OR FAIL does. libdqlite
 	 * would not replicate them, and the database would stay locked. So nothing is kept.
 	 */
@@ -93,11 +97,15 @@ static int finish(struct connection *c, int rc)
 {
 	if (rc == SQLITE_DONE) {
 		note_rows(c, c->handle);
+		note_result(c, c->handle);
 	} else if (rc == SQLITE_TOOBIG && !was_too_long_here(rc)) {
 		keep_error(c);
 	}
 	if (rc != SQLITE_DONE || !c->many.is_running) { /* else many.c ends it */
 		rc = end_own_transaction(c, rc);
+	}
+	if (c->view != NULL) {
+		c->view->looks_ahead = false;
 	}
 	note_schema_change(c, c->handle);
 	note_duration(c, c->handle);

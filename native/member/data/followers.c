@@ -9,6 +9,8 @@
 
 enum {
 	MOST_FOLLOWERS = 64,
+	SILENT_MS = 1000,  /* after which a member may be gone */
+	SLOWEST_MS = 3000, /* in which a member has to store some of the entries that it lacks */
 	HELD_MS = 120000 /* for which the log is kept: the member ends its copy, and loads it */
 };
 
@@ -63,6 +65,20 @@ void hold_log(struct follower *follower, bool anew)
 		follower->needed = raft_last_applied(member_raft());
 	}
 	follower->held_until = now_ms() + HELD_MS;
+}
+
+unsigned long long stored_by_all(long long since)
+{
+	unsigned long long stored = raft_last_applied(member_raft());
+	long long now = now_ms();
+	stored = stored < first_unwritten() ? stored : first_unwritten() - 1;
+	for (const struct follower *f = followers; f < followers + MOST_FOLLOWERS; f++) {
+		bool takes_part = f->heard_at != 0 && now - f->heard_at < SILENT_MS && !f->has_gap;
+		if (takes_part && now - (f->stored_at > since ? f->stored_at : since) < SLOWEST_MS && f->stored < stored) {
+			stored = f->stored;
+		}
+	}
+	return stored;
 }
 
 unsigned long long first_held(void)

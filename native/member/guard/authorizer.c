@@ -120,6 +120,10 @@ static int authorize_pragma(struct connection *c, const char *name, const char *
 		return SQLITE_IGNORE;
 	}
 	c->work |= WORK_ROWS;
+	if (sqlite3_stricmp(name, "journal_mode") == 0 && c->is_compiling) { /* what programs expect if readers never wait */
+		snprintf(c->instead, sizeof c->instead, "SELECT 'wal' AS journal_mode");
+		return SQLITE_IGNORE;
+	}
 	if (value == NULL || pragmas[i].policy == ALLOWED || c->is_set_up) {
 		return SQLITE_OK;
 	}

@@ -146,8 +146,6 @@ void statement_rests(struct connection *c, bool waits)
 	}
 }
 
-static _Thread_local bool may_have_deposed;
-
 static bool end_if(struct connection *c, void *db)
 {
 	if (c->db != *(sqlite3 **)db) {
@@ -155,34 +153,17 @@ static bool end_if(struct connection *c, void *db)
 	}
 	atomic_store(&c->ends, ENDED_BY_ENGINE);
 	if (is_stepping_down()) {
-		c->is_deposed = c->leader->db->active_leader == c->leader;
-		may_have_deposed |= c->is_deposed;
 		drop_slow_reader(c);
 		*(sqlite3 **)db = NULL;
 	}
 	return true;
 }
 
-static bool find_deposed(struct connection *c, void *unused)
-{
-	(void)unused;
-	return may_have_deposed = c->is_deposed;
-}
-
-bool has_deposed_writer(void)
-{
-	if (may_have_deposed) {
-		may_have_deposed = false;
-		each_connection(find_deposed, NULL);
-	}
-	return may_have_deposed;
-}
-
 /* libdqlite removes its handler before each statement, and sets one to end a statement. The real function waits for the
  * statement, but would end it only afterwards.
  *
  * A member that steps down cannot wait: one step of SQLite's machine may take seconds. So a statement that writes may go on for
- * a while. Until libdqlite has closed its connection the member applies nothing, and what it writes is never replicated.
+ * a while. The first entry for its database takes its draft away, and what it writes is never replicated.
  */
 void __wrap_sqlite3_progress_handler(sqlite3 *db, int steps, int (*handler)(void *), void *arg)
 {

@@ -1,0 +1,139 @@
+/* Keeps answers back, so that none tells of a commit that may still be lost.
+ *
+ * An error, and any answer that leaves no write transaction open, waits until all that its connection has seen or made is
+ * confirmed. Within a write transaction, an answer waits only for the pages that the transaction has read. That of a write which
+ * has changed rows does not wait at all, since it counts for nothing without the COMMIT.
+ */
+#include "commits.h"
+
+#include <sys/socket.h>
+
+enum { FAILURE = 0, ROWS = 7, WORD = 8 }; /* types of responses, and the size of their header */
+
+static bool is_writing(struct connection *c)
+{
+	return sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE;
+}
+
+static void owe(struct connection *c, uint64_t serial)
+{
+	c->answer.owed = serial > c->answer.owed ? serial : c->answer.owed;
+}
+
+/* The same request may begin another transaction. */
+void owe_all(struct connection *c)
+{
+	uint64_t seen, read;
+	if (!is_writing(c) && find_unconfirmed(c->view, &seen, &read)) {
+		owe(c, seen);
+	}
+}
+
+/* That no row was written is news of the database, as the values are that UPDATE and DELETE return. */
+void note_result(struct connection *c, sqlite3_stmt *statement)
+{
+	unsigned actions = statement_actions(c, statement);
+	bool has_written = (actions & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE && sqlite3_changes64(c->db) > 0;
+	bool returns_old = sqlite3_column_count(statement) > 0 && (actions & (ACTION_UPDATE | ACTION_DELETE)) != 0;
+	bool is_silent = !sqlite3_stmt_isexplain(statement) && (has_written ? !returns_old : ends_transaction(c, statement));
+	c->answer.tells = is_silent ? TELLS_NOTHING : (actions & ACTION_OTHER) != 0 ? TELLS_ALL : TELLS_PAGES;
+}
+
+/* Put an error in the place of the answer. libdqlite does the same when it loses its leadership. */
+static void replace_by_error(struct connection *c)
+{
+	struct answer *a = &c->answer;
+	bool is_unknown = a->first_commit != 0 && a->first_commit <= c->view->store->sent;
+	a->status = is_unknown ? SQLITE_IOERR_LEADERSHIP_LOST : SQLITE_IOERR_NOT_LEADER;
+	a->schema = 0;
+	buffer__reset(a->request->buffer);
+	buffer__advance(a->request->buffer, WORD);
+	a->type = (uint8_t)write_failure(a->request->buffer, (unsigned)a->status, is_unknown ? "leadership lost" : "not leader");
+	if (a->is_part) { /* libdqlite would go on with the next one */
+		shutdown(c->socket, SHUT_RDWR);
+	}
+}
+
+/* The connection may be freed after this. */
+static void send_now(struct connection *c, bool is_lost)
+{
+	if (is_lost) {
+		replace_by_error(c);
+	}
+	struct answer a = c->answer;
+	struct gateway *g = c->leader->data;
+	c->answer = (struct answer){ 0 };
+	if (is_lost) {
+		gateway__close_leader(g);
+	}
+	a.send(a.request, a.status, a.type, a.schema);
+	if (a.close != NULL) {
+		gateway__close(g, a.close);
+	}
+	if (a.close != NULL && a.is_part) { /* libdqlite would end the statement when that was written */
+		gateway__resume(g, &(bool){ false });
+	}
+}
+
+static void hold(struct connection *c)
+{
+	struct line *line = c->view->store->line;
+	c->answer.is_held = true;
+	c->answer.next = NULL;
+	*line->end_of_held = c;
+	line->end_of_held = &c->answer.next;
+}
+
+static void send_or_hold(struct connection *c)
+{
+	uint64_t seen, read;
+	bool is_lost = !find_unconfirmed(c->view, &seen, &read);
+	if (is_lost || c->answer.owed <= confirmed_serial(c->view->store)) {
+		send_now(c, is_lost);
+	} else {
+		hold(c);
+	}
+}
+
+void answer_in_time(struct connection *c, struct handle *request, int status, uint8_t type, uint8_t schema, handle_cb to)
+{
+	struct answer *a = &c->answer;
+	uint64_t seen, read;
+	find_unconfirmed(c->view, &seen, &read);
+	if (seen != 0) {
+		bool tells_all = type == FAILURE || a->tells == TELLS_ALL || !is_writing(c);
+		owe(c, tells_all ? seen : a->tells == TELLS_PAGES ? read : 0);
+	}
+	a->request = request;
+	a->send = to;
+	a->status = status;
+	a->type = type;
+	a->schema = schema;
+	a->is_part = type == ROWS && ((struct gateway *)c->leader->data)->req != NULL;
+	send_or_hold(c);
+}
+
+void release_answers(struct line *line)
+{
+	struct connection *c = line->first_held;
+	line->first_held = NULL;
+	line->end_of_held = &line->first_held;
+	for (struct connection *next; c != NULL; c = next) {
+		next = c->answer.next;
+		send_or_hold(c);
+	}
+}
+
+/* Its named locks must last until its commit is confirmed. */
+bool closes_later(struct gateway *g, void (*close)(struct gateway *g))
+{
+	for (struct line *line = first_line(); line != NULL; line = line->next) {
+		for (struct connection *c = line->first_held; c != NULL; c = c->answer.next) {
+			if (c->leader->data == g) {
+				c->answer.close = close;
+				return true;
+			}
+		}
+	}
+	return false;
+}

@@ -1,0 +1,18 @@
+/* What a member does regularly in the thread of the event loop, between libdqlite's own work. */
+#include "engine.h"
+#include "member.h"
+
+/* libdqlite calls this several times in an election timeout. */
+void __wrap_tickCb(struct raft_io *io)
+{
+	struct raft *r = member_raft();
+	tickCb(io);
+	note_lag(r);
+	send_commits();
+	note_older_members();
+	end_silent_peers();
+	free_databases();
+	keep_reserve();
+	log_long_writers();
+	close_segment_if_wanted(r);
+}
