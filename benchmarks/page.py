@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks import figures
+from benchmarks import figures, writers
 from benchmarks.cases import LOCAL, LOCAL_ORM
 
 #: The columns of the page, and whom each shows: the first of them that takes part in a case.
@@ -72,19 +72,22 @@ def _run(report: dict[str, Any]) -> str:
 
 
 def tables(report: dict[str, Any]) -> dict[str, str]:
-    """Markdown by the name of its mark."""
-    return {
-        "run": _run(report),
-        "cases": _table(("case", *COLUMNS), _rows(report)),
-        "headline": _headline(report),
-    }
+    """Markdown by the name of its mark; none for a kind of cases that was not measured."""
+    found = {name: _table(*table) for name, table in writers.tables(report["writers"]).items()}
+    if found:
+        found["run of writers"] = _run(report)
+    if report["cases"]:
+        found["run"] = _run(report)
+        found["cases"] = _table(("case", *COLUMNS), _rows(report))
+        found["headline"] = _headline(report)
+    return found
 
 
 def update(page: Path, report: dict[str, Any]) -> None:
     """Replace what is between `<!-- NAME -->` and `<!-- end -->`; LookupError without any."""
     text = page.read_text(encoding="utf-8")
     marked = {name: table for name, table in tables(report).items() if f"<!-- {name} -->" in text}
-    if not marked:
+    if "<!-- end -->" not in text:
         raise LookupError(f"{page} has no mark such as <!-- run -->")
     for name, table in marked.items():
         found = re.search(rf"(?<=<!-- {name} -->\n).*?(?=<!-- end -->)", text, re.S)

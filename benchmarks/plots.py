@@ -1,4 +1,4 @@
-"""Draws three pictures of a run; needs matplotlib: `pip install -e .[test]`."""
+"""Draws the pictures of a run; needs matplotlib: `pip install -e .[test]`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ import matplotlib as mpl
 mpl.use("Agg")
 from matplotlib import pyplot as plt
 from matplotlib.axes import Axes
+from matplotlib.figure import Figure
 from PIL import Image
 
+from benchmarks import writers
 from benchmarks.figures import PERCENTILES, Summary
 
 COLOURS = {
@@ -68,18 +70,53 @@ def _latency(axes: Axes, summary: Summary) -> None:
     axes.set_xticks(range(len(PERCENTILES)), map(str, PERCENTILES))
 
 
+def _bars(axes: Axes, summary: writers.Summary, work: str, slow: bool) -> None:
+    sides = {
+        writers.OURS: ("dqlite, three members", "tab:blue", -0.2),
+        writers.POSTGRES: ("PostgreSQL, two synchronous standbys", "silver", 0.2),
+    }
+    cells = [writers.Cell(work, slow, clients) for clients in writers.CLIENTS]
+    for name, (label, colour, shift) in sides.items():
+        found = (summary.get(cell.key, {}).get("contestants", {}).get(name) for cell in cells)
+        rates = [each["rate"] if each else 0 for each in found]
+        places = [place + shift for place in range(len(cells))]
+        axes.bar(places, rates, width=0.4, color=colour, label=label)
+    axes.set_xticks(range(len(cells)), map(str, writers.CLIENTS))
+    axes.set_title(f"{writers.WORK[work]}\n{writers.DISKS[slow]}", fontsize=9)
+    axes.set(xlabel="writers", axisbelow=True)
+    axes.grid(axis="y", alpha=0.3)
+    axes.spines[["top", "right"]].set_visible(False)
+
+
+def _writers(summary: writers.Summary) -> Figure:
+    panels = [(work, slow) for work in writers.COMPARED for slow in writers.DISKS]
+    figure, row = plt.subplots(1, len(panels), figsize=(10, 3.6), layout="constrained", sharey=True)
+    for axes, panel in zip(row, panels, strict=True):
+        _bars(axes, summary, *panel)
+    row[0].set(ylabel="commits a second, through SQLAlchemy")
+    legend = row[0].get_legend_handles_labels()
+    figure.legend(*legend, loc="outside upper center", ncols=2, frameon=False)
+    return figure
+
+
+def _save(figure: Figure, path: Path) -> None:
+    drawn = BytesIO()
+    figure.savefig(drawn, dpi=80)
+    few_colours = Image.open(drawn).convert("RGB").quantize(32)  # a quarter of the bytes
+    few_colours.save(path, optimize=True)
+    plt.close(figure)
+
+
 def draw(report: dict[str, Any], folder: Path) -> None:
-    """Write connections.png, sizes.png and latency.png."""
+    """Write writers.png, and connections.png, sizes.png and latency.png, if they were measured."""
     folder.mkdir(parents=True, exist_ok=True)
+    if "writers" in writers.tables(report["writers"]):
+        _save(_writers(report["writers"]), folder / "writers.png")
     drawings = {"connections": _connections, "sizes": _sizes, "latency": _latency}
-    for name, drawing in drawings.items():
+    for name, drawing in drawings.items() if report["cases"] else ():
         figure, axes = plt.subplots(figsize=(7, 3.6), layout="constrained")
         drawing(axes, report["cases"])
         axes.grid(alpha=0.3)
         axes.spines[["top", "right"]].set_visible(False)
         axes.legend(fontsize=7, loc="center left", bbox_to_anchor=(1, 0.5), frameon=False)
-        drawn = BytesIO()
-        figure.savefig(drawn, dpi=80)
-        few_colours = Image.open(drawn).convert("RGB").quantize(32)  # a quarter of the bytes
-        few_colours.save(folder / f"{name}.png", optimize=True)
-        plt.close(figure)
+        _save(figure, folder / f"{name}.png")

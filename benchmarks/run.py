@@ -11,17 +11,19 @@ import platform
 import random
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
 from rich.console import Console
+from rich.table import Table
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 import dqlite_dbapi
-from benchmarks import contestants, figures, goals
+from benchmarks import contestants, figures, goals, writers
 from benchmarks.cases import CASES, Case, Turn, chosen
 from benchmarks.worlds import Arena, Arenas, Places, Process, Reply, World
 from dqlite_node import NodeError, engine_version
@@ -138,16 +140,18 @@ def main(
 ) -> None:
     """Measure the floor, the peers and the driver against members that this command starts."""
     if listing:
-        click.echo("\n".join(f"{case.key:24}{case.title}" for case in CASES))
+        click.echo("\n".join(f"{case.key:28}{case.title}" for case in (*CASES, *writers.CELLS)))
         return
     cases = chosen(patterns)
+    cells = writers.chosen(patterns) if patterns or not quick else []
     if quick:
         rounds = min(rounds, QUICK_ROUNDS)
         cases = [case for case in cases if patterns or not any(s in case.key for s in SLOW)]
-    if not cases:
+    if not cases and not cells:
         raise click.UsageError("no such case; --list shows them")
     left_out = () if peers else contestants.FOREIGN
-    names = {turn.contestant for case in cases for turn in case.turns} - set(left_out)
+    names = {turn.contestant for case in cases for turn in case.turns}
+    names = names.union(*(cell.contestants for cell in cells)) - set(left_out)
     contestants.BUILT.mkdir(exist_ok=True)
     ready, absent = contestants.build([name for name in contestants.NAMES if name in names])
     console = Console(width=None if sys.stdout.isatty() else 150)
@@ -157,11 +161,19 @@ def main(
     ):
         places = Places(Path(memory), Path(on_disk))
         machine = _machine(places)
-        summary = _measure_all(cases, places, ready, rounds, quick)
+        summary: figures.Summary = {}
+        side_by_side: writers.Summary = {}
+        try:
+            summary.update(_measure_all(cases, places, ready, rounds, quick))
+            for found in writers.measure(cells, places, ready, rounds):
+                side_by_side.update(found)
+        except KeyboardInterrupt:
+            click.echo("stopped; what was measured so far follows", err=True)
     report = {
         "machine": machine,
         "absent": absent,
         "cases": summary,
+        "writers": side_by_side,
         "goals": goals.results(summary),
     }
     _show(console, report)
@@ -172,25 +184,21 @@ def main(
 
 def _measure_all(
     cases: list[Case], places: Places, ready: dict[str, Any], rounds: int, quick: bool
-) -> figures.Summary:
-    """Every case in turn; one that fails is told of, and Ctrl-C keeps what was measured so far."""
+) -> Iterator[tuple[str, Any]]:
+    """Yield the key and summary of every case in turn; one that fails is told of."""
     errors = Console(stderr=True)
-    summary: figures.Summary = {}
     arenas = Arenas(places)
     try:
         for number, case in enumerate(cases, start=1):
             start = time.perf_counter()
             try:
-                summary[case.key] = measure(case, arenas, ready, rounds, quick)
+                yield case.key, measure(case, arenas, ready, rounds, quick)
             except (dqlite_dbapi.Error, NodeError, OSError) as error:
-                summary[case.key] = figures.summarise(case, {}, {"all": str(error)})
+                yield case.key, figures.summarise(case, {}, {"all": str(error)})
             took = time.perf_counter() - start
             errors.print(f"{number}/{len(cases)} {case.title}: {took:.0f} s")
-    except KeyboardInterrupt:
-        errors.print("stopped; what was measured so far follows")
     finally:
         arenas.close()
-    return summary
 
 
 def _publish(report: dict[str, Any], pages: tuple[Path, ...], plots: Path | None) -> None:
@@ -207,9 +215,16 @@ def _publish(report: dict[str, Any], pages: tuple[Path, ...], plots: Path | None
 
 
 def _show(console: Console, report: dict[str, Any]) -> None:
-    console.print(figures.render(report["cases"]))
-    console.print(goals.render(report["goals"]))
-    for name, reason in report["absent"].items():
+    if report["cases"]:
+        console.print(figures.render(report["cases"]))
+        console.print(goals.render(report["goals"]))
+    for heads, rows in writers.tables(report["writers"]).values():
+        table = Table(*heads)
+        for row in rows:
+            table.add_row(*row)
+        console.print(table)
+    failed = {each for cell in report["writers"].values() for each in cell["absent"].items()}
+    for name, reason in (*report["absent"].items(), *sorted(failed)):
         console.print(f"absent: {name}: {reason}")
     console.print(", ".join(f"{key} {value}" for key, value in report["machine"].items()))
 

@@ -30,6 +30,8 @@ class World(NamedTuple):
     dialer: str = "own"
     plain: bool = False  #: as another program hosts members, without `native/member`
     functions: tuple[str, ...] = ()  #: in Python, that the members load
+    launcher: tuple[str, ...] = ()  #: words before the members' command
+    patient: bool = False  #: clients that keep all processors busy cause no election
 
 
 class Places(NamedTuple):
@@ -130,7 +132,8 @@ class Arena:
             directory=folder,
             dialer=world.dialer,
             functions=world.functions,
-            launcher=plain() if world.plain else (),
+            launcher=plain() if world.plain else world.launcher,
+            **({"network_latency_ms": 60} if world.patient else {}),
         )
         with pinned(self._processors):
             self._stack.enter_context(cluster)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -104,18 +106,48 @@ def _peer(script: str) -> tuple[str, ...]:
     return (str(python), str(FOLDER / script), "peer")
 
 
-def _postgres() -> tuple[str, ...]:
+def slow_log() -> tuple[str, ...]:
+    """Words before a server's command, so that each write of its log takes 2 ms longer."""
+    command = ["cc", "-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"]
+    library = _compiled(FOLDER / "slow_log.c", command, "slow_log.c does not compile")
+    return ("env", f"LD_PRELOAD={library}")
+
+
+def _unpack_postgres(target: Path) -> None:
+    """Unpack Debian's package, and those that it needs and this system lacks.
+
+    Installing it would take root rights, and start a server that stays.
+    """
+    what = "apt-get install postgresql"
+    plan = _run(["apt-get", "--simulate", "--no-install-recommends", "install", "postgresql"], what)
+    names = re.findall(r"^Inst (\S+)", plan, re.M)
+    with tempfile.TemporaryDirectory(dir=BUILT) as folder:
+        _run(["env", f"--chdir={folder}", "apt-get", "download", *names], what)
+        for package in sorted(Path(folder).glob("*.deb")):
+            _run(["dpkg-deb", "--extract", str(package), f"{folder}/root"], what)
+        Path(folder, "root").rename(target)
+
+
+def postgres_programs() -> tuple[Path, dict[str, str]]:
+    """The folder of PostgreSQL's programs, and the environment that they need."""
+    pattern, unpacked = "usr/lib/postgresql/*/bin/postgres", BUILT / "postgresql"
+    if not unpacked.exists():
+        if program := max(Path("/").glob(pattern), default=None) or shutil.which("postgres"):
+            return Path(program).parent, {}
+        _unpack_postgres(unpacked)
+    libraries = os.pathsep.join(map(str, unpacked.glob("**/lib/*-linux-*")))
+    return max(unpacked.glob(pattern)).parent, {"LD_LIBRARY_PATH": libraries}
+
+
+def _postgres(script: str, kind: str | None = None) -> tuple[str, ...]:
     """PostgreSQL, with a driver that is installed beside what the other contestants use."""
-    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
-    program = str(found[-1]) if found else shutil.which("postgres")
-    if program is None:
-        raise AbsentError("apt-get install postgresql")
+    programs, environment = postgres_programs()
     packages = BUILT / "postgres"
     if not packages.exists():
         command = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(packages)]
         _run([*command, "psycopg[binary]"], "pip install")
-    path = f"PYTHONPATH={packages}"
-    return ("env", path, sys.executable, str(FOLDER / "web.py"), str(Path(program).parent))
+    words = (f"{name}={value}" for name, value in {**environment, "PYTHONPATH": packages}.items())
+    return ("env", *words, sys.executable, str(FOLDER / script), kind or str(programs))
 
 
 def _own(script: str, kind: str) -> Callable[[], tuple[str, ...]]:
@@ -136,8 +168,10 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "ordinary work, in memory, with round trips": _own("ordinary.py", "distant"),
     "ordinary work": _own("ordinary.py", "driver"),
     "web application, SQLite file": _own("web.py", "sqlite3"),
-    "web application, PostgreSQL": _postgres,
+    "web application, PostgreSQL": lambda: _postgres("web.py"),
     "web application": _own("web.py", "driver"),
+    "writers": _own("writers.py", "driver"),
+    "writers, PostgreSQL": lambda: _postgres("writers.py", "postgres"),
     "website, on a file": _own("website.py", "file"),
     "website": _own("website.py", "members"),
     "driver": _own("dbapi.py", "driver"),
@@ -146,6 +180,7 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
 }
 NAMES = tuple(_COMMANDS)
 FOREIGN = (
+    "writers, PostgreSQL",
     "web application, PostgreSQL",
     "go-dqlite",
     "dqlite-dbapi",

@@ -4,6 +4,7 @@
 #include <arpa/inet.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -155,11 +156,13 @@ static void dial(Conn *c) {
     if (connect(c->fd, (struct sockaddr *)&to, sizeof to)) die("cannot connect");
 }
 
+static uint64_t patience; /* ms to wait for another writer */
+
 static void put_open(Bytes *b) {
     put_u64(b, 1);
     size_t start = begin(b, OPEN);
     put_text(b, database);
-    put_u64(b, 0);
+    put_u64(b, patience);
     put_text(b, "");
     end(b, start);
 }
@@ -236,14 +239,18 @@ static void joined(Conn *c, Bytes *b, long n, long m) {
     if (rows != 1) die("rows are missing");
 }
 
-static void insert(Conn *c, Bytes *b, long n, long m) {
-    (void)n, (void)m;
+static void put_insert(Bytes *b) {
     size_t start = begin(b, EXEC_SQL);
     put_u64(b, 0);
     put_text(b, "INSERT INTO item (name) VALUES (?)");
     put_u64(b, 1 | TEXT << 8);
     put_text(b, "item number 1");
     end(b, start);
+}
+
+static void insert(Conn *c, Bytes *b, long n, long m) {
+    (void)n, (void)m;
+    put_insert(b);
     flush(c, b);
     receive(c);
 }
@@ -367,6 +374,51 @@ static void clients(long n, long k) {
     for (long i = 0; i < k; i++) pthread_join(threads[i], NULL);
 }
 
+/* One thread keeps `writers` connections busy with INSERTs, and `readers` more with a SELECT each
+ * millisecond. It answers as writers.py does, and of the SELECTs if there are any. */
+static void side_by_side(Bytes *b, long begin_ms, long writers, long readers) {
+    static Conn all[256];
+    struct pollfd waiting[256];
+    double asked[256] = {0}, begin = (double)begin_ms / 1e3;
+    double over = begin + atof(getenv("WINDOW_MS")) / 1e3;
+    long count = writers + readers, open = 0, calls = 0;
+    Bytes laps = {0};
+    if (count > 256) die("too many clients");
+    patience = 5000; /* as the driver's */
+    for (long i = 0; i < count; i++) {
+        open_database(&all[i], b);
+        waiting[i] = (struct pollfd){.fd = -1, .events = POLLIN};
+    }
+    for (double at = now(); at < over || open; at = now()) {
+        for (long i = 0; i < count && at < over; i++) {
+            if (waiting[i].fd >= 0 || (i >= writers && at < asked[i] + 0.001)) continue;
+            if (i < writers) put_insert(b);
+            else put_sql(b, QUERY_SQL, "SELECT name FROM big WHERE id = 1");
+            asked[i] = now();
+            flush(&all[i], b);
+            waiting[i].fd = all[i].fd;
+            open++;
+        }
+        if (poll(waiting, (nfds_t)count, readers ? 1 : -1) < 0) die("poll failed");
+        for (long i = 0; i < count; i++) {
+            if (!waiting[i].revents) continue;
+            receive(&all[i]);
+            waiting[i].fd = -1;
+            open--;
+            double ended = now(), lap = ended - asked[i];
+            if (ended < begin || (readers && i < writers)) continue;
+            put(&laps, &lap, sizeof lap);
+            calls += ended < over;
+        }
+    }
+    printf("{\"calls\": %ld, \"laps\": [", calls);
+    for (size_t i = 0; i < laps.len / sizeof(double); i++)
+        printf("%s%.7f", i ? ", " : "", ((double *)laps.at)[i]);
+    printf("]}\n");
+    for (long i = 0; i < count; i++) hang_up(&all[i]);
+    free(laps.at);
+}
+
 typedef void Action(Conn *, Bytes *, long, long);
 static const struct { const char *name; Action *action; int repeats; } actions[] = {
     {"connect", connect_once, 1},        {"select1", select1, 1},
@@ -412,6 +464,8 @@ int main(int argc, char **argv) {
     while (fgets(line, sizeof line, stdin)) {
         if (sscanf(line, "[\"%31[^\"]\", %ld, %ld]", op, &n, &m) != 3) die("bad order");
         if (!strcmp(op, "clients")) clients(n, m);
+        else if (!strcmp(op, "autocommit")) side_by_side(&b, n, m, 0);
+        else if (!strcmp(op, "selects")) side_by_side(&b, n, m, 4);
         else obey(&c, &b, op, n, m);
         fflush(stdout);
     }

@@ -94,7 +94,7 @@ class Contestant:
 @contextmanager
 def server(programs: str, folder: Path) -> Iterator[str]:
     """Run a PostgreSQL server in `folder`; its URL. It listens on a socket in this folder only."""
-    user = "postgres" if os.geteuid() == 0 else None  # it refuses to run as root
+    user = "nobody" if os.geteuid() == 0 else None  # it refuses to run as root
     if user is not None:
         folder.parent.chmod(0o711)
         shutil.chown(folder, user)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from benchmarks import cases, contestants, figures, goals, page, worlds
+from benchmarks import cases, contestants, figures, goals, page, worlds, writers
 from benchmarks.run import main
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -22,6 +22,20 @@ REPLY = {"wall": 0.002, "cpu": 0.001, "members": 0.003, "calls": 4, "rss": 20.0}
 def case(unit: str = "us") -> cases.Case:
     turns = cases.turns(worlds.World(), "select1", "C", "driver")
     return cases.Case("select1", "SELECT 1", unit, turns, n=4)
+
+
+def side_by_side(**absent: str) -> writers.Summary:
+    """Three rounds of two cells, with a median of 300 commits a second, and 200 for PostgreSQL."""
+    rates = {writers.OURS: (300, 900, 100), writers.POSTGRES: (200,) * 3, writers.C: (5000,) * 3}
+    turns = {
+        name: [{"rate": rate, "p50": 1 / rate, "p99": 3 / rate} for rate in found]
+        for name, found in rates.items()
+    }
+    cells = writers.chosen(("writers-orm-slow-1", "writers-selects-disk"))
+    return {
+        cell.key: writers.summarise(cell, {name: turns[name] for name in cell.contestants}, absent)
+        for cell in cells
+    }
 
 
 def report(ours: float = 3e-6, unit: str = "us") -> dict[str, Any]:
@@ -40,6 +54,7 @@ def report(ours: float = 3e-6, unit: str = "us") -> dict[str, Any]:
         "machine": machine,
         "absent": {"Go": "no Go"},
         "cases": summary,
+        "writers": side_by_side(),
         "goals": goals.results(summary),
     }
 
@@ -60,9 +75,51 @@ def test_a_quick_run_measures_the_floor_and_the_driver(tmp_path: Path) -> None:
     assert {"libdqlite", "kernel", "python"} <= set(found["machine"])
 
 
+@pytest.mark.programs
+def test_writers_are_measured_on_a_slow_disk(tmp_path: Path) -> None:
+    out = tmp_path / "figures.json"
+    keys = ["writers-orm-slow-16", "writers-autocommit-slow-1", "writers-selects-slow-16"]
+    options = ["--no-peers", "--rounds=1", f"--disk={tmp_path}", f"--json={out}"]
+    options += [f"--plots={tmp_path}", *(f"--case={key}" for key in keys)]
+    done = subprocess.run([*RUN, *options], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    found = json.loads(out.read_text(encoding="utf-8"))["writers"]
+    assert {key: cell["absent"] for key, cell in found.items()} == {key: {} for key in keys}
+    assert found[keys[0]]["contestants"][writers.OURS]["rate"] > 0
+    assert 0 < found[keys[1]]["contestants"][writers.C]["rate"] <= 500  # 2 ms each
+    assert [path.name for path in tmp_path.glob("*.png")] == ["writers.png"]
+
+
+def test_twelve_cells_are_compared_with_postgresql() -> None:
+    compared = [
+        cell for cell in writers.chosen(("writers",)) if writers.POSTGRES in cell.contestants
+    ]
+    assert len(compared) == 12
+    assert writers.chosen(("select1",)) == []
+
+
+def test_the_table_of_writers_has_medians_of_the_rounds() -> None:
+    _, rows = writers.tables(side_by_side())["writers"]
+    assert [row[1:] for row in rows] == [["1", "300", "200", "1.50", "10.0, 15.0"]]
+
+
+def test_writers_that_have_failed_have_no_figures() -> None:
+    _, rows = writers.tables(side_by_side(**{writers.POSTGRES: "gone"}))["writers"]
+    assert [row[1:] for row in rows] == [["1", "300", "", "", "10.0"]]
+
+
+def test_a_run_of_writers_alone_keeps_the_other_tables(tmp_path: Path) -> None:
+    path = tmp_path / "page.md"
+    path.write_text("<!-- cases -->\nkept\n<!-- end -->\n<!-- writers -->\nold\n<!-- end -->\n")
+    page.update(path, {**report(), "cases": {}})
+    assert [word in path.read_text() for word in ("kept", "old", "1.50")] == [True, False, True]
+
+
 def test_the_cases_are_listed() -> None:
     lines = CliRunner().invoke(main, ["--list"]).output.splitlines()
-    assert [line.split()[0] for line in lines] == [each.key for each in cases.CASES]
+    assert [line.split()[0] for line in lines] == [
+        each.key for each in (*cases.CASES, *writers.CELLS)
+    ]
 
 
 def test_an_unknown_case_is_refused() -> None:
@@ -73,6 +130,7 @@ def test_an_unknown_case_is_refused() -> None:
 def test_keys_are_unique_and_every_turn_has_its_contestant() -> None:
     assert len({each.key for each in cases.CASES}) == len(cases.CASES)
     taking_part = {turn.contestant for each in cases.CASES for turn in each.turns}
+    taking_part.update(*(cell.contestants for cell in writers.CELLS))
     assert taking_part == set(contestants.NAMES)
     assert all(len({turn.label for turn in each.turns}) == len(each.turns) for each in cases.CASES)
 

@@ -1,0 +1,242 @@
+"""Many writers: three members beside PostgreSQL with three copies, on one disk and in turns."""
+
+from __future__ import annotations
+
+import statistics
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from typing import Any, NamedTuple
+
+import dqlite_dbapi
+from benchmarks import contestants
+from benchmarks.contestants import Contestant
+from benchmarks.postgres import three_copies
+from benchmarks.worlds import Arena, Places, Process, Reply, World
+from dqlite_node import NodeError
+
+OURS, POSTGRES, C = "writers", "writers, PostgreSQL", "C"  #: the contestants
+WORK = {
+    "insert": "one INSERT in a transaction",
+    "orm": "ORM: get, change, add, commit",
+    "autocommit": "autocommit INSERTs",
+    "selects": "SELECTs of 4 clients beside writers",
+}
+COMPARED = ("insert", "orm")  #: through SQLAlchemy; the others are the work of the C client
+DISKS = {False: "this disk", True: "2 ms slower"}
+CLIENTS = (1, 16, 64)
+PROCESSES = 4
+SHARE = 0.3  #: of the rounds
+WARM_MS, WINDOW_MS = 200, 1300
+_DELAY = 0.002  # seconds, as in slow_log.c
+
+#: By the key of a cell: its fields, `absent`, and by contestant `rate` (a second), `p50` and `p99`
+#: (seconds) as medians of the rounds, and the rate of each of the `rounds`.
+Summary = dict[str, dict[str, Any]]
+
+
+class Cell(NamedTuple):
+    """One kind of work, by so many clients; `slow`: each write of a log takes 2 ms longer."""
+
+    work: str
+    slow: bool
+    clients: int
+
+    @property
+    def key(self) -> str:
+        """For `--case`."""
+        return f"writers-{self.work}-{'slow' if self.slow else 'disk'}-{self.clients}"
+
+    @property
+    def title(self) -> str:
+        """For people."""
+        return f"{WORK[self.work]}, {DISKS[self.slow]}, {self.clients} writer(s)"
+
+    @property
+    def contestants(self) -> tuple[str, ...]:
+        """Those who do this work."""
+        return (OURS, POSTGRES) if self.work in COMPARED else (C,)
+
+
+CELLS = tuple(
+    Cell(work, slow, clients)
+    for work in WORK
+    for slow in DISKS
+    for clients in ((16,) if work == "selects" else CLIENTS)
+)
+
+
+def chosen(patterns: tuple[str, ...]) -> list[Cell]:
+    """Cells whose key is one of `patterns`, or begins with one that is no key; by default all."""
+    starts = tuple(set(patterns or ["writers"]) - {cell.key for cell in CELLS})
+    return [cell for cell in CELLS if cell.key in patterns or cell.key.startswith(starts)]
+
+
+class TurnError(Exception):
+    """A contestant has failed, or its figure would be wrong."""
+
+
+def _order(process: Process, operation: str, n: int = 0, m: int = 0) -> Reply:
+    reply = process.order(operation, n, m)
+    if "error" in reply:
+        raise TurnError(reply["error"])
+    return reply
+
+
+class Clients:
+    """The processes of one contestant, which share the clients of a cell."""
+
+    def __init__(self, processes: Sequence[Process]) -> None:
+        self._processes = processes
+        self._is_counted = processes[0].name != C
+        self._made = 0
+        if self._is_counted:
+            _order(processes[0], "prepare")
+            self._made = sum(each["made"] for each in self._all("warm", 0, max(CLIENTS)))
+
+    def turn(self, cell: Cell) -> dict[str, float]:
+        """Work for one window; the rate, and percentiles of the time of a call."""
+        replies = self._all(cell.work, int(time.monotonic() * 1000) + WARM_MS, cell.clients)
+        laps = sorted(lap for reply in replies for lap in reply["laps"])
+        if not laps:
+            raise TurnError("no call was answered in time")
+        if cell.slow and cell.work != "selects" and laps[0] < _DELAY:
+            raise TurnError(f"a commit took {laps[0] * 1e3:.2f} ms: it has not waited for the disk")
+        if self._is_counted:
+            self._made += sum(reply["made"] for reply in replies)
+            if (rows := _order(self._processes[0], "count")["rows"]) != self._made:
+                raise TurnError(f"{self._made} commits have left {rows} rows")
+        return {
+            "rate": sum(reply["calls"] for reply in replies) / WINDOW_MS * 1000,
+            **{f"p{percent}": laps[len(laps) * percent // 100] for percent in (50, 99)},
+        }
+
+    def _all(self, operation: str, n: int, clients: int) -> list[Reply]:
+        working = self._processes[:clients]
+        threads = clients // len(working)
+        with ThreadPoolExecutor(len(working)) as pool:
+            return list(pool.map(lambda each: _order(each, operation, n, threads), working))
+
+
+class Stage:
+    """The servers and clients for one kind of disk. Each starts when it is first needed."""
+
+    def __init__(self, slow: bool, places: Places, stack: ExitStack) -> None:
+        self._launcher = contestants.slow_log() if slow else ()
+        self._places, self._stack = places, stack
+        self._arena: Arena | None = None
+        self._clients: dict[str, Clients] = {}
+
+    def clients(self, contestant: Contestant) -> Clients:
+        """Return the clients of a contestant, connected to its servers."""
+        if contestant.name not in self._clients:
+            addresses, database, more = self._servers(contestant.name)
+            environment = {"MEMBER_CLOCKS": "", "WINDOW_MS": str(WINDOW_MS), **more}
+            started = (
+                Process(contestant, addresses, database, environment)
+                for _ in range(1 if contestant.name == C else PROCESSES)
+            )
+            processes = [self._stack.enter_context(closing(each)) for each in started]
+            self._clients[contestant.name] = Clients(processes)
+        return self._clients[contestant.name]
+
+    def _servers(self, name: str) -> tuple[Sequence[str], str, dict[str, str]]:
+        if name == POSTGRES:
+            servers = three_copies(self._places.disk, self._launcher)
+            address, password = self._stack.enter_context(servers)
+            return [address], "postgres", {"PGPASSWORD": password}
+        if self._arena is None:
+            world = World(3, disk=True, launcher=self._launcher, patient=True)
+            self._arena = self._stack.enter_context(closing(Arena(world, self._places)))
+        return self._arena.addresses, self._arena.database(1, 0), {}
+
+
+def _measure_on(
+    stage: Stage, cells: Sequence[Cell], ready: dict[str, Contestant], rounds: int
+) -> Summary:
+    turns: dict[Cell, dict[str, list[dict[str, float]]]] = {cell: {} for cell in cells}
+    absent: dict[str, str] = {}  # after an error, a contestant takes part no more
+    for number in range(rounds):
+        for cell in cells:
+            for name in cell.contestants[:: -1 if number % 2 else 1]:
+                if name not in ready or name in absent:
+                    continue
+                try:
+                    figures = stage.clients(ready[name]).turn(cell)
+                except (TurnError, dqlite_dbapi.Error, NodeError, OSError) as error:
+                    absent[name] = f"{cell.key}: {error}"
+                else:
+                    turns[cell].setdefault(name, []).append(figures)
+    return {cell.key: summarise(cell, turns[cell], absent) for cell in cells}
+
+
+def summarise(
+    cell: Cell, turns: dict[str, list[dict[str, float]]], absent: dict[str, str]
+) -> dict[str, Any]:
+    """The cell as it goes into the JSON file. One who has failed has no figures."""
+    medians = {
+        name: {
+            **{key: statistics.median(each[key] for each in found) for key in found[0]},
+            "rounds": [each["rate"] for each in found],
+        }
+        for name, found in turns.items()
+        if name not in absent
+    }
+    missing = {name: absent[name] for name in cell.contestants if name in absent}
+    return {**cell._asdict(), "contestants": medians, "absent": missing}
+
+
+def measure(
+    cells: Sequence[Cell], places: Places, ready: dict[str, Contestant], rounds: int
+) -> Iterator[Summary]:
+    """Yield the figures of one kind of disk, and then those of the other."""
+    for slow in DISKS:
+        if here := [cell for cell in cells if cell.slow == slow]:
+            with ExitStack() as stack:
+                stage = Stage(slow, places, stack)
+                found = _measure_on(stage, here, ready, max(1, round(rounds * SHARE)))
+            yield found
+
+
+COMPARED_HEADS = (
+    *("work", "writers", "dqlite, commits/s", "PostgreSQL, commits/s", "ratio"),
+    "slowest of 100, ms: dqlite, PostgreSQL",
+)
+CHEAP_HEADS = ("C client", "writers", "calls/s", "median, ms", "slowest of 100, ms")
+
+
+def _measured(summary: Summary, name: str) -> Iterator[tuple[list[str], dict[str, Any]]]:
+    """Yield the first two columns and the contestants of each cell in which `name` has figures."""
+    for cell in CELLS:
+        found = summary.get(cell.key, {}).get("contestants", {})
+        if name in found:
+            yield [f"{WORK[cell.work]}, {DISKS[cell.slow]}", str(cell.clients)], found
+
+
+def _compared_rows(summary: Summary) -> Iterator[list[str]]:
+    """Rows for `COMPARED_HEADS`."""
+    for first, found in _measured(summary, OURS):
+        ours, theirs = found[OURS], found.get(POSTGRES)
+        rate, slowest = f"{ours['rate']:,.0f}", f"{ours['p99'] * 1e3:.1f}"
+        if theirs is None or not theirs["rate"]:
+            yield [*first, rate, "", "", slowest]
+        else:
+            beside = f"{theirs['rate']:,.0f}", f"{ours['rate'] / theirs['rate']:.2f}"
+            yield [*first, rate, *beside, f"{slowest}, {theirs['p99'] * 1e3:.1f}"]
+
+
+def _cheap_rows(summary: Summary) -> Iterator[list[str]]:
+    """Rows for `CHEAP_HEADS`."""
+    for first, found in _measured(summary, C):
+        times = (f"{found[C][key] * 1e3:.2f}" for key in ("p50", "p99"))
+        yield [*first, f"{found[C]['rate']:,.0f}", *times]
+
+
+def tables(summary: Summary) -> dict[str, tuple[Sequence[str], list[list[str]]]]:
+    """Heads and rows of the tables that have any, by the name of their mark in a page."""
+    both = {
+        "writers": (COMPARED_HEADS, list(_compared_rows(summary))),
+        "cheap writers": (CHEAP_HEADS, list(_cheap_rows(summary))),
+    }
+    return {name: table for name, table in both.items() if table[1]}
