@@ -37,9 +37,14 @@ static struct store *abandoned; /* whose incomplete transaction the log has yet 
 bool leads_fully(void)
 {
 	struct raft *r = member_raft();
-	raft_index next = raft_last_applied(r) + 1;
-	return raft_state(r) == RAFT_LEADER && can_write_log() &&
-	       (next > raft_last_index(r) || logTermOf(r->log, next) == r->current_term);
+	raft_index applied = raft_last_applied(r);
+	if (raft_state(r) != RAFT_LEADER || !can_write_log()) {
+		return false;
+	}
+	/* Until an entry of its own term is committed, another member may still win, and commit more of the last leader's. */
+	bool is_alone = configurationVoterCount(&r->configuration) == 1;
+	return logTermOf(r->log, applied) == r->current_term ||
+	       (is_alone && (applied == raft_last_index(r) || logTermOf(r->log, applied + 1) == r->current_term));
 }
 
 uint32_t size_of_parts(uint32_t pages)
