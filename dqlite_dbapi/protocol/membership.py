@@ -123,8 +123,8 @@ _CANCEL = "SELECT dqlite_cancel(?)"
 _DISCONNECT = "SELECT dqlite_disconnect(?)"
 _ARCHIVE = "SELECT dqlite_archive()"
 PROFILE = "SELECT dqlite_profile()"
-_FILES = "SELECT dqlite_files()"
-_PART = "SELECT dqlite_part(?, ?)"
+FILES = "SELECT dqlite_files()"
+PART = "SELECT dqlite_part(?, ?)"
 #: The name to read when a copy is complete. Until then the member keeps its log for 20 seconds.
 DONE = ""
 #: The name to read at the leader, with a member's id as offset, to have its log kept for it.
@@ -223,7 +223,7 @@ def has_applied(session: Session, entries: int) -> Flow[bool]:
 
 def files(session: Session) -> Flow[dict[str, int]]:
     """Name and size of the files of a member's base and log; `NotSupportedError` like `inspect`."""
-    ((listed,),) = yield from _read(session, _FILES)
+    ((listed,),) = yield from _read(session, FILES)
     return {name: size for name, size in json.loads(listed) if name}
 
 
@@ -261,7 +261,7 @@ def _read_parts(
     session: Session, name: str, start: int, end: int, write: Callable[[bytes], object]
 ) -> Flow[int]:
     while start < end:
-        ((part,),) = yield from _read(session, _PART, name, start)
+        ((part,),) = yield from _read(session, PART, name, start)
         if part == 0:
             yield Sleep(_FETCHING)
             continue

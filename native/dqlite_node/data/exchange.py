@@ -7,25 +7,36 @@ What follows is repeated at each start until it is done.
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 
 from dqlite_dbapi.core.durable import clear_flag, sync, sync_tree, write_file
+from dqlite_dbapi.wire.log import Segment, read_entries
 from dqlite_node.data.base import Base
+from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.directory import log_files
-from dqlite_node.data.log import METADATA, closed_segments, open_segments, read_segment
+from dqlite_node.data.log import METADATA, closed_segments, intact, open_segments, read_segment
 from dqlite_node.data.log_reader import HISTORY
+from dqlite_node.data.log_repair import repair_log
+from dqlite_node.process.libdqlite import checksum
 
 _NEXT = "next"
 _OLD_IS_THERE = "old-data"  #: a file in `next` until the old data is gone
 
 
-def exchange(directory: Path, copy: Path, committed: int) -> bool:
+def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = False) -> bool:
     """Let a copied folder take the place of a member's data; False if the member has more.
 
     `committed`: the last entry that the copied member knew to be committed.
     Others may count on each entry that this member has: without them it must not go on.
+    `is_damaged`: its base is of no use, so one that has more keeps its log with the copy's base.
     """
-    if Base(directory).last_entry > min(committed, Base(copy).last_entry):
+    if is_damaged:  # libdqlite has not read this log yet
+        repair_log(directory, Base(directory).mark.index, 0)
+    reached = min(committed, Base(copy).last_entry)
+    has_more = Base(directory).last_entry > reached
+    if has_more and not (is_damaged and _keep_log(directory, copy, reached)):
         return False
     for path in open_segments(copy):  # nothing tells which entries these have
         path.unlink()
@@ -34,6 +45,50 @@ def exchange(directory: Path, copy: Path, committed: int) -> bool:
     copy.rename(directory / _NEXT)
     finish_exchange(directory)
     return True
+
+
+def _keep_log(directory: Path, copy: Path, reached: int) -> bool:
+    """Give the copy the member's longer log, if that is still needed; False if they do not meet.
+
+    `reached`: the last entry of the copy that is known to be committed.
+    """
+    own, copied = Base(directory).mark, Base(copy).mark
+    if reached > own.index and _term(directory, reached) != _term(copy, reached):
+        return True  # what follows an entry that another leader has replaced is never committed
+    closed = closed_segments(directory)
+    if (closed[0].first if closed else own.index + 1) > copied.index + 1:
+        return False
+    for path in log_files(copy):
+        path.unlink()
+    for segment in closed:
+        shutil.copyfile(segment.path, copy / segment.path.name)
+    for first, count, content in _opened(directory):
+        write_file(copy / Segment.name_of(first, first + count - 1), content)
+    Base(copy).note_committed(max(reached, own.index))
+    return True
+
+
+def _opened(directory: Path) -> Iterator[tuple[int, int, bytes]]:
+    """Yield the first entry, the number of entries and the intact part of the open segments."""
+    closed = closed_segments(directory)
+    first = (closed[-1].last if closed else Base(directory).mark.index) + 1
+    for content in map(read_whole, open_segments(directory)):
+        size, count = intact(content)
+        if count:
+            yield first, count, content[:size]
+        first += count
+
+
+def _term(directory: Path, index: int) -> int:
+    """Return the term of an entry that the log has, or that is the last one in the base."""
+    if (mark := Base(directory).mark).index == index:
+        return mark.term
+    closed = (each for each in closed_segments(directory) if each.first <= index <= each.last)
+    opened = (read_entries(content, first, checksum) for first, _, content in _opened(directory))
+    for entry in chain.from_iterable(chain(map(read_segment, closed), opened)):
+        if entry.index == index:
+            return entry.term
+    raise damaged(directory, f"no file of its log has the entry {index}")
 
 
 def finish_exchange(directory: Path) -> None:

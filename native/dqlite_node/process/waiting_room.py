@@ -3,7 +3,7 @@
 With an empty log, a member must not vote, as it would under the id of one that lost its disk. So
 libdqlite does not run yet, and this tells those who ask that the member knows no cluster, and what
 it waits for (`cluster.join.waiting_mark`). It also answers for a member that must not serve its
-data, and says why (`cluster.succession`).
+data, and says why (`cluster.succession`), and gives the files of one that is damaged (`lending`).
 """
 
 from __future__ import annotations
@@ -14,21 +14,23 @@ import threading
 from collections.abc import Callable
 from socketserver import BaseRequestHandler, TCPServer, ThreadingMixIn
 
-from dqlite_dbapi import Error
+from dqlite_dbapi import Error, OperationalError
 from dqlite_dbapi.errors import NOT_LEADER
 from dqlite_dbapi.options import split_address
-from dqlite_dbapi.protocol.membership import PROFILE
+from dqlite_dbapi.protocol.membership import FILES, PART, PROFILE
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.requests import HEADER
-from dqlite_dbapi.wire.values import encode_text
+from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import failure
+from dqlite_node.process.lending import Lending
 
 PATIENCE = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
-_TEXT = 3  # the code of the type
+_TEXT, _BLOB, _NULL = 3, 4, 5  # the codes of the types
+_FAILED = 1  # SQLITE_ERROR
 POLL = 0.01  #: seconds until `stop` is noticed, at most
 
 
@@ -58,10 +60,29 @@ def _message(kind: Response, body: bytes) -> bytes:
     return HEADER.pack(len(body) // WORD, kind, 0, 0) + body
 
 
-def _one_text(value: str) -> bytes:
+def _one_value(value: str | bytes | None) -> bytes:
     """Return a result with one column and one row."""
-    count, kind, end = (struct.pack("<Q", each) for each in (1, _TEXT, ROWS_DONE))
-    return _message(Response.ROWS, count + encode_text("") + kind + encode_text(value) + end)
+    if isinstance(value, str):
+        code, encoded = _TEXT, encode_text(value)
+    else:
+        code, encoded = (_NULL, bytes(WORD)) if value is None else (_BLOB, encode_blob(value))
+    count, kind, end = (struct.pack("<Q", each) for each in (1, code, ROWS_DONE))
+    return _message(Response.ROWS, count + encode_text("") + kind + encoded + end)
+
+
+def _lend(lending: Lending, body: bytes) -> bytes | None:
+    """Return the response to a READ that asks for files; None for another one."""
+    _, at = decode_text(body, 2 * WORD)  # the database
+    sql, at = decode_text(body, at)
+    try:
+        if sql == FILES:
+            return _one_value(lending.files())
+        if sql == PART:
+            name, at = decode_text(body, at + WORD)  # behind the types of the two values
+            return _one_value(lending.part(name, decode_u64(body, at)[0]))
+    except (OperationalError, OSError) as error:
+        return failure(_FAILED, str(error))
+    return None
 
 
 class _Server(ThreadingMixIn, TCPServer):
@@ -76,8 +97,10 @@ class _Server(ThreadingMixIn, TCPServer):
         mark: int,
         failure_domain: int,
         profile: Callable[[], Profile],
+        lending: Lending | None,
     ) -> None:
         self._profile = profile
+        self._lending = lending
         known = {
             Request.LEADER: (Response.SERVER, bytes(2 * WORD)),
             Request.CLUSTER: (Response.SERVERS, bytes(WORD)),
@@ -101,7 +124,10 @@ class _Server(ThreadingMixIn, TCPServer):
             return self._answers[request.kind]
         profile = self._profile()
         if request.kind == Request.READ and PROFILE.encode() in bytes(request.body):
-            return _one_text(profile.to_json())
+            return _one_value(profile.to_json())
+        lending = self._lending if request.kind == Request.READ else None
+        if lending and (lent := _lend(lending, bytes(request.body))):
+            return lent
         return failure(NOT_LEADER, profile.halt.get("reason", "this member waits for its cluster"))
 
 
@@ -109,10 +135,14 @@ class WaitingRoom:
     """Has those methods of `process.libdqlite.Handle` that bind an address, start and stop."""
 
     def __init__(
-        self, mark: int, failure_domain: int, profile: Callable[[], Profile] = Profile
+        self,
+        mark: int,
+        failure_domain: int,
+        profile: Callable[[], Profile] = Profile,
+        lending: Lending | None = None,
     ) -> None:
         """`mark` and `failure_domain` are the answer to DESCRIBE. `profile` gives the member's."""
-        self._facts = (mark, failure_domain, profile)
+        self._facts = (mark, failure_domain, profile, lending)
         self._server: _Server | None = None
         self.bind_address = ""
 

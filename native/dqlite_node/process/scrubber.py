@@ -1,0 +1,101 @@
+"""Compares the base of a running member with its checksums, slowly, and has damage mended."""
+
+from __future__ import annotations
+
+import os
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+from dqlite_dbapi.core.escaping import get_logger
+from dqlite_node.cluster.healer import Healer
+from dqlite_node.data.base import Base
+from dqlite_node.data.comparison import STRETCH, StoredDatabase
+from dqlite_node.process.base_keeper import BaseKeeper
+
+TICK = 0.25  #: seconds for each stretch, which makes 4 MB a second
+LEAST = STRETCH // 8  #: pages that a database counts for, however small it is
+#: The rest after a round: so many times as long as that has taken, within these bounds in seconds.
+REST, SHORTEST_REST, LONGEST_REST = 20, 30.0, 86_400.0
+FIRST_REST = 5.0  #: seconds, in which a member that has started has other things to do
+
+_log = get_logger("dqlite_node")
+
+
+class Scrubber:
+    """Works in a thread of its own, while `is_running` says that libdqlite runs.
+
+    It reads without the lock of the `BaseKeeper`, so the base never waits for it. Only what seems
+    damaged is compared again under that lock.
+    """
+
+    def __init__(
+        self,
+        keeper: BaseKeeper,
+        healer: Healer,
+        is_running: Callable[[], bool],
+        stopping: threading.Event,
+    ) -> None:
+        self._lock = keeper.lock
+        self._base = Base(keeper.directory)
+        self._healer = healer
+        self._is_running = is_running
+        self._stopping = stopping
+        self._round: Iterator[tuple[StoredDatabase, int, int]] | None = None
+        self._begun = 0.0  # monotonic, as the next one
+        self._next_round = time.monotonic() + FIRST_REST
+
+    def start(self) -> None:
+        """Begin the rounds."""
+        threading.Thread(target=self._run, name="dqlite_node scrubber", daemon=True).start()
+
+    def _run(self) -> None:
+        while not self._stopping.wait(TICK):
+            try:
+                if self._is_running():
+                    self.tick(time.monotonic())
+            except Exception as error:  # such as a lack of descriptors, which others report
+                _log.debug("the files in %s cannot be compared: %r", self._base.folder, error)
+
+    def tick(self, now: float) -> None:
+        """Compare the next stretch, and mend what is known."""
+        if self._round is None and now >= self._next_round:
+            self._round, self._begun = self._stretches(), now
+        if self._round is not None and not self._compare_next(self._round):
+            rest = min(max(SHORTEST_REST, REST * (now - self._begun)), LONGEST_REST)
+            self._round, self._next_round = None, now + rest
+        if damage := self._healer.damage:
+            if not self._healer.is_alone and not damage.file.exists:
+                # The store may still have the lost file open, and would not see a new one.
+                _log.error("%s", damage)
+                os._exit(os.EX_IOERR)
+            with self._lock:
+                self._healer.mend()
+
+    def _compare_next(self, stretches: Iterator[tuple[StoredDatabase, int, int]]) -> bool:
+        """Do the work of one tick; whether the round goes on."""
+        left = STRETCH
+        for file, first, count in stretches:
+            if damage := file.compare(first, count):
+                self._confirm(file.name, list(damage.pages))
+            left -= max(count, LEAST)
+            if left <= 0:
+                return True
+        return False
+
+    def _confirm(self, database: str, pages: list[int]) -> bool:
+        with self._lock:
+            return self._healer.confirm(database, pages)
+
+    def _stretches(self) -> Iterator[tuple[StoredDatabase, int, int]]:
+        """Yield file, first page and count; in no fixed order, or restarts would spare the end."""
+        places = list(self._base.mark.places.items())
+        random.shuffle(places)
+        for name, place in places:
+            file = StoredDatabase(self._base.folder / str(place), name)
+            total = file.page_count()
+            firsts = range(1, total + 1, STRETCH)
+            start = random.randrange(len(firsts))  # noqa: S311
+            for first in (*firsts[start:], *firsts[:start]):
+                yield file, first, min(STRETCH, total + 1 - first)

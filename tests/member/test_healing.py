@@ -1,0 +1,180 @@
+"""A member with damaged pages gets good ones from the others, and forgets nothing."""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import Client, OperationalError, connect
+from dqlite_dbapi.wire.log import PAGE
+from dqlite_node import LocalCluster
+from dqlite_node.data.base import Base
+from dqlite_node.data.comparison import DOUBTED, StoredDatabase
+from dqlite_node.data.log import closed_segments
+from tests.faults.replicas import replicas_agree
+from tests.support.pools import wait_until
+
+OPTIONS = {"kept_log": 1 << 20, "min_free": 0}
+
+
+def execute(cluster, *statements):
+    with closing(connect(cluster.addresses, "app", autocommit=True, timeout=30)) as connection:
+        cursor = [connection.execute(each) for each in statements][-1]
+        return cursor.fetchall() if cursor.description else None
+
+
+def rest(*members):
+    """Wait until the bases have all closed segments."""
+    for each in (member.data_dir for member in members):
+        wait_until(lambda each=each: Base(each).mark.index == closed_segments(each)[-1].last, 30)
+
+
+def fill(cluster, rows=30):
+    insert = "INSERT INTO t (b) VALUES (randomblob(100000))"
+    execute(cluster, "CREATE TABLE IF NOT EXISTS t (a INTEGER PRIMARY KEY, b)", *[insert] * rows)
+
+
+@pytest.fixture(scope="module")
+def three():
+    with LocalCluster(3, **OPTIONS) as cluster:
+        fill(cluster)
+        yield cluster
+
+
+@pytest.fixture
+def cluster(three, caplog):
+    """Afterwards all members take part under their ids, with equal rows and intact files."""
+    caplog.set_level(logging.INFO, "dqlite_node")
+    ids = [member.id for member in three.members]
+    assert replicas_agree(three.addresses, "app")
+    rest(*three.members)
+    yield three
+    three.heal(60)
+    for member in three.members:
+        member.wait_ready(60)
+    assert [member.id for member in three.members] == ids
+    assert replicas_agree(three.addresses, "app")
+    rest(*three.members)
+    assert [list(file_of(member).compare_all()) for member in three.members] == [[], [], []]
+    assert not any((member.data_dir / "base" / DOUBTED).exists() for member in three.members)
+
+
+def file_of(member):
+    return StoredDatabase.at(Base(member.data_dir), "app")
+
+
+def overwrite(path, offset):
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(b"damage")
+
+
+def spoil(member, page):
+    overwrite(file_of(member).path, (page - 1) * PAGE + 200)
+
+
+def lose_both(file):
+    file.path.unlink()
+    file.sums_path.unlink()
+
+
+def cut_both(file):
+    os.truncate(file.path, 50 * PAGE)
+    os.truncate(file.sums_path, 50 * 4)
+
+
+DAMAGE = {
+    "a page": lambda file: overwrite(file.path, 40 * PAGE),
+    "the first page": lambda file: overwrite(file.path, 28),
+    "checksums": lambda file: overwrite(file.sums_path, 100),
+    "both files are short": cut_both,
+    "too long": lambda file: os.truncate(file.path, file.path.stat().st_size + 5000),
+    "both files are lost": lose_both,
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_a_member_comes_back_with_pages_of_the_others(cluster, caplog, damage):
+    index = (cluster.leader_index() + 1) % 3
+    member = cluster.members[index]
+    cluster.stop(index)
+    file = file_of(member)
+    DAMAGE[damage](file)
+    member.start()
+    member.wait_ready(60)
+    assert f"has damaged pages: {file.path} (database app)" in caplog.text
+
+
+def test_all_are_damaged_and_need_each_other(cluster, caplog):
+    for member in cluster.members:
+        member.kill()
+    for number, member in enumerate(cluster.members):
+        spoil(member, 30 + number)
+    first = cluster.members[0]
+    first.start()
+    wait_until(lambda: "no other member answers" in first.trouble, 30)
+    assert "page 30 does not fit" in first.trouble
+    assert "recover --drop-damaged" in first.trouble
+    assert first.status == "joining"
+    cluster.members[1].start()
+    for member in cluster.members[:2]:
+        member.wait_ready(60)
+    assert "copied all" not in caplog.text
+
+
+def test_the_only_member_with_the_newest_rows_is_damaged(cluster):
+    """The other one that has acknowledged them stays away; the third is behind."""
+    leader = cluster.leader_index()
+    behind, away = (leader + 1) % 3, (leader + 2) % 3
+    cluster.kill(behind)
+    fill(cluster, 6)
+    rows = execute(cluster, "SELECT a, hex(b) FROM t")
+    rest(cluster.members[leader])
+    cluster.kill(away)
+    cluster.kill(leader)
+    newest = file_of(cluster.members[leader]).page_count()  # which only its own log has
+    for page in (1, 40, newest):
+        spoil(cluster.members[leader], page)
+    cluster.members[leader].start()
+    cluster.members[behind].start()
+    assert execute(cluster, "SELECT a, hex(b) FROM t") == rows
+
+
+def test_pages_that_the_others_have_written_over_need_a_copy(cluster, caplog):
+    index = (cluster.leader_index() + 1) % 3
+    member = cluster.members[index]
+    cluster.stop(index)
+    spoil(member, 1)
+    fill(cluster, 6)
+    rest(*(each for each in cluster.members if each is not member))
+    member.start()
+    member.wait_ready(60)
+    assert "has copied all databases" in caplog.text
+
+
+def test_a_running_member_is_mended_without_a_restart(cluster, caplog):
+    member = cluster.members[cluster.leader_index()]
+    member.stop()
+    member.start()  # its first round comes soon
+    pid = member.pid
+    spoil(member, 50)
+    wait_until(lambda: "has mended" in caplog.text, 90)
+    assert "page 50 does not fit its checksum" in caplog.text
+    assert member.pid == pid
+
+
+def test_a_waiting_member_gives_no_damaged_page(cluster):
+    for member in cluster.members:
+        member.kill()
+    member = cluster.members[0]
+    spoil(member, 5)
+    member.start()
+    parts, name = [], f"base/{file_of(member).path.name}"
+    with Client(member.address) as client:
+        with pytest.raises(OperationalError, match="page 5 is damaged"):
+            client.read_file(member.address, name, 0, 1 << 30, parts.append)
+        assert client.read_file(member.address, "info.yaml", 0, 10, parts.append) == 0
+    assert len(b"".join(parts)) == 4 * PAGE
