@@ -296,6 +296,8 @@ LEADERSHIP_LOST = 10506
 STATEMENT_ENDED = 265
 #: Our members send them for a READ that they do not answer (native/member/member.h).
 READ_TOO_LONG, READ_FOR_LEADER, COPY_TOO_OLD = 521, 274, 4101
+#: Our members send it in place of a page that does not fit its checksum (SQLITE_IOERR_DATA).
+DAMAGED_PAGE = 8202
 #: Our members send it for a LOCK request that would wait for ever (native/member/locks.c).
 DEADLOCK = 4102
 #: Our leaders send them for a connection that is past a limit (native/member/peers.c).

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dqlite_dbapi import Client, Error
+from dqlite_dbapi.errors import DAMAGED_PAGE
 from dqlite_dbapi.protocol.membership import DONE, MARK
 from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, read_entries, read_transaction
 from dqlite_node.data.base import Mark
@@ -85,7 +86,7 @@ class PageCopy:
                 try:
                     self._client.read_file(self._address, name, at, at + size, parts.append)
                 except Error as error:
-                    if "is damaged" not in error.message:
+                    if error.code != DAMAGED_PAGE:
                         raise
                     continue  # there, too; the log or another member may have it
                 start, part = at, b"".join(parts)

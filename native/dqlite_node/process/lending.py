@@ -9,7 +9,7 @@ import json
 import re
 from pathlib import Path
 
-from dqlite_dbapi.errors import OperationalError
+from dqlite_dbapi.errors import DAMAGED_PAGE, OperationalError
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.data.comparison import STRETCH, StoredDatabase
 from dqlite_node.data.log_reader import LocalFiles
@@ -41,7 +41,8 @@ class Lending:
         if damage and damage.pages:
             size = min(size, (damage.pages[0] - 1) * PAGE - offset)
             if size <= 0:
-                raise OperationalError(f"page {damage.pages[0]} is damaged in {path}")
+                text = f"page {damage.pages[0]} is damaged in {path}"
+                raise OperationalError(text, code=DAMAGED_PAGE)
         with path.open("rb") as file:
             file.seek(offset)
             return file.read(size)

@@ -80,8 +80,10 @@ def _lend(lending: Lending, body: bytes) -> bytes | None:
         if sql == PART:
             name, at = decode_text(body, at + WORD)  # behind the types of the two values
             return _one_value(lending.part(name, decode_u64(body, at)[0]))
-    except (OperationalError, OSError) as error:
-        return failure(_FAILED, str(error))
+    except OperationalError as error:
+        return failure(error.code or _FAILED, error.message)
+    except OSError as error:
+        return failure(_FAILED, f"the member cannot read its files: {error}")
     return None
 
 
