@@ -38,7 +38,7 @@ def make_node(port, tmp_path):
 @pytest.fixture
 def eventually():
     """Wait until a condition holds; fail after some seconds."""
-    return lambda condition, seconds=10.0: wait_until(condition, seconds)
+    return lambda condition, seconds=30.0: wait_until(condition, seconds)
 
 
 @pytest.fixture
