@@ -3,10 +3,8 @@
 Each change that can break a program is a line; exit status 1 if there is one.
 """
 
-import io
 import subprocess
 import sys
-import tarfile
 import tempfile
 from pathlib import Path
 
@@ -15,10 +13,8 @@ import griffe
 PACKAGES = {"dqlite_dbapi": ".", "sqlalchemy_dqlite": ".", "dqlite_node": "native"}
 #: Parts that others are not meant to import.
 INTERNAL = (
-    "dqlite_dbapi.wire.",
-    "dqlite_dbapi.protocol.",
-    "dqlite_dbapi.cli.",
-    "dqlite_node.cli.",
+    *(f"dqlite_dbapi.{name}." for name in ("cli", "core", "network", "protocol", "sql", "wire")),
+    *(f"dqlite_node.{name}." for name in ("cli", "cluster", "data", "gate", "process")),
     "sqlalchemy_dqlite.migration_run.",
     "sqlalchemy_dqlite.schema_changes.",
 )
@@ -38,15 +34,15 @@ def main(ref: str) -> int:
     command = ["git", "archive", ref, "--", "dqlite_dbapi", "sqlalchemy_dqlite", "native"]
     archive = subprocess.run(command, capture_output=True, check=True).stdout
     with tempfile.TemporaryDirectory() as folder:
-        with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-            files.extractall(folder, filter="data")
+        unpack = ["tar", "-x", "-C", folder]
+        subprocess.run(unpack, input=archive, check=True)
         broken = [
             breakage.explain(griffe.ExplanationStyle.MARKDOWN)
             for package in PACKAGES
             for breakage in griffe.find_breaking_changes(
                 load(Path(folder), package), load(Path(), package)
             )
-            if not breakage.obj.path.startswith(INTERNAL)
+            if not f"{breakage.obj.path}.".startswith(INTERNAL)
         ]
     print("\n".join([*broken, f"{len(broken)} changes of the public API since {ref}"]))
     return 1 if broken else 0

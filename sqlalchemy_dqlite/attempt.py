@@ -166,7 +166,7 @@ class Attempt:
         self._uses_dqlite = True
         dialect: Any = connection.dialect
         settings = dialect.transaction_settings(driver_connection(connection.connection))
-        for name in ("begin_mode", "read_only", "settle_timeout"):
+        for name in ("begin_mode", "read_only", "settle_timeout", "keep_tokens"):
             self._at_end.callback(setattr, settings, name, getattr(settings, name))
         return connection
 

@@ -210,10 +210,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         elif driver.autocommit:
             return
         if has_token:
-            self._call_driver("begin_transaction", driver, begin=settings.begin_mode or "immediate")
+            mode, keep = settings.begin_mode or "immediate", settings.keep_tokens
+            self._call_driver("begin_transaction", driver, begin=mode, keep_tokens=keep)
         else:
-            mode = "deferred" if settings.read_only else settings.begin_mode
-            driver.execute(f"BEGIN {mode}").close()
+            chosen = "deferred" if settings.read_only else settings.begin_mode
+            driver.execute(f"BEGIN {chosen}").close()
 
     def do_savepoint(self, connection: Connection, name: str) -> None:
         """Set a savepoint, and note if that begins the transaction on the server."""
@@ -234,7 +235,8 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         if settings is None or not (settings.begin_mode or settings.settle_timeout):
             driver.commit()
         else:
-            self._call_driver("commit_transaction", driver, deadline=settings.settle_timeout or 0)
+            deadline, keep = settings.settle_timeout or 0, settings.keep_tokens
+            self._call_driver("commit_transaction", driver, deadline=deadline, keep_tokens=keep)
 
     def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
         """Call a function of `dqlite_dbapi`, or its asyncio version, with a connection."""

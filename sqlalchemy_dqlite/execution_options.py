@@ -18,6 +18,8 @@ from dqlite_dbapi.options import CONSISTENCIES
 _BEGIN_MODES = ("deferred", "immediate", "exclusive")
 #: Default time, in seconds, to find out whether a COMMIT was applied whose answer was lost.
 _SETTLE_TIMEOUT = 60.0
+#: Default time, in seconds, for which a transaction's token is kept; as in the driver.
+_KEEP_TOKENS = 3600.0
 
 
 @dataclass
@@ -33,6 +35,8 @@ class TransactionSettings:
     query_only: bool = False
     #: Seconds to find out whether a lost COMMIT was applied; None without `dqlite_exactly_once`.
     settle_timeout: float | None = None
+    #: Seconds for which the token of such a transaction is kept.
+    keep_tokens: float = _KEEP_TOKENS
     #: The driver's number of the last transaction that a SAVEPOINT has begun.
     begun_by_savepoint: int | None = None
 
@@ -99,10 +103,25 @@ class ExactlyOnce(_Option):
         dialect.transaction_settings(dbapi_conn).settle_timeout = None
 
 
+class KeepTokens(_Option):
+    """`dqlite_keep_tokens`: for how long the tokens of `dqlite_exactly_once` are kept."""
+
+    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+        """Accept seconds; nothing is sent now."""
+        if not (isinstance(value, int | float) and value > 0):
+            raise ArgumentError(f"dqlite_keep_tokens is {value!r}; it takes seconds above 0")
+        dialect.transaction_settings(dbapi_conn).keep_tokens = float(value)
+
+    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+        """Keep tokens for the default time again."""
+        dialect.transaction_settings(dbapi_conn).keep_tokens = _KEEP_TOKENS
+
+
 CHARACTERISTICS: dict[str, ConnectionCharacteristic] = {
     "dqlite_begin": BeginMode(),
     "dqlite_read_only": ReadOnly(),
     "dqlite_exactly_once": ExactlyOnce(),
+    "dqlite_keep_tokens": KeepTokens(),
 }
 
 

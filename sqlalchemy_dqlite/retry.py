@@ -43,6 +43,7 @@ class RetryOptions(TypedDict, total=False):
     exactly_once: bool
     begin: str
     on_retry: OnRetry | None
+    keep_tokens: float
 
 
 @dataclass
@@ -54,6 +55,7 @@ class RetryState:
     exactly_once: bool = True
     begin: str = "immediate"
     on_retry: OnRetry | None = None
+    keep_tokens: float | None = None
     _repeats: Retries = field(init=False)
 
     def __post_init__(self) -> None:
@@ -61,6 +63,11 @@ class RetryState:
             raise ArgumentError(f"retries is {self.retries}; it must be 0 or more")
         if self.deadline <= 0:
             raise ArgumentError(f"deadline is {self.deadline:g} s; it must be above 0")
+        if self.keep_tokens is not None and not self.deadline < self.keep_tokens / 2:
+            raise ArgumentError(
+                f"keep_tokens is {self.keep_tokens:g} s; it must be more than twice the deadline,"
+                f" which is {self.deadline:g} s"
+            )
         end = time.monotonic() + self.deadline
         self._repeats = Retries(end, time.monotonic, draw, self.retries)
 
@@ -73,6 +80,8 @@ class RetryState:
         options: dict[str, Any] = {"isolation_level": "SERIALIZABLE", "dqlite_begin": self.begin}
         if self.exactly_once:
             options["dqlite_exactly_once"] = max(self._repeats.deadline - time.monotonic(), 0.001)
+            if self.keep_tokens is not None:
+                options["dqlite_keep_tokens"] = self.keep_tokens
         return options
 
     def pause(self, attempt: Attempt, error: DBAPIError) -> float | None:
@@ -125,6 +134,7 @@ def run_transaction(
     If the answer to COMMIT is lost, this function finds out whether the transaction was applied,
     as `dqlite_dbapi.run_transaction` does. If that fails within the deadline, the error's `orig` is
     a `CommitUnknown` with the transaction's `token`. `exactly_once=False` raises it at once.
+    The token is kept for `keep_tokens` seconds (3600), which must be more than twice `deadline`.
 
     A session may have several binds. Those of one database share a connection. Several databases
     commit one after the other, and the function never runs again after one of them has committed.

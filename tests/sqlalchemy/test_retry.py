@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import threading
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -159,6 +160,16 @@ def test_what_cannot_be_settled_has_a_token(run, proxy, stored, database):
     with dqlite_dbapi.connect(proxy.address, database) as connection:
         assert dqlite_dbapi.was_applied(connection, unknown.token) is applied
     connection.close()
+
+
+def test_tokens_are_kept_for_as_long_as_asked(run, proxy, database):
+    run(add("x"), keep_tokens=10 * 86400)
+    run(add("y"))  # the connection is back at the default, an hour
+    with closing(dqlite_dbapi.connect(proxy.address, database)) as connection:
+        days = "SELECT (expires - unixepoch() + 43200) / 86400 FROM dqlite_transactions ORDER BY 1"
+        assert connection.execute(days).fetchall() == [(0,), (10,)]
+    with pytest.raises(ArgumentError, match="twice the deadline"):
+        run(add("z"), keep_tokens=100)
 
 
 def test_an_error_of_ones_own_rolls_back(run, stored):
