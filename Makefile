@@ -51,7 +51,7 @@ oldest: ready-test-core ## the main tests on the oldest Python, with each depend
 	@sh .ci/versions.sh oldest
 	@.venv-oldest/bin/python -m pytest $(or $(ARGS),$(main) $(extras) $(spread))
 
-browser: ready-test-core ready-browser ## the status page in a headless Chromium, which is installed if need be
+browser: docs ready-browser ## the status page and the documentation in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 
 faults: ready-test-core ready-outages ready-network ## long trials on clusters that lose and freeze members (not part of test)

@@ -1,32 +1,30 @@
-"""Runs what README.md and docs/ show: each python block is a program, on a real cluster."""
+"""Runs what README.md and docs/ show: as a reader would, on a real cluster."""
 
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
+from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
+import dqlite_dbapi
 from dqlite_node import LocalCluster
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.workloads import WORKLOADS
 from tests.faults.outages.situations import SITUATIONS
+from tests.support.reader import Reader, blocks
 
 ROOT = Path(__file__).resolve().parent.parent
 #: Those of maintainers' tools stand beside the tools.
 PAGES = [
     ROOT / "README.md",
+    ROOT / "benchmarks" / "README.md",
     *sorted((ROOT / "docs").rglob("*.md")),
     *(page for folder in ("examples", "native", "tests") for page in ROOT.glob(f"{folder}/*/*.md")),
 ]
-BLOCK = re.compile(
-    r"^```python\n(?P<code>.*?)^```\n(?:\n```text\n(?P<output>.*?)^```\n)?", re.M | re.S
-)
-#: What members say about their libdqlite and each other stays out of what a block prints.
-QUIET = "import logging; logging.getLogger('dqlite_node').addHandler(logging.NullHandler())\n"
+FIRST = [ROOT / "README.md", ROOT / "docs" / "tutorial.md"]
+SAVE = re.compile(r"Save \w+ as `(?P<file>.+?)`, and run\s`(?P<command>.+?)`")
 LINK = re.compile(r"\]\((?!\w+:)([^)#]+)")
 
 PROTOCOL = ROOT / "docs" / "reference" / "protocol.md"
@@ -41,60 +39,86 @@ DOCUMENT = re.compile(r"(?<![\w.\"-])[a-z][\w-]*\.md\b")  # not "page.md", a fil
 NOTES = re.compile(r"wire[-]protocol|server[-]hazards|reliability[-]anchors|\b[WR] \d+(?:\.\d+)?\b")
 
 
-class Block(NamedTuple):
-    """A python block, and what the text block right below it says is printed."""
-
-    code: str
-    output: str | None
+@pytest.fixture
+def reader(cluster: LocalCluster, tmp_path: Path) -> Reader:
+    return Reader(cluster.addresses, tmp_path)
 
 
-def _blocks(page: Path) -> list[Block]:
-    found = BLOCK.finditer(page.read_text(encoding="utf-8"))
-    return [Block(each["code"], each["output"]) for each in found]
+def _name(page: Path) -> str:
+    return str(page.relative_to(ROOT))
 
 
 @pytest.mark.programs
 @pytest.mark.parametrize(
-    "page", [pytest.param(page, id=str(page.relative_to(ROOT))) for page in PAGES if _blocks(page)]
+    "page", [page for page in PAGES if page not in FIRST and blocks(page, "python")], ids=_name
 )
-def test_the_code_of_a_page_runs_as_printed(page: Path, cluster: LocalCluster) -> None:
-    """From top to bottom: a block may use tables that the blocks above it have made."""
-    for block in _blocks(page):
-        run_block(block, cluster)
+def test_the_code_of_a_page_runs_as_printed(page: Path, reader: Reader) -> None:
+    """As one file: a block may continue those above it."""
+    found = blocks(page, "python")
+    strict = "-W error -W ignore::ResourceWarning"  # so short a program may just end
+    reader.save("page.py", "\n".join(block.code for block in found))
+    assert reader.run(f"python {strict} page.py") == "".join(block.output for block in found)
 
 
-def code_for(block: Block, cluster: LocalCluster) -> str:
-    shown = {str(port): address for port, address in enumerate(cluster.addresses, start=9001)}
-    return re.sub(r"127\.0\.0\.1:(\d+)", lambda found: shown[found[1]], block.code)
+@pytest.mark.programs
+@pytest.mark.parametrize("page", FIRST, ids=_name)
+def test_the_first_pages_as_they_tell_the_reader(page: Path, reader: Reader) -> None:
+    """With only what `make demo` installs. The test's cluster stands for the one that it keeps."""
+    reader.has_only("demo")
+    for block in blocks(page, "python", "sh"):
+        if block.language == "sh":
+            for line in block.code.splitlines():
+                if "serve-status" in line:
+                    assert "<html" in reader.open_served_page(line)
+                elif not line.startswith("make "):
+                    reader.run(line)
+        elif saved := SAVE.search(block.lead):
+            reader.save(saved["file"], block.code)
+            assert reader.run(saved["command"]) == block.output
+        else:
+            assert "at its prompt" in block.lead
+            assert reader.type_at_prompt(block.code) == block.output
 
 
-def run_block(block: Block, cluster: LocalCluster) -> None:
-    code = code_for(block, cluster)
-    strict = ["-W", "error", "-W", "ignore::ResourceWarning"]  # so short a program may just end
-    command = [sys.executable, *strict, "-c", QUIET + code]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
-    assert block.output is None or done.stdout == block.output
-
-
-def test_the_readmes_program_can_be_pasted_into_the_prompt() -> None:
+def test_the_readmes_program_is_short_and_can_be_pasted_into_the_prompt(reader: Reader) -> None:
     """Before Python 3.13, only an empty line ends a block there."""
-    block = _blocks(PAGES[0])[0]
-    with LocalCluster(3) as cluster:
-        code, command = code_for(block, cluster), [sys.executable, "-i", "-q"]
-        done = subprocess.run(command, input=code, capture_output=True, text=True, check=False)
-    assert re.sub(r"(>>>|\.\.\.) ", "", done.stderr).strip() == ""
-    assert block.output is not None
-    assert done.stdout.endswith(block.output)
+    block = blocks(FIRST[0], "python")[0]
+    assert len(block.code.splitlines()) <= 10
+    assert reader.type_at_prompt(block.code).endswith(block.output)
 
 
-def test_the_readme_has_its_ten_lines() -> None:
-    block = BLOCK.search(PAGES[0].read_text(encoding="utf-8"))
-    assert block is not None
-    assert len([line for line in block["code"].splitlines() if line]) <= 11
+@pytest.mark.programs
+@pytest.mark.parametrize(
+    ("mistake", "steps"),
+    [
+        ("DELETE FROM orders WHERE id > 5", [0, 1]),
+        ("DROP TABLE orders", [0, 1]),
+        ("UPDATE orders SET price = 0", [0, 2]),
+    ],
+)
+def test_a_mistake_is_undone(reader: Reader, dqlite_url: str, mistake: str, steps: list[int]):
+    reader.environment["DQLITE_URL"] = dqlite_url
+    with closing(dqlite_dbapi.connect(dqlite_url, autocommit=True)) as db:
+        db.execute("CREATE TABLE orders (id INTEGER PRIMARY KEY, price REAL)")
+        rows = [(number, number / 3 if number else None) for number in range(50)]
+        db.executemany("INSERT INTO orders VALUES (?, ?)", rows)
+        db.execute(mistake)
+        name = dqlite_dbapi.parse_options(dqlite_url).database
+        history = reader.run("dqlite-py history - --most 1000").splitlines()
+        moment = [line.split("|")[1].strip() for line in history if f" {name} " in line][-1]
+        shown = blocks(ROOT / "docs" / "how-to" / "go-back.md", "sh")
+        script = "".join(shown[step].code for step in steps)
+        reader.run(re.sub(r"T='.*'", f"T='{moment}'", script))
+        assert db.execute("SELECT * FROM orders").fetchall() == rows
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_code_in_a_numbered_step_is_indented_by_four() -> None:
+    """With less, the site begins again at 1 after it."""
+    texts = {page: page.read_text(encoding="utf-8") for page in (ROOT / "docs").rglob("*.md")}
+    assert [page for page, text in texts.items() if re.search(r"^ {1,3}```", text, re.M)] == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=_name)
 def test_links_between_pages_lead_somewhere(page: Path) -> None:
     targets = LINK.findall(page.read_text(encoding="utf-8"))
     assert [target for target in targets if not (page.parent / target).exists()] == []

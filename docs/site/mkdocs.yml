@@ -7,6 +7,7 @@ strict: true
 exclude_docs: |
   /site/*
   !/site/*.js
+  !/site/*.css
   /changes/
 validation:
   omitted_files: warn
@@ -16,7 +17,7 @@ validation:
 theme:
   name: material
   font: false
-  features: [content.code.copy, navigation.indexes, navigation.sections, navigation.top, toc.follow]
+  features: [content.code.copy, navigation.top, toc.follow]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
@@ -26,6 +27,8 @@ theme:
       scheme: slate
       primary: teal
       toggle: {icon: material/weather-sunny, name: Light}
+extra_css: [site/tables.css]
+extra_javascript: [site/tables.js]
 extra:
   polyfills: [site/iframe-worker.js]
 plugins:
@@ -37,8 +40,8 @@ plugins:
           paths: [../.., ../../native]
           options:
             docstring_style: google
-            filters: [public]
-            heading_level: 3
+            filters: public
+            heading_level: 2
             members_order: source
             separate_signature: true
             show_root_heading: true
@@ -51,18 +54,14 @@ markdown_extensions:
   - tables
   - toc:
       permalink: true
-  - pymdownx.superfences:
-      custom_fences:
-        - name: mermaid
-          class: mermaid
-          format: !!python/name:pymdownx.superfences.fence_code_format
+  - pymdownx.superfences
 nav:
   - Home: index.md
   - Start:
       - tutorial.md
       - how-to/install.md
       - explanation/choose.md
-  - Use:
+  - Write a program:
       - how-to/driver.md
       - how-to/exactly-once.md
       - how-to/sqlalchemy.md
@@ -77,7 +76,7 @@ nav:
       - how-to/notebooks.md
       - how-to/extensions.md
       - how-to/test-with-pytest.md
-  - Run:
+  - Deploy and operate:
       - how-to/app.md
       - how-to/services.md
       - how-to/containers.md
@@ -91,13 +90,10 @@ nav:
       - how-to/recovery.md
       - how-to/upgrade.md
       - how-to/cluster-client.md
-  - Come from:
+  - Move an existing program:
       - how-to/any-program.md
       - how-to/django.md
       - how-to/migrate-from-sqlite.md
-      - how-to/from-psycopg.md
-      - how-to/from-go-dqlite.md
-      - how-to/from-rqlite.md
       - how-to/migrate-from-other-drivers.md
   - Reference:
       - reference/options.md
@@ -109,7 +105,7 @@ nav:
       - reference/command-line.md
       - reference/node.md
       - reference/hazards.md
-      - Names:
+      - API:
           - reference/api/dqlite_dbapi.md
           - reference/api/aio.md
           - reference/api/snapshot.md
@@ -121,7 +117,7 @@ nav:
       - explanation/roles.md
       - explanation/security.md
       - explanation/performance.md
-  - Take part:
+  - Contribute:
       - how-to/contribute.md
       - explanation/architecture.md
       - explanation/archive.md

@@ -1,0 +1,17 @@
+# Checks an archive every night, for Kubernetes: docs/how-to/go-back.md. The secret has the variables of the bucket.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: books-archive
+spec:
+  schedule: "0 4 * * *"
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          restartPolicy: Never
+          containers:
+            - name: check
+              image: books:1
+              command: [dqlite-py, history, "s3://backups/books", --check]
+              envFrom: [{secretRef: {name: books-archive}}]

@@ -1,0 +1,56 @@
+"""The documentation as `make docs` has built it, in a real browser (`make browser`)."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.browser import browser
+
+SITE = Path(__file__).resolve().parents[2] / "build" / "site"
+TOO_WIDE = """[...document.querySelectorAll('article table')]
+    .filter((each) => each.scrollWidth > each.closest('article').clientWidth + 1).length"""
+
+
+@pytest.fixture(scope="module")
+def pages() -> dict[Path, str]:
+    found = {page: page.read_text(encoding="utf-8") for page in sorted(SITE.rglob("*.html"))}
+    assert found, "run `make docs`"
+    return found
+
+
+@pytest.mark.parametrize(
+    "method",
+    [
+        "dqlite_dbapi.Connection.execute",
+        "dqlite_dbapi.Connection.commit",
+        "dqlite_dbapi.Cursor.fetchall",
+        "dqlite_dbapi.Client.health",
+        "dqlite_dbapi.ConnectionPool.connection",
+        "dqlite_dbapi.aio.AsyncConnection.execute",
+        "dqlite_node.App.ready",
+        "dqlite_node.Node.start",
+    ],
+)
+def test_the_reference_has_methods(pages, method):
+    assert any(f'id="{method}"' in text for text in pages.values())
+
+
+def test_no_page_needs_the_internet(pages):
+    loaded = re.compile(r'<(?:script|img|link)[^>]+(?:src|href)="(?:https?:)?//|class="mermaid"')
+    assert [page.name for page, text in pages.items() if loaded.search(text)] == []
+
+
+@pytest.mark.parametrize("width", [1400, 500])
+def test_tables_fit(pages, width, tmp_path):
+    too_wide = []
+    with browser(tmp_path) as tab:
+        tab.look(width, 900, "light")
+        for page in (page for page, text in pages.items() if "<table" in text):
+            tab.open(page.as_uri())
+            tab.wait_for("document.querySelector('td[data-heading]')")
+            if tab.value(TOO_WIDE):
+                too_wide.append(page.name)
+    assert too_wide == []
