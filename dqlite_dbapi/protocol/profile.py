@@ -14,7 +14,7 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.responses import ListedMember
 
 NONE = "none"  #: the value of a setting that is not set
-_TYPES = {"id": int, "settings": dict, "voters": int, "origin": dict, "halt": dict}
+_TYPES = {"id": int, "settings": dict, "voters": int, "origin": dict, "halt": dict, "parts": dict}
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,8 @@ class Profile:
 
     `id`: its own. `settings`: those that all members should share, as text by name. `voters`: how
     many the cluster should have. `origin`: which cluster this one has replaced, if any. `halt`: why
-    the member does not serve its data, under the key `reason`; empty if it does.
+    the member does not serve its data, under the key `reason`; empty if it does. `parts`: what it
+    knows of which members take transactions in parts, by their ids; empty if it takes none itself.
     """
 
     leader: str = ""
@@ -36,6 +37,7 @@ class Profile:
     voters: int = 0
     origin: Mapping[str, Any] = field(default_factory=dict)
     halt: Mapping[str, Any] = field(default_factory=dict)
+    parts: Mapping[str, Any] = field(default_factory=dict)
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

@@ -10,6 +10,7 @@ void __wrap_tickCb(struct raft_io *io)
 	note_lag(r);
 	send_commits();
 	note_older_members();
+	review_members();
 	end_silent_peers();
 	free_databases();
 	keep_reserve();

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 
 from dqlite_dbapi import Client, Error
 from dqlite_dbapi.core.escaping import get_logger
@@ -12,6 +14,9 @@ from dqlite_dbapi.protocol.profile import Profile, differences
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.shared_settings import shared_settings, wanted_voters
 from dqlite_node.cluster.succession import Answers, Succession
+from dqlite_node.cluster.takers import Takers
+from dqlite_node.data.directory import MIB, DiskSpace
+from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.process import libdqlite
 from dqlite_node.settings import Settings
 
@@ -23,7 +28,10 @@ _log = get_logger("dqlite_node")
 
 
 class PeerWatch:
-    """Passes the peers' profiles to `succession`, and logs the settings in which they differ."""
+    """Passes the peers' profiles to `succession`, and logs the settings in which they differ.
+
+    It also tells libdqlite what large transactions depend on: who takes parts, and the disk's room.
+    """
 
     def __init__(
         self, settings: Settings, members: MemberList, member_id: int, stopping: threading.Event
@@ -38,6 +46,12 @@ class PeerWatch:
         self._shared: dict[str, str] = {}
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
         self._logged: dict[str, str] = {}
+        self._takers = Takers(Path(settings.data_dir))
+        self._takers.see(member_id, takes_parts=True)
+        self._told: dict[int, bool] = {}  # to libdqlite, or by it
+        self._telling = threading.Lock()
+        self._wanted: set[str] = set()  # addresses of members of which that is not known
+        self._history = (0, -math.inf)  # its bytes, and the disk's free ones when they were counted
 
     def profile(self) -> Profile:
         """Return what the member says about itself."""
@@ -47,13 +61,45 @@ class PeerWatch:
             voters=wanted_voters(self._settings),
             origin=self.succession.origin,
             halt=self.succession.halt,
+            parts={str(member): record for member, record in self._takers.records.items()},
         )
 
     def publish(self) -> None:
         """Let libdqlite answer with the profile; call it before libdqlite runs."""
         with suppress(Error):  # functions that cannot be loaded keep libdqlite from starting
             self._shared = self._shared or shared_settings(self._settings)
+        self._exchange_takers()
         libdqlite.set_profile(self.profile().to_json())
+
+    def tick(self, space: DiskSpace) -> None:
+        """Call this several times a second, with the disk's free space."""
+        if not self._shared:  # libdqlite has not run
+            return
+        size, free = self._history
+        if abs(space.free - free) > MIB:
+            size = _size_of(Path(self._settings.data_dir, HISTORY))
+            self._history = size, space.free
+        libdqlite.note_room(space.free + size - space.limit)  # the history gives way
+        if self._exchange_takers():
+            self.publish()
+        with suppress(OSError):  # a full disk: the next call tries again
+            self._takers.store(self._members.ids)
+        wanted = {each.address for each in self._members.members if each.id not in self._told}
+        wanted.add(libdqlite.stranger())
+        if wanted - self._wanted - {""}:
+            self._wake_up.set()
+        self._wanted = wanted
+
+    def _exchange_takers(self) -> bool:
+        """Let libdqlite and the records tell each other their news; whether there were some."""
+        with self._telling:
+            for member, takes_parts in libdqlite.takers().items() - self._told.items():
+                self._takers.see(member, takes_parts=takes_parts)
+            known, before = self._takers.known, self._told
+            for member, takes_parts in known.items() - before.items():
+                libdqlite.note_taker(member, takes_parts)
+            self._told = known
+            return known != before
 
     def start(self) -> None:
         """Begin to ask the peers, in a thread."""
@@ -64,9 +110,9 @@ class PeerWatch:
         if address not in self._foreign:
             self._wake_up.set()
 
-    def ask(self) -> Answers:
-        """Ask all peers at the same time."""
-        addresses = self.succession.addresses
+    def ask(self, *strangers: str) -> Answers:
+        """Ask all peers at the same time, and those at further addresses."""
+        addresses = [*filter(None, dict.fromkeys((*self.succession.addresses, *strangers)))]
         if not addresses:
             return {}
         with ThreadPoolExecutor(min(len(addresses), MOST_THREADS)) as pool:
@@ -79,7 +125,22 @@ class PeerWatch:
         except Error as error:
             return error
         self.succession.hear(address, peer)  # now: another peer may take seconds
+        self._hear_of_parts(address, peer)
         return peer
+
+    def _hear_of_parts(self, address: str, peer: Profile) -> None:
+        """Note whether the peer takes parts, and what it knows of others."""
+        if not self._shared or self._members.is_other_cluster(peer.members):
+            return
+        if not peer.parts:
+            for each in self._members.members:
+                if each.address == address:
+                    self._takers.see(each.id, takes_parts=False)
+        elif self._members.has(peer.id, address) or address == libdqlite.stranger():
+            self._takers.merge(peer.parts)
+            self._takers.see(peer.id, takes_parts=True)
+            self._takers.see(self._id, takes_parts=True)
+        self._exchange_takers()
 
     def _run(self) -> None:
         while not self._stopping.is_set() and not self.succession.is_replaced:
@@ -92,7 +153,8 @@ class PeerWatch:
             self._wake_up.wait(INTERVAL)
 
     def _round(self) -> None:
-        peers = {address: each for address, each in self.ask().items() if isinstance(each, Profile)}
+        answers = self.ask(libdqlite.stranger())  # which the list of members may not have yet
+        peers = {address: each for address, each in answers.items() if isinstance(each, Profile)}
         self.publish()  # with the origin, if a peer has told it
         is_foreign = self._members.is_other_cluster
         self._foreign = {address for address, each in peers.items() if is_foreign(each.members)}
@@ -102,3 +164,12 @@ class PeerWatch:
             if warning != self._logged.get(name):
                 _log.warning("member %s: %s", self._settings.address, warning)
         self._logged = found
+
+
+def _size_of(folder: Path) -> int:
+    size = 0
+    with suppress(OSError):
+        for path in folder.iterdir():
+            with suppress(OSError):  # it was just removed
+                size += path.stat().st_size
+    return size

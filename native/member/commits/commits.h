@@ -55,6 +55,8 @@ struct frames_entry {
 /* Make an entry with the numbers of its pages, but not yet their contents. `base` is NULL without memory. */
 struct raft_buffer make_entry(const char *name, unsigned place, bool commits, const uint32_t *numbers, uint32_t count);
 bool read_entry(const struct raft_buffer *content, struct frames_entry *entry);
+/* Whether an entry is a part of a large transaction, or its end. */
+bool is_of_large(const struct raft_buffer *content);
 uint32_t number_in(const struct frames_entry *entry, uint32_t i);
 /* Whether some parts of this member's own transaction in a store have been applied. From now on they count as any leader's. */
 bool disown_parts(struct store *s);

@@ -19,7 +19,12 @@ static struct {
 	unsigned parts;
 	bool is_own; /* its pages are in an unconfirmed version, not in a draft */
 } incomplete;
-static atomic_ullong incomplete_from;
+static atomic_ullong incomplete_from, last_applied_part;
+
+unsigned long long member_last_part(void)
+{
+	return atomic_load(&last_applied_part);
+}
 
 unsigned long long member_incomplete(void)
 {
@@ -60,6 +65,17 @@ bool read_entry(const struct raft_buffer *content, struct frames_entry *entry)
 	memcpy(&entry->count, fields + COUNT, sizeof entry->count);
 	entry->pages = entry->numbers + (size_t)entry->count * WORD;
 	return page_size == PAGE && (size_t)(end - entry->numbers) >= (size_t)entry->count * (WORD + PAGE);
+}
+
+static bool has_stamp(const struct raft_buffer *content)
+{
+	return memcmp(time_of(content) + STAMP, &(uint64_t){ 0 }, WORD) != 0;
+}
+
+bool is_of_large(const struct raft_buffer *content)
+{
+	struct frames_entry entry;
+	return read_entry(content, &entry) && entry.place != 0 && has_stamp(content);
 }
 
 uint32_t number_in(const struct frames_entry *entry, uint32_t i)
@@ -175,8 +191,11 @@ int apply_entry(const struct raft_buffer *content, uint64_t index, uint64_t term
 	if (!read_entry(content, &entry)) {
 		return fail(RAFT_CORRUPT, index, "is damaged");
 	}
-	if (memcmp(time_of(content) + STAMP, &(uint64_t){ 0 }, WORD) == 0) { /* another program's leader has written it */
+	if (!has_stamp(content)) { /* another program's leader has written it */
 		entry.place = 0;
+	}
+	if (entry.place != 0) {
+		atomic_store(&last_applied_part, index);
 	}
 	if (entry.place == 0 && !entry.commits) {
 		return fail(RAFT_CORRUPT, index, "has the format of a dqlite before 1.0");
