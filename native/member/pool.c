@@ -9,17 +9,22 @@ struct job {
 	struct job *next;
 	struct raft_io_async_work *task;
 	raft_io_async_work_cb done;
+	struct lane *lane;
 };
 
-static unsigned most_running = 1; /* set before a node starts */
-
 /* Of the thread of the event loop. */
-static unsigned running;
-static struct job *first, *last; /* that wait for a thread */
+struct lane {
+	unsigned most_running; /* set before a node starts */
+	unsigned running;
+	struct job *first, *last; /* that wait for a thread */
+};
+
+/* Those who copy the member's files must not wait for statements. */
+static struct lane statements = { .most_running = 1 }, files = { .most_running = 1 };
 
 void member_limit_threads(unsigned count)
 {
-	most_running = count;
+	statements.most_running = count;
 }
 
 static int run(struct raft_io_async_work *work)
@@ -39,16 +44,17 @@ static void finish(struct raft_io_async_work *work, int status);
 static int start(struct job *job)
 {
 	int rc = UvAsyncWork(member_io(), &job->work, finish);
-	running += rc == 0;
+	job->lane->running += rc == 0;
 	return rc;
 }
 
 static void finish(struct raft_io_async_work *work, int status)
 {
-	running--;
-	while (first != NULL && running < most_running) {
-		struct job *job = first;
-		first = job->next;
+	struct lane *lane = ((struct job *)work->data)->lane;
+	lane->running--;
+	while (lane->first != NULL && lane->running < lane->most_running) {
+		struct job *job = lane->first;
+		lane->first = job->next;
 		/* A member that stops takes no more work, and has told all statements to end. */
 		if (is_member_stopping() || start(job) != 0) {
 			end(job, run(&job->work));
@@ -57,16 +63,16 @@ static void finish(struct raft_io_async_work *work, int status)
 	end(work->data, status);
 }
 
-int run_in_pool(struct raft_io_async_work *task, void (*done)(struct raft_io_async_work *task, int status))
+static int run_in(struct lane *lane, struct raft_io_async_work *task, raft_io_async_work_cb done)
 {
 	struct job *job = is_member_stopping() ? NULL : malloc(sizeof *job);
 	if (job == NULL) {
 		return RAFT_NOMEM;
 	}
-	*job = (struct job){ .work = { .data = job, .work = run }, .task = task, .done = done };
-	if (running >= most_running) {
-		*(first == NULL ? &first : &last->next) = job;
-		last = job;
+	*job = (struct job){ .work = { .data = job, .work = run }, .task = task, .done = done, .lane = lane };
+	if (lane->running >= lane->most_running) {
+		*(lane->first == NULL ? &lane->first : &lane->last->next) = job;
+		lane->last = job;
 		return 0;
 	}
 	int rc = start(job);
@@ -74,6 +80,16 @@ int run_in_pool(struct raft_io_async_work *task, void (*done)(struct raft_io_asy
 		free(job);
 	}
 	return rc;
+}
+
+int run_in_pool(struct raft_io_async_work *task, void (*done)(struct raft_io_async_work *task, int status))
+{
+	return run_in(&statements, task, done);
+}
+
+int run_for_files(struct raft_io_async_work *task, void (*done)(struct raft_io_async_work *task, int status))
+{
+	return run_in(&files, task, done);
 }
 
 struct garbage {

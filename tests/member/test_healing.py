@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -17,7 +17,7 @@ from dqlite_node.data.log import closed_segments
 from tests.faults.replicas import replicas_agree
 from tests.support.pools import wait_until
 
-OPTIONS = {"kept_log": 1 << 20, "min_free": 0}
+OPTIONS = {"kept_log": 1 << 20, "cache_size": 1 << 20, "min_free": 0}
 
 
 def execute(cluster, *statements):
@@ -164,6 +164,31 @@ def test_a_running_member_is_mended_without_a_restart(cluster, caplog):
     wait_until(lambda: "has mended" in caplog.text, 90)
     assert "page 50 does not fit its checksum" in caplog.text
     assert member.pid == pid
+
+
+def test_a_leader_that_reads_a_damaged_page_comes_back(cluster, caplog):
+    """Its client gets the right rows from the next leader."""
+    rows = execute(cluster, "SELECT a, hex(b) FROM t")
+    member = cluster.members[cluster.leader_index()]
+    spoil(member, 60)
+    wait_until(lambda: execute(cluster, "SELECT a, hex(b) FROM t") == rows, 60)
+    wait_until(lambda: "has mended" in caplog.text, 90)
+    assert "page 60 " in caplog.text
+
+
+def test_a_copy_does_not_get_a_damaged_page_and_has_it_mended(cluster, caplog):
+    member = cluster.members[(cluster.leader_index() + 1) % 3]
+    path, parts = file_of(member).path, []
+    good = path.read_bytes()
+    spoil(member, 70)
+    with (
+        Client(member.address) as client,
+        suppress(OperationalError),
+    ):  # unless it is mended by then
+        client.read_file(member.address, f"base/{path.name}", 0, 1 << 30, parts.append)
+    assert len(b"".join(parts)) >= 69 * PAGE
+    assert good.startswith(b"".join(parts))
+    wait_until(lambda: "has mended" in caplog.text, 30)
 
 
 def test_a_waiting_member_gives_no_damaged_page(cluster):

@@ -12,6 +12,7 @@ from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.cluster.healer import Healer
 from dqlite_node.data.base import Base
 from dqlite_node.data.comparison import STRETCH, StoredDatabase
+from dqlite_node.process import libdqlite
 from dqlite_node.process.base_keeper import BaseKeeper
 
 TICK = 0.25  #: seconds for each stretch, which makes 4 MB a second
@@ -51,15 +52,25 @@ class Scrubber:
         threading.Thread(target=self._run, name="dqlite_node scrubber", daemon=True).start()
 
     def _run(self) -> None:
+        logged = ""
         while not self._stopping.wait(TICK):
             try:
                 if self._is_running():
                     self.tick(time.monotonic())
-            except Exception as error:  # such as a lack of descriptors, which others report
-                _log.debug("the files in %s cannot be compared: %r", self._base.folder, error)
+            except Exception as error:  # such as a lack of descriptors
+                if repr(error) != logged:
+                    logged = repr(error)
+                    _log.warning(
+                        "the files in %s cannot be compared: %s", self._base.folder, logged
+                    )
 
     def tick(self, now: float) -> None:
-        """Compare the next stretch, and mend what is known."""
+        """Compare what a copy has stumbled over and the next stretch, and mend what is known."""
+        if suspect := libdqlite.take_suspect():
+            place, page = suspect
+            for name in self._base.mark.databases[place : place + 1]:
+                if self._confirm(name, [page]):
+                    self._next_round = now  # damage seldom comes alone
         if self._round is None and now >= self._next_round:
             self._round, self._begun = self._stretches(), now
         if self._round is not None and not self._compare_next(self._round):

@@ -38,29 +38,15 @@ int remove_obsolete(struct store *s)
 	return rc == SQLITE_OK ? 0 : RAFT_NOMEM;
 }
 
-/* For the request DUMP. */
+/* libdqlite needs these two to be linked, but never calls them: see reads/dump.c, and begin_snapshot() in data/base.c. */
 IN_PLACE_OF_VFS int VfsAcquireSnapshot(sqlite3 *db, struct vfsSnapshot *snapshot)
 {
-	struct view v = { .store = view_of(db)->store };
-	begin_view(&v);
-	size_t count = size_of_view(&v);
-	void **pages = malloc(count * (sizeof *pages + PAGE));
-	int rc = pages == NULL ? SQLITE_NOMEM : SQLITE_OK;
-	for (size_t i = 0; rc == SQLITE_OK && i < count; i++) {
-		pages[i] = (char *)(pages + count) + i * PAGE;
-		rc = read_page(&v, (uint32_t)i + 1, 0, PAGE, pages[i], MAY_WAIT);
-	}
-	end_view(&v);
-	*snapshot = (struct vfsSnapshot){ pages, count, PAGE };
-	if (rc != SQLITE_OK) {
-		free(pages);
-	}
-	return rc;
+	(void)db, (void)snapshot;
+	return SQLITE_MISUSE;
 }
 
 IN_PLACE_OF_VFS int VfsReleaseSnapshot(sqlite3 *db, struct vfsSnapshot *snapshot)
 {
-	(void)db;
-	free(snapshot->pages);
-	return SQLITE_OK;
+	(void)db, (void)snapshot;
+	return SQLITE_MISUSE;
 }
