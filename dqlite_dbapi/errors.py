@@ -354,8 +354,6 @@ _CLASSES: dict[int, type[Error]] = {
 
 _HINTS = {
     MEMBER_CRASHED: "it may crash the next one, too: look at the member's log and its extensions",
-    5386: "the member has too many connections for its memory mappings: close some, end old read"
-    " transactions, or raise vm.max_map_count",
 }
 
 #: After these codes, a COMMIT or an autocommit write may still be applied (protocol.md, 6.2).

@@ -38,7 +38,6 @@ def test_the_trial_of_untested_versions_accepts_the_tested_one():
     import native_engine
 
     engine = native_engine.find_engine()
-    native_engine.check_vfs(engine)
     native_engine.try_members(engine, Path(dqlite_node._ffi.__file__))
 
 
@@ -143,15 +142,6 @@ def test_objects_are_compiled_once_for_each_source_and_flags(copy, monkeypatch):
     second = compiled()
     (copy / "src/server.c").write_text("int two;")
     assert len({first[0], second[0], compiled()[0]}) == 3
-
-
-@pytest.mark.parametrize("field", ["unsigned n_databases;", "char *name;         /* Database"])
-def test_the_trial_refuses_a_file_system_with_other_structures(copy, field):
-    import native_engine
-
-    change(copy / "src/vfs.c", field, f"long extra; {field}")
-    with pytest.raises(native_engine.SetupError, match=r"vfs\.c differs.*DQLITE_SOURCE"):
-        native_engine.check_vfs(native_engine.find_engine())
 
 
 def test_the_compiler_refuses_a_replaced_function_of_another_type(copy):

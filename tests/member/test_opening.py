@@ -23,7 +23,6 @@ def create_many(address, client):
 
 
 def test_many_clients_create_databases(monkeypatch):
-    """Without the lock in opening.c, the member crashes in about every second run."""
     monkeypatch.setenv("MALLOC_PERTURB_", "165")  # so that memory which was freed is overwritten
     with LocalCluster(1) as cluster, ThreadPoolExecutor(CLIENTS) as pool:
         list(pool.map(create_many, cluster.addresses * CLIENTS, range(CLIENTS)))
@@ -31,7 +30,7 @@ def test_many_clients_create_databases(monkeypatch):
 
 
 def test_similar_names_stay_apart(victim, database):
-    """The list of names is searched by halves, while databases come and go."""
+    """Also while databases come and go."""
     draw = random.Random(53)
     ends = ["", "-", "-w", "-wa", "-wall", "-wal-", "-journal2", " ", "a", "a-", "é", "\x01", "~"]
     values = {}

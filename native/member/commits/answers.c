@@ -10,6 +10,11 @@
 
 enum { FAILURE = 0, ROWS = 7, WORD = 8 }; /* types of responses, and the size of their header */
 
+bool is_deposed(const struct connection *c)
+{
+	return c->leader->close_cb != NULL;
+}
+
 static bool is_writing(struct connection *c)
 {
 	return sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE;
@@ -88,8 +93,9 @@ static void send_or_hold(struct connection *c)
 {
 	uint64_t seen, read;
 	bool is_lost = !find_unconfirmed(c->view, &seen, &read);
-	if (is_lost || c->answer.owed <= confirmed_serial(c->view->store)) {
-		send_now(c, is_lost);
+	bool waits = !is_lost && c->answer.owed > confirmed_serial(c->view->store);
+	if (!waits || is_deposed(c)) {
+		send_now(c, is_lost || waits);
 	} else {
 		hold(c);
 	}

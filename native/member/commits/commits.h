@@ -85,6 +85,8 @@ void forget_abandoned(void);
 void forget_progress(struct line *line);
 
 /* answers.c */
+/* Whether the connection's statement began when this member led in an earlier term. libdqlite closes it right after that. */
+bool is_deposed(const struct connection *c);
 /* The next answer has to wait for all that the connection has seen. */
 void owe_all(struct connection *c);
 /* Send the answers that need not wait any more. */

@@ -68,11 +68,13 @@ static struct batch *batch_for(struct line *line, struct connection *c, const st
 /* Return the line that has the commit now; NULL if it cannot be replicated. Only this thread drops a committed draft. */
 static struct line *line_up(struct connection *c, const struct commit *commit)
 {
-	uint32_t part = size_of_parts(commit->pages);
-	struct line *line = leads_fully() && (part != 0 || commit->pages <= largest_entry()) ? line_of(c->view->store) : NULL;
+	struct store *s = c->view->store;
+	bool is_new = s->line == NULL, may_write = leads_fully() && !is_deposed(c);
+	uint32_t part = may_write ? size_of_parts(commit->pages) : 0;
+	struct line *line = may_write && (part != 0 || commit->pages <= largest_entry()) ? line_of(s) : NULL;
 	struct batch *batch = line == NULL ? NULL : batch_for(line, c, commit, part);
 	if (batch == NULL) {
-		if (line != NULL) {
+		if (line != NULL && is_new) {
 			free_if_empty(line);
 		}
 		return NULL;

@@ -19,7 +19,7 @@ static _Thread_local struct follower followers[MOST_FOLLOWERS];
 static bool is_listed(unsigned long long id)
 {
 	const struct raft_configuration *members = listed_members();
-	for (unsigned i = 0; members != NULL && i < members->n; i++) {
+	for (unsigned i = 0; i < members->n; i++) {
 		if (members->servers[i].id == id) {
 			return true;
 		}
@@ -51,7 +51,7 @@ struct follower *follower_of(unsigned long long id)
 struct follower *follower_at(unsigned place)
 {
 	const struct raft_configuration *members = listed_members();
-	return follower_of(members != NULL && place < members->n ? members->servers[place].id : 0);
+	return follower_of(place < members->n ? members->servers[place].id : 0);
 }
 
 void forget_followers(void)
