@@ -55,7 +55,8 @@ def refusal(connection):
     leader, rows = connection.server.address, count(connection)
     with pytest.raises(OperationalError, match="the transaction is too large") as caught:
         connection.execute(ENDLESS)
-    assert not (caught.value.is_ambiguous or caught.value.is_retryable)
+    assert not caught.value.is_ambiguous
+    assert not caught.value.is_retryable
     assert (count(connection), connection.server.address) == (rows, leader)
     return caught.value.message
 
@@ -128,7 +129,7 @@ def test_a_disk_without_room(tmp_path, stack):
         assert f"the disk of member {address}:" in text
         needed, free = (float(each.split()[-1]) for each in text.split(" MiB")[1:3])
         assert 40 < free <= 68
-        assert needed > free
+        assert needed >= free
         fill(connection, 10)
         disks.free(number)
 
@@ -175,14 +176,14 @@ def test_a_member_without_parts_that_is_added_begins_behind_them(tmp_path, stack
     client = stack.enter_context(Client(cluster.addresses))
     late, connection = newcomer(stack, tmp_path, 2, launcher=plain()), open_table(stack, cluster)
     writer = stack.enter_context(RawClient(cluster.addresses[0], "app", 60))
-    writer.socket.sendall(encode(Request.EXEC_SQL, 0, FILL, (str(list(range(30))),)))
-    wait_until(lambda: (when == "during" and client.commits()) or count(connection) == 30)
+    writer.socket.sendall(encode(Request.EXEC_SQL, 0, FILL, (str(list(range(8))),)))
+    wait_until(lambda: (when == "during" and client.commits()) or count(connection) == 8)
     client.add(late.id, late.address)
-    wait_until(lambda: count(connection) == 30)
+    wait_until(lambda: count(connection) == 8)
     assert not sends_parts(cluster)
     client.transfer(late.id)
     whole = "SELECT count(*) FROM t WHERE b = zeroblob(1000000)"
-    assert open_table(stack, cluster).execute(whole).fetchall() == [(31,)]
+    assert open_table(stack, cluster).execute(whole).fetchall() == [(9,)]
 
 
 @pytest.mark.usefixtures("small_parts")

@@ -94,12 +94,17 @@ bool is_base_behind_parts(const struct raft *r)
 	return atomic_load(&in_base) < last_part(r);
 }
 
-/* libdqlite takes the first entry for gone if the log has ever been cut. Behind the last one, it sends a heartbeat. */
+/* libdqlite takes the first entry for gone if the log has ever been cut, and has looked at that already. Behind the last entry,
+ * it sends a heartbeat.
+ */
 unsigned long long index_of_gap(struct raft *r)
 {
+	if (logSnapshotIndex(r->log) > 0) {
+		return 1;
+	}
 	raft_index applied = raft_last_applied(r);
-	if (logSnapshotIndex(r->log) == 0 && applied > 0) {
+	if (applied > 0) {
 		logSnapshot(r->log, applied, (unsigned)applied); /* all entries stay */
 	}
-	return logSnapshotIndex(r->log) > 0 ? 1 : raft_last_index(r) + 1;
+	return raft_last_index(r) + 1;
 }
