@@ -29,10 +29,10 @@ extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test programs newest oldest browser faults outages matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test programs newest oldest browser faults outages beyond-memory matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
 help: ## this list
-	@sed -n 's/^\([a-z]*\):.*## /\1\t/p' Makefile
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile
 
 demo: ready-demo ## a cluster that loses its leader (KEEP=1: keep it running)
 	@$(run) -m dqlite_node demo $(if $(KEEP),--keep)
@@ -59,6 +59,9 @@ faults: ready-test-core ready-outages ready-network ## long trials on clusters t
 
 outages: ready-test-core ready-outages ## kills between any two file operations, and power cuts (ARGS=--quick: a minute)
 	@$(run) -m tests.faults.outages $(ARGS)
+
+beyond-memory: ready-test-core ## 6 GB on members with 512 MB of memory each (ARGS="--size 600": a few minutes)
+	@$(run) -m tests.faults.beyond_memory $(ARGS)
 
 matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
 	@$(run) -m tests.faults.matrix $(ARGS)

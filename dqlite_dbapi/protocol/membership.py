@@ -103,7 +103,7 @@ class Inspection(NamedTuple):
 class Usage(NamedTuple):
     """How many connections use a database at a member, how many databases it has, and the limits.
 
-    The limits follow from the file descriptors that its process may have.
+    That of connections follows from the file descriptors that its process may have.
     """
 
     connections: int

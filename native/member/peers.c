@@ -1,7 +1,7 @@
 /* Knows who is at the other end of each socket, and shares the file descriptors out (docs/reference/limits.md).
  *
  * libdqlite accepts connections until the process has no descriptor left, not even for its log. Here the member keeps a part
- * for its own files and for Raft. Databases, which take one descriptor each, and connections share the rest.
+ * for its own files and for Raft, and one for the files of the databases that it has read last. Connections get the rest.
  *
  * Nobody can be refused when it connects, since it may be a member or an operator. So each connection begins as a visitor, and
  * becomes a client when it opens or reads a database, if there is room. Some room is for visitors only. When that is used up
@@ -11,6 +11,7 @@
  */
 #include "binding.h"
 #include "engine.h"
+#include "store/store.h"
 
 #include <arpa/inet.h>
 #include <fcntl.h>
@@ -26,7 +27,9 @@ enum {
 	OWN = 64, OWN_PART = 16, /* descriptors of the member itself: so many, and this part of all */
 	FOR_VISITORS = 32,       /* connections */
 	MOST_VISITORS = 4096,
-	LEAST_CLIENTS = 4,       /* so that databases can be removed from a member that has too many */
+	PAIRS_PART = 64,         /* one database for so many descriptors may have its two files open */
+	LEAST_PAIRS = 2, MOST_PAIRS = 512,
+	MOST_DATABASES = 50000,  /* each takes some memory, and time at a start and in each step of the base */
 	MOST_ADDRESS = 80
 };
 
@@ -46,15 +49,15 @@ struct peer {
 
 static struct {
 	struct peer *oldest, *newest;
-	long count;
+	atomic_long count;
 } lists[STANDINGS];
 static struct peer **by_socket;
 static size_t sockets; /* places there */
 
-/* Descriptors: of the process; for databases and connections; for one connection; and the lowest number that is in reserve. */
-static long granted = INT_MAX, shared = INT_MAX, cost = 1, reserve_begins = INT_MAX;
-static long for_visitors = FOR_VISITORS;
-static atomic_long client_count, client_limit; /* for other threads */
+/* Set before a node starts. Descriptors: of the process, and the lowest number that is in reserve. */
+static long granted = INT_MAX, reserve_begins = INT_MAX;
+static long most_clients = INT_MAX, for_visitors = FOR_VISITORS; /* connections */
+static long most_databases = MOST_DATABASES;
 
 static long least(long a, long b)
 {
@@ -64,11 +67,16 @@ static long least(long a, long b)
 void member_share_descriptors(long count, long per_connection)
 {
 	long own = least(OWN + count / OWN_PART, count / 2);
+	long pairs = count / PAIRS_PART < LEAST_PAIRS ? LEAST_PAIRS : least(count / PAIRS_PART, MOST_PAIRS);
+	long connections = (count - own - 2 * pairs) / per_connection;
+	limit_open_files(pairs);
 	granted = count;
-	cost = per_connection;
-	shared = count - own;
-	for_visitors = least(FOR_VISITORS, shared / cost / 4);
-	reserve_begins = count - own / 4 - for_visitors * cost;
+	for_visitors = least(FOR_VISITORS, connections / 4);
+	most_clients = connections - for_visitors;
+	reserve_begins = count - own / 4 - 2 * pairs - for_visitors * per_connection;
+
+	const char *fewer = getenv("DQLITE_MOST_DATABASES"); /* for tests */
+	most_databases = fewer != NULL ? least(atol(fewer), MOST_DATABASES) : MOST_DATABASES;
 }
 
 /* The system gives out the lowest number that is free. So this counts whatever takes descriptors. */
@@ -79,27 +87,6 @@ bool has_descriptors_left(void)
 		close(next);
 	}
 	return next >= 0 && next < reserve_begins;
-}
-
-static long most_databases(void)
-{
-	return shared / 2;
-}
-
-/* A member that follows cannot refuse the databases that its leader creates, so it keeps room for them. */
-static long most_connections(void)
-{
-	long databases = held_databases();
-	if (raft_state(member_raft()) != RAFT_LEADER && databases < most_databases()) {
-		databases = most_databases();
-	}
-	return (shared - databases) / cost;
-}
-
-static long most_clients(void)
-{
-	long most = most_connections() - for_visitors;
-	return most > LEAST_CLIENTS ? most : LEAST_CLIENTS;
 }
 
 /* --- the lists ------------------------------------------------------------------------------------ */
@@ -158,32 +145,21 @@ static void disconnect(struct peer *p)
 	}
 }
 
-/* Close visitors until so many more fit. With `is_short`, only their own room counts. */
-static void make_room(long more, bool is_short)
+/* Close visitors until one more fits. With `is_short`, only their own room counts. */
+static void make_room(bool is_short)
 {
-	long most = is_short ? 0 : least(most_connections() - lists[CLIENT].count, MOST_VISITORS);
-	most = (most > for_visitors ? most : for_visitors) - more;
-	while (lists[SILENT].count + lists[VISITOR].count > (most > 0 ? most : 0)) {
+	long most = is_short ? for_visitors : least(for_visitors + most_clients - lists[CLIENT].count, MOST_VISITORS);
+	while (lists[SILENT].count + lists[VISITOR].count >= (most > 1 ? most : 1)) {
 		/* The newest silent ones are about to speak. */
 		bool is_silent = lists[SILENT].count > for_visitors / 2 || lists[VISITOR].count == 0;
 		disconnect(lists[is_silent ? SILENT : VISITOR].oldest);
 	}
 }
 
-void keep_reserve(void)
-{
-	while (raft_state(member_raft()) != RAFT_LEADER && lists[CLIENT].count > most_clients()) {
-		disconnect(lists[CLIENT].newest);
-	}
-	make_room(0, false);
-	atomic_store(&client_count, lists[CLIENT].count);
-	atomic_store(&client_limit, most_clients());
-}
-
 void member_clients(long *count, long *most)
 {
-	*count = atomic_load(&client_count);
-	*most = atomic_load(&client_limit);
+	*count = lists[CLIENT].count;
+	*most = most_clients;
 }
 
 /* --- who comes and goes --------------------------------------------------------------------------- */
@@ -240,7 +216,7 @@ int __wrap_conn__start(struct conn *conn, struct config *config, struct uv_loop_
 	if (p == NULL) {
 		return RAFT_NOMEM;
 	}
-	make_room(1, socket >= reserve_begins);
+	make_room(socket >= reserve_begins);
 	p->conn = conn;
 	p->stream = stream;
 	p->socket = socket;
@@ -301,15 +277,14 @@ static bool is_host_full(const struct peer *p)
 static int check_room(const struct peer *p, const char *name, bool creates, char *text, size_t size)
 {
 	long clients = lists[CLIENT].count;
-	if (creates && !is_database_in_use(name) && used_databases() >= most_databases()) {
-		snprintf(text, size, "too many databases: the member takes %ld with its limit of %ld file descriptors; remove a database,"
-			 " or raise that limit on all members (LimitNOFILE, ulimit -Hn)", most_databases(), granted);
+	if (creates && !is_database_in_use(name) && used_databases() >= most_databases) {
+		snprintf(text, size, "too many databases: the member takes %ld; remove a database, or start another cluster", most_databases);
 		return MEMBER_TOO_MANY_DATABASES;
 	}
 	if (p->standing == CLIENT) {
 		return 0;
 	}
-	if (clients >= most_clients() || (clients >= LEAST_CLIENTS && p->socket >= reserve_begins && !has_descriptors_left())) {
+	if (clients >= most_clients || (clients > 0 && p->socket >= reserve_begins && !has_descriptors_left())) {
 		snprintf(text, size, "too many connections: the member takes %ld with its limit of %ld file descriptors; close unused"
 			 " connections, make pools smaller, or raise that limit (LimitNOFILE, ulimit -Hn)", clients, granted);
 		return MEMBER_TOO_MANY_CLIENTS;
@@ -355,6 +330,6 @@ bool admits(struct gateway *g, struct handle *request, int type, struct buffer *
 void tell_usage(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
-	char *text = sqlite3_mprintf("[%ld,%ld,%ld,%ld]", lists[CLIENT].count, most_clients(), used_databases(), most_databases());
+	char *text = sqlite3_mprintf("[%ld,%ld,%ld,%ld]", (long)lists[CLIENT].count, most_clients, used_databases(), most_databases);
 	sqlite3_result_text(context, text, -1, sqlite3_free);
 }

@@ -9,7 +9,7 @@
 enum { SOME_DESCRIPTORS = 4, SOME_MEMORY = 16 << 20 };
 
 /* Whatever has failed may have given back a few since. */
-bool lacks_descriptors(void)
+static bool lacks_descriptors(void)
 {
 	int files[SOME_DESCRIPTORS], count = 0;
 	while (count < SOME_DESCRIPTORS && (files[count] = open("/", O_RDONLY | O_CLOEXEC)) >= 0) {
@@ -32,11 +32,11 @@ const char *shortage(bool is_memory)
 {
 	int error = errno;
 	if (error == EMFILE || error == ENFILE || lacks_descriptors()) {
-		return "the process has no file descriptors left, of which each database and each connection takes one; raise its limit"
+		return "the process has no file descriptors left, of which each connection takes one; raise its limit"
 		       " (LimitNOFILE, ulimit -Hn)";
 	}
 	if (is_memory || error == ENOMEM || lacks_memory()) {
-		return "the process has too little memory; give it more, or raise its limit (MemoryMax, ulimit -v)";
+		return "the process has too little memory; lower its cache_size, or raise its limit (MemoryMax, ulimit -d, ulimit -v)";
 	}
 	return NULL;
 }

@@ -8,6 +8,7 @@
 #define _GNU_SOURCE /* O_TMPFILE, mkostemp() */
 #endif
 #include "binding.h"
+#include "store/store.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -34,6 +35,28 @@ struct temporary {
 /* Set before a node starts. */
 static char folder[PATH_MAX];
 static long long kept_free;
+
+/* Files that other threads are closing: see close_file(). */
+static long closing;
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static pthread_cond_t closed = PTHREAD_COND_INITIALIZER;
+
+static void count_closing(long more)
+{
+	pthread_mutex_lock(&lock);
+	closing += more;
+	pthread_cond_broadcast(&closed);
+	pthread_mutex_unlock(&lock);
+}
+
+static void await_closing(void)
+{
+	pthread_mutex_lock(&lock);
+	while (closing > 0 && !is_event_loop()) {
+		pthread_cond_wait(&closed, &lock);
+	}
+	pthread_mutex_unlock(&lock);
+}
 
 void member_place_temporary(const char *path, long long reserve)
 {
@@ -62,13 +85,21 @@ static int fail_by_system(int code)
 	return fail(error == ENOSPC || error == EDQUOT ? SQLITE_FULL : code, reason);
 }
 
-static int check_space(const struct temporary *t)
+/* If the system does not say, a write will tell. */
+static long long free_space(const struct temporary *t)
 {
 	struct statvfs disk;
-	if (fstatvfs(t->descriptor, &disk) != 0 || disk.f_blocks == 0) { /* then a write will tell */
-		return SQLITE_OK;
+	bool is_known = fstatvfs(t->descriptor, &disk) == 0 && disk.f_blocks != 0;
+	return is_known ? (long long)disk.f_bavail * (long long)disk.f_frsize : LLONG_MAX;
+}
+
+static int check_space(const struct temporary *t)
+{
+	long long left = free_space(t);
+	if (left < kept_free + 2 * LOOK_EVERY) { /* perhaps because of the file of the statement before */
+		await_closing();
+		left = free_space(t);
 	}
-	long long left = (long long)disk.f_bavail * (long long)disk.f_frsize;
 	if (left >= kept_free) {
 		return SQLITE_OK;
 	}
@@ -131,6 +162,7 @@ static int get_size(sqlite3_file *file, sqlite3_int64 *size)
 static void *close_descriptor(void *descriptor)
 {
 	close((int)(intptr_t)descriptor);
+	count_closing(-1);
 	return NULL;
 }
 
@@ -142,7 +174,8 @@ static int close_file(sqlite3_file *file)
 	struct temporary *t = (struct temporary *)file;
 	void *descriptor = (void *)(intptr_t)t->descriptor;
 	pthread_t thread;
-	if (t->size >= LARGE && metered_connection() == NULL && pthread_create(&thread, NULL, close_descriptor, descriptor) == 0) {
+	count_closing(1);
+	if (t->size >= LARGE && is_event_loop() && pthread_create(&thread, NULL, close_descriptor, descriptor) == 0) {
 		pthread_detach(thread);
 	} else {
 		close_descriptor(descriptor);

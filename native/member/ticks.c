@@ -13,7 +13,6 @@ void __wrap_tickCb(struct raft_io *io)
 	review_members();
 	end_silent_peers();
 	free_databases();
-	keep_reserve();
 	log_long_writers();
 	close_segment_if_wanted(r);
 }

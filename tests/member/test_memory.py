@@ -21,7 +21,7 @@ from tests.support.raw import RawClient, Refused
 @pytest.fixture
 def member():
     """A new member, since the most memory counts that it has ever had."""
-    with LocalCluster(1) as cluster:
+    with LocalCluster(1, cache_size=16 * MIB) as cluster:
         yield cluster.members[0]
 
 
@@ -99,12 +99,11 @@ def small():
         f"SELECT length(randomblob({33 * MIB}))",
         f"{ROWS} SELECT group_concat(hex(randomblob(999))) FROM n",
         f"{ROWS} SELECT x FROM n ORDER BY randomblob(9999)",
-        f"INSERT INTO t {ROWS} SELECT randomblob(9999) FROM n",
         f"CREATE TEMP TABLE u AS {ROWS} SELECT randomblob(9999) FROM n",
         SELECTS["WITH that squares"](40, "SELECT a AS x FROM t"),
         SELECTS["values"](150_000, "SELECT 1 AS x"),
     ],
-    ids=["value", "aggregate", "sort", "changes", "temporary table", "expansion", "compiled"],
+    ids=["value", "aggregate", "sort", "temporary table", "expansion", "compiled"],
 )
 def test_the_memory_of_a_statement(small, database, sql):
     with closing(connect(small.address, database, autocommit=True)) as db:
@@ -122,9 +121,16 @@ def test_the_memory_of_a_read_of_the_copy(small, database):
             client.read_copy(database, "SELECT randomblob(?)", 33 * MIB, kind=Request.LONG_READ)
 
 
-def test_the_memory_of_a_transaction_of_small_statements(small, database):
+def test_the_changes_of_a_transaction_do_not_count(small, database):
     with closing(connect(small.address, database)) as db:
         db.executescript("CREATE TABLE t (a)")
+        db.execute(f"INSERT INTO t {ROWS} SELECT zeroblob(?) FROM n LIMIT 40", (MIB,))
+        assert db.execute("SELECT count(*) FROM t").fetchone() == (40,)
+
+
+def test_the_memory_of_a_transaction_of_small_statements(small, database):
+    with closing(connect(small.address, database)) as db:
+        db.executescript("PRAGMA temp_store = memory; CREATE TEMP TABLE t (a)")
         with pytest.raises(OperationalError, match="what its connection holds"):
             db.executemany("INSERT INTO t VALUES (zeroblob(?))", [(MIB,)] * 40)
         db.rollback()
@@ -204,19 +210,22 @@ def test_the_length_of_a_value(raw):
     assert raw.query("SELECT length(zeroblob(?))", 10**9) == [(10**9,)]
 
 
-def test_the_memory_of_an_abandoned_transaction_comes_back(member, database):
+@pytest.mark.parametrize("kind", ["TABLE", "TEMP TABLE"])
+def test_the_memory_of_an_abandoned_transaction_comes_back(database, kind):
     """Another thread than that of the event loop frees it."""
 
     def resident():
         pages = int(Path(f"/proc/{member.pid}/statm").read_text().split()[1])
         return pages * resource.getpagesize()
 
-    before = resident()
-    with RawClient(member.address, database) as client:
-        client.execute("CREATE TABLE t (a); BEGIN")
-        client.execute(f"INSERT INTO t {ROWS} SELECT zeroblob(?) FROM n LIMIT 200", MIB)
-        assert resident() > before + 190 * MIB
-    wait_until(lambda: resident() < before + 50 * MIB)
+    with LocalCluster(1, cache_size=512 * MIB) as cluster:
+        (member,) = cluster.members
+        before = resident()
+        with RawClient(member.address, database) as client:
+            client.execute(f"PRAGMA temp_store = memory; CREATE {kind} t (a); BEGIN")
+            client.execute(f"INSERT INTO t {ROWS} SELECT zeroblob(?) FROM n LIMIT 120", MIB)
+            assert resident() > before + 110 * MIB
+        wait_until(lambda: resident() < before + 50 * MIB)
 
 
 CARELESS = """

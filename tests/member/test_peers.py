@@ -1,4 +1,4 @@
-"""Limits for connections and databases, and the reserve of file descriptors behind them."""
+"""Limits for connections and databases, and the reserve of file descriptors."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ from dqlite_dbapi import Client, OperationalError, connect
 from dqlite_dbapi.errors import COPY_TOO_OLD, TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.wire.constants import Request
-from dqlite_node import LocalCluster, NodeStartError
+from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
 FEW = ["prlimit", "--nofile=256"]
-#: As in limits.md for 256 descriptors; the connections beside one database, without and with TLS.
-DATABASES, CONNECTIONS = 88, {False: 142, True: 44}
+#: As in limits.md for 256 descriptors, without and with TLS.
+CONNECTIONS = {False: 136, True: 42}
+DATABASES = 10
 
 
 def fill(stack, addresses, **options):
@@ -98,21 +99,6 @@ def test_readers_of_copies_count_as_clients():
         assert fill(stack, cluster.addresses)[0] == []
 
 
-def test_a_follower_keeps_room_for_new_databases():
-    with LocalCluster(3, launcher=FEW) as cluster, ExitStack() as stack:
-        client = stack.enter_context(Client(cluster.addresses))
-        create(cluster.addresses, "app")
-        follower = next(each for each in cluster.addresses if each != client.leader())
-        wait_until(lambda: client.databases(follower))
-        for _ in range(250):
-            reader = stack.enter_context(RawClient(follower))
-            reader.send(Request.READ, 2**64 - 1, 0, "app", "SELECT 1", ())
-            reader.receive()
-        for number in range(DATABASES - 1):
-            create(cluster.addresses, f"d{number}")
-        wait_until(lambda: len(client.databases(follower)) == DATABASES)
-
-
 def test_temporary_files_leave_the_reserve():
     with LocalCluster(1, launcher=FEW) as cluster, ExitStack() as stack:
         held, _ = fill(stack, cluster.addresses, autocommit=True)
@@ -132,8 +118,9 @@ def test_temporary_files_leave_the_reserve():
             assert client.health(5).is_healthy
 
 
-def test_the_number_of_databases():
-    with LocalCluster(1, launcher=FEW) as cluster, Client(cluster.addresses) as client:
+def test_the_number_of_databases(monkeypatch):
+    monkeypatch.setenv("DQLITE_MOST_DATABASES", str(DATABASES))
+    with LocalCluster(1) as cluster, Client(cluster.addresses) as client:
         for number in range(DATABASES - 1):
             create(cluster.addresses, f"d{number}")
         with closing(connect(cluster.addresses, "last", autocommit=True)) as last:
@@ -149,27 +136,31 @@ def test_the_number_of_databases():
         create(cluster.addresses, "one more")
 
 
-def test_a_directory_with_more_databases_than_the_limit(tmp_path):
-    """It opens as long as the descriptors suffice at all; else the error names them."""
-    limit = tmp_path / "limit"
-    launcher = ["sh", "-c", f'exec prlimit --nofile=$(cat {limit}) "$@"', "sh"]
-    limit.write_text("1024")
-    with LocalCluster(1, launcher=launcher) as cluster, Client(cluster.addresses) as client:
-        (member,) = cluster.members
-        for number in range(190):
+def test_more_databases_than_file_descriptors():
+    """After the restart they are read from their files, while clients have all connections."""
+    names = [f"d{number}" for number in range(150)]
+    with LocalCluster(1, launcher=["prlimit", "--nofile=128"]) as cluster, ExitStack() as stack:
+        for name in names:
+            with closing(connect(cluster.addresses, name, autocommit=True)) as db:
+                db.execute(f"CREATE TABLE t AS SELECT '{name}' AS a")
+        cluster.restart(0)
+        held, _ = fill(stack, cluster.addresses)
+        reader = stack.enter_context(RawClient(cluster.addresses[0]))
+        held.pop().close()
+        wait_until(lambda: reader.read_copy("", "SELECT dqlite_usage() ->> 0") == [(len(held),)])
+        for name in names:
+            assert reader.read_copy(name, "SELECT a FROM t", kind=Request.LONG_READ) == [(name,)]
+
+
+def test_a_directory_with_more_databases_than_the_limit(monkeypatch):
+    with LocalCluster(1) as cluster, Client(cluster.addresses) as client:
+        for number in range(3):
             create(cluster.addresses, f"d{number}")
-        member.stop()
-        limit.write_text("128")
-        with pytest.raises(NodeStartError, match="file descriptors") as caught:
-            member.start()
-        assert "disk" not in str(caught.value)
-        limit.write_text("256")
-        member.start()
-        for number in range(190):
-            with closing(connect(cluster.addresses, f"d{number}", autocommit=True)) as connection:
-                connection.execute("INSERT INTO t VALUES (1)")
+        monkeypatch.setenv("DQLITE_MOST_DATABASES", "1")
+        cluster.restart(0)
+        create(cluster.addresses, "d2")
         assert client.drop_database("d0")
-        assert len(client.databases()) == 189
+        assert len(client.databases()) == 2
 
 
 @pytest.mark.crashes

@@ -1,0 +1,97 @@
+"""SQLite's temporary files: where they are, and what happens when that disk is full."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from dqlite_dbapi import OperationalError, connect
+from dqlite_node import LocalCluster, NodeStartError
+from tests.support.disks import tmpfs
+from tests.support.pools import wait_until
+
+MIB = 2**20
+ROWS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n LIMIT {})"
+#: Of so many rows with 1 kB.
+SORT = f"{ROWS} SELECT x, zeroblob(1000) FROM n ORDER BY -x"
+TABLE = f"CREATE TEMP TABLE u AS {ROWS} SELECT x, randomblob(1000) AS b FROM n"
+
+
+def nameless(pid):
+    """The folder of each open file of the process that has no name."""
+    found = []
+    for link in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            if (target := os.readlink(link)).endswith("(deleted)"):
+                found.append(Path(target).parent)
+    return found
+
+
+@pytest.fixture(autouse=True)
+def no_other_place(monkeypatch):
+    monkeypatch.delenv("SQLITE_TMPDIR", raising=False)
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory):
+    """Its disk has 256 MiB, of which min_free keeps 32."""
+    disk = tmp_path_factory.mktemp("temporary") / "disk"
+    with tmpfs(disk, 256 * MIB), LocalCluster(1, directory=disk) as cluster:
+        yield cluster.members[0]
+
+
+@pytest.mark.parametrize("sql", [SORT, TABLE], ids=["sort", "table"])
+def test_they_are_in_the_data_directory_and_go_with_their_connection(member, database, sql):
+    before = nameless(member.pid).count(member.data_dir)
+    with closing(connect(member.address, database, autocommit=True)) as db:
+        cursor = db.execute(sql.format(30_000))
+        assert nameless(member.pid).count(member.data_dir) > before
+        assert not any("temporary" in path.name for path in member.data_dir.iterdir())
+        assert cursor.fetchone() in (None, (30_000, bytes(1000)))
+    wait_until(lambda: nameless(member.pid).count(member.data_dir) == before)
+
+
+def test_what_they_hold_comes_back(member, database):
+    with closing(connect(member.address, database, autocommit=True)) as db:
+        db.execute(TABLE.format(5000))
+        db.execute("CREATE TABLE t AS SELECT * FROM u")
+        db.executescript(
+            "BEGIN; SAVEPOINT s; UPDATE u SET b = 0; UPDATE t SET b = 0; ROLLBACK TO s; COMMIT;"
+            " CREATE INDEX i ON t (b); VACUUM"
+        )
+        assert db.execute("SELECT count(*) FROM u JOIN t USING (x, b)").fetchone() == (5000,)
+        assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
+
+
+@pytest.mark.parametrize("sql", [SORT, TABLE], ids=["sort", "table"])
+def test_they_leave_the_member_its_space(member, database, sql):
+    with closing(connect(member.address, database, autocommit=True)) as db:
+        db.execute("CREATE TABLE t (a)")
+        with pytest.raises(OperationalError, match="64 MiB have to stay free") as caught:
+            db.execute(sql.format(300_000)).fetchall()
+        assert caught.value.sqlite_errorname == "SQLITE_FULL"
+        assert f"temporary file in {member.data_dir} " in str(caught.value)
+        db.execute("INSERT INTO t VALUES (1)")
+        assert len(db.execute(SORT.format(9000)).fetchall()) == 9000
+        assert member.status == "serving"
+
+
+def test_another_folder_that_is_full(tmp_path, monkeypatch):
+    monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path / "small"))
+    with (
+        tmpfs(tmp_path / "small", 8 * MIB),
+        LocalCluster(1) as cluster,
+        closing(connect(cluster.addresses)) as db,
+    ):
+        with pytest.raises(OperationalError, match=f"in {tmp_path}/small .*No space left"):
+            db.execute(SORT.format(20_000)).fetchall()
+        assert len(db.execute(SORT.format(5000)).fetchall()) == 5000
+
+
+def test_another_folder_that_is_missing(tmp_path, monkeypatch):
+    monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path / "missing"))
+    with pytest.raises(NodeStartError, match=f"SQLITE_TMPDIR is {tmp_path}/missing, which is no"):
+        LocalCluster(1).start()
