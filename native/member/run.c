@@ -113,6 +113,7 @@ static int finish(struct connection *c, int rc)
 		refuse_write(c);
 		return roll_back(c, SQLITE_ERROR);
 	}
+	shrink_temporary(c);
 	shrink_cache(c);
 	return rc;
 }

@@ -261,3 +261,11 @@ int open_temporary(sqlite3_file *file, int flags, int *given)
 	}
 	return SQLITE_OK;
 }
+
+/* After a failed write, SQLite rolls a file back only when it next reads it. A connection in a pool may never do that. */
+void shrink_temporary(struct connection *c)
+{
+	if (c->code == SQLITE_FULL && c->has_temporary) {
+		sqlite3_exec(c->db, "PRAGMA temp.schema_version", NULL, NULL, NULL);
+	}
+}
