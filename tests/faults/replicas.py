@@ -8,10 +8,13 @@ import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from hashlib import sha256
+from pathlib import Path
 from typing import Any
 
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.snapshot import snapshot
+from dqlite_dbapi.wire.log import PAGE
+from dqlite_node.data.base import Base
 
 SCHEMA = "SELECT type, name, sql FROM sqlite_master ORDER BY name"
 PATIENCE = 10.0  #: seconds without any change
@@ -53,6 +56,25 @@ def replicas_agree(addresses: Sequence[str], database: str, source: Any = None) 
                 logging.warning("the copy of %s: %s", address, found)
             return False
         time.sleep(0.2)
+
+
+def different_files(directories: Sequence[Path], database: str) -> list[str]:
+    """Compare a database's files byte by byte; return those that differ from the first member's.
+
+    The members have agreed and then stopped. Their files are brought up to date as a start does it.
+    """
+    bases = [Base(Path(each)) for each in directories]
+    for base in bases:
+        base.repair()
+    # A linearizable read writes page 1, and followers may have stopped before they learned of that.
+    skipped = 0 if len({base.mark.transaction for base in bases}) == 1 else 1
+    first, *others = (base.folder / str(base.mark.places[database]) for base in bases)
+    return [
+        f"{path}{end}"
+        for path in others
+        for end, start in (("", skipped * PAGE), (".sums", skipped * 4))
+        if Path(f"{path}{end}").read_bytes()[start:] != Path(f"{first}{end}").read_bytes()[start:]
+    ]
 
 
 def _digest(rows: Iterable[Any]) -> str:

@@ -17,7 +17,7 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
-from tests.fuzz import large
+from tests.fuzz import large, store
 from tests.fuzz.seeds import SEEDS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -31,7 +31,8 @@ TARGETS = {
     "statements": (100, False),
     "many": (60, False),
 }
-LARGE = "large"  #: a target with a grammar of its own, instead of atheris
+#: Targets that make their inputs themselves, instead of atheris.
+OWN = {"large": large.fuzz, "store": store.fuzz}
 _SANITIZERS = ["-fsanitize=fuzzer-no-link,address,undefined", "-fno-sanitize-recover=all"]
 
 
@@ -102,19 +103,19 @@ def main() -> int:
     """Fuzz the targets one after the other; 1 if any found something."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=10)
-    parser.add_argument("targets", nargs="*", metavar="target", help=", ".join([*TARGETS, LARGE]))
+    parser.add_argument("targets", nargs="*", metavar="target", help=", ".join([*TARGETS, *OWN]))
     options = parser.parse_args()
-    unknown = set(options.targets) - {*TARGETS, LARGE}
+    unknown = set(options.targets) - {*TARGETS, *OWN}
     if unknown:
         parser.error(f"no target {', '.join(sorted(unknown))}")
     with tempfile.TemporaryDirectory() as folder:
-        names, seconds = options.targets or [*TARGETS, LARGE], options.minutes * 60
-        if names != [LARGE]:
+        names, seconds = options.targets or [*TARGETS, *OWN], options.minutes * 60
+        if TARGETS.keys() & names:
             _build(Path(folder))
         found = [
             name
             for name in names
-            if not (large.fuzz(seconds) if name == LARGE else fuzz(name, seconds, Path(folder)))
+            if not (OWN[name](seconds) if name in OWN else fuzz(name, seconds, Path(folder)))
         ]
     print(f"findings: {', '.join(found) or 'none'}")
     return bool(found)

@@ -1,0 +1,16 @@
+"""The store beside plain SQLite, also under the sanitizers; MINUTES=60 makes it an hour."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.fuzz.store import fuzz
+
+SECONDS = float(os.environ.get("MINUTES", "0.15")) * 60
+
+
+@pytest.mark.timeout(SECONDS + 300)
+def test_random_transactions_among_restarts():
+    assert fuzz(SECONDS, seed=None if "MINUTES" in os.environ else 2)
