@@ -1,0 +1,256 @@
+"""Several commits are under way, and no answer tells of one that may still be lost."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing, contextmanager, suppress
+
+import pytest
+
+from dqlite_dbapi import (
+    Client,
+    CommitUnknown,
+    Error,
+    OperationalError,
+    begin_transaction,
+    connect,
+    run_transaction,
+    was_applied,
+)
+from dqlite_node import LocalCluster, Node
+from dqlite_node.archive.restore import restore_file, survey
+from tests.faults.lost_entries import PATIENCE, depose
+from tests.faults.replicas import replicas_agree
+from tests.support.plain import plain
+from tests.support.pools import wait_until
+from tests.support.raw import RawClient
+
+LATENCY = 200  #: ms; a leader that hears from no follower stays one for 15 times as long
+CHANCE = 0.3  #: seconds that a member gets to give an answer which it must not give
+
+
+def one(connection, sql, **options):
+    return connection.execute(sql, **options).fetchone()[0]
+
+
+class Scene:
+    """A database with a table `t`, connections to it, and calls that go on in the background."""
+
+    def __init__(self, cluster, database, stack):
+        self.cluster, self.database, self._stack = cluster, database, stack
+        self._connections = stack.enter_context(ExitStack())
+        self.later = stack.enter_context(ThreadPoolExecutor(16)).submit
+        stack.callback(cluster.heal, PATIENCE)  # so that those calls end
+        connection = self.open()
+        connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+        run_transaction(connection, lambda _: None)  # makes the table of tokens
+        self.leader = cluster.leader_index()
+        self.followers = [number for number in range(3) if number != self.leader]
+
+    def open(self, **options):
+        patient = {"timeout": PATIENCE, "connect_timeout": PATIENCE, "busy_timeout": PATIENCE}
+        chosen = {"autocommit": True, **patient, **options}
+        connection = connect(self.cluster.addresses, self.database, **chosen)
+        return self._connections.enter_context(closing(connection))
+
+    def freeze(self):
+        for number in self.followers:
+            self.cluster.pause(number)
+
+    def thaw(self):
+        for number in self.followers:
+            self.cluster.resume(number)
+
+    def lose(self):
+        """What the leader has sent to its frozen followers is gone."""
+        depose(self.cluster, self.leader)
+        self.cluster.resume(self.leader)
+
+    def wait_for_row(self, number):
+        """Wait until the leader has committed this row by itself: the next one gets a higher id."""
+
+        def next_row():
+            address = self.cluster.addresses[self.leader]
+            with RawClient(address, self.database, patience=10_000) as client:
+                client.execute("BEGIN IMMEDIATE")
+                return client.execute("INSERT INTO t (v) VALUES (0)").last_insert_id
+
+        wait_until(lambda: next_row() > number)
+
+    def insert_later(self, connection, number):
+        call = self.later(connection.execute, "INSERT INTO t SELECT ?, count(*) FROM t", [number])
+        self.wait_for_row(number)
+        return call
+
+    @contextmanager
+    def writers(self):
+        """Give a growing list of the rows that eight writers have committed, each with a time."""
+        stopped, acknowledged = threading.Event(), []
+
+        def write(connection, size):
+            while not stopped.is_set():
+                try:
+                    row = connection.execute("INSERT INTO t (v) VALUES (?)", ["x" * size]).lastrowid
+                    connection.execute("UPDATE t SET v = 'y' || v WHERE id > ?", [row - 9])
+                    connection.commit()
+                    acknowledged.append((row, time.time()))
+                except OperationalError:
+                    connection.rollback()
+
+        calls = [self.later(write, self.open(autocommit=False), 700 * each) for each in range(8)]
+        try:
+            yield acknowledged
+        finally:
+            stopped.set()
+            for call in calls:
+                call.result()
+
+
+def wait_for_more(acknowledged):
+    enough = len(acknowledged) + 50
+    wait_until(lambda: len(acknowledged) >= enough, PATIENCE)
+
+
+@pytest.fixture(scope="module")
+def patient_cluster():
+    with LocalCluster(3, network_latency_ms=LATENCY) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def scene(patient_cluster, database):
+    with ExitStack() as stack:
+        yield Scene(patient_cluster, database, stack)
+
+
+def test_readers_neither_see_nor_wait_for_commits_under_way(scene):
+    first, second, reader = scene.open(), scene.open(), scene.open(staleness=60)
+    index = one(reader, "SELECT dqlite_index()")
+    scene.freeze()
+    calls = [scene.insert_later(first, 1), scene.insert_later(second, 2)]
+    assert one(reader, "SELECT count(*) FROM t") == 0
+    assert one(reader, "SELECT count(*) FROM t", consistency="stale") == 0
+    assert one(reader, "SELECT dqlite_index()") == index
+    assert not any(call.done() for call in calls)
+    scene.thaw()
+    calls[1].result()
+    assert one(second, "SELECT dqlite_index()") == index + 2
+    assert one(second, "SELECT v FROM t WHERE id = 2", consistency="session") == 1
+
+
+def test_commits_that_wait_share_an_entry(scene):
+    reader, *writers = (scene.open() for _ in range(6))
+    index = one(reader, "SELECT dqlite_index()")
+    scene.freeze()
+    calls = [scene.insert_later(each, number) for number, each in enumerate(writers, 1)]
+    scene.thaw()
+    assert [call.result().rowcount for call in calls] == [1] * 5
+    assert one(reader, "SELECT dqlite_index()") == index + 2
+    assert replicas_agree(scene.cluster.addresses, scene.database)
+
+
+def test_a_linearizable_read_needs_a_majority(scene):
+    """It writes a page with its old content, which must reach the followers all the same."""
+    connection = scene.open()
+    scene.freeze()
+    read = scene.later(one, connection, "SELECT count(*) FROM t", consistency="linearizable")
+    assert not wait([read], CHANCE).done
+    scene.thaw()
+    assert read.result() == 0
+
+
+def test_was_applied_does_not_believe_the_token_of_a_commit_that_gets_lost(scene):
+    writer, asking = scene.open(autocommit=False), scene.open()
+    token = begin_transaction(writer)
+    writer.execute("INSERT INTO t VALUES (1, 1)")
+    scene.freeze()
+    commit = scene.later(writer.commit)
+    scene.wait_for_row(1)
+    answer = scene.later(was_applied, asking, token)
+    assert not wait([answer], CHANCE).done
+    scene.lose()
+    assert isinstance(commit.exception(), CommitUnknown)
+    assert answer.result() is False
+    assert one(asking, "SELECT count(*) FROM t", consistency="linearizable") == 0
+
+
+def by_hand(connection, function):
+    connection.execute("BEGIN IMMEDIATE")
+    try:
+        function(connection)
+    finally:
+        connection.rollback()
+
+
+@pytest.mark.parametrize("run", [run_transaction, by_hand])
+def test_a_program_cannot_act_on_a_row_that_gets_lost(scene, run):
+    writer, program, counts = scene.open(), scene.open(), []
+    scene.freeze()
+    scene.insert_later(writer, 1)
+    call = scene.later(run, program, lambda db: counts.append(one(db, "SELECT count(*) FROM t")))
+    assert not wait([call], CHANCE).done
+    scene.lose()
+    with suppress(OperationalError):
+        call.result()
+    assert not any(counts)
+
+
+def test_a_leader_stops_while_answers_and_a_part_of_a_result_wait(scene):
+    reader, *writers = (scene.open() for _ in range(4))
+    scene.freeze()
+    calls = [scene.insert_later(each, number) for number, each in enumerate(writers, 1)]
+    reader.execute("BEGIN IMMEDIATE")
+    part = scene.later(reader.execute, "SELECT zeroblob(300000) FROM t")
+    assert not wait([part], CHANCE).done
+    scene.cluster.members[scene.leader].stop(handover=False)
+    assert scene.cluster.members[scene.leader].crash is None
+    assert all(isinstance(call.exception(), CommitUnknown) for call in calls)
+    assert isinstance(part.exception(), OperationalError)
+
+
+def test_a_large_delete_among_small_commits_has_a_time_of_its_own(tmp_path):
+    with LocalCluster(3, network_latency_ms=LATENCY) as cluster, ExitStack() as stack:
+        scene = Scene(cluster, "app", stack)
+        connection = scene.open()
+        connection.execute("CREATE TABLE precious AS SELECT key FROM json_each(?)", [str([0] * 50)])
+        with scene.writers() as acknowledged:
+            wait_for_more(acknowledged)
+            connection.execute("DELETE FROM precious WHERE key >= 0")
+            wait_for_more(acknowledged)
+        (landmark,) = survey(connection.options).landmarks
+        assert landmark.rows == 50
+        for moment, left in ((landmark.at - 1, 50), (landmark.at + 0.5, 0)):
+            restore_file(connection.options, "app", tmp_path / "then", moment / 1e6, check=True)
+            with closing(sqlite3.connect(tmp_path / "then")) as then:
+                assert one(then, "SELECT count(*) FROM precious") == left
+                rows = {row for (row,) in then.execute("SELECT id FROM t")}
+            assert rows >= {row for row, at in acknowledged if at < moment / 1e6}
+
+
+def test_members_of_another_program_follow_shared_entries_and_lead():
+    cluster = LocalCluster(3, network_latency_ms=LATENCY)
+    other = cluster.members[2]
+    cluster.members[2] = Node(other.address, other.data_dir, other.id, launcher=plain(), restart=0)
+    with cluster, ExitStack() as stack, Client(cluster.addresses) as client:
+        scene = Scene(cluster, "app", stack)
+
+        def leads(number):
+            with suppress(Error):
+                client.transfer(cluster.members[number].id)
+            return cluster.leader_index() == number
+
+        with scene.writers() as acknowledged:
+            for number in (0, 2, 1, 2, 0):
+                wait_until(lambda number=number: leads(number), PATIENCE)
+                connection = scene.open()
+                connection.execute("CREATE TABLE large AS SELECT zeroblob(1000000)")
+                connection.execute("DROP TABLE large")
+                if number != 2:  # libdqlite by itself does not bear that
+                    connection.execute("VACUUM")
+                wait_for_more(acknowledged)
+        rows = {row for (row,) in scene.open().execute("SELECT id FROM t")}
+        assert rows >= {row for row, _ in acknowledged}
+        assert replicas_agree(cluster.addresses, "app")
