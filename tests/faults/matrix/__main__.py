@@ -77,6 +77,8 @@ def main() -> int:
     results.sort(key=lambda result: result.pair.port)
     failed = sum(not result.passed for result in results)
     end = f"{len(results) - failed} passed, {failed} failed in {time.monotonic() - started:.0f} s"
+    if hits := sum(result.hits for result in results):
+        end += f"; {hits} faults began in the middle of a large COMMIT"
     write_page(folder / "index.html", f"{header}\n{end}", results)
     print(f"\n{table(results)}\n\n{end}; seed {given.seed}; report: {folder / 'index.html'}")
     return 1 if failed else 0

@@ -61,7 +61,7 @@ class Host:
             voters=rig.voters,
             adjust_interval=INTERVAL,
             tls=rig.rotation.members.files if rig.rotation else None,
-            launcher=self.launcher,
+            launcher=(*rig.wrapper, *self.launcher),
             restart=RESTARTS,
             **rig.node_options,
         )
@@ -147,6 +147,7 @@ class Rig:
         self.disks: Disks | None = None
         self.rotation: Rotation | None = None
         self.node_options: dict[str, Any] = {}
+        self.wrapper: tuple[str, ...] = ()  #: goes before the `launcher` of each host
         self.failed_stops: list[str] = []  #: of members that crashed while they stopped, or hung
         self.addresses = addresses
         self.hosts = [
@@ -178,6 +179,12 @@ class Rig:
     def options(self) -> dict[str, Any]:
         """Options for clients to connect with."""
         return self.rotation.clients.files.client_options if self.rotation else {}
+
+    @property
+    def pasts(self) -> list[str]:
+        """The places from which databases can be restored: the archive, and each host's history."""
+        archive = [self.node_options["archive"]] if "archive" in self.node_options else []
+        return [*map(str, archive), *(str(host.directory) for host in self.hosts)]
 
     def client(self, timeout: float = 5.0) -> Client:
         """A cluster client that knows all hosts, with the rights of a member."""
@@ -239,11 +246,13 @@ def running_rig(
     port: int = 9001,
     needs: Sequence[str] = (),
     is_local: bool = False,
+    wrapper: tuple[str, ...] = (),
     **node_options: Any,
 ) -> Iterator[Rig]:
-    """A cluster that is well, reachable from this thread; `needs`: "disks", "certificates".
+    """A cluster that is well, reachable from this thread.
 
-    With `is_local` the hosts are on free ports of loopback, which needs no root rights.
+    `needs`: "disks", "certificates", "archive". With `is_local` the hosts are on free ports of
+    loopback, which needs no root rights. `wrapper`: see `Rig`.
     """
     with ExitStack() as stack:
         if is_local:
@@ -254,7 +263,10 @@ def running_rig(
             stack.enter_context(network.inside())
             places = [(network.host(number + 1), port) for number in range(count)]
         rig = Rig(network, folder, ["{}:{}".format(*place) for place in places], voters)
-        rig.node_options = node_options
+        rig.node_options, rig.wrapper = node_options, wrapper
+        if "archive" in needs:
+            node_options["archive"] = folder / "archive"
+            node_options["archive"].mkdir(parents=True)
         if "disks" in needs:
             rig.disks = Disks([host.directory for host in rig.hosts], stack, LARGE_DISK)
         if "certificates" in needs:

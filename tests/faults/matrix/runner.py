@@ -19,11 +19,13 @@ from typing import Any
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.rig import DATABASE, Rig, running_rig
 from tests.faults.matrix.workloads import WORKLOADS, Target, Verdict
-from tests.faults.replicas import replicas_agree
+from tests.faults.replicas import different_files, replicas_agree
 from tests.support.crashes import GAVE_UP, crashes
 
 FIRST_PORT = 9001
 CALM = 1.0  #: seconds at the end in which nothing hurts
+#: Pairs that the slice has in any case.
+IN_THE_SLICE = [("parts", "kill leader"), ("parts", "disk full")]
 
 
 @dataclass(frozen=True)
@@ -61,6 +63,7 @@ class Result:
     notes: list[str] = field(default_factory=list)
     verdict: Verdict | None = None
     gaps: list[float] = field(default_factory=list)
+    hits: int = 0  #: faults that began in the middle of a large COMMIT
     agree: bool = False
     crashes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
@@ -94,7 +97,8 @@ def pairs(workloads: Iterable[str], faults: Iterable[str]) -> list[tuple[str, st
 def chosen_slice() -> list[tuple[str, str]]:
     """Each fault once, and each workload several times."""
     kinds = list(WORKLOADS)
-    return [(kinds[number % len(kinds)], fault) for number, fault in enumerate(FAULTS)]
+    in_turn = [(kinds[number % len(kinds)], fault) for number, fault in enumerate(FAULTS)]
+    return list(dict.fromkeys(in_turn + IN_THE_SLICE))
 
 
 def plan(
@@ -136,7 +140,7 @@ def run_all(trials: list[Pair], lanes: int) -> Iterator[Result]:
 def run_pair(pair: Pair) -> Result:
     """Run one on members of its own; whatever goes wrong is among its problems."""
     result, started = Result(pair), time.monotonic()
-    fault_class = FAULTS[pair.fault]
+    fault_class, workload_class = FAULTS[pair.fault], WORKLOADS[pair.workload]
     with (
         _logged(pair),
         crashes() as result.crashes,
@@ -150,8 +154,9 @@ def run_pair(pair: Pair) -> Result:
                 voters=fault_class.voters,
                 port=pair.port,
                 is_local=pair.is_local,
-                needs=fault_class.needs,
-                **fault_class.node_options,
+                needs=fault_class.needs + workload_class.needs,
+                wrapper=workload_class.launcher,
+                **(fault_class.node_options | workload_class.node_options),
             ) as rig:
                 try:
                     _run_on(rig, result)
@@ -160,6 +165,9 @@ def run_pair(pair: Pair) -> Result:
                     result.crashes.extend(rig.failed_stops)
                     if fault_class.breaks_disks:
                         result.crashes[:] = [it for it in result.crashes if GAVE_UP not in it]
+                if result.agree:
+                    differing = different_files([host.directory for host in rig.hosts], DATABASE)
+                    result.problems += [f"{path} differs" for path in differing]
         except Exception as error:
             result.problems.append(f"{error!r}\n{traceback.format_exc(limit=-4)}")
     result.took = time.monotonic() - started
@@ -169,14 +177,13 @@ def run_pair(pair: Pair) -> Result:
 def _run_on(rig: Rig, result: Result) -> None:
     pair = result.pair
     fault = FAULTS[pair.fault](rig, pair.seed)
-    workload = WORKLOADS[pair.workload](
-        Target(rig.addresses, DATABASE, rig.options), seed=pair.seed, clients=pair.clients
-    )
+    target = Target(rig.addresses, DATABASE, rig.options, rig.pasts)
+    workload = WORKLOADS[pair.workload](target, seed=pair.seed, clients=pair.clients)
     workload.setup()
     result.began = time.monotonic()
     workload.start()
     try:
-        fault.run(pair.seconds)
+        fault.run(pair.seconds, workload.aim)
         time.sleep(CALM)
     except Exception as error:
         result.problems.append(f"{error!r}\n{traceback.format_exc(limit=-4)}")
@@ -185,7 +192,8 @@ def _run_on(rig: Rig, result: Result) -> None:
         workload.stop()
         workload.history.save(pair.history)
         result.bands, result.notes = fault.bands, fault.notes
-        result.gaps = workload.history.gaps([began for began, _ in fault.bands])
+        moments = [began for began, _ in fault.bands]
+        result.gaps, result.hits = workload.history.gaps(moments), workload.hits(moments)
     result.verdict = workload.check()
     with rig.client(30.0) as client:
         result.agree = replicas_agree(rig.addresses, DATABASE, client)

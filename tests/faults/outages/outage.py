@@ -60,9 +60,13 @@ class Kills:
     Operations are of one sort if their paths differ only in numbers.
     """
 
-    def __init__(self, work: Path, repeats: int, only: str) -> None:
-        """`repeats`: how many of each sort are tried, 0: all. `only`: a pattern for the sorts."""
+    def __init__(self, work: Path, repeats: int, only: str, spread: int = 0) -> None:
+        """`repeats`: how many of each sort are tried, 0: all. `only`: a pattern for the sorts.
+
+        `spread`: so many further kills for each of `repeats`, at equal distances.
+        """
         self._work, self._repeats, self._only = work, repeats, only
+        self._further = spread * repeats
         self._tried: set[tuple[str, str]] = set()  # sorts that have followed each other
 
     def prepare(self, state: Path, disks: int) -> None:
@@ -79,11 +83,13 @@ class Kills:
     def moments(self, recording: Recording) -> list[Moment]:
         """Choose the kills in a situation, in order."""
         counts: Counter[str] = Counter()
-        chosen = []
-        for _, before, sort, moment in self._places(recording):
+        chosen, places = [], list(self._places(recording))
+        further = {(each + 1) * len(places) // (self._further + 1) for each in range(self._further)}
+        for number, (_, before, sort, moment) in enumerate(places):
             counts[sort] += 1
             self._tried.add((before, sort))
-            if re.search(self._only, sort) and not 0 < self._repeats < counts[sort]:
+            is_due = number in further or not 0 < self._repeats < counts[sort]
+            if is_due and re.search(self._only, sort):
                 chosen.append(moment)
         return chosen
 

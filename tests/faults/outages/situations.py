@@ -25,6 +25,7 @@ from dqlite_node.data.log import closed_segments
 from tests.faults.outages.judge import MISSING, Wrong, read_rows, require
 from tests.faults.outages.recording import run
 from tests.faults.outages.stage import DATABASES, PATIENCE, Stage
+from tests.faults.small import SMALL
 from tests.support.pools import wait_until
 
 LARGE = 900_000  #: bytes of padding; a segment of the log has room for nine of them
@@ -36,6 +37,7 @@ class Situation:
 
     members = 1
     spare_disks = 0
+    spread = 0  #: for long runs of operations of one sort, see `Kills`
 
     def options(self, stage: Stage) -> dict[str, Any]:
         """Return the options of the members."""
@@ -102,6 +104,41 @@ class Writing(Situation):
             _write_until(stage, lambda: any(history.glob("*.segment")))
         assert any(history.glob("*.log"))
         assert any(history.glob("*.before"))
+
+
+class InParts(Situation):
+    """Transactions go to the log in parts, and are too large for the cache."""
+
+    spread = 4
+
+    def __init__(self, members: int) -> None:
+        self.members = members
+
+    def options(self, stage: Stage) -> dict[str, Any]:
+        return SMALL
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        stage.write(LARGE)
+        with stage.watch(*range(self.members)):
+            stage.write(2 * LARGE)
+
+    def check(self, stage: Stage) -> None:
+        """Parts without an end do not keep the next large transaction waiting."""
+        stage.write(LARGE // 4)
+
+
+class FollowingParts(InParts):
+    """The base takes a transaction whose parts are in several segments, and the next ones."""
+
+    def play(self, stage: Stage) -> None:
+        self.resume(stage)
+        _cut_logs(stage)
+        with stage.watch(0):
+            stage.write(20 * LARGE, DATABASES[:1])
+            with stage.client() as client:
+                last = client.inspect().entries
+            _write_until(stage, lambda: Base(stage.directory(0)).mark.index >= last)
 
 
 class Restarting(Situation):
@@ -379,6 +416,9 @@ SITUATIONS: dict[str, Situation] = {
     "founding-by-id": Founding(1, node_id=1),
     "single": Writing(1),
     "three": Writing(3),
+    "parts": InParts(3),
+    "parts-alone": InParts(1),
+    "parts-to-base": FollowingParts(1),
     "restart": Restarting(),
     "snapshot": Adopting(),
     "new-term": Electing(),

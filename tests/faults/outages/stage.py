@@ -159,9 +159,9 @@ class Stage(logging.Handler):
         """Return a connection to the cluster."""
         return connect(self.running, database, timeout=PATIENCE)
 
-    def write(self, size: int = 0) -> None:
+    def write(self, size: int = 0, databases: Sequence[str] = DATABASES) -> None:
         """Commit a row to each database, together with `size` bytes of padding."""
-        for database in DATABASES:
+        for database in databases:
             number, give_up = next(_numbers), time.monotonic() + PATIENCE
             while True:
                 try:

@@ -65,7 +65,7 @@ class _Trial:
         self._kept = 0
         chance = random.Random(f"{plan.seed} {plan.situation} {plan.outage}")
         self._outage = (
-            Kills(work, plan.repeats, plan.only)
+            Kills(work, plan.repeats, plan.only, self._situation.spread)
             if plan.outage == KILL
             else PowerCuts(work, plan.outage, plan.cuts, chance)
         )

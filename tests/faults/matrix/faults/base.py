@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+from collections.abc import Callable
 from typing import Any, ClassVar
 
 from tests.faults.matrix.rig import Rig
@@ -54,11 +55,15 @@ class Fault:
         """Wait until the rig has recovered; TimeoutError if it does not."""
         self.rig.wait_well()
 
-    def run(self, seconds: float) -> None:
-        """Hurt and heal in turns for about that long; TimeoutError if the rig does not recover."""
+    def run(self, seconds: float, aim: Callable[[random.Random], None] = lambda _: None) -> None:
+        """Hurt and heal in turns for about that long; TimeoutError if the rig does not recover.
+
+        `aim` returns at the moment at which a round is to begin.
+        """
         end = time.monotonic() + seconds
         while True:
             time.sleep(self.chance.uniform(*self.rest))
+            aim(self.chance)
             self._round()
             self.settle()
             left = end - time.monotonic()

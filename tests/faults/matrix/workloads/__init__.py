@@ -9,6 +9,7 @@ from tests.faults.matrix.workloads.cancel import CancelWorkload
 from tests.faults.matrix.workloads.clients import Target
 from tests.faults.matrix.workloads.copies import CopiesWorkload
 from tests.faults.matrix.workloads.large import LargeWorkload
+from tests.faults.matrix.workloads.parts import PartsWorkload
 from tests.faults.matrix.workloads.register import RegisterWorkload
 from tests.faults.matrix.workloads.sessions import SessionsWorkload
 from tests.faults.matrix.workloads.sets import AutocommitWorkload, SetWorkload
@@ -25,6 +26,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         CancelWorkload,
         LargeWorkload,
         CopiesWorkload,
+        PartsWorkload,
     )
 }
 

@@ -9,7 +9,7 @@ import threading
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from typing import Any, ClassVar, NamedTuple
 
@@ -50,6 +50,10 @@ class Workload:
     name: ClassVar[str]
     schema: ClassVar[tuple[str, ...]] = ()  #: statements that make and fill the tables
     default_client: ClassVar[Callable[..., Any]] = Client
+    #: What it wants of the members of the matrix, in addition to what the fault wants.
+    launcher: ClassVar[tuple[str, ...]] = ()
+    node_options: ClassVar[dict[str, Any]] = {}
+    needs: ClassVar[tuple[str, ...]] = ()
 
     def __init__(
         self,
@@ -83,6 +87,13 @@ class Workload:
             thread = threading.Thread(target=self._live, args=(number,), daemon=True)
             self._threads.append(thread)
             thread.start()
+
+    def aim(self, chance: random.Random) -> None:
+        """Return at a moment at which a fault is wanted; by default at once."""
+
+    def hits(self, moments: Sequence[float]) -> int:
+        """Count the moments, of the monotonic clock, that were such as `aim` waits for."""
+        return 0
 
     def stop(self) -> None:
         """Tell the clients to stop and wait for them, `GRACE` seconds at most."""

@@ -15,11 +15,15 @@ PATIENCE = 60.0
 
 
 class Target(NamedTuple):
-    """The database that clients use; `options` are those of `connect()`, such as TLS."""
+    """The database that clients use; `options` are those of `connect()`, such as TLS.
+
+    `pasts`: archives and members' directories from which it can be restored.
+    """
 
     addresses: list[str]
     database: str
     options: dict[str, Any] = {}  # noqa: RUF012 - never changed
+    pasts: Sequence[str] = ()
 
     @property
     def patient(self) -> dict[str, Any]:

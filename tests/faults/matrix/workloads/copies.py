@@ -36,18 +36,22 @@ class Tools:
         self._writer: Client | None = None
         self._readers: dict[str, CopyReader] = {}
 
+    def connected(self) -> Client:
+        """Return the client of the leader."""
+        self._writer = self._writer or Client(self._target)
+        return self._writer
+
     def write(self, work: Callable[[Any], Any]) -> Any:
         """Apply `work` exactly once."""
-        self._writer = self._writer or Client(self._target)
-        return self._writer.transaction(work)
+        return self.connected().transaction(work)
 
-    def look(self, address: str) -> Any:
+    def look(self, address: str, sql: str = LOOK) -> Any:
         """Read the copy of a member; None if it cannot promise `AGE`."""
         if address not in self._readers:
             target = self._target
             options = parse_options(target.addresses, target.database, **target.patient)
             self._readers[address] = CopyReader(options, address)
-        found = self._readers[address].query(LOOK, (), AGE, 2.0)
+        found = self._readers[address].query(sql, (), AGE, 2.0)
         return None if found is None else found.take_all()[0]
 
     def close(self) -> None:

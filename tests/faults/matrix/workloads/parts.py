@@ -1,0 +1,181 @@
+"""Transactions that go to the other members in many parts, and faults between these parts."""
+
+from __future__ import annotations
+
+import random
+import sqlite3
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from dqlite_dbapi import Error
+from dqlite_node.archive.restore import restore_file, survey
+from tests.faults.matrix.checkers import Findings
+from tests.faults.matrix.checkers.parts import State, check_parts
+from tests.faults.matrix.history import OK
+from tests.faults.matrix.workloads.base import Workload
+from tests.faults.matrix.workloads.copies import Tools
+from tests.faults.matrix.workloads.sets import INSERT, SetWorkload
+from tests.faults.small import SMALL_MEMORY, SMALL_PARTS
+
+LEAST, MOST = 30, 500  #: rows of a page each that a transaction writes
+PACE = 400  #: rows a second that each large writer writes; see `large`
+MOMENTS = 4  #: to which each archive and history goes back in the end
+#: SQL for the content of the row `key`, which fits no other row or transaction.
+CONTENT = "replace(hex(zeroblob(200)), '00', printf('%3d %6d %4d;', process, number, key))"
+NEWEST = "(SELECT * FROM journal ORDER BY rowid DESC LIMIT 1)"
+REWRITE = f"""
+REPLACE INTO pages
+WITH RECURSIVE keys (key) AS (SELECT 1 UNION ALL SELECT key + 1 FROM keys LIMIT ?)
+SELECT key, {CONTENT} FROM keys, {NEWEST}
+"""
+#: Gives a `State`.
+LOOK = f"""
+SELECT (SELECT max(rowid) FROM journal), process, number, count, (SELECT count(*) FROM pages),
+    (SELECT count(*) FROM pages WHERE content = {CONTENT})
+FROM {NEWEST}
+"""
+
+
+class PartsWorkload(Workload):
+    """Each transaction rewrites a whole table, so every state shows whether it is a whole one.
+
+    Two clients do that. The others read the leader and the copies, or make small commits to the
+    same database and to another one, whose entries come between the parts.
+    """
+
+    name = "parts"
+    launcher, node_options, needs = SMALL_PARTS, SMALL_MEMORY, ("archive",)
+    schema = (
+        "CREATE TABLE pages (key INTEGER PRIMARY KEY, content)",
+        "CREATE TABLE journal (process, number, count)",
+        "INSERT INTO journal VALUES (-1, 0, 0)",
+        *SetWorkload.schema,
+    )
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._other = self.target._replace(database=f"{self.target.database}_other")
+        self._is_wanted = threading.Event()  # a fault waits for a COMMIT
+        self._begins = threading.Event()
+        self._commits: list[tuple[float, float]] = []  # from when to when
+        self._took = 0.0  # seconds of the last COMMIT that has succeeded
+        self._times: list[float] = []  # of the day, at which transactions were acknowledged
+
+    def setup(self) -> None:
+        """Make the tables of both databases."""
+        super().setup()
+        SetWorkload(self._other, seed=0).setup()
+
+    def make_client(self) -> Tools:
+        """Return what a thread needs for any kind of step."""
+        return Tools(self.target)
+
+    def step(self, process: int, client: Tools, chance: random.Random) -> None:
+        """Do what is the job of this client."""
+        if process < 2:
+            self._rewrite(process, client, chance)
+            return
+        (self._look if process % 2 else self._add)(process, client, chance)
+        self.stopped.wait(0.02)
+
+    def aim(self, chance: random.Random) -> None:
+        """Have a COMMIT begin, and wait for a part of the time that it takes."""
+        self._begins.clear()
+        self._is_wanted.set()
+        self._begins.wait(10.0)
+        self._is_wanted.clear()
+        time.sleep(chance.uniform(0, min(self._took, 0.5)))
+
+    def hits(self, moments: Sequence[float]) -> int:
+        """Count the moments at which a large COMMIT was under way."""
+        return sum(any(start < at < end for start, end in self._commits) for at in moments)
+
+    def _rewrite(self, process: int, client: Tools, chance: random.Random) -> None:
+        count = MOST if self._is_wanted.is_set() else chance.randint(LEAST, MOST)
+        entry, begun = [process, self.next_number(process), count], []
+
+        def write(connection: Any) -> bool:
+            connection.execute("INSERT INTO journal VALUES (?, ?, ?)", entry)
+            connection.execute("DELETE FROM pages WHERE key > ?", [count])
+            connection.execute(REWRITE, [count])
+            begun.append(time.monotonic())
+            self._begins.set()
+            return True
+
+        def once() -> bool:
+            """Without a token, so that the error of the COMMIT itself has to be true."""
+            with closing(self.target.connect(autocommit=False)) as connection:
+                write(connection)
+                connection.commit()
+                return True
+
+        is_done = self.attempt(
+            process, "write", entry, once if process else lambda: client.write(write)
+        )
+        if begun:
+            self._commits.append((begun[0], time.monotonic()))
+        if is_done:
+            self._took = time.monotonic() - begun[-1]
+            self._times.append(time.time())
+        if chance.random() < 0.1:  # cuts the file
+            self.attempt(process, "vacuum", None, lambda: client.connected().write("VACUUM"))
+        self._is_wanted.wait(count / PACE)
+
+    def _add(self, process: int, client: Tools, chance: random.Random) -> None:
+        row = [process, self.next_number(process)]
+
+        def add_to_other() -> None:
+            with closing(self._other.connect()) as connection:
+                connection.execute(INSERT, row)
+
+        def add() -> None:
+            client.write(lambda connection: connection.execute(INSERT, row))
+
+        self.attempt(process, "add", row, chance.choice([add, add_to_other]))
+
+    def _look(self, process: int, client: Tools, chance: random.Random) -> None:
+        state: list[Any] = []
+        if chance.random() < 0.25:
+            self.attempt(
+                process, "look", state, lambda: state.extend(*client.connected().read(LOOK))
+            )
+            return
+        with suppress(Error):  # the member is away, or has no tables yet
+            state.extend(client.look(chance.choice(self.target.addresses), LOOK) or ())
+        if state:
+            self.attempt(process, "look", state, lambda: None)
+
+    def judge(self) -> Findings:
+        """Compare all states that were seen, or can be restored, with the journal."""
+        operations = self.history.operations
+        looks = [each for each in operations if each.function == "look" and each.outcome == OK]
+        states = [(f"client {each.process}", State(*each.value)) for each in looks]
+        states.append(("the end", State(*self.stored(LOOK)[0])))
+        for place in self.target.pasts:
+            try:
+                states += self._restored(place)
+            except Error as error:
+                self.surprises.append(f"{place} cannot be restored: {error!r}")
+        elements = "SELECT process, number FROM elements"
+        added = self.stored(elements) + SetWorkload(self._other, seed=0).stored(elements)
+        journal = self.stored("SELECT * FROM journal ORDER BY rowid")
+        return check_parts(operations, journal, added, states)
+
+    def _restored(self, place: str) -> list[tuple[str, State]]:
+        """Go back to some moments that an archive or a member's history has."""
+        spans = [
+            (max(first / 1e6, self._times[0]), last / 1e6) for first, last in survey(place).spans
+        ]
+        spans, chance, states = [each for each in spans if each[0] < each[1]], self.randoms[0], []
+        for _ in range(MOMENTS if spans else 0):
+            moment = chance.uniform(*chance.choice(spans))
+            with TemporaryDirectory() as folder:
+                restore_file(place, self.target.database, Path(folder, "then"), moment, check=True)
+                with closing(sqlite3.connect(Path(folder, "then"))) as then:
+                    states.append((f"{place} at {moment}", State(*then.execute(LOOK).fetchone())))
+        return states
