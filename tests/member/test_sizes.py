@@ -20,7 +20,7 @@ from tests.support.raw import RawClient, Refused
 
 FILL = "INSERT INTO t SELECT zeroblob(1000000) FROM json_each(?)"
 ENDLESS = (
-    "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT zeroblob(9999) FROM n"  # noqa: E501
+    "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT zeroblob(9999) FROM n"
 )
 PATIENT = {"network_latency_ms": 60}  # so that a busy machine causes no election
 
