@@ -28,6 +28,18 @@ def command(
     return b"".join([b"\1\2".ljust(8, b"\0"), text, head, *pages.values()])
 
 
+def write_segment(directory: Path, first: int, entries: list[tuple[int, int, bytes]]) -> Segment:
+    """Write a closed segment; each entry is its term, its kind and its content."""
+    header = struct.pack("<Q", len(entries))
+    header += b"".join(struct.pack("<QB3xI", term, kind, len(data)) for term, kind, data in entries)
+    data = b"".join(each[2] for each in entries)
+    last = first + len(entries) - 1
+    segment = Segment(first, last, Segment.name_of(first, last))
+    before = struct.pack("<QII", 1, checksum(header), checksum(data))
+    (directory / segment.name).write_bytes(before + header + data)
+    return segment
+
+
 class MadeLog:
     """A log. `states` has the databases at each entry that is outside of large transactions."""
 
@@ -96,17 +108,8 @@ class MadeLog:
     def save(self, directory: Path, each: int) -> list[Segment]:
         """Write closed segments of so many entries."""
         directory.mkdir(exist_ok=True)
-        segments = []
-        for start in range(0, len(self.entries), each):
-            some = self.entries[start : start + each]
-            header = struct.pack("<Q", len(some))
-            header += b"".join(struct.pack("<QB3xI", *one[:2], len(one[2])) for one in some)
-            data = b"".join(one[2] for one in some)
-            first, last = start + 1, start + len(some)
-            segments.append(Segment(first, last, Segment.name_of(first, last)))
-            before = struct.pack("<QII", 1, checksum(header), checksum(data))
-            (directory / segments[-1].name).write_bytes(before + header + data)
-        return segments
+        starts = range(0, len(self.entries), each)
+        return [write_segment(directory, at + 1, self.entries[at : at + each]) for at in starts]
 
 
 def random_log(seed: int, count: int = 80) -> MadeLog:

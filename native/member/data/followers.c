@@ -11,7 +11,8 @@ enum {
 	MOST_FOLLOWERS = 64,
 	SILENT_MS = 1000,  /* after which a member may be gone */
 	SLOWEST_MS = 3000, /* in which a member has to store some of the entries that it lacks */
-	HELD_MS = 120000 /* for which the log is kept: the member ends its copy, and loads it */
+	HELD_MS = 30 * 60000,  /* for which the log is kept: the member ends its copy, compares it with its checksums, and starts */
+	SHORT_HELD_MS = 120000 /* the same for one that has caught up, and where the log has to stay in memory */
 };
 
 static _Thread_local struct follower followers[MOST_FOLLOWERS];
@@ -64,7 +65,7 @@ void hold_log(struct follower *follower, bool anew)
 	if (anew || !holds(follower)) {
 		follower->needed = raft_last_applied(member_raft());
 	}
-	follower->held_until = now_ms() + HELD_MS;
+	follower->held_until = now_ms() + (follower->is_foreign ? SHORT_HELD_MS : HELD_MS);
 }
 
 unsigned long long stored_by_all(long long since)
@@ -73,21 +74,39 @@ unsigned long long stored_by_all(long long since)
 	long long now = now_ms();
 	stored = stored < first_unwritten() ? stored : first_unwritten() - 1;
 	for (const struct follower *f = followers; f < followers + MOST_FOLLOWERS; f++) {
+		unsigned long long counted = f->stored > f->granted ? f->stored : f->granted;
 		bool takes_part = f->heard_at != 0 && now - f->heard_at < SILENT_MS && !f->has_gap;
-		if (takes_part && now - (f->stored_at > since ? f->stored_at : since) < SLOWEST_MS && f->stored < stored) {
-			stored = f->stored;
+		if (takes_part && now - (f->stored_at > since ? f->stored_at : since) < SLOWEST_MS && counted < stored) {
+			stored = counted;
 		}
 	}
 	return stored;
 }
 
-unsigned long long first_held(void)
+void shorten_hold(struct follower *follower)
+{
+	if (follower->held_until != 0 && follower->held_until > now_ms() + SHORT_HELD_MS) {
+		follower->held_until = now_ms() + SHORT_HELD_MS;
+	}
+}
+
+unsigned long long first_held(bool in_memory)
 {
 	unsigned long long first = ULLONG_MAX;
 	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
-		if (followers[i].needed < first && holds(&followers[i])) {
+		if (holds(&followers[i]) && followers[i].needed < first && (followers[i].is_foreign || !in_memory)) {
 			first = followers[i].needed;
 		}
 	}
 	return first;
+}
+
+bool has_foreign_follower(void)
+{
+	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
+		if (followers[i].is_foreign && is_listed(followers[i].id)) {
+			return true;
+		}
+	}
+	return false;
 }
