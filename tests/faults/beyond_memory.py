@@ -1,7 +1,7 @@
 """Three members with far more data than memory, beside a small writer; see README.md.
 
 It loads a table, scans it, restarts all members, adds a fourth, makes a backup, and compares all
-files. The exit status is 1 if a goal is missed. It needs five times the data on disk, and 3 GB.
+files. The exit status is 1 if a goal is missed.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ def test_they_are_in_the_data_directory_and_go_with_their_connection(member, dat
         cursor = db.execute(sql.format(30_000))
         assert nameless(member.pid).count(member.data_dir) > before
         assert not any("temporary" in path.name for path in member.data_dir.iterdir())
-        assert cursor.fetchone() in (None, (30_000, bytes(1000)))
+        assert sql == TABLE or cursor.fetchone() == (30_000, bytes(1000))
     wait_until(lambda: nameless(member.pid).count(member.data_dir) == before)
 
 
@@ -77,6 +77,19 @@ def test_they_leave_the_member_its_space(member, database, sql):
         db.execute("INSERT INTO t VALUES (1)")
         assert len(db.execute(SORT.format(9000)).fetchall()) == 9000
         assert member.status == "serving"
+
+
+def test_the_system_has_no_room_for_them(tmp_path_factory):
+    """As in a container with a small /tmp."""
+    small = tmp_path_factory.mktemp("system") / "small"
+    with (
+        tmpfs(small, MIB),
+        LocalCluster(1, launcher=["env", f"TMPDIR={small}"]) as cluster,
+        closing(connect(cluster.addresses, autocommit=True)) as db,
+    ):
+        db.execute(f"CREATE TABLE t AS {SORT.format(5000)}")
+        db.execute("VACUUM")
+        assert db.execute("SELECT count(*) FROM t").fetchone() == (5000,)
 
 
 def test_another_folder_that_is_full(tmp_path, monkeypatch):
