@@ -133,6 +133,14 @@ class Healer:
             self._next_attempt = now + max(PAUSE, IDLE * (now - begun)) if self._known else 0.0
             self._publish()
 
+    def lost_file(self) -> Damage | None:
+        """Return the damage of a database that lacks one of its two files."""
+        for name, damage in self._known.items():
+            file = StoredDatabase.at(self._base, name)
+            if file is not None and not file.exists:
+                return damage
+        return None
+
     def has_only_other_programs(self) -> bool:
         """Whether members answer, but none of them gives its files."""
         has_refused = False

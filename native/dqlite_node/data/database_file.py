@@ -71,7 +71,12 @@ class DatabaseFile:
         sums_path = path.with_name(f"{path.name}.sums")
         stored = read_whole(sums_path) if sums_path.exists() else b""
         actual = bytearray()
-        with reading(path), path.open("rb") as file:
+        with reading(path), path.open("r+b") as file:
+            first = file.read(PAGE)
+            listed = int.from_bytes(first[28:32], "big")
+            if listed and page_sums(first) == stored[:4]:  # no member starts with another size
+                file.truncate(listed * PAGE)
+            file.seek(0)
             while part := file.read(TOGETHER * PAGE):
                 actual += page_sums(part.ljust(-(-len(part) // PAGE) * PAGE, b"\0"))
         if stored == actual:

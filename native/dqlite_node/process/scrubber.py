@@ -76,13 +76,16 @@ class Scrubber:
         if self._round is not None and not self._compare_next(self._round):
             rest = min(max(SHORTEST_REST, REST * (now - self._begun)), LONGEST_REST)
             self._round, self._next_round = None, now + rest
-        if damage := self._healer.damage:
-            if not self._healer.is_alone and not damage.file.exists:
-                # The store may still have the lost file open, and would not see a new one.
-                _log.error("%s", damage)
-                os._exit(os.EX_IOERR)
+        if self._healer.trouble:
             with self._lock:
-                self._healer.mend()
+                self._mend()
+
+    def _mend(self) -> None:
+        if not self._healer.is_alone and (lost := self._healer.lost_file()):
+            # The store may still have the lost file open, and would not see a new one.
+            _log.error("%s", lost)
+            os._exit(os.EX_IOERR)
+        self._healer.mend()
 
     def _compare_next(self, stretches: Iterator[tuple[StoredDatabase, int, int]]) -> bool:
         """Do the work of one tick; whether the round goes on."""

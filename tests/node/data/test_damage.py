@@ -128,6 +128,16 @@ def test_the_command_of_the_hint_keeps_what_is_intact(directory, rows, file, dam
     assert ROWS - 10 < rows() <= ROWS
 
 
+def test_the_command_of_the_hint_also_helps_if_a_database_is_short(killed, directory, rows, capsys):
+    os.truncate(directory / "base" / "0", 100_000)
+    with pytest.raises(NodeStartError, match=r"sizes do not fit.*recover --drop-damaged"):
+        rows()
+    salvage(directory)
+    assert "pages 25 to " in capsys.readouterr().out
+    with Node(killed[0], directory, **OPTIONS), closing(connect(killed[0], "app")) as connection:
+        assert connection.execute("SELECT name FROM sqlite_schema").fetchall() == [("t",)]
+
+
 def test_a_lost_mark(directory, rows):
     (directory / "base" / "mark").unlink()
     with pytest.raises(NodeStartError, match="base/mark is missing"):
