@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import logging
 import os
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from dqlite_dbapi import Client, OperationalError, connect
+from dqlite_dbapi import Client, OperationalError, Role, connect
 from dqlite_dbapi.wire.log import PAGE
-from dqlite_node import LocalCluster
+from dqlite_node import LocalCluster, Node
 from dqlite_node.data.base import Base
 from dqlite_node.data.comparison import DOUBTED, StoredDatabase
 from dqlite_node.data.log import closed_segments
 from tests.faults.replicas import replicas_agree
+from tests.support.hosts import Hosts
+from tests.support.plain import beside_plain
 from tests.support.pools import wait_until
 
 OPTIONS = {"kept_log": 1 << 20, "cache_size": 1 << 20, "min_free": 0}
@@ -100,6 +102,8 @@ DAMAGE = {
 def test_a_member_comes_back_with_pages_of_the_others(cluster, caplog, damage):
     index = (cluster.leader_index() + 1) % 3
     member = cluster.members[index]
+    fill(cluster, 1)  # which its start applies to the files
+    assert replicas_agree(cluster.addresses, "app")
     cluster.stop(index)
     file = file_of(member)
     DAMAGE[damage](file)
@@ -203,3 +207,37 @@ def test_a_waiting_member_gives_no_damaged_page(cluster):
             client.read_file(member.address, name, 0, 1 << 30, parts.append)
         assert client.read_file(member.address, "info.yaml", 0, 10, parts.append) == 0
     assert len(b"".join(parts)) == 4 * PAGE
+
+
+def test_beside_members_of_another_program_it_joins_as_a_new_one(caplog):
+    with beside_plain(3, **OPTIONS) as cluster:
+        fill(cluster)
+        damaged, other, foreign = cluster.members
+        with Client(cluster.addresses) as client:
+            client.transfer(foreign.id)
+            client.remove(other.id)
+            other.stop()
+            rest(damaged)
+            client.assign(damaged.id, Role.STANDBY)
+        damaged.stop()
+        spoil(damaged, 40)
+        with Node(damaged.address, damaged.data_dir, cluster=[foreign.address], **OPTIONS) as again:
+            again.wait_ready(60)
+            assert "joins as a new member" in caplog.text
+            assert replicas_agree([foreign.address, again.address], "app")
+
+
+def test_an_application_comes_back(tmp_path, caplog):
+    with ExitStack() as stack:
+        hosts = Hosts(3, tmp_path, stack, kept_log=1 << 20)
+        apps = hosts.start()
+        wait_until(lambda: hosts.roles() == [Role.VOTER] * 3, 60)
+        fill(hosts, 10)
+        assert replicas_agree(hosts.addresses, "app")
+        rest(apps[2])
+        apps[2].close()
+        spoil(apps[2], 40)
+        hosts.start([2])
+        assert "page 40 does not fit" in caplog.text
+        wait_until(lambda: hosts.roles() == [Role.VOTER] * 3, 60)
+        assert replicas_agree(hosts.addresses, "app")

@@ -145,6 +145,7 @@ class WaitingRoom:
     ) -> None:
         """`mark` and `failure_domain` are the answer to DESCRIBE. `profile` gives the member's."""
         self._facts = (mark, failure_domain, profile, lending)
+        self.is_lending = lending is not None  #: the member waits for good pages
         self._server: _Server | None = None
         self.bind_address = ""
 
