@@ -128,7 +128,7 @@ def test_a_disk_without_room(tmp_path, stack):
         text = refusal(connection)
         assert f"the disk of member {address}:" in text
         needed, free = (float(each.split()[-1]) for each in text.split(" MiB")[1:3])
-        assert 40 < free <= 68
+        assert 40 < free < 150  # the history counts as free
         assert needed >= free
         fill(connection, 10)
         disks.free(number)
