@@ -7,11 +7,11 @@ made meanwhile are undone, and then as many as it takes: see `dqlite_node.data.h
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import Any, TypeVar
 
 from dqlite_node.archive.copy import Copy, Period, Reached, Survey
 from dqlite_node.data.base import Mark
@@ -23,6 +23,7 @@ from dqlite_node.data.old_pages import read_step
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut
 
+T = TypeVar("T")
 NEWEST = 2**58  #: later than every stamp
 AT_ONCE = 1 << 23  #: bytes that are read at a time
 TOO_OLD = "the history of this member does not reach back so far"
@@ -218,12 +219,23 @@ class MemberHistory:
 
     def _mark(self) -> Mark:
         try:
-            return Mark.from_json(self._files.read("base/mark"))
+            return self._decoded("base/mark", Mark.from_json)
         except FileNotFoundError:
             return Mark()
 
     def _read(self, name: str) -> Part:
-        return Part.decode(self._seal.open(name, self._files.read(name)))
+        return self._decoded(name, lambda content: Part.decode(self._seal.open(name, content)))
+
+    def _decoded(self, name: str, decode: Callable[[bytes], T]) -> T:
+        """Read a small file. One that the member replaces meanwhile may end like the new one."""
+        content = self._files.read(name)
+        while True:
+            try:
+                return decode(content)
+            except (ArchiveError, ValueError):
+                earlier, content = content, self._files.read(name)
+                if content == earlier:
+                    raise
 
 
 def _mark_of(part: Part) -> Mark:

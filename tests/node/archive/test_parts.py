@@ -14,7 +14,7 @@ from contextlib import closing
 import pytest
 from click.testing import CliRunner
 
-from dqlite_dbapi.wire.log import COMMAND, PAGE, Kind, Segment
+from dqlite_dbapi.wire.log import COMMAND, PAGE, Kind
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.archive import Archive, Start
 from dqlite_node.archive.copy import Copy
@@ -34,6 +34,7 @@ from dqlite_node.errors import ArchiveError
 from dqlite_node.process import libdqlite
 from dqlite_node.process.base_keeper import BaseKeeper
 from tests.support.killed import killed_at
+from tests.support.logs import command, write_segment
 
 FIRST_STAMP = 1_700_000_000_000_000
 
@@ -46,7 +47,7 @@ class Log:
         directory.mkdir(exist_ok=True)
         self.directory, self.chance, self.part = directory, random.Random(1), part
         self.index, self.term, self.files, self.states = 0, 1, {}, {}
-        self._batches, self._segment = [], segment * PAGE
+        self.segment, self._entries = segment, []
 
     @property
     def stamp(self):
@@ -90,26 +91,16 @@ class Log:
 
     def add(self, name, pages, place=0, commits=True):
         self.index += 1
-        command = b"".join(
-            [
-                struct.pack("<BB6x8s", 1, 2, name.encode()),
-                struct.pack("<Q4x?3xIHH", self.stamp, commits, len(pages), PAGE, place),
-                struct.pack(f"<{len(pages)}Q", *pages),
-                *pages.values(),
-            ]
-        )
-        header = struct.pack("<QQB3xI", 1, self.term, COMMAND, len(command))
-        sums = struct.pack("<II", libdqlite.checksum(header), libdqlite.checksum(command))
-        self._batches.append(sums + header + command)
+        content = command(name, pages, place, commits=commits, at=self.stamp)
+        self._entries.append((self.term, COMMAND, content))
         self.states[self.stamp] = self.files
-        if sum(map(len, self._batches)) >= self._segment:
+        if sum(len(each[2]) for each in self._entries) >= self.segment * PAGE:
             self.close()
 
     def close(self):
-        if self._batches:
-            name = Segment.name_of(self.index - len(self._batches) + 1, self.index)
-            (self.directory / name).write_bytes(struct.pack("<Q", 1) + b"".join(self._batches))
-            self._batches = []
+        if self._entries:
+            write_segment(self.directory, self.index - len(self._entries) + 1, self._entries)
+            self._entries = []
 
     def work(self, rounds):
         """Write large transactions, some of them abandoned in each way; yields after each entry."""
@@ -436,6 +427,19 @@ def test_a_damaged_page_is_not_kept(log):
         restored(member(log), since)
 
 
+@pytest.mark.parametrize("name", ["base/mark", "history/all.clock"])
+def test_a_file_that_is_replaced_while_it_is_read(log, monkeypatch, name):
+    """That happens for each segment of a large transaction. The reader gets the longer end."""
+    base = base_of(log)
+    begin(log, base)
+    log.close()
+    follow(base, log)
+    ends, read = {name: b"of the next one"}, LocalFiles.read
+    monkeypatch.setattr(LocalFiles, "read", lambda *at: read(*at) + ends.pop(at[1], b""))
+    assert restored(member(log), log.stamp) == log.files
+    assert not ends
+
+
 def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp_path, monkeypatch):
     """With all buffers at a sixteenth, 16 MB stand for 256."""
     for name in (
@@ -449,7 +453,7 @@ def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp
             sys.modules[module], constant, getattr(sys.modules[module], constant) // 16
         )
     monkeypatch.setattr(writer_module, "MOST_LARGE", 32 * PAGE)
-    log.part, log._segment = 32, 128 * PAGE
+    log.part, log.segment = 32, 128
     for _ in range(2):
         before = log.stamp
         log.migrate("app", 4000)
