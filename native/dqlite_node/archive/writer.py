@@ -54,6 +54,7 @@ class ArchiveWriter:
         self._complete_at = time.monotonic()  # when the archive had everything
         self._upload_time = 0.0  # of the last part, in seconds
         self._reason = ""  # why the last attempt failed
+        self._is_large = False  # the part that is being stored has some of a large transaction
         self._next_look = 0.0
         self._has_rival = False
         self._seems_lost = False  # at the last look, the archive lacked something that it needs
@@ -99,7 +100,10 @@ class ArchiveWriter:
         if is_late and libdqlite.committed() > self._looked:
             moment = time.time() - (time.monotonic() - self._complete_at)
             since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(moment))
-            reason = self._reason or "the store is too slow"
+            slow = (
+                "a large transaction is being stored" if self._is_large else "the store is too slow"
+            )
+            reason = self._reason or slow
             return f"the archive {self._location} lacks what was written since {since}: {reason}"
         return self._upkeep.trouble
 
@@ -164,6 +168,7 @@ class ArchiveWriter:
         for end, each in enumerate(transactions, 1):
             large += len(each.pages) * PAGE if each.place else 0
             if large >= MOST_LARGE or end == len(transactions):
+                self._is_large = large > 0
                 part = Part(place.next, each.entry, transactions[start:end], {})
                 after = self._put(archive, place, part)
                 if after is None:
