@@ -38,7 +38,7 @@ bool leads_fully(void)
 {
 	struct raft *r = member_raft();
 	raft_index applied = raft_last_applied(r);
-	if (raft_state(r) != RAFT_LEADER || !can_write_log()) {
+	if (raft_state(r) != RAFT_LEADER || !can_write_log() || applied == 0) {
 		return false;
 	}
 	/* Until an entry of its own term is committed, another member may still win, and commit more of the last leader's. */

@@ -1,8 +1,6 @@
 /* Takes over the databases of a snapshot, which only leaders of other programs send. The base is made anew from it afterwards. */
 #include "commits.h"
 
-#include <stdlib.h>
-
 /* Later than all that the old base has, and not later than the snapshot. */
 static uint64_t next_index(void)
 {
@@ -36,17 +34,4 @@ int remove_obsolete(struct store *s)
 		confirm_version(s, NULL, next_index());
 	}
 	return rc == SQLITE_OK ? 0 : RAFT_NOMEM;
-}
-
-/* libdqlite needs these two to be linked, but never calls them: see reads/dump.c, and begin_snapshot() in data/base.c. */
-IN_PLACE_OF_VFS int VfsAcquireSnapshot(sqlite3 *db, struct vfsSnapshot *snapshot)
-{
-	(void)db, (void)snapshot;
-	return SQLITE_MISUSE;
-}
-
-IN_PLACE_OF_VFS int VfsReleaseSnapshot(sqlite3 *db, struct vfsSnapshot *snapshot)
-{
-	(void)db, (void)snapshot;
-	return SQLITE_MISUSE;
 }

@@ -47,3 +47,16 @@ IN_PLACE_OF_VFS void VfsDeleteHook(sqlite3_vfs *vfs, void (*hook)(void *, const 
 {
 	(void)vfs, (void)hook, (void)argument;
 }
+
+/* reads/dump.c answers the one request that would need these. */
+IN_PLACE_OF_VFS int VfsAcquireSnapshot(sqlite3 *db, struct vfsSnapshot *snapshot)
+{
+	(void)db, (void)snapshot;
+	return SQLITE_MISUSE;
+}
+
+IN_PLACE_OF_VFS int VfsReleaseSnapshot(sqlite3 *db, struct vfsSnapshot *snapshot)
+{
+	(void)db, (void)snapshot;
+	return SQLITE_MISUSE;
+}
