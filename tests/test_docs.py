@@ -24,7 +24,7 @@ PAGES = [
     *(page for folder in ("examples", "native", "tests") for page in ROOT.glob(f"{folder}/*/*.md")),
 ]
 FIRST = [ROOT / "README.md", ROOT / "docs" / "tutorial.md"]
-SAVE = re.compile(r"Save \w+ as `(?P<file>.+?)`, and run\s`(?P<command>.+?)`")
+SAVE = re.compile(r"Save \w+ as `(?P<file>.+?)`, and run `(?P<command>.+?)`")
 LINK = re.compile(r"\]\((?!\w+:)([^)#]+)")
 
 PROTOCOL = ROOT / "docs" / "reference" / "protocol.md"
@@ -72,7 +72,7 @@ def test_the_first_pages_as_they_tell_the_reader(page: Path, reader: Reader) -> 
                     assert "<html" in reader.open_served_page(line)
                 elif not line.startswith("make "):
                     reader.run(line)
-        elif saved := SAVE.search(block.lead):
+        elif saved := SAVE.search(block.lead.replace("\n", " ")):
             reader.save(saved["file"], block.code)
             assert reader.run(saved["command"]) == block.output
         else:
