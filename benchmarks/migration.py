@@ -9,6 +9,7 @@ changed, a write has failed, or rows differ.
 from __future__ import annotations
 
 import hashlib
+import io
 import logging
 import sqlite3
 import subprocess
@@ -29,6 +30,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 import dqlite_dbapi
 from dqlite_node import LocalCluster, Node
+from dqlite_node.pytest_plugin import url_of
 from tests.support.migrations import Migrations
 from tests.support.processes import peak_memory, wait_until_idle
 
@@ -115,7 +117,7 @@ def digest(connection: Any, columns: str = "*") -> str:
 def migrate(folder: Path, url: str) -> Iterator[float]:
     """Run `alembic upgrade head` for one step after the other; yield the seconds of each."""
     folder.mkdir()
-    with redirect_stdout(None):
+    with redirect_stdout(io.StringIO()):
         migrations = Migrations(folder, url)
     for step in STEPS.values():
         migrations.add(step)
@@ -136,7 +138,7 @@ def on_a_file(folder: Path, rows: int) -> list[float]:
 
 def on_members(folder: Path, cluster: LocalCluster, rows: int, plain: list[float]) -> bool:
     """Print the figures of the cluster; whether all went well."""
-    url, pids = f"dqlite://{','.join(cluster.addresses)}/app", [m.pid for m in cluster.members]
+    url, pids = url_of(cluster.addresses, "app"), [m.pid for m in cluster.members]
     with closing(dqlite_dbapi.connect(url)) as connection:
         fill(connection, rows)
         before = digest(connection)

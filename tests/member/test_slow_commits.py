@@ -1,0 +1,77 @@
+"""People see how far a large COMMIT is. Here it lasts until they have, since a member is frozen."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import subprocess
+import sys
+from contextlib import closing
+
+import pexpect
+import pytest
+import sqlalchemy as sa
+
+from dqlite_dbapi import connect
+from dqlite_node import LocalCluster
+from tests.support.migrations import run_revisions
+
+FILL = "CREATE TABLE t AS SELECT zeroblob(1000000)"
+SHELL = [sys.executable, "-m", "dqlite_dbapi", "shell"]
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DQLITE_PART_PAGES", "4")
+        with LocalCluster(2, network_latency_ms=1000) as cluster:  # the leader waits for 15 s
+            yield cluster
+
+
+@pytest.fixture
+def follower(pair):
+    member = pair.members[1 - pair.leader_index()]
+    yield member
+    member.resume()
+
+
+@pytest.fixture
+def url(pair, database):
+    return f"dqlite://{pair.wait_leader()}/{database}"
+
+
+def test_alembic_logs_it(url, follower, caplog):
+    def thaw(record):
+        if record.msg.startswith("committing"):
+            follower.resume()
+        return True
+
+    caplog.set_level(logging.INFO, "alembic")
+    engine = sa.create_engine(url, poolclass=sa.NullPool)
+    caplog.handler.addFilter(thaw)
+    try:
+        with engine.connect() as connection:
+            sa.event.listen(connection, "commit", lambda _: follower.pause())
+            run_revisions(connection, [lambda op: op.execute(FILL)])
+    finally:
+        caplog.handler.removeFilter(thaw)
+    assert re.search(r"committing: 0\.\d of 1\.0 MB \(\d+ %\)", caplog.text)
+
+
+def test_the_shell_shows_it(url, database, follower, tmp_path):
+    env = {**os.environ, "HOME": str(tmp_path), "XDG_CONFIG_HOME": "", "TERM": "xterm"}
+    script = tmp_path / "fill.sql"
+    script.write_text(f"{FILL};")
+    follower.pause()
+    command = ["-c", 'exec "$@" <"$0"', str(script), *SHELL, url]
+    with pexpect.spawn("sh", command, env=env, encoding="utf-8", timeout=60) as shell:
+        shell.expect(r"commit .*/1\.0 MB")
+        listed = subprocess.run(
+            [*SHELL, url], input=".statements", env=env, text=True, capture_output=True, check=True
+        )
+        follower.resume()
+        shell.expect(pexpect.EOF)
+    assert re.search(rf"{database}\W+0\.\d of 1\.0 MB", listed.stdout)
+    with closing(connect(url)) as connection:
+        assert connection.execute("SELECT count(*) FROM t").fetchall() == [(1,)]
