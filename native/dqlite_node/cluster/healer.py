@@ -80,8 +80,8 @@ class Healer:
         # The start itself names what else is wrong with the directory.
         with suppress(NodeError, OSError):
             mark = self._base.mark
-            is_unfinished = mark.begun > mark.index or newest_snapshot(self._directory)
-            if is_unfinished and any(compare_at_start(self._base)):
+            snapshot, _ = newest_snapshot(self._directory) or (0, None)
+            if max(mark.begun, snapshot) > mark.index and any(compare_at_start(self._base)):
                 with self._base.shown():  # writes those pages again that a crash may have torn
                     pass
             found = compare_at_start(self._base)

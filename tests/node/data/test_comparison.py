@@ -100,6 +100,15 @@ def test_a_sole_member_names_what_a_round_finds(file, healer, a_round):
     assert "page 601 of database 'app'" in file.path.with_name(DOUBTED).read_text()
 
 
+def test_no_snapshot_for_other_programs_has_a_damaged_page(file, healer, tmp_path):
+    flip(file.path, 600 * PAGE)
+    with pytest.raises(NodeStartError, match="does not fit its checksum"):
+        Base(tmp_path).write_snapshot()
+    keeper = SimpleNamespace(lock=threading.Lock(), directory=tmp_path)
+    Scrubber(keeper, healer, bool, threading.Event()).tick(0.0)  # long before its first round
+    assert "page 601 does not fit" in healer.trouble
+
+
 def test_a_page_that_a_step_has_begun_is_no_damage(file, healer, a_round):
     file.path.with_name("mark").write_bytes(MARK.up_to(6).to_json())
     flip(file.path, 600 * PAGE)
