@@ -13,6 +13,7 @@ from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster, Node
 from dqlite_node.data.base import Base
 from dqlite_node.data.comparison import DOUBTED, StoredDatabase
+from dqlite_node.data.directory import read_cluster
 from dqlite_node.data.log import closed_segments
 from tests.faults.replicas import replicas_agree
 from tests.support.hosts import Hosts
@@ -54,9 +55,12 @@ def cluster(three, caplog):
     assert replicas_agree(three.addresses, "app")
     rest(*three.members)
     yield three
-    three.heal(60)
+    for member in three.members:
+        if member.status == "stopped":
+            member.start()
     for member in three.members:
         member.wait_ready(60)
+    three.heal(60)
     assert [member.id for member in three.members] == ids
     assert replicas_agree(three.addresses, "app")
     rest(*three.members)
@@ -172,10 +176,11 @@ def test_a_running_member_is_mended_without_a_restart(cluster, caplog):
 
 def test_a_leader_that_reads_a_damaged_page_comes_back(cluster, caplog):
     """Its client gets the right rows from the next leader."""
-    rows = execute(cluster, "SELECT a, hex(b) FROM t")
+    sql = "SELECT sum(instr(b, x'64616d616765')), sum(length(hex(b))) FROM t"  # all pages, one row
+    rows = execute(cluster, sql)
     member = cluster.members[cluster.leader_index()]
     spoil(member, 60)
-    wait_until(lambda: execute(cluster, "SELECT a, hex(b) FROM t") == rows, 60)
+    assert execute(cluster, sql) == rows
     wait_until(lambda: "has mended" in caplog.text, 90)
     assert "page 60 " in caplog.text
 
@@ -218,6 +223,7 @@ def test_beside_members_of_another_program_it_joins_as_a_new_one(caplog):
             client.remove(other.id)
             other.stop()
             rest(damaged)
+            wait_until(lambda: foreign.id in [each.id for each in read_cluster(damaged.data_dir)])
             client.assign(damaged.id, Role.STANDBY)
         damaged.stop()
         spoil(damaged, 40)

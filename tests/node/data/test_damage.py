@@ -154,21 +154,19 @@ def test_a_mark_with_wrong_values(directory, change):
         Base(directory).mark  # noqa: B018
 
 
-def test_too_much_memory_for_the_address_space(directory, rows):
+def test_a_database_that_is_larger_than_the_address_space(directory, rows):
     """The file has holes, which take no room on the disk, and whose checksums are zero, too."""
     pages = (3 << 30) // 4096
     path = directory / "base" / "0"
     with path.open("r+b") as file:
         file.seek(28)
         file.write(pages.to_bytes(4, "big"))
-        file.truncate(4096)
     (directory / "base" / "0.sums").unlink()
     Base(directory).accept_damage()
     os.truncate(path, pages * 4096)
     os.truncate(directory / "base" / "0.sums", pages * 4)
     limit = ("env", "MALLOC_ARENA_MAX=1", "prlimit", f"--as={1 << 30}")
-    with pytest.raises(NodeStartError, match=r"too little memory.*ulimit -v.*base/0.*intact"):
-        rows(*limit)
+    assert rows(*limit) == ROWS
 
 
 @pytest.mark.parametrize("damage", ["half", "junk"])
