@@ -41,6 +41,7 @@ plugins:
           options:
             docstring_style: google
             filters: public
+            inherited_members: true
             heading_level: 2
             members_order: source
             separate_signature: true

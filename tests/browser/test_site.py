@@ -25,7 +25,7 @@ def pages() -> dict[Path, str]:
     "method",
     [
         "dqlite_dbapi.Connection.execute",
-        "dqlite_dbapi.Connection.commit",
+        "dqlite_dbapi.Connection.close",
         "dqlite_dbapi.Cursor.fetchall",
         "dqlite_dbapi.Client.health",
         "dqlite_dbapi.ConnectionPool.connection",
@@ -43,14 +43,16 @@ def test_no_page_needs_the_internet(pages):
     assert [page.name for page, text in pages.items() if loaded.search(text)] == []
 
 
-@pytest.mark.parametrize("width", [1400, 500])
-def test_tables_fit(pages, width, tmp_path):
+def test_tables_fit(pages, tmp_path):
     too_wide = []
     with browser(tmp_path) as tab:
-        tab.look(width, 900, "light")
+        tab.call("Network.enable")
+        tab.call("Network.setBlockedURLs", urls=["*search*"])  # its index takes seconds to build
         for page in (page for page, text in pages.items() if "<table" in text):
             tab.open(page.as_uri())
-            tab.wait_for("document.querySelector('td[data-heading]')")
-            if tab.value(TOO_WIDE):
-                too_wide.append(page.name)
+            for width in (1400, 500):
+                tab.look(width, 900, "light")
+                tab.value("dispatchEvent(new Event('resize'))")
+                if tab.value(TOO_WIDE):
+                    too_wide.append((page.name, width))
     assert too_wide == []
