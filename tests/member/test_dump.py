@@ -13,8 +13,10 @@ import pytest
 
 from dqlite_dbapi import Client, connect
 from dqlite_dbapi.wire.constants import Request
+from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster
 from dqlite_node.data.base import Base
+from dqlite_node.data.database_file import DatabaseFile
 from dqlite_node.data.log import closed_segments
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
@@ -162,3 +164,33 @@ def test_an_error_of_the_disk_that_passes(interposer, caplog):
         with closing(connect(member.address, "app")) as connection:
             assert connection.execute(SUM).fetchall() == [(4, 4 * ROW)]
         assert not path.with_name("doubted").exists()
+
+
+def test_the_largest_dump():
+    """The files have holes, which take no room on the disk, and whose checksums are zero, too."""
+    most = ((2**32 - 1) * 8 - 40) // PAGE
+    with LocalCluster(1, kept_history=0) as cluster:
+        (member,) = cluster.members
+        for name in ("fit", "big"):
+            with RawClient(member.address, name) as client:
+                client.execute("CREATE TABLE t (b)")
+        for _ in range(2):  # the second start leaves everything in the files
+            member.stop()
+            member.start()
+        member.stop()
+        base = Base(member.data_dir)
+        for name, pages in (("fit", most), ("big", most + 1)):
+            path = base.folder / str(base.mark.places[name])
+            first = path.read_bytes()[:PAGE]
+            with DatabaseFile(path) as file:
+                file.write(1, first[:28] + pages.to_bytes(4, "big") + first[32:])
+                file.resize(pages)
+        member.start()
+        with RawClient(member.address) as client:
+            with pytest.raises(Refused, match="32 GiB"):
+                client.ask(Request.DUMP, "big")
+            client.send(Request.DUMP, "fit")
+            with client.socket.makefile("rb") as stream:
+                head = stream.read(32)
+        assert int.from_bytes(head[:4], "little") * 8 == most * PAGE + 40
+        assert int.from_bytes(head[24:], "little") == most * PAGE

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import shutil
 from contextlib import ExitStack, closing, suppress
 
 import pytest
@@ -161,6 +162,29 @@ def test_pages_that_the_others_have_written_over_need_a_copy(cluster, caplog):
     member.start()
     member.wait_ready(60)
     assert "has copied all databases" in caplog.text
+
+
+def test_a_copy_does_not_replace_a_longer_log(cluster, caplog, tmp_path):
+    """The copied member has the newer files, but lacks the last rows. There is no leader."""
+    leader = cluster.leader_index()
+    damaged, source, away = (cluster.members[(leader + each) % 3] for each in range(3))
+    older = shutil.copytree(damaged.data_dir / "base", tmp_path / "base")
+    fill(cluster, 6)
+    assert replicas_agree(cluster.addresses, "app")
+    rest(source)
+    source.kill()
+    fill(cluster, 2)
+    rows = execute(cluster, "SELECT a, hex(b) FROM t")
+    away.kill()
+    damaged.kill()
+    shutil.rmtree(damaged.data_dir / "base")
+    shutil.copytree(older, damaged.data_dir / "base")
+    spoil(damaged, 1)
+    source.start()
+    damaged.start()
+    damaged.wait_ready(60)
+    assert "has copied all databases" in caplog.text
+    assert execute(cluster, "SELECT a, hex(b) FROM t") == rows
 
 
 def test_a_running_member_is_mended_without_a_restart(cluster, caplog):
