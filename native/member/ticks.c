@@ -7,6 +7,7 @@ void __wrap_tickCb(struct raft_io *io)
 {
 	struct raft *r = member_raft();
 	tickCb(io);
+	note_progress(); /* libdqlite tells of neither a snapshot that it has loaded, nor of a write that has ended */
 	note_lag(r);
 	send_commits();
 	note_older_members();

@@ -118,7 +118,7 @@ def random_log(seed: int, count: int = 80) -> MadeLog:
     while len(log.entries) < count:
         name, kind = chance.choice("abc"), chance.randrange(20)
         if log.open and kind < 12:
-            log.go_on()
+            log.go_on(chance.randrange(1, 4))
         elif log.open and kind == 12:
             log.abandon()
         elif kind == 13:

@@ -20,7 +20,7 @@ from dqlite_dbapi import Client, Error, NotSupportedError
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.page_copy import PageCopy, Pages
-from dqlite_node.data.base import Base, DatabaseFile
+from dqlite_node.data.base import Base
 from dqlite_node.data.comparison import (
     SUM,
     Damage,
@@ -29,6 +29,7 @@ from dqlite_node.data.comparison import (
     compare_doubted,
     note_doubt,
 )
+from dqlite_node.data.database_file import DatabaseFile
 from dqlite_node.data.history import History
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.snapshots import newest_snapshot

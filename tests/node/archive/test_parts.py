@@ -26,7 +26,8 @@ from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.cli.history import history as history_command
 from dqlite_node.data import base as base_module
 from dqlite_node.data import history_room, old_pages
-from dqlite_node.data.base import Base, DatabaseFile
+from dqlite_node.data.base import Base
+from dqlite_node.data.database_file import DatabaseFile
 from dqlite_node.data.directory import START_NEEDS, DiskSpace
 from dqlite_node.data.history import History
 from dqlite_node.data.log_reader import LocalFiles

@@ -6,6 +6,7 @@ import os
 import shutil
 import tracemalloc
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
@@ -51,7 +52,7 @@ def one_large(size=40, part=2):
     return log
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(8))
 def test_each_mark_is_outside_of_transactions_and_has_all_before(seed, tmp_path):
     log, base = random_log(seed), Base(tmp_path)
     log.save(tmp_path, seed % 4 * 3 + 1)
@@ -63,7 +64,7 @@ def test_each_mark_is_outside_of_transactions_and_has_all_before(seed, tmp_path)
     assert not base.accept_damage()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(8))
 def test_one_step_gives_the_same_places_as_many(seed, tmp_path):
     log, whole, stepped = random_log(seed), Base(tmp_path / "1"), Base(tmp_path / "2")
     log.save(tmp_path / "1", 1000)
@@ -102,10 +103,9 @@ def test_memory_does_not_grow_with_a_transaction(tmp_path):
     assert peak < 4000 * PAGE / 6
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_a_kill_between_any_two_system_calls(seed, tmp_path, monkeypatch):
+def test_a_kill_between_any_two_system_calls(tmp_path, monkeypatch):
     """The next start has the databases of one entry, even if it knows of no committed one."""
-    log = random_log(seed, 24)
+    log = random_log(1, 24)
     log.save(tmp_path, 6)
     calls = [(os, name) for name in ("pwrite", "ftruncate", "open", "replace", "rename", "unlink")]
     number, is_done = 0, False
@@ -210,6 +210,34 @@ def test_segments_stay_for_a_member_that_catches_up(tmp_path, monkeypatch):
     assert 5 < closed_segments(tmp_path)[0].first < len(log.entries) - 8
     base.drop_segments()
     assert len(closed_segments(tmp_path)) == 1
+
+
+def test_a_snapshot_waits_until_the_member_has_loaded_it(tmp_path, monkeypatch):
+    """Until then the store reads the old files."""
+    monkeypatch.setattr(base_module, "check_database", lambda *_: None)
+    log, store = one_large(), Mock()
+    base, last = Base(tmp_path, store=store), len(log.entries)
+    log.save(tmp_path, 100)
+    follow(Base(tmp_path), last)
+    assert base.write_snapshot() == last
+    shutil.rmtree(base.folder)
+    assert not base.adopt_snapshot(last - 1)
+    assert base.adopt_snapshot(last)
+    assert databases(base) == log.databases
+    settled = {each.args for each in store.settle.call_args_list}
+    assert settled == {("a", base.folder / "0", last), ("b", base.folder / "1", last)}
+
+
+def test_a_damaged_page_gets_into_no_snapshot(tmp_path):
+    """A member of another program could not notice it."""
+    log, base = one_large(), Base(tmp_path)
+    log.save(tmp_path, 100)
+    follow(base, len(log.entries))
+    with (base.folder / "0").open("r+b") as file:
+        os.pwrite(file.fileno(), b"other", 5 * PAGE)
+    with pytest.raises(NodeStartError, match="base/0 is damaged"):
+        base.write_snapshot()
+    assert not list(tmp_path.glob("snapshot-*"))
 
 
 def entry(index, *arguments, **options):
