@@ -10,8 +10,14 @@ spec:
       template:
         spec:
           restartPolicy: Never
+          securityContext:
+            runAsNonRoot: true
+            seccompProfile: {type: RuntimeDefault}
           containers:
             - name: check
               image: books:1
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities: {drop: [ALL]}
               command: [dqlite-py, history, "s3://backups/books", --check]
               envFrom: [{secretRef: {name: books-archive}}]
