@@ -8,10 +8,11 @@ from dataclasses import replace
 
 import pytest
 
-from dqlite_dbapi import Client, LargeCommit, connect
+from dqlite_dbapi import Client, LargeCommit, WriteLock, connect
 from dqlite_dbapi.cli.status import as_json, table_lines
 from dqlite_dbapi.cli.status_server import page
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
+from dqlite_dbapi.protocol.health import Probe, Survey
 from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.status_site import ask, served
@@ -72,3 +73,11 @@ def test_how_a_large_commit_is_shown(member):
     values = {each.name: each.samples[0].value for each in gauges.collect() if each.samples}
     assert values["dqlite_commit_sent_bytes"] == commit.sent
     assert values["dqlite_commit_size_bytes"] == commit.size
+
+
+def test_nobody_is_advised_to_end_a_commit_that_is_under_way():
+    locks = tuple(WriteLock(f"d{n}", n, "h2:1", 60.0, None, 0, "COMMIT") for n in (7, 8))
+    survey = Survey(["h1:1"])
+    survey.add(Probe("h1:1", "h1:1", write_locks=locks, commits=(LargeCommit(7, "d7", 1, 2),)))
+    (warning,) = (each for each in survey.health().warnings if "terminate" in each)
+    assert "'d8'" in warning
