@@ -115,12 +115,31 @@ if [ -z "$python" ]; then
     say "${PYTHON:-python3} is no Python >= 3.10 with venv and headers (Python.h)"
     exit 1
 fi
+if [ "$extra" = environment ]; then
+    make_venv
+    exit 0
+fi
+
+# Two things at a time: libdqlite is downloaded while the environment is made, and the C parts are
+# compiled while pip installs the rest. Jobs in the background do not hear Ctrl-C.
+engine='' packages=''
+trap 'kill $engine $packages 2>/dev/null; exit 130' INT TERM
+trap wait EXIT
+sh .ci/engine.sh &
+engine=$!
 make_venv
-[ "$extra" != environment ] || exit 0
-sh .ci/engine.sh
+pip='-m pip install --no-input --disable-pip-version-check --no-compile'
+# shellcheck disable=SC2046,SC2086
+"$venv/bin/python" $pip --quiet $(sed -n 's/^requires = \[\(.*\)\].*/\1/p' pyproject.toml | tr -d '",')
 say "pip install --editable .[$extra]"
-"$venv/bin/python" -m pip install --no-input --disable-pip-version-check --no-compile \
-    --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}"
+# shellcheck disable=SC2086
+DQLITE_NATIVE=off "$venv/bin/python" $pip --quiet --no-build-isolation \
+    --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}" &
+packages=$!
+wait $engine
+say 'compiling the C parts'
+PYTHONPATH=native "$venv/bin/python" -c 'import native_build; native_build.build_in_place()'
+wait $packages
 # pip would compile on one processor. Like pip, ignore the files of a package that do not compile.
 "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" 2>/dev/null || :
 echo "${SQLALCHEMY:-}" >"$venv/.sqlalchemy"
