@@ -8,6 +8,7 @@ a member crashes by itself, if an acknowledged row is missing, or if the copies 
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
 import sys
 import tempfile
@@ -27,6 +28,8 @@ WRITERS = 8
 STALLS = 2
 STALL = 1.0  #: seconds; the others elect a new leader meanwhile
 ROWS = 100  #: to be written between two faults
+LARGE = 100_000  #: bytes in each tenth row of the first writer, which are sent in parts
+CACHE = 2**20  #: bytes; so little that pages have to go to the disk
 PATIENCE = 30.0  #: seconds
 
 
@@ -50,7 +53,7 @@ class Trial:
     def run(self) -> int:
         """Return the number of acknowledged rows; AssertionError if the cluster does wrong."""
         with closing(dqlite_dbapi.connect(self._cluster.addresses, "trial")) as connection:
-            connection.execute("CREATE TABLE t (v CHECK (v REGEXP '^[0-9]+ [0-9]+$'))")
+            connection.execute("CREATE TABLE t (v CHECK (v REGEXP '^[0-9]+ [0-9]+$'), pad)")
             connection.commit()
         with ThreadPoolExecutor(WRITERS) as pool:
             writers = [pool.submit(self._write, number) for number in range(WRITERS)]
@@ -69,8 +72,9 @@ class Trial:
             number = 0
             while not self._is_over.is_set():
                 number += 1
+                pad = bytes(LARGE if (writer, number % 10) == (0, 1) else 0)
                 with suppress(dqlite_dbapi.OperationalError):  # it may have been applied
-                    c.execute("INSERT INTO t VALUES (?)", [f"{writer} {number}"])
+                    c.execute("INSERT INTO t VALUES (?, ?)", [f"{writer} {number}", pad])
                     self._rows.add(f"{writer} {number}")
 
     def _disturb(self) -> None:
@@ -107,7 +111,8 @@ def main(launcher: list[str]) -> None:
     """Print the number of rows; any failure ends the program with a traceback."""
     logging.disable()  # the leader's peers miss it, as they should
     slow: dict[str, Any] = {"network_latency_ms": 200} if launcher else {}
-    with dqlite_node.LocalCluster(3, launcher=launcher, **slow) as cluster:
+    os.environ["DQLITE_PART_PAGES"] = "4"  # from 64 kB on
+    with dqlite_node.LocalCluster(3, launcher=launcher, cache_size=CACHE, **slow) as cluster:
         rows = Trial(cluster).run()
     print(f"3 members, leader stalled and killed, {rows} rows there")
 
