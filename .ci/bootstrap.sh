@@ -123,7 +123,7 @@ fi
 # Two things at a time: libdqlite is downloaded while the environment is made, and the C parts are
 # compiled while pip installs the rest. Jobs in the background do not hear Ctrl-C.
 engine='' packages=''
-trap 'kill $engine $packages 2>/dev/null; exit 130' INT TERM
+trap 'kill $engine $packages 2>/dev/null || :; exit 130' INT TERM
 trap wait EXIT
 sh .ci/engine.sh &
 engine=$!
@@ -132,9 +132,10 @@ pip='-m pip install --no-input --disable-pip-version-check --no-compile'
 # shellcheck disable=SC2046,SC2086
 "$venv/bin/python" $pip --quiet $(sed -n 's/^requires = \[\(.*\)\].*/\1/p' pyproject.toml | tr -d '",')
 say "pip install --editable .[$extra]"
+# The demo's few packages need no other tools for their build than those that are here now.
+[ "$extra" != demo ] || pip="$pip --no-build-isolation"
 # shellcheck disable=SC2086
-DQLITE_NATIVE=off "$venv/bin/python" $pip --quiet --no-build-isolation \
-    --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}" &
+DQLITE_NATIVE=off "$venv/bin/python" $pip --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}" &
 packages=$!
 wait $engine
 say 'compiling the C parts'
