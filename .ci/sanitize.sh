@@ -1,8 +1,13 @@
 #!/bin/sh
 # Builds the C parts and libdqlite with sanitizers and runs their tests: the codec and the members with
 # those for addresses and undefined behaviour, then the members with that for threads.
-# Usage: sh .ci/sanitize.sh [OPTION OF PYTEST...]
+# Usage: [SANITIZER=address|thread] sh .ci/sanitize.sh [TESTS...] [OPTION OF PYTEST...]
 set -eu
+
+case ${SANITIZER:-address} in
+address | thread) ;;
+*) echo "SANITIZER=$SANITIZER: expected address or thread" >&2 && exit 2 ;;
+esac
 
 python=$(realpath -s "${VENV:-.venv}/bin/python")
 work=$(mktemp -d)
@@ -40,22 +45,30 @@ run() {
 }
 
 export DQLITE_NATIVE=require DQLITE_DBAPI_ACCEL=c PYTHONMALLOC=malloc
-export ASAN_OPTIONS=detect_leaks=0 TSAN_OPTIONS="exitcode=0:report_signal_unsafe=0:log_path=$work/race"
-
-build '-fsanitize=address,undefined -fno-sanitize-recover=all'
+export ASAN_OPTIONS=detect_leaks=0
+export TSAN_OPTIONS="exitcode=0:report_signal_unsafe=0:log_path=$work/race"
 export PYTHONPATH="$work/code"
-# Not the tests that measure memory, which the sanitizer needs itself, or that link libdqlite.
-run 'libasan.so libubsan.so' tests/dbapi/wire tests/member \
-    -k 'not (leaks or build or kept or much_memory)' "$@"
+case " $* " in
+*" tests/"*) codec='' members='' ;;
+*) codec=tests/dbapi/wire members=tests/member ;;
+esac
+status=0
 
-PYTHONPATH='' build -fsanitize=thread
-# Large transactions and limits of memory and of milliseconds are left out: members need too much of both here.
-run libtsan.so tests/member \
-    -k 'not (build or checkpoint or kept or large or long_statements or meanwhile or much or restart or vacuum)' "$@"
-# libuv is built without the sanitizer, which cannot see how it keeps threads apart. So what is found in
-# libdqlite (src/) is listed, and only what is found in our own code is a failure.
-cat "$work"/race.* 2>/dev/null | grep '^SUMMARY.* src/' | sort | uniq -c
-if cat "$work"/race.* 2>/dev/null | grep '^SUMMARY.* native/'; then
-    cat "$work"/race.*
-    exit 1
+# shellcheck disable=SC2086
+if [ "${SANITIZER:-address}" = address ]; then
+    build '-fsanitize=address,undefined -fno-sanitize-recover=all'
+    # Not the tests that measure memory, which the sanitizer needs itself, or that link libdqlite.
+    run 'libasan.so libubsan.so' $codec $members -k 'not (leaks or build or kept or much_memory)' "$@" ||
+        status=1
 fi
+
+# shellcheck disable=SC2086
+if [ "${SANITIZER:-thread}" = thread ]; then
+    build -fsanitize=thread
+    # Large transactions and limits of memory and of milliseconds are left out: members need too much of both here.
+    run libtsan.so $members \
+        -k 'not (build or checkpoint or few_limits or kept or large or long_statements or meanwhile or much or restart or vacuum)' "$@" ||
+        status=1
+    "$python" .ci/races.py "$work" || status=1
+fi
+exit $status

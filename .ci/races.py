@@ -1,0 +1,48 @@
+"""Sorts the reports of the thread sanitizer; fails if one of them is about our own C code.
+
+Usage: races.py FOLDER, which has the reports in files race.*.
+
+libuv and SQLite are built without the sanitizer, which cannot see how they keep threads apart. So
+what it finds in libdqlite and Python is only listed. A report is ours if one of its accesses is
+made by our code, itself or through a function such as memcpy.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections import Counter
+from pathlib import Path
+
+_ACCESS = re.compile(r"  (Previous )?(atomic )?(read|write) of size", re.I)
+
+
+def places(report: str) -> tuple[str, ...]:
+    """Return the innermost caller of each access, outside the sanitizer's own functions."""
+    stacks = report.partition("\n")[2].split("\n\n")
+    found = []
+    for stack in [each for each in stacks if _ACCESS.match(each)] or stacks:  # else: of locks
+        frames = re.findall(r"^ +#\d+ (\S+ \S+) \((?!libtsan)", stack, re.M)
+        found += frames[:1]
+    return tuple(found)
+
+
+def main(folder: str) -> int:
+    """Print each kind of report in a line, and the first one of each of our kinds in full."""
+    counts: Counter[tuple[str, ...]] = Counter()
+    ours = {}
+    for path in sorted(Path(folder).glob("race.*")):
+        text = path.read_text(encoding="utf-8", errors="replace")
+        for report in re.findall(r"^WARNING: ThreadSanitizer.*?^SUMMARY.*?$", text, re.M | re.S):
+            where = places(report)
+            counts[where] += 1
+            if any("native/" in place for place in where):
+                ours.setdefault(where, report)
+    print(*ours.values(), sep="\n\n")
+    for where, count in counts.most_common():
+        print(f"{count:4} {'OURS' if where in ours else 'others'}: {' | '.join(where)}")
+    return 1 if ours else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
