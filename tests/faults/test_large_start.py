@@ -8,6 +8,7 @@ from __future__ import annotations
 import filecmp
 import logging
 import os
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -22,6 +23,7 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.log import closed_segments
 from dqlite_node.local_cluster import reserve_port
 from dqlite_node.process.memory import BESIDE_CACHE
+from tests.faults.replicas import replicas_agree
 from tests.support.pools import wait_until
 
 MIB = 1 << 20
@@ -102,3 +104,35 @@ def test_in_the_middle_of_a_commit(tmp_path, caplog):
             assert max(peaks.values()) * MIB < OPTIONS["cache_size"] + BESIDE_CACHE
         assert client.leader() == leader
     assert f"member {killed.address} has copied" not in caplog.text
+
+
+@pytest.mark.parametrize("rows", [10, 120], ids=["ordinary", "in parts"])
+def test_a_member_joins_beside_a_writer_that_never_pauses(rows, tmp_path, caplog):
+    """It copies once, although the leader keeps less of its log than one transaction has."""
+    caplog.set_level(logging.INFO, "dqlite_node")
+    options, stop = {"kept_log": MIB, "kept_history": 0}, threading.Event()
+
+    def write(addresses):
+        with closing(connect(addresses, "app", autocommit=True)) as connection:
+            connection.execute("CREATE TABLE t (b)")
+            connection.execute(FILL, [rows])
+            while not stop.is_set():
+                connection.execute("UPDATE t SET b = randomblob(100000)")
+
+    with (
+        LocalCluster(1, **options) as cluster,
+        reserve_port() as reserved,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+        writing = pool.submit(write, cluster.addresses)
+        with closing(Node(address, tmp_path / "2", cluster=cluster.addresses, **options)) as new:
+            try:
+                wait_until(lambda: "app" in Base(cluster.members[0].data_dir).mark.places, 60)
+                new.start()
+                new.wait_ready(90)
+            finally:
+                stop.set()
+                writing.result()
+            assert replicas_agree([*cluster.addresses, address], "app")
+    assert caplog.text.count("has copied") == 1

@@ -10,6 +10,12 @@
 
 #include <stdlib.h>
 
+/* A large transaction waits for members that are behind. It may send its next parts, 8 MB, each time that this member has got so
+ * many bytes: then the member draws nearer, and the client sees progress meanwhile.
+ */
+enum { GRANTED_AFTER = 24 << 20 };
+enum { LEAST_READ = 4 << 20 }; /* bytes of segments, for one message */
+
 enum outcome { FOUND, NOT_CLOSED, LOST };
 
 /* One message, from the reading of its segment until it is sent. */
@@ -36,6 +42,35 @@ static enum outcome read_with(struct backlog *backlog, raft_index index)
 	return rc == 0 ? FOUND : rc == RAFT_BUSY ? NOT_CLOSED : LOST;
 }
 
+static size_t size_of(const struct raft_entry *entries, size_t count)
+{
+	size_t size = 0;
+	for (size_t i = 0; i < count; i++) {
+		size += entries[i].buf.len > LEAST_ENTRY ? entries[i].buf.len : LEAST_ENTRY;
+	}
+	return size;
+}
+
+/* Segments are small if `kept_log` is. With one for each answer, a member would not keep up with a writer. */
+static void add_following(struct backlog *backlog)
+{
+	struct closed_segment *all = &backlog->segment, next;
+	size_t size = size_of(all->entries, all->count);
+	while (size < LEAST_READ && all->first + all->count <= backlog->until && read_closed_segment(all->first + all->count, &next) == 0) {
+		bool follows = next.first == all->first + all->count;
+		struct raft_entry *entries = follows ? raft_realloc(all->entries, (all->count + next.count) * sizeof *entries) : NULL;
+		if (entries == NULL) {
+			free_segment(&next);
+			return;
+		}
+		memcpy(entries + all->count, next.entries, next.count * sizeof *entries);
+		size += size_of(next.entries, next.count);
+		all->entries = entries;
+		all->count += next.count;
+		raft_free(next.entries);
+	}
+}
+
 static int read_backlog(struct raft_io_async_work *work)
 {
 	struct backlog *backlog = work->data;
@@ -46,7 +81,11 @@ static int read_backlog(struct raft_io_async_work *work)
 		}
 		backlog->term_before = backlog->segment.entries[backlog->before - backlog->segment.first].term;
 	}
-	return read_with(backlog, backlog->before + 1);
+	enum outcome outcome = read_with(backlog, backlog->before + 1);
+	if (outcome == FOUND) {
+		add_following(backlog);
+	}
+	return outcome;
 }
 
 /* --- in the event loop ---------------------------------------------------------------------------- */
@@ -105,8 +144,10 @@ static bool send_found(struct backlog *backlog, unsigned place)
 	if (send_entries(r, place, &backlog->send, &message, after_sending) != 0) {
 		return false;
 	}
-	if (++follower->backlogs % 2 == 0) { /* a large transaction goes on meanwhile, at half the pace of this member at most */
+	follower->ungranted += size_of(message.append_entries.entries, follower->awaited - backlog->before);
+	if (follower->ungranted >= GRANTED_AFTER) {
 		follower->granted = raft_last_applied(r);
+		follower->ungranted = 0;
 	}
 	follower->known_entry = follower->awaited;
 	follower->known_term = segment->entries[follower->awaited - segment->first].term;
