@@ -45,7 +45,8 @@ run() {
 }
 
 export DQLITE_NATIVE=require DQLITE_DBAPI_ACCEL=c PYTHONMALLOC=malloc
-export ASAN_OPTIONS=detect_leaks=0
+# Reports go to files: of what a member prints, tests show only the end, and only if they look.
+export ASAN_OPTIONS="detect_leaks=0:log_path=$work/fault" UBSAN_OPTIONS=print_stacktrace=1
 export TSAN_OPTIONS="exitcode=0:report_signal_unsafe=0:log_path=$work/race"
 export PYTHONPATH="$work/code"
 case " $* " in
@@ -60,6 +61,9 @@ if [ "${SANITIZER:-address}" = address ]; then
     # Not the tests that measure memory, which the sanitizer needs itself, or that link libdqlite.
     run 'libasan.so libubsan.so' $codec $members -k 'not (leaks or build or kept or much_memory)' "$@" ||
         status=1
+    if cat "$work"/fault.* 2>/dev/null; then
+        status=1
+    fi
 fi
 
 # shellcheck disable=SC2086
