@@ -25,6 +25,7 @@ from tests.faults.small import SMALL_MEMORY, SMALL_PARTS
 LEAST, MOST = 30, 500  #: rows of a page each that a transaction writes
 PACE = 400  #: rows a second that each large writer writes; see `large`
 MOMENTS = 4  #: to which each archive and history goes back in the end
+WITHOUT_TIMES = "wrote no times"  #: no moment can be restored at which another program has led
 #: SQL for the content of the row `key`, which fits no other row or transaction.
 CONTENT = "replace(hex(zeroblob(200)), '00', printf('%3d %6d %4d;', process, number, key))"
 NEWEST = "(SELECT * FROM journal ORDER BY rowid DESC LIMIT 1)"
@@ -156,11 +157,17 @@ class PartsWorkload(Workload):
         looks = [each for each in operations if each.function == "look" and each.outcome == OK]
         states = [(f"client {each.process}", State(*each.value)) for each in looks]
         states.append(("the end", State(*self.stored(LOOK)[0])))
+        has_past = False
         for place in self.target.pasts:
             try:
-                states += self._restored(place)
+                states += (restored := self._restored(place))
+                has_past |= bool(restored)
             except Error as error:
-                self.surprises.append(f"{place} cannot be restored: {error!r}")
+                has_past = True
+                if WITHOUT_TIMES not in str(error):
+                    self.surprises.append(f"{place} cannot be restored: {error!r}")
+        if self.target.pasts and not has_past:
+            self.surprises.append("no archive or history has a moment of the run")
         elements = "SELECT process, number FROM elements"
         added = self.stored(elements) + SetWorkload(self._other, seed=0).stored(elements)
         journal = self.stored("SELECT * FROM journal ORDER BY rowid")
