@@ -35,6 +35,11 @@ void watch_pages(struct connection *c)
 	c->view = view_of(c->db);
 }
 
+void unwatch_pages(struct connection *c)
+{
+	file_of(c->db)->connection = NULL;
+}
+
 /* --- the database --------------------------------------------------------------------------------- */
 
 static int lock_file(sqlite3_file *file, int lock)
