@@ -140,7 +140,7 @@ def test_a_spare_that_takes_no_parts(tmp_path, stack):
     client = stack.enter_context(Client(cluster.addresses))
     client.add(spare.id, spare.address, Role.SPARE)
     connection = open_table(stack, cluster)
-    wait_until(lambda: client.profile().parts.get("2") == 0)
+    wait_until(lambda: Takers(cluster.members[0].data_dir).known.get(2) is False)
     spare.stop()
     cluster.restart(0)
     assert f"64 MB, which holds because member {spare.address} takes no" in refusal(
