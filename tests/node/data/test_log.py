@@ -133,15 +133,16 @@ def test_segments_before_a_snapshot_that_a_leader_has_sent(tmp_path):
 
 @pytest.mark.parametrize("tear", ["end", "beginning"])
 def test_a_large_write_that_did_not_end(make_node, tear):
-    """A disk may store any part of it."""
-    with make_node() as member, closing(connect(member.address, autocommit=True)) as connection:
+    """A disk may store any part of it. It is one entry, and larger than the segments of 1 MB."""
+    member = make_node(kept_log=4 << 20)
+    with member, closing(connect(member.address, autocommit=True)) as connection:
         connection.execute("CREATE TABLE t (a)")
         connection.execute("INSERT INTO t VALUES (1)")
-        connection.execute("INSERT INTO t VALUES (randomblob(12000000))")
+        connection.execute("INSERT INTO t VALUES (randomblob(6000000))")
         member.kill()
         (member.data_dir / "base" / "committed").unlink(missing_ok=True)  # it was not, then
         large = max(open_segments(member.data_dir), key=os.path.getsize)
         with large.open("r+b") as file:
-            file.truncate(10_000_000) if tear == "end" else file.write(bytes(4096))
+            file.truncate(5_000_000) if tear == "end" else file.write(bytes(4096))
         member.start()
         assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
