@@ -58,8 +58,8 @@ status=0
 # shellcheck disable=SC2086
 if [ "${SANITIZER:-address}" = address ]; then
     build '-fsanitize=address,undefined -fno-sanitize-recover=all'
-    # Not the tests that measure memory, which the sanitizer needs itself, or that link libdqlite.
-    run 'libasan.so libubsan.so' $codec $members -k 'not (leaks or build or kept or much_memory)' "$@" ||
+    # Not the tests that measure memory or processor time, which the sanitizer needs itself, or that link libdqlite.
+    run 'libasan.so libubsan.so' $codec $members -k 'not (leaks or build or kept or much_memory or schema_is_read_in)' "$@" ||
         status=1
     if cat "$work"/fault.* 2>/dev/null; then
         status=1
