@@ -346,17 +346,24 @@ def test_a_list_of_thousands_of_members(peer):
 
 def test_an_answer_that_comes_too_late_is_nobodys(peer):
     """It arrives after the deadline, on a connection that is not used any more."""
-    counts = iter([3, 1])
+    is_late, was_sent, is_first = threading.Event(), threading.Event(), threading.Lock()
 
     def answer(connection):
-        count = next(counts)
-        time.sleep(0.8 * (count > 1))
-        connection.sendall(rows(DONE, count))
+        if is_first.acquire(blocking=False):
+            is_late.wait()
+            with suppress(OSError):
+                connection.sendall(rows(DONE, 3))
+            was_sent.set()
+        elif is_late.is_set():  # before that, the driver asks whether the commit makes progress
+            connection.sendall(rows(DONE))
 
     connection, _ = peer(answer, timeout=0.5)
-    with little(), pytest.raises(CommitUnknown):
-        connection.execute("DELETE FROM t")
-    time.sleep(0.4)
+    try:
+        with little(), pytest.raises(CommitUnknown):
+            connection.execute("DELETE FROM t")
+    finally:
+        is_late.set()
+    was_sent.wait()
     assert connection.execute("SELECT 1").fetchall() == [(5,)]
 
 
