@@ -66,6 +66,16 @@ class DatabaseFile:
         return page.startswith(b"SQLite") and is_tombstone(page) and page_sums(page) == sums
 
     @staticmethod
+    def is_short(path: Path) -> bool:
+        """Whether a file is missing, or has fewer pages than its first one says."""
+        try:
+            with path.open("rb", buffering=0) as file:
+                listed = int.from_bytes(file.read(32)[28:], "big")
+                return os.fstat(file.fileno()).st_size < max(listed, 1) * PAGE
+        except FileNotFoundError:
+            return True
+
+    @staticmethod
     def accept_damage(path: Path) -> list[int]:
         """Make the checksums those of the pages; return the numbers of pages that had others."""
         sums_path = path.with_name(f"{path.name}.sums")

@@ -264,3 +264,20 @@ def test_page_numbers_are_a_sorted_set():
     numbers = PageNumbers([70_000, 8, 1, 7, 8])
     assert (list(numbers), len(numbers)) == ([1, 7, 8, 70_000], 4)
     assert [each in numbers for each in (7, 9, 10**9)] == [True, False, False]
+
+
+@pytest.mark.parametrize("left", [None, 0, 2])
+def test_no_step_fills_what_a_file_has_lost_with_zeros(tmp_path, monkeypatch, left):
+    log, base, suspect = MadeLog(), Base(tmp_path), Mock()
+    monkeypatch.setattr(base_module, "suspect", suspect)
+    log.write("a", 5)
+    first = len(log.entries)
+    log.write("a", 6)
+    log.save(tmp_path, 1)
+    follow(base, first)
+    for path, size in ((base.folder / "0", PAGE), (base.folder / "0.sums", 4)):
+        path.unlink() if left is None else os.truncate(path, left * size)
+    with pytest.raises(NodeStartError, match="lost its end"):
+        follow(base, len(log.entries))
+    assert base.mark.begun == first
+    suspect.assert_called_once_with(0, 1)
