@@ -213,7 +213,7 @@ class TakingBack(OneOfThree):
         others = [number for number in stage.members if number != leader]
         with ExitStack() as stack, ThreadPoolExecutor() as pool:
             connections = [stack.enter_context(closing(stage.connect(each))) for each in DATABASES]
-            for connection, size in zip(connections, (0, 10 * LARGE), strict=True):
+            for connection, size in zip(connections, (0, 9 * LARGE), strict=True):
                 row = [bytes(size) + self._MARK * 2]  # one of them may span two pages
                 connection.execute("INSERT INTO aborted VALUES (1, ?)", row)
             stage.kill(*others)

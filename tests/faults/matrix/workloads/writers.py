@@ -103,7 +103,7 @@ class Writers(SetWorkload):
             asyncio.run(run_all())
 
     async def _write(self, process: int) -> None:
-        addresses, database, options = self.target
+        addresses, database, options, _ = self.target
         connection = await aio.connect(addresses, database, **options)
         while not self.stopped.is_set():
             row, started = [process, self.next_number(process)], time.monotonic()
