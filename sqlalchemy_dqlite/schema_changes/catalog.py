@@ -52,6 +52,8 @@ class Catalog:
         self.schema = schema
         self._send = send
         self._prefix = f"{quoted(schema)}." if schema else ""
+        #: What was read since the last statement: the objects of a table, or (None) all.
+        self._read: dict[str | None, list[Stored]] = {}
 
     def qualified(self, name: str) -> str:
         """Quote the name of an object of this schema."""
@@ -59,6 +61,7 @@ class Catalog:
 
     def execute(self, sql: str) -> None:
         """Send a statement."""
+        self._read.clear()
         self._send(Verbatim(sql))
 
     def rows(self, sql: str) -> list[Any]:
@@ -69,11 +72,14 @@ class Catalog:
 
     def objects(self, *kinds: str, table: str | None = None) -> list[Stored]:
         """Return the objects of some kinds, or those of one table, in the order of creation."""
-        where = f"sql IS NOT NULL AND type IN ({', '.join(map(literal, kinds))})"
-        if table is not None:
-            where += f" AND tbl_name = {literal(table)} COLLATE NOCASE"
-        query = f"SELECT type, name, tbl_name, sql FROM {self._prefix}sqlite_master"
-        return [Stored(*row) for row in self.rows(f"{query} WHERE {where} ORDER BY rowid")]
+        if table not in self._read:
+            where = "sql IS NOT NULL"
+            if table is not None:
+                where += f" AND tbl_name = {literal(table)} COLLATE NOCASE"
+            query = f"SELECT type, name, tbl_name, sql FROM {self._prefix}sqlite_master"
+            rows = self.rows(f"{query} WHERE {where} ORDER BY rowid")
+            self._read[table] = [Stored(*row) for row in rows]
+        return [found for found in self._read[table] if found.kind in kinds]
 
     def definition(self, table: str) -> Definition | None:
         """Return the stored definition of a table; None if it is missing or virtual."""
