@@ -14,11 +14,11 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from dqlite_node.archive.copy import Copy, Period, Reached, Survey
-from dqlite_node.data.base import Mark
 from dqlite_node.data.clock import Tick, Timeline, jumps_in
 from dqlite_node.data.history import CLOCK, LIMIT, clock_of, landmarks
 from dqlite_node.data.history_room import BEFORE, LANDMARKS, LOG, PARTS, REMOVED, SEGMENT
 from dqlite_node.data.log_reader import HISTORY, Files, LogReader
+from dqlite_node.data.mark import Mark
 from dqlite_node.data.old_pages import read_step
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut

@@ -21,11 +21,11 @@ from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.copy import TOGETHER, Copy, Period, Survey
 from dqlite_node.archive.member import SEE, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
-from dqlite_node.data.base import Mark
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
 from dqlite_node.data.lineage import restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
+from dqlite_node.data.mark import Mark
 from dqlite_node.data.recovery import make_alone, own_files
 from dqlite_node.errors import ArchiveError
 from dqlite_node.process.libdqlite import page_sums

@@ -16,9 +16,9 @@ from dqlite_dbapi.wire.log import PAGE, Transaction
 from dqlite_node.archive.archive import Archive, Place, Start
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
-from dqlite_node.data.base import Mark
 from dqlite_node.data.clock import Tick, jumps_in
 from dqlite_node.data.log_reader import LocalFiles, LogReader
+from dqlite_node.data.mark import Mark
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut, NodeStartError
 from dqlite_node.process import libdqlite

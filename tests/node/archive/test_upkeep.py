@@ -10,8 +10,8 @@ import pytest
 from dqlite_node.archive import upkeep
 from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
 from dqlite_node.archive.upkeep import Replaced, Upkeep, remove_older
-from dqlite_node.data.base import Mark
 from dqlite_node.data.clock import MOST_JUMPS, Jump
+from dqlite_node.data.mark import Mark
 from dqlite_node.errors import ArchiveError
 from dqlite_node.process import libdqlite
 from dqlite_node.process.base_keeper import BaseKeeper

@@ -18,8 +18,9 @@ from dqlite_node import LocalCluster
 from dqlite_node.cluster import base_copy
 from dqlite_node.cluster.base_copy import BaseCopy
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.base import Base, Mark
+from dqlite_node.data.base import Base
 from dqlite_node.data.log import closed_segments, read_segment
+from dqlite_node.data.mark import Mark
 from dqlite_node.settings import Settings
 from tests.faults.replicas import replicas_agree
 

@@ -14,9 +14,10 @@ from dqlite_node import NodeStartError
 from dqlite_node.cluster.healer import Healer
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data import comparison
-from dqlite_node.data.base import Base, Mark
+from dqlite_node.data.base import Base
 from dqlite_node.data.comparison import DOUBTED, STRETCH, Damage, StoredDatabase
 from dqlite_node.data.database_file import DatabaseFile
+from dqlite_node.data.mark import Mark
 from dqlite_node.process.scrubber import Scrubber
 from dqlite_node.settings import Settings
 

@@ -7,9 +7,10 @@ import struct
 import pytest
 
 from dqlite_dbapi.wire.log import Segment, checksum
-from dqlite_node.data.base import Base, Mark
+from dqlite_node.data.base import Base
 from dqlite_node.data.exchange import exchange
 from dqlite_node.data.log import METADATA, closed_segments, open_segments, read_segment
+from dqlite_node.data.mark import Mark
 
 BARRIER = 2
 
