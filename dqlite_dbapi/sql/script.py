@@ -78,7 +78,7 @@ def shown(statement: str) -> str:
 
 
 def advice(message: str) -> str | None:
-    """Return a hint if SQLite's message about a statement quotes what is not SQLite's SQL."""
+    """Return a hint if SQLite's message about a statement does not say what to change."""
     if message.startswith('near "%"'):
         return PARAMETER_STYLE
     if message.lower().startswith('near "database"'):
@@ -86,6 +86,8 @@ def advice(message: str) -> str | None:
             "the first write creates a database; to remove one, use Client.drop_database() or"
             " `dqlite-py drop-database`"
         )
+    if message == "Recursion limit":
+        return "the statement is nested too deeply: compute a part of it in a table of its own"
     found = _COPIED.search(message)
     return None if found is None else f"the statement has {_described(found[0])}"
 

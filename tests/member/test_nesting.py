@@ -75,8 +75,10 @@ def test_a_limit(member, database, rule, works, fails, error):
         *schema, last = statements(rule, fails)
         db.executescript(";".join(["BEGIN", *schema, "COMMIT"]))
         for consistency in ("leader", "stale") if last.startswith(("SELECT", "WITH")) else [None]:
-            with pytest.raises(dqlite_dbapi.OperationalError, match=error):
+            with pytest.raises(dqlite_dbapi.OperationalError, match=error) as caught:
                 db.execute(last, consistency=consistency)
+            if (error, consistency) == ("Recursion limit", "leader"):
+                assert "nested too deeply" in caught.value.hint
         assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
