@@ -82,6 +82,7 @@ class Transaction:
     __slots__ = (
         *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
+        "lost_commit",
     )
 
     def __init__(self) -> None:
@@ -96,6 +97,8 @@ class Transaction:
         self.token: TransactionToken | None = None  #: by which a lost COMMIT is settled
         self.commits_sent = 0  #: number of statements that may have made work durable
         self.is_committing = False  #: whether its COMMIT, or the like, was sent and not answered
+        #: The error of a COMMIT that broke the connection, until a rollback or a new session.
+        self.lost_commit: Error | None = None
         self.is_drivers = False  #: whether the program does not know of it
         self.writes = 0  #: number of statements that were not plain reads
 
@@ -155,7 +158,7 @@ class Transaction:
         self.state, self.opening = TransactionState.IDLE, None
         self.savepoints.clear()
         self.may_have_written = self.has_work = self.is_drivers = False
-        self.token, self.has_write_lock = None, False
+        self.token, self.has_write_lock, self.lost_commit = None, False, None
         self.serial += 1
 
     def lost(self) -> None:
@@ -170,6 +173,21 @@ class Transaction:
         if not self.is_open or error.code is None or error.is_disconnect:
             return False
         return isinstance(error, IntegrityError) or error.code & 0xFF in _MAY_ROLL_BACK
+
+    def require_no_lost_commit(self) -> None:
+        """Raise an error if the last call was a COMMIT that broke the connection."""
+        error = self.lost_commit
+        if error is None:
+            return
+        if error.is_ambiguous:
+            raise CommitUnknown(
+                "it is unknown whether the last commit was applied, and it cannot be sent again",
+                hint="check whether the write is there before you repeat it",
+            ) from error
+        raise ConnectionLost(
+            "the last commit failed with its connection, and nothing of it was applied",
+            hint="run the whole transaction again, not only commit()",
+        ) from error
 
     def require_usable(self) -> None:
         """Raise an error if the transaction was lost and rollback() was not called yet.

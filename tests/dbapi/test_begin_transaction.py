@@ -48,6 +48,26 @@ def test_a_lost_answer_to_commit(driver, connection, proxy, mishap, applied):
     assert count(connection) == applied
 
 
+@pytest.mark.parametrize("then", ["rollback", "read", "write", "script", "end of block"])
+def test_a_lost_commit_fails_again_until_the_program_goes_on(connection, proxy, then):
+    with connection:
+        connection.execute("INSERT INTO t VALUES (1)")
+        proxy.mishaps[:] = ["request"]
+        for _ in range(3):
+            with pytest.raises(CommitUnknown):
+                connection.commit()
+        if then != "end of block":
+            {
+                "rollback": connection.rollback,
+                "read": partial(count, connection),
+                "write": partial(connection.execute, "INSERT INTO t VALUES (2)"),
+                "script": partial(connection.executescript, "INSERT INTO t VALUES (2)"),
+            }[then]()
+            connection.commit()
+    connection.commit()
+    assert count(connection) == (then in ("write", "script"))
+
+
 def test_commit_transaction_settles_a_lost_commit(driver, connection, proxy):
     def write(mishap):
         driver.begin(connection)

@@ -84,6 +84,8 @@ def test_a_commit_to_a_dead_leader_is_known_to_be_lost(victims, connect):
     with pytest.raises(ConnectionLost) as caught:
         connection.commit()
     assert (caught.value.is_ambiguous, caught.value.is_retryable) == (False, True)
+    with pytest.raises(ConnectionLost, match="the last commit failed"):
+        connection.commit()  # as in a loop that was written for "database is locked"
     assert connection.execute("SELECT * FROM t").fetchall() == []
 
 

@@ -57,6 +57,19 @@ def test_what_was_not_committed_is_rolled_back(pool, sql):
     assert count_rows(pool) == 0
 
 
+def test_a_lost_commit_does_not_reach_the_next_user(proxy, database):
+    with ConnectionPool([proxy.address], database, min_size=1, max_size=1) as pool:
+        connection = pool.getconn()
+        connection.execute("CREATE TABLE t (a)")
+        proxy.mishaps[:] = ["request"]
+        with pytest.raises(dqlite_dbapi.CommitUnknown):
+            connection.commit()
+        pool.putconn(connection)
+        with pool.connection() as again:
+            again.commit()
+            assert again.execute("SELECT * FROM sqlite_master").fetchall() == []
+
+
 def test_a_half_read_result_does_not_reach_the_next_user(pool):
     connection = pool.getconn()
     cursor = connection.execute(
