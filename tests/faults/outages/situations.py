@@ -101,9 +101,10 @@ class Writing(Situation):
         with stage.watch(*range(self.members)):
             for _ in range(40):  # the history keeps a segment of small entries in another form
                 stage.write()
-            _write_until(stage, lambda: any(history.glob("*.segment")))
-        assert any(history.glob("*.log"))
-        assert any(history.glob("*.before"))
+            # With SMALL=1 these writes go in parts, and all segments are kept as they are.
+            _write_until(stage, lambda: [*history.glob("*.segment"), *history.glob("*.parts")])
+            _write_until(stage, lambda: any(history.glob("*.before")))
+        assert any(history.glob("*.log")) or any(history.glob("*.parts"))
 
 
 class InParts(Situation):
