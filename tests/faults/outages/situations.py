@@ -208,7 +208,8 @@ class TakingBack(OneOfThree):
     _MARK = b"was never committed"
 
     def play(self, stage: Stage) -> None:
-        stage.start(0, 1, 2, network_latency_ms=100)  # the leader stays one for seconds when alone
+        # The leader stays one for seconds when alone. Of small parts it would store only the first.
+        stage.start(0, 1, 2, network_latency_ms=100, launcher=("env", "-u", "DQLITE_PART_PAGES"))
         stage.settle()
         leader = stage.leader()
         others = [number for number in stage.members if number != leader]
@@ -257,6 +258,9 @@ class Exchanging(OneOfThree):
         self.resume(stage)
         _cut_logs(stage)
         stage.stop(2)
+        stage.write()
+        with stage.client() as client:  # a leader keeps its log for a member that was behind lately
+            client.transfer(stage.members[1 - stage.leader()].id)
         _cut_logs(stage, Base(stage.directory(2)).last_entry + 1)
         stage.messages.clear()
         with stage.watch(2):
