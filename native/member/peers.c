@@ -18,6 +18,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/syscall.h>
 #include <sys/un.h>
 #include <unistd.h>
 #include <uv.h>
@@ -84,7 +85,7 @@ bool has_descriptors_left(void)
 {
 	int next = fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 0);
 	if (next >= 0) {
-		close(next);
+		syscall(SYS_close, next); /* not close(): the thread sanitizer has not seen it being opened */
 	}
 	return next >= 0 && next < reserve_begins;
 }
