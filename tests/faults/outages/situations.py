@@ -26,6 +26,7 @@ from tests.faults.outages.judge import MISSING, Wrong, read_rows, require
 from tests.faults.outages.recording import run
 from tests.faults.outages.stage import DATABASES, PATIENCE, Stage
 from tests.faults.small import SMALL
+from tests.support.leaders import change_leader
 from tests.support.pools import wait_until
 
 LARGE = 900_000  #: bytes of padding; a segment of the log has room for nine of them
@@ -258,9 +259,7 @@ class Exchanging(OneOfThree):
         self.resume(stage)
         _cut_logs(stage)
         stage.stop(2)
-        stage.write()
-        with stage.client() as client:  # a leader keeps its log for a member that was behind lately
-            client.transfer(stage.members[1 - stage.leader()].id)
+        change_leader(stage.running)
         _cut_logs(stage, Base(stage.directory(2)).last_entry + 1)
         stage.messages.clear()
         with stage.watch(2):
