@@ -70,8 +70,9 @@ fi
 if [ "${SANITIZER:-thread}" = thread ]; then
     build -fsanitize=thread
     # Large transactions and limits of memory and of milliseconds are left out: members need too much of both here.
+    # So is the test that starts sh, which crashes with this library.
     run libtsan.so $members \
-        -k 'not (build or checkpoint or few_limits or kept or large or long_statements or meanwhile or much or restart or vacuum)' "$@" ||
+        -k 'not (build or checkpoint or few_limits or kept or large or long_statements or meanwhile or much or restart or shell_shows or vacuum)' "$@" ||
         status=1
     "$python" .ci/races.py "$work" || status=1
 fi
