@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import threading
 import time
+import uuid
 from contextlib import closing
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -36,10 +37,11 @@ def bucket(monkeypatch):
     host, port = server.get_host_and_port()
     for name, value in {**KEYS, "AWS_ENDPOINT_URL": f"http://{host}:{port}"}.items():
         monkeypatch.setenv(name, value)
+    bucket = f"backups-{uuid.uuid4().hex}"  # all servers of moto in a process share their buckets
     with closing(HTTPConnection(host, port)) as connection:
-        connection.request("PUT", "/backups")
+        connection.request("PUT", f"/{bucket}")
         assert connection.getresponse().status == 200
-    yield "s3://backups/books"
+    yield f"s3://{bucket}/books"
     server.stop()
 
 
