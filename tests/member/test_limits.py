@@ -76,9 +76,13 @@ def test_another_session_cancels_a_statement(victim, raw, sql):
     raw.send(Request.QUERY_SQL, 0, sql, ())
     with RawClient(victim.address) as other:
         ask = partial(other.read_copy, "")
-        wait_until(lambda: ask("SELECT dqlite_statements()") != [("[]",)])
-        ((listed,),) = ask("SELECT dqlite_statements()")
-        ((session, ms, text),) = json.loads(listed)
+
+        def running():
+            return json.loads(ask("SELECT dqlite_statements()")[0][0])
+
+        # The statements that the test before has abandoned may still be ending.
+        wait_until(lambda: [each[0] for each in running()] == [number])
+        ((session, ms, text),) = running()
         assert (session, text) == (number, sql)
         assert ms >= 100
         ask("SELECT dqlite_cancel(1)")  # nobody has this number
