@@ -21,12 +21,12 @@ TABLE = f"CREATE TEMP TABLE u AS {ROWS} SELECT x, randomblob(1000) AS b FROM n"
 
 
 def nameless(pid):
-    """The folder of each open file of the process that has no name."""
-    found = []
+    """The folder of each open file of the process that has no name, by its inode."""
+    found = {}
     for link in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(FileNotFoundError):
             if (target := os.readlink(link)).endswith("(deleted)"):
-                found.append(Path(target).parent)
+                found[link.stat().st_ino] = Path(target).parent
     return found
 
 
@@ -45,13 +45,17 @@ def member(tmp_path_factory):
 
 @pytest.mark.parametrize("sql", [SORT, TABLE], ids=["sort", "table"])
 def test_they_are_in_the_data_directory_and_go_with_their_connection(member, database, sql):
-    before = nameless(member.pid).count(member.data_dir)
+    before = nameless(member.pid)  # the files of the test before may still be open
+
+    def new_folders():
+        return [folder for inode, folder in nameless(member.pid).items() if inode not in before]
+
     with closing(connect(member.address, database, autocommit=True)) as db:
         cursor = db.execute(sql.format(30_000))
-        assert nameless(member.pid).count(member.data_dir) > before
+        assert member.data_dir in new_folders()
         assert not any("temporary" in path.name for path in member.data_dir.iterdir())
         assert sql == TABLE or cursor.fetchone() == (30_000, bytes(1000))
-    wait_until(lambda: nameless(member.pid).count(member.data_dir) == before)
+    wait_until(lambda: member.data_dir not in new_folders())
 
 
 def test_what_they_hold_comes_back(member, database):
