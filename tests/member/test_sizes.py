@@ -125,9 +125,12 @@ def test_a_disk_without_room(tmp_path, stack):
     connection = open_table(stack, stack.enter_context(cluster))
     for number, address in enumerate(cluster.addresses):  # the leader, and the other one
         disks.fill(number, 100 * MIB)
-        text = refusal(connection)
+        for _ in range(20):  # members measure their disks from time to time
+            text = refusal(connection)
+            needed, free = (float(each.split()[-1]) for each in text.split(" MiB")[1:3])
+            if f"the disk of member {address}:" in text and free < 150:
+                break
         assert f"the disk of member {address}:" in text
-        needed, free = (float(each.split()[-1]) for each in text.split(" MiB")[1:3])
         assert 40 < free < 150  # the history counts as free
         assert needed >= free
         fill(connection, 10)
