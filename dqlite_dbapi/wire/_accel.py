@@ -21,7 +21,7 @@ encode_rows, join_rows = pyparams.encode_rows, pyparams.join_rows
 #: the whole answer. Both are None without the C codec.
 exchange: Callable[[int, bytes, int, Callable[[int], None]], bytes] | None = None
 ask: Callable[[int, bytes, Callable[[int], None]], pyrows.WholeResult | bytes] | None = None
-#: `take(descriptor)` receives like `ask`, from a non-blocking socket; None if nothing has come.
+#: `take(descriptor)` receives like `ask`, but without waiting; None if nothing has come.
 take: Callable[[int], pyrows.WholeResult | bytes | None] | None = None
 
 _wanted = os.environ.get("DQLITE_DBAPI_ACCEL", "auto")
