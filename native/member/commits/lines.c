@@ -92,7 +92,7 @@ static struct line *line_up(struct connection *c, const struct commit *commit)
 	return line;
 }
 
-bool take_commit(struct connection *c, bool has_failed)
+void take_commit(struct connection *c, bool has_failed)
 {
 	struct commit commit;
 	bool is_committed = has_commit(c->view, &commit);
@@ -102,13 +102,21 @@ bool take_commit(struct connection *c, bool has_failed)
 	}
 	owe_all(c);
 	if (line == NULL) {
-		return true;
+		end_statement(c);
+		return;
 	}
 	/* Nobody begins on a version with another schema, since SQLite would keep that. */
 	bool keeps_lock = commit.changes_header || line->last->part != 0 || line->pages > MOST_UNCONFIRMED;
 	line->keeper = keeps_lock ? c : NULL;
-	send_first(line);
-	return !keeps_lock;
+	/* The next writer goes first, so that its client works while the entry is written and sent. */
+	struct store *s = keep_store(line->store);
+	if (!keeps_lock) {
+		end_statement(c);
+	}
+	if (s->line != NULL) {
+		send_first(s->line);
+	}
+	release_store(s);
 }
 
 void confirm_first(struct line *line, uint64_t index)
