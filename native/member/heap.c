@@ -22,6 +22,7 @@ void member_tune_heap(void)
 	}
 	mallopt(M_MMAP_THRESHOLD, MAPPED_ALONE);
 	mallopt(M_TRIM_THRESHOLD, KEPT_FREE);
+	mallopt(M_MXFAST, 0); /* else it merges millions of small free pieces at once, and keeps their arena locked meanwhile */
 }
 
 /* What the event loop leaves to another thread to free. Each piece begins with the address of the next. */

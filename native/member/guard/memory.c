@@ -18,6 +18,7 @@ enum {
 	MOST_STACK_OF_READ = MIB / 8, /* in the thread of the event loop, whose size the host decides */
 	GRANTED = 8 * MIB,            /* to each statement, so that ROLLBACK and small ones always run */
 	MUCH = 4 * MIB,               /* after which a statement gives memory back to the system */
+	RETURNED_AT_ONCE = 32 * MIB,  /* see give_back() */
 	MOST_AT_REST = 16 * MIB,      /* for all connections, before they give up pages: see shrink_cache() */
 	FEW_PAGES = 64 << 10,         /* bytes, that each may keep even then */
 	LOOK_EVERY = 256,             /* requests for memory */
@@ -34,6 +35,7 @@ static _Thread_local struct metered {
 	uintptr_t stack_end;
 	unsigned requests;
 	bool took_much;
+	long long freed;   /* bytes, that it has neither taken again nor returned to the system */
 	long long ends_at; /* ms; 0 while it may go on */
 } metered;
 
@@ -158,6 +160,7 @@ static void count(struct connection *c, long long size)
 	if (c != NULL) {
 		c->taken += size;
 		metered.took_much |= size > 0 && c->taken > MUCH;
+		metered.freed = metered.freed > size ? metered.freed - size : 0;
 	}
 }
 
@@ -182,11 +185,18 @@ static void *resize(void *old, int size)
 	return memory;
 }
 
+/* While glibc returns memory to the system, it locks an arena that the event loop may need. For a GiB that takes as long as
+ * followers wait for a heartbeat, so it is done bit by bit.
+ */
 static void give_back(void *memory)
 {
 	long long size = plain.xSize(memory);
 	count(metered.connection, -size);
 	free_soon(memory, size, plain.xFree);
+	if (metered.freed > RETURNED_AT_ONCE && metered.connection->until == 0) {
+		metered.freed = 0;
+		malloc_trim(0);
+	}
 }
 
 /* SQLite's own counting takes one lock for all threads, so the event loop would wait while another thread frees a large value. */
