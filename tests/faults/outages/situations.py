@@ -7,6 +7,7 @@ in the recording. It asserts that what it is about has taken place.
 from __future__ import annotations
 
 import filecmp
+import os
 import shutil
 import sqlite3
 import time
@@ -99,13 +100,15 @@ class Writing(Situation):
     def play(self, stage: Stage) -> None:
         self.resume(stage)
         history = stage.directory(0) / "history"
+        # With SMALL=1 these writes go in parts, and all segments are kept as they are.
+        in_parts = "DQLITE_PART_PAGES" in os.environ
+        small, large = ("*.parts", "*.parts") if in_parts else ("*.log", "*.segment")
         with stage.watch(*range(self.members)):
             for _ in range(40):  # the history keeps a segment of small entries in another form
                 stage.write()
-            # With SMALL=1 these writes go in parts, and all segments are kept as they are.
-            _write_until(stage, lambda: [*history.glob("*.segment"), *history.glob("*.parts")])
+            _write_until(stage, lambda: any(history.glob(large)))
             _write_until(stage, lambda: any(history.glob("*.before")))
-        assert any(history.glob("*.log")) or any(history.glob("*.parts"))
+        assert any(history.glob(small))
 
 
 class InParts(Situation):
