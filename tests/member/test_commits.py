@@ -233,7 +233,8 @@ def test_a_large_delete_among_small_commits_has_a_time_of_its_own(tmp_path):
 def test_members_of_another_program_follow_shared_entries_and_lead():
     cluster = LocalCluster(3, network_latency_ms=LATENCY)
     other = cluster.members[2]
-    cluster.members[2] = Node(other.address, other.data_dir, other.id, launcher=plain(), restart=0)
+    options = {"launcher": plain(), "restart": 0, "network_latency_ms": LATENCY}
+    cluster.members[2] = Node(other.address, other.data_dir, other.id, **options)
     with cluster, ExitStack() as stack, Client(cluster.addresses) as client:
         scene = Scene(cluster, "app", stack)
 
