@@ -21,7 +21,7 @@ build() {
     cp -R dqlite_dbapi native/dqlite_node tests pyproject.toml "$work/code"
     cp -R docs/reference "$work/code/docs"
     # Some tests build an extension, others read the sources and the page beside them.
-    cp -R native/native_*.py native/libdqlite native/member "$work/code/native"
+    cp -R native/native_*.py native/libdqlite native/member native/rows "$work/code/native"
     ln -s "$PWD/.engines" "$work/code"
     rm -f "$work"/code/dqlite_*/*.so
     CFLAGS="-g -O1 -fno-omit-frame-pointer $1" LDFLAGS="$1" PYTHONPATH=native "$python" -c '

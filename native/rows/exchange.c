@@ -321,7 +321,7 @@ PyObject *take_chunk(PyObject *module, PyObject *descriptor)
 		return answer_or_bytes(chunk, came);
 	}
 	if (errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR) {
-		Py_RETURN_NONE;
+		return Py_NewRef(Py_None);
 	}
 	return PyErr_SetFromErrno(PyExc_OSError);
 }

@@ -35,7 +35,7 @@ static PyObject *take_text(struct cursor *at, int is_date)
 	}
 	at->next = start + ((stop - start) / 8 + 1) * 8;
 	if (is_date && stop == start) {
-		Py_RETURN_NONE; /* other programs' members send NULL in a date column so */
+		return Py_NewRef(Py_None); /* other programs' members send NULL in a date column so */
 	}
 	return PyUnicode_DecodeUTF8((const char *)start, stop - start, NULL);
 }
@@ -79,7 +79,7 @@ static PyObject *take_value(struct cursor *at, int code)
 		return PyFloat_FromDouble(number);
 	}
 	if (code == NULL_VALUE) {
-		Py_RETURN_NONE;
+		return Py_NewRef(Py_None);
 	}
 	return damaged("a row has an unknown value type");
 }
@@ -261,10 +261,16 @@ static PyObject *decode_parts(PyObject *module, PyObject *args)
 	struct run r;
 	PyObject *out;
 	r.is_typed = 0;
-	if (!PyArg_ParseTuple(args, "y#ny#nO!|p", &r.data, &r.size, &r.offset, &r.header,
-			      &r.header_size, &r.columns, &PyList_Type, &out, &r.is_typed)) {
+	PyObject *data;
+	PyObject *header;
+	if (!PyArg_ParseTuple(args, "SnSnO!|p", &data, &r.offset, &header, &r.columns, &PyList_Type,
+			      &out, &r.is_typed)) {
 		return NULL;
 	}
+	r.data = PyBytes_AsString(data);
+	r.size = PyBytes_Size(data);
+	r.header = PyBytes_AsString(header);
+	r.header_size = PyBytes_Size(header);
 	if (r.offset < 0 || r.columns < 0 || r.columns > MAX_COLUMNS) {
 		return damaged("its header is out of bounds");
 	}
@@ -327,7 +333,7 @@ PyObject *answer_in(const char *chunk, Py_ssize_t size)
 	uint64_t first = (header & UINT32_MAX) * 8;
 	if (size < 24 || first < 16 || first > (uint64_t)size - 8 ||
 	    (header >> 32 & 255) != ROWS || count > MAX_COLUMNS || count * 8 > first) {
-		Py_RETURN_NONE;
+		return Py_NewRef(Py_None);
 	}
 	/* The first part has the names; all parts must begin with the same ones. */
 	struct cursor at = {start + 16, start + 8 + first, NULL, NULL, 0};
@@ -347,7 +353,7 @@ PyObject *answer_in(const char *chunk, Py_ssize_t size)
 	Py_XDECREF(rows);
 	Py_XDECREF(names);
 	if (result == NULL && !PyErr_Occurred()) {
-		Py_RETURN_NONE;
+		return Py_NewRef(Py_None);
 	}
 	return result;
 }
