@@ -66,8 +66,11 @@ class TLS:
         self.server_name = server_name
         self._expiry = ""  # of the last member's certificate, as `getpeercert` writes it
         self._files = source if isinstance(source, PairFiles) else None
-        self._stamps = source.stamps() if isinstance(source, PairFiles) else []
-        self._context = source.load() if isinstance(source, PairFiles) else source
+        # The files' stamps, and the context that goes with them. Threads that ask members side by
+        # side share this, so both are replaced in one step.
+        self._loaded = (
+            (source.stamps(), source.load()) if isinstance(source, PairFiles) else ([], source)
+        )
 
     @property
     def context(self) -> ssl.SSLContext:
@@ -77,13 +80,14 @@ class TLS:
         they are replaced, when the certificate is new and the key is still the old one.
         """
         files = self._files
-        if files is not None and (stamps := files.stamps()) != self._stamps:
-            self._stamps = stamps
+        known, context = self._loaded
+        if files is not None and (stamps := files.stamps()) != known:
             try:
-                self._context = files.load()
+                context = files.load()
             except InterfaceError as error:
                 _log.warning("the TLS files in use stay: %s", error)
-        return self._context
+            self._loaded = stamps, context
+        return context
 
     def name_for(self, address: str) -> str:
         """Return the name that must be in the certificate of the member at `address`.

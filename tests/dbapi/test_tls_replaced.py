@@ -11,6 +11,7 @@ import dqlite_dbapi
 from dqlite_dbapi import NoLeader
 from dqlite_dbapi.aio.pool import AsyncConnectionPool
 from dqlite_dbapi.pool import ConnectionPool
+from dqlite_dbapi.tls import TLS, PairFiles
 from tests.support.tlsproxy import Authority, TLSProxy
 
 
@@ -72,6 +73,24 @@ def test_a_reconnect_takes_the_files_as_they_are_now(connect, replaced, later):
     replaced.first.close()
     assert connection.execute("SELECT 1").fetchone() == (1,)
     assert connection.server.address == replaced.addresses[1]
+
+
+def test_who_asks_while_the_files_are_being_read_gets_the_new_ones_too(
+    replaced, later, monkeypatch
+):
+    """The threads of a search for the leader all ask at the same moment."""
+    tls = TLS(PairFiles(*replaced.options.values(), None))
+    old, meanwhile = tls.context, []
+
+    def load(files):
+        monkeypatch.undo()
+        meanwhile.append(tls.context)
+        return files.load()
+
+    replaced.turn(later)
+    monkeypatch.setattr(PairFiles, "load", load)
+    new = tls.context
+    assert meanwhile[0].get_ca_certs() == new.get_ca_certs() != old.get_ca_certs()
 
 
 def test_files_that_are_no_good_are_not_used(connect, replaced, caplog):
