@@ -305,7 +305,7 @@ static PyObject *answer_or_bytes(const char *chunk, Py_ssize_t size)
 
 const char take_doc[] = PyDoc_STR(
 	"take(descriptor, /)\n--\n\n"
-	"Receive from a non-blocking socket. Returns what ask() does, or None if nothing has come.");
+	"Receive without waiting. Returns what ask() does, or None if nothing has come.");
 
 PyObject *take_chunk(PyObject *module, PyObject *descriptor)
 {
