@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -253,13 +254,18 @@ class Game:
         elif kind < 0.025:
             self.exchange()
 
+    def _has_equal_pages(self, name: str) -> bool:
+        addresses = self._cluster.addresses
+        with Client(addresses, timeout=PATIENCE) as client:
+            return len({client.dump(name, each) for each in addresses}) == 1
+
     def compare_copies(self) -> None:
         """Compare each member's copy with SQLite's file."""
         addresses = self._cluster.addresses
         for name in DATABASES:
             assert replicas_agree(addresses, name), f"the copies of {name} differ"
-            with Client(addresses, timeout=PATIENCE) as client:
-                assert len({client.dump(name, each) for each in addresses}) == 1, "pages differ"
+            # The standby may have the same rows and still lack the last commit, such as a VACUUM.
+            wait_until(partial(self._has_equal_pages, name), PATIENCE)
             with (
                 closing(snapshot(addresses, name, address=addresses[1 - self._leader])) as copy,
                 closing(sqlite3.connect(self._folder / name)) as plain,
