@@ -169,9 +169,15 @@ def test_a_taken_port(make_node, tmp_path):
         with pytest.raises(NodeStartError) as caught:
             node.start()
     assert caught.value.address == address
-    assert caught.value.hint
+    assert "choose another port" in caught.value.hint
     with make_node():
         pass
+
+
+def test_an_address_that_is_not_this_machines(make_node, port):
+    with pytest.raises(NodeStartError, match=rf"192\.0\.2\.1:{port} cannot be bound") as caught:
+        make_node(bind_address=f"192.0.2.1:{port}").start()  # reserved for documentation
+    assert f"use 0.0.0.0:{port} as bind_address" in caught.value.hint
 
 
 def test_an_unusable_directory(make_node, tmp_path):
