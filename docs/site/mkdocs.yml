@@ -28,11 +28,13 @@ theme:
       primary: teal
       toggle: {icon: material/weather-sunny, name: Light}
 extra_css: [site/tables.css]
-extra_javascript: [site/tables.js]
+extra_javascript: [site/search.js, site/tables.js]
+hooks: [ranking.py]
 extra:
   polyfills: [site/iframe-worker.js]
 plugins:
-  - search
+  - search:
+      fields: {title: {boost: 30}} # with the default of 1000, one word in a heading outweighs all the others
   - offline # the search works without a web server, too
   - mkdocstrings:
       handlers:

@@ -12,6 +12,12 @@ from tests.support.browser import browser
 SITE = Path(__file__).resolve().parents[2] / "build" / "site"
 TOO_WIDE = """[...document.querySelectorAll('article table')]
     .filter((each) => each.scrollWidth > each.closest('article').clientWidth + 1).length"""
+TYPE = """((words, box = document.querySelector('.md-search__input')) => {
+    box.focus();
+    box.value = words;
+    for (const name of ['focus', 'keyup']) box.dispatchEvent(new Event(name));
+})"""
+FOUND = "[...document.querySelectorAll('.md-search-result__item > a')].map((each) => each.pathname)"
 
 
 @pytest.fixture(scope="module")
@@ -41,6 +47,22 @@ def test_the_reference_has_methods(pages, method):
 def test_no_page_needs_the_internet(pages):
     loaded = re.compile(r'<(?:script|img|link)[^>]+(?:src|href)="(?:https?:)?//|class="mermaid"')
     assert [page.name for page, text in pages.items() if loaded.search(text)] == []
+
+
+def test_the_search_finds_a_page_by_the_readers_words(pages, tmp_path):
+    questions = {
+        "point-in-time": "go-back",
+        "how do I add a column": "change-tables",  # little words
+        "dropping columns": "change-tables",  # endings
+        "restore from backup": "backup",  # before the API's `restore`
+        "wait_leader": "dqlite_node",
+    }
+    with browser(tmp_path) as tab:
+        tab.open((SITE / "index.html").as_uri())
+        for words, page in questions.items():
+            tab.value("document.querySelector('.md-search-result__list').replaceChildren(); 0")
+            tab.wait_for(f"{TYPE}({words!r}) || {FOUND}.length")
+            assert page in [Path(each).stem for each in tab.value(FOUND)[:2]], words
 
 
 def test_tables_fit(pages, tmp_path):
