@@ -10,6 +10,7 @@ import fcntl
 import os
 import shutil
 import stat
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -35,6 +36,7 @@ from dqlite_node.data.directory import (
     write_identity,
 )
 from dqlite_node.data.exchange import finish_exchange
+from dqlite_node.data.history import History
 from dqlite_node.data.lineage import RECOVERED, Origin, read_origin, write_lineage
 from dqlite_node.data.log import closed_segments, read_segment
 from dqlite_node.data.salvage import drop_damaged, restore_metadata
@@ -150,10 +152,12 @@ class Recovery:
     def _recover(self, chosen: Survivor) -> Identity:
         """Begin a cluster with a new id, which keeps the members of the lost one away."""
         finish_exchange(chosen.directory)
+        # Without a limit: only the member knows its `kept_history`, and applies it when it runs.
+        history = History(chosen.directory, sys.maxsize, None)
         if self._drops_damaged:
-            self._read(chosen.identity, chosen.directory)
+            self._read(chosen.identity, chosen.directory, history)
         identity = Identity(self._id, self._address or chosen.identity.address, int(Role.VOTER))
-        make_alone(chosen.directory, identity, chosen.last[0], self._origin(chosen))
+        make_alone(chosen.directory, identity, chosen.last[0], self._origin(chosen), history)
         self._report(f"made member {identity.id} at {identity.address} the only one of its cluster")
         return identity
 
@@ -229,13 +233,15 @@ class Recovery:
             term = last[0] if last[0] > 1 else _highest_term(copy)
             return Survivor(directory, identity, members, (term, last[1]), damaged)
 
-    def _read(self, identity: Identity, directory: Path) -> tuple[tuple[int, int], tuple[str, ...]]:
+    def _read(
+        self, identity: Identity, directory: Path, history: History | None = None
+    ) -> tuple[tuple[int, int], tuple[str, ...]]:
         """Return the last entry, and what was lost to read it if damaged files may be dropped."""
         lost = drop_damaged(directory) if self._drops_damaged else []
         dropped: list[tuple[int, Path]] = []
         while True:
             try:
-                with _handle(identity, directory) as handle:
+                with _handle(identity, directory, history) as handle:
                     last = handle.last_entry()
             except NodeError:
                 # The log usually has all entries since the snapshot before the newest one.
@@ -255,7 +261,9 @@ def _highest_term(directory: Path) -> int:
     return max(Base(directory).mark.term, 1)
 
 
-def make_alone(directory: Path, identity: Identity, term: int, origin: Origin) -> None:
+def make_alone(
+    directory: Path, identity: Identity, term: int, origin: Origin, history: History | None = None
+) -> None:
     """Make a member the only one of a new cluster. `term`: the highest one in its log.
 
     The whole directory is on disk when this returns.
@@ -263,7 +271,7 @@ def make_alone(directory: Path, identity: Identity, term: int, origin: Origin) -
     write_lineage(directory, identity.id, origin)  # first: it must never serve without that
     for path in own_files(directory):
         sync_tree(path)
-    with _handle(identity, directory) as handle:
+    with _handle(identity, directory, history) as handle:
         handle.recover(identity.id, identity.address)
     if not has_data(directory):
         restore_metadata(directory, term)
@@ -337,11 +345,12 @@ def _copy(directory: Path, target: Path) -> None:
 
 
 @contextmanager
-def _handle(identity: Identity, directory: Path) -> Iterator[Handle]:
+def _handle(identity: Identity, directory: Path, history: History | None) -> Iterator[Handle]:
+    """Open a directory. That updates its base, and `history` keeps the pages that are replaced."""
     handle = Handle(identity.id, identity.address, str(directory))
     handle.set_option("set_auto_recovery", False)
     handle.set_option("set_snapshot_compression", False)
-    with closing(handle), Base(directory).shown():
+    with closing(handle), Base(directory, history=history).shown():
         yield handle
 
 

@@ -22,6 +22,7 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
 from dqlite_node.data.log_reader import LocalFiles
+from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import ArchiveError
 from dqlite_node.settings import Settings
 from tests.node.data.test_base import change
@@ -223,6 +224,26 @@ def test_a_step_that_begins_meanwhile(stopped, monkeypatch, tmp_path):
         base.follow(last, lag=0)
     base.repair()
     assert survey(str(directory)).spans[0][0] <= moment * 1e6
+
+
+def test_a_recovery_keeps_the_history(stopped, monkeypatch, tmp_path):
+    """It brings the files up to date, as a start does."""
+    directory, moments = stopped
+    monkeypatch.setattr(base_module, "AT_ONCE", 1)
+    base = Base(directory, 0, History(directory, None, 0))
+    base.follow(base.last_entry, lag=0)
+    first = base.mark
+    base.drop_segments()
+    min((directory / "history").glob("*.log")).unlink()  # or the log alone would do
+    base.note_committed(base.last_entry)
+    with Recovery([directory], print) as recovery:
+        recovery.carry_out(recovery.prepare())
+    assert Base(directory).mark.index > first.index
+    later = [each for each in moments if each[0] * 1e6 > first.at]
+    assert len(later) > 2
+    for moment, expected in later:
+        restore_file(str(directory), "app", tmp_path / "then", moment)
+        assert rows(tmp_path / "then") == expected
 
 
 def test_a_survey_reads_one_step(stopped, monkeypatch):
