@@ -4,7 +4,8 @@ Usage: races.py FOLDER, which has the reports in files race.*.
 
 libuv and SQLite are built without the sanitizer, which cannot see how they keep threads apart. So
 what it finds in libdqlite and Python is only listed. A report is ours if one of its accesses is
-made by our code, itself or through a function such as memcpy.
+made by our code, itself or through a function such as memcpy. One that has ended a process, as
+after a segmentation fault, always counts: the exit status of that process is 0.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections import Counter
 from pathlib import Path
 
 _ACCESS = re.compile(r"  (Previous )?(atomic )?(read|write) of size", re.I)
+_FATAL = re.compile(r"DEADLYSIGNAL|CHECK failed|(ERROR|FATAL): ThreadSanitizer")
 
 
 def places(report: str) -> tuple[str, ...]:
@@ -30,18 +32,20 @@ def places(report: str) -> tuple[str, ...]:
 def main(folder: str) -> int:
     """Print each kind of report in a line, and the first one of each of our kinds in full."""
     counts: Counter[tuple[str, ...]] = Counter()
-    ours = {}
+    ours, fatal = {}, []
     for path in sorted(Path(folder).glob("race.*")):
         text = path.read_text(encoding="utf-8", errors="replace")
+        if end := _FATAL.search(text):
+            fatal.append(text[end.start() :])
         for report in re.findall(r"^WARNING: ThreadSanitizer.*?^SUMMARY.*?$", text, re.M | re.S):
             where = places(report)
             counts[where] += 1
             if any("native/" in place for place in where):
                 ours.setdefault(where, report)
-    print(*ours.values(), sep="\n\n")
+    print(*fatal, *ours.values(), sep="\n\n")
     for where, count in counts.most_common():
         print(f"{count:4} {'OURS' if where in ours else 'others'}: {' | '.join(where)}")
-    return 1 if ours else 0
+    return 1 if ours or fatal else 0
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from dqlite_dbapi import Client, OperationalError, Role
+from dqlite_dbapi import Client, ConnectionLost, OperationalError, Role
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from tests.faults.replicas import different_files, replicas_agree
@@ -107,7 +107,8 @@ class Twins:
 
     def close(self) -> None:
         """Close both; an open transaction is rolled back."""
-        with suppress(Refused):
+        # If the member has crashed, these errors would hide the statement at which it did.
+        with suppress(Refused, ConnectionLost, OSError):
             self.member.execute("ROLLBACK")  # else the next writer could come too early
         self.member.close()
         self.plain.close()

@@ -1,4 +1,7 @@
-"""The store beside plain SQLite, also under the sanitizers; MINUTES=60 makes it an hour."""
+"""The store beside plain SQLite, also under the sanitizers; MINUTES=60 makes it an hour.
+
+A long run has a random seed, which it prints; SEED=N repeats it.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,9 @@ import pytest
 from tests.fuzz.store import fuzz
 
 SECONDS = float(os.environ.get("MINUTES", "0.15")) * 60
+SEED = int(os.environ["SEED"]) if "SEED" in os.environ else None if "MINUTES" in os.environ else 2
 
 
 @pytest.mark.timeout(SECONDS + 300)
 def test_random_transactions_among_restarts():
-    assert fuzz(SECONDS, seed=None if "MINUTES" in os.environ else 2)
+    assert fuzz(SECONDS, SEED)
