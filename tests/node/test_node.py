@@ -175,8 +175,9 @@ def test_a_taken_port(make_node, tmp_path):
 
 
 def test_an_address_that_is_not_this_machines(make_node, port):
-    with pytest.raises(NodeStartError, match=rf"192\.0\.2\.1:{port} cannot be bound") as caught:
-        make_node(bind_address=f"192.0.2.1:{port}").start()  # reserved for documentation
+    foreign = f"203.0.113.77:{port}"  # reserved for documentation
+    with pytest.raises(NodeStartError, match=f"{foreign} cannot be bound") as caught:
+        make_node(bind_address=foreign).start()
     assert f"use 0.0.0.0:{port} as bind_address" in caught.value.hint
 
 
