@@ -5,6 +5,7 @@
 #include "binding.h"
 
 #include <poll.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <sys/socket.h>
@@ -26,6 +27,16 @@ static const struct {
 static const int faults[] = { SIGSEGV, SIGBUS, SIGABRT, SIGILL, SIGFPE };
 static struct sigaction earlier[NSIG];
 
+/* Set in the threads that run statements. In others the handler must read no thread-local variable: the first use of one calls
+ * malloc(), whose lock the thread may hold, and the member would hang instead of ending.
+ */
+static pthread_key_t runs_statements;
+
+__attribute__((constructor)) static void make_key(void)
+{
+	pthread_key_create(&runs_statements, NULL);
+}
+
 static void tell(int socket)
 {
 	struct sockaddr_storage own;
@@ -40,7 +51,7 @@ static void tell(int socket)
 static void on_fault(int number, siginfo_t *about, void *context)
 {
 	(void)context;
-	struct connection *c = metered_connection();
+	struct connection *c = pthread_getspecific(runs_statements) != NULL ? metered_connection() : NULL;
 	bool is_sent = about->si_code == SI_USER; /* by kill(), to any thread */
 	if (c != NULL && !is_sent) {
 		tell(c->until != 0 ? client_socket() : c->socket);
@@ -65,6 +76,7 @@ void prepare_for_crash(void)
 	stack_t present;
 	if (stack.ss_size == 0) {
 		stack.ss_size = STACK;
+		pthread_setspecific(runs_statements, &stack);
 		if (sigaltstack(NULL, &present) == 0 && (present.ss_flags & SS_DISABLE) && (stack.ss_sp = malloc(STACK)) != NULL) {
 			sigaltstack(&stack, NULL);
 		}
