@@ -243,14 +243,20 @@ def test_members_of_another_program_follow_shared_entries_and_lead():
                 client.transfer(cluster.members[number].id)
             return cluster.leader_index() == number
 
+        def grow():
+            connection = scene.open()
+            connection.execute("CREATE TABLE large AS SELECT zeroblob(1000000)")
+            connection.execute("DROP TABLE large")
+            return connection
+
+        # Only now, before its first checkpoint: libdqlite by itself overruns a buffer if it copies
+        # a database that has shrunk since then.
+        wait_until(lambda: leads(0), PATIENCE)
+        grow().execute("VACUUM")
         with scene.writers() as acknowledged:
             for number in (0, 2, 1, 2, 0):
                 wait_until(lambda number=number: leads(number), PATIENCE)
-                connection = scene.open()
-                connection.execute("CREATE TABLE large AS SELECT zeroblob(1000000)")
-                connection.execute("DROP TABLE large")
-                if number != 2:  # libdqlite by itself does not bear that
-                    connection.execute("VACUUM")
+                grow()
                 wait_for_more(acknowledged)
         rows = {row for (row,) in scene.open().execute("SELECT id FROM t")}
         assert rows >= {row for row, _ in acknowledged}
