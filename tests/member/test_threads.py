@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from functools import partial
 from pathlib import Path
+from statistics import median
 
 import pytest
 
@@ -125,12 +126,17 @@ def test_a_large_schema_is_read_in_another_thread(raw, connect, victim, database
     by_calls = spent(lambda: [raw.query("SELECT 1") for _ in range(2000)])
     loop = max(by_calls.keys() - {"all"}, key=by_calls.__getitem__)
     clients = []
-    by_opening = spent(lambda: clients.extend(connect() for _ in range(10)))
-    by_reading = spent(lambda: [client.query("SELECT b FROM t1") for client in clients])
+
+    def usual(work):
+        """The medians of ten calls: a thread may do other work, or stall, during a few of them."""
+        each = [spent(partial(work, number)) for number in range(10)]
+        return {name: median(one[name] for one in each) for name in (loop, "all")}
+
+    by_opening = usual(lambda _: clients.append(connect()))
+    by_reading = usual(lambda number: clients[number].query("SELECT b FROM t1"))
     raw.execute("CREATE TABLE another (a)")
-    by_change = spent(lambda: [client.query("SELECT a FROM another") for client in clients])
-    read_copy = partial(raw.read_copy, database, "SELECT b FROM t1", kind=Request.LONG_READ)
-    by_copies = spent(lambda: [read_copy() for _ in range(10)])
+    by_change = usual(lambda number: clients[number].query("SELECT a FROM another"))
+    by_copies = usual(lambda _: raw.read_copy(database, "SELECT b FROM t1", kind=Request.LONG_READ))
     assert by_copies[loop] < by_reading["all"] / 2  # they open the database as a follower does
     assert by_opening[loop] < by_reading["all"] / 2
     for found in by_reading, by_change:
