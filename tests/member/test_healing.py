@@ -14,7 +14,7 @@ from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster, Node
 from dqlite_node.data.base import Base
 from dqlite_node.data.comparison import DOUBTED, StoredDatabase
-from dqlite_node.data.directory import read_cluster
+from dqlite_node.data.directory import read_cluster, write_cluster
 from dqlite_node.data.log import closed_segments
 from tests.faults.replicas import replicas_agree
 from tests.support.hosts import Hosts
@@ -164,8 +164,12 @@ def test_pages_that_the_others_have_written_over_need_a_copy(cluster, caplog):
     assert "has copied all databases" in caplog.text
 
 
-def test_a_copy_does_not_replace_a_longer_log(cluster, caplog, tmp_path):
-    """The copied member has the newer files, but lacks the last rows. There is no leader."""
+@pytest.mark.parametrize("noted", [Role.VOTER, Role.SPARE])
+def test_a_copy_does_not_replace_a_longer_log(cluster, caplog, tmp_path, noted):
+    """The copied member has the newer files, but lacks the last rows. There is no leader.
+
+    The damaged one may have ended before it had noted that the others became voters.
+    """
     leader = cluster.leader_index()
     damaged, source, away = (cluster.members[(leader + each) % 3] for each in range(3))
     older = shutil.copytree(damaged.data_dir / "base", tmp_path / "base")
@@ -180,6 +184,8 @@ def test_a_copy_does_not_replace_a_longer_log(cluster, caplog, tmp_path):
     shutil.rmtree(damaged.data_dir / "base")
     shutil.copytree(older, damaged.data_dir / "base")
     spoil(damaged, 1)
+    listed = read_cluster(damaged.data_dir)
+    write_cluster(damaged.data_dir, [each._replace(role=noted) for each in listed])
     source.start()
     damaged.start()
     damaged.wait_ready(60)
