@@ -6,10 +6,12 @@ when a machine does not answer, and it knows numeric IPv4 addresses only.
 
 from __future__ import annotations
 
+import errno
 import socket
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 from dqlite_dbapi import Error, InterfaceError
 from dqlite_dbapi.core.escaping import get_logger
@@ -19,6 +21,12 @@ from dqlite_node.errors import NodeError
 
 MAX_THREADS = 16
 ANY_HOSTS = frozenset({"0.0.0.0", "::", "*"})  # noqa: S104 - names to refuse
+_BIND_HINTS: dict[int | None, str] = {
+    errno.EADDRINUSE: "port {port} is in use by another process; stop that, or choose another port",
+    errno.EADDRNOTAVAIL: "this machine has no such address. If it is forwarded here, as by NAT or"
+    " to a container, use 0.0.0.0:{port} as bind_address (--bind)",
+    errno.EACCES: "ports below 1024 need privileges; choose a higher one",
+}
 
 _log = get_logger("dqlite_node")
 
@@ -33,6 +41,37 @@ def check_address(address: str) -> str:
     if not is_complete:
         raise NodeError(f"{address!r} is not an address", hint="write host:port or [ipv6]:port")
     return address
+
+
+def bind_error(numeric: str, error: OSError) -> NodeError:
+    """Return the error for an address that cannot be bound, with the remedy."""
+    hint = _BIND_HINTS.get(error.errno, "check the member's address and bind_address (--bind)")
+    port = numeric.rpartition(":")[2]
+    return NodeError(f"{numeric} cannot be bound: {error.strerror}", hint=hint.format(port=port))
+
+
+def bound_socket(numeric: str) -> socket.socket:
+    """Return a socket that is bound to a numeric address, and does not listen yet; NodeError."""
+    family = socket.AF_INET6 if numeric.startswith("[") else socket.AF_INET
+    with ExitStack() as on_error:
+        try:
+            bound = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM))
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            bound.bind(split_address(numeric))
+        except OSError as error:
+            raise bind_error(numeric, error) from error
+        on_error.pop_all()
+    return bound
+
+
+def bind_problem(numeric: str) -> NodeError | None:
+    """Return why a numeric address cannot be bound, by trying it; None if it can."""
+    try:
+        if not numeric.startswith("@"):
+            bound_socket(numeric).close()
+    except NodeError as error:
+        return error
+    return None
 
 
 def check_advertised(address: str) -> str:

@@ -25,9 +25,9 @@ from functools import partial
 from dqlite_dbapi import InterfaceError
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.network.liveness import tune
-from dqlite_dbapi.options import PEER_TIMEOUT, split_address
+from dqlite_dbapi.options import PEER_TIMEOUT
 from dqlite_dbapi.wire.constants import Request
-from dqlite_node.addresses import Dialer
+from dqlite_node.addresses import Dialer, bound_socket
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.loop import IN, OUT, EventLoop
 from dqlite_node.gate.relay import Hangup, Relay
@@ -193,16 +193,8 @@ class Gate:
 
     def bind(self, numeric: str) -> str:
         """Reserve the port without listening yet; returns the address. NodeError if it fails."""
-        family = socket.AF_INET6 if numeric.startswith("[") else socket.AF_INET
-        server = socket.socket(family, socket.SOCK_STREAM)
-        try:
-            server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            server.bind(split_address(numeric))
-        except OSError as error:
-            server.close()
-            raise NodeError(f"{numeric} cannot be bound: {error.strerror}") from error
-        server.setblocking(False)
-        self._server = server
+        self._server = bound_socket(numeric)
+        self._server.setblocking(False)
         return numeric
 
     def listen(self, inner_address: str) -> None:

@@ -23,6 +23,7 @@ from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.requests import HEADER
 from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
+from dqlite_node.addresses import bind_error
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import failure
 from dqlite_node.process.lending import Lending
@@ -155,7 +156,7 @@ class WaitingRoom:
             place = "" if address == "@" else split_address(address)
             self._server = _Server(place, *self._facts)
         except OSError as error:
-            raise NodeError(f"{address} cannot be bound: {error.strerror}") from error
+            raise bind_error(address, error) from error
         name = self._server.socket.getsockname()
         self.bind_address = f"@{name[1:].decode()}" if address == "@" else address
 
