@@ -8,8 +8,10 @@ from contextlib import closing
 import pytest
 
 import dqlite_dbapi
+from dqlite_dbapi.errors import MEMBER_CRASHED
 from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
+from tests.support.raw import RawClient, Refused
 
 FUNCTIONS = """
 #include <stdlib.h>
@@ -61,3 +63,19 @@ def test_only_one_member_ends(build_extension, certificates, database, use, faul
             assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
         wait_until(lambda: any(member.crash for member in cluster.members))
         assert [member.crash.signal for member in cluster.members if member.crash] == [fault]
+
+
+@pytest.mark.crashes
+def test_a_crash_in_the_event_loop_is_told(build_extension, database):
+    """A short read of a copy runs there, unless it needs a page from the disk."""
+    extensions = [str(build_extension(ADD, FUNCTIONS))]
+    with (
+        LocalCluster(1, extensions=extensions) as cluster,
+        RawClient(cluster.addresses[0], database) as client,
+    ):
+        client.execute("CREATE TABLE t (a)")
+        assert client.read_copy(database, "SELECT a FROM t") == []
+        with pytest.raises(Refused) as caught:
+            client.read_copy(database, "SELECT crash(1)")
+        assert caught.value.code == MEMBER_CRASHED
+        wait_until(lambda: cluster.members[0].crash)

@@ -47,6 +47,7 @@ void member_limit_memory(long long statement, long long member)
 
 void meter(struct connection *c)
 {
+	prepare_for_crash();
 	/* Else the C library keeps it for this thread, and as much for each other one that has its turn. */
 	if (metered.took_much && metered.connection->until == 0) {
 		malloc_trim(0);
