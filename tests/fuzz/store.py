@@ -266,7 +266,7 @@ class Game:
         for name in DATABASES:
             assert replicas_agree(addresses, name), f"the copies of {name} differ"
             # The standby may have the same rows and still lack the last commit, such as a VACUUM.
-            wait_until(partial(self._has_equal_pages, name), PATIENCE)
+            wait_until(partial(self._has_equal_pages, name), PATIENCE, failure="pages differ")
             with (
                 closing(snapshot(addresses, name, address=addresses[1 - self._leader])) as copy,
                 closing(sqlite3.connect(self._folder / name)) as plain,

@@ -6,7 +6,6 @@ import time
 from collections import Counter
 from functools import partial
 from pathlib import Path
-from statistics import median
 
 import pytest
 
@@ -128,9 +127,9 @@ def test_a_large_schema_is_read_in_another_thread(raw, connect, victim, database
     clients = []
 
     def usual(work):
-        """The medians of ten calls: a thread may do other work, or stall, during a few of them."""
+        """The sum of ten calls without the loop's longest: one stall can outweigh all the rest."""
         each = [spent(partial(work, number)) for number in range(10)]
-        return {name: median(one[name] for one in each) for name in (loop, "all")}
+        return sum(sorted(each, key=lambda one: one[loop])[:-1], Counter())
 
     by_opening = usual(lambda _: clients.append(connect()))
     by_reading = usual(lambda number: clients[number].query("SELECT b FROM t1"))

@@ -16,12 +16,15 @@ def count_rows(pool: Any) -> int:
 
 
 def wait_until(
-    condition: Callable[[], object], seconds: float = 30.0, pause: float = 0.005
+    condition: Callable[[], object],
+    seconds: float = 30.0,
+    pause: float = 0.005,
+    failure: str = "the condition did not come true",
 ) -> None:
     """Wait until `condition()` is true, for at most so many seconds."""
     give_up = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < give_up, "the condition did not come true"
+        assert time.monotonic() < give_up, failure
         time.sleep(pause)
 
 
