@@ -15,11 +15,12 @@ export PYTHONDONTWRITEBYTECODE :=
 run := $(VENV)/bin/python
 # Three tests at a time, since many wait. A worker that has run its share takes tests from others.
 spread := --numprocesses 3 --dist worksteal
-# The main tests of the driver, the dialects and the module sqlite3, for `newest` and `oldest`.
+# The main tests of the driver, the dialects, the module sqlite3 and TLS, for `newest` and `oldest`.
 main := $(addprefix tests/dbapi/,compliance drop_in core/test_functions.py test_connection.py \
 	test_module.py test_options.py test_rowfactory.py test_sqlite3_habits.py test_types.py) \
 	$(addprefix tests/sqlalchemy/test_,aio.py alembic.py alembic_autogenerate.py base.py dbapi.py \
 	ddl.py orm.py reflection.py url.py) tests/apps/test_django.py \
+	tests/dbapi/test_tls.py tests/node/gate/test_gate.py \
 	--deselect tests/dbapi/drop_in/test_objects.py::test_type_checkers_see_sqlite3
 # One test file for each of the other dependencies.
 extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/gate/test_certificates.py \

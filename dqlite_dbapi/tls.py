@@ -10,6 +10,7 @@ import re
 import socket
 import time
 import traceback
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -209,6 +210,18 @@ def _refused_server(error: ssl.SSLCertVerificationError, address: str) -> Operat
         hint = "give the authority that signed the members' certificates as tls_ca"
     reason = error.verify_message.rstrip(".")
     return OperationalError(f"certificate verify failed: {reason}", address=address, hint=hint)
+
+
+def clear_error_queue() -> None:
+    """Make OpenSSL forget the errors of this thread; call it when a TLS socket has failed.
+
+    CPython leaves that of a failed write there, and raises it again at the next wait of any other
+    TLS socket (python/cpython#148594). It empties the queue when it refuses a list of ciphers.
+    """
+    import ssl
+
+    with suppress(ssl.SSLError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("no such cipher")
 
 
 def tls_context(

@@ -16,7 +16,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi import NoLeader
-from tests.support.fakeserver import FakeServer
+from tests.support.fakeserver import FakeServer, hang_up
 from tests.support.flows import ScriptedCluster, refusals
 from tests.support.tlsproxy import Authority, TLSProxy
 
@@ -211,6 +211,22 @@ def test_a_redirect_is_verified_by_the_name_in_it(shared_name, connect, proxy, a
     else:
         connection = connect(front.address, tls_server_name=shared_name)
         assert connection.server.address == leader
+
+
+def test_a_member_that_hangs_up_ends_no_other_connection(connect, proxy, authority, serve):
+    """The driver's last words to it fail, and OpenSSL keeps that error for the whole thread."""
+
+    def script(connection):
+        connection.recv(65536)
+        hang_up(connection)
+
+    rude = serve(FakeServer(script, authority.server("127.0.0.1")))
+    other = connect(proxy.address, autocommit=True)
+    other.execute("CREATE TEMP TABLE t AS SELECT 1")
+    for _ in range(10):
+        with pytest.raises(dqlite_dbapi.Error):
+            connect(rude.address, connect_timeout=0.1)
+        assert other.execute("SELECT * FROM t").fetchall() == [(1,)]
 
 
 def test_failover(driver_connect, victims, authority, serve, ca, database):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+import struct
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -19,6 +20,13 @@ def secured(accepted: socket.socket, context: ssl.SSLContext) -> ssl.SSLSocket:
     """Do the server's side of a TLS handshake, on a duplicate of the socket."""
     context.sslsocket_class = _Accepted
     return context.wrap_socket(accepted.dup(), server_side=True)
+
+
+def hang_up(connection: socket.socket) -> None:
+    """Close and reset, without a word of TLS: the peer reads the end, and its next write fails."""
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    socket.socket.shutdown(connection, socket.SHUT_WR)
+    connection.close()
 
 
 class _Accepted(ssl.SSLSocket):

@@ -75,7 +75,7 @@ class Relay:
         for side in (self._outer, self._inner):
             self._loop.forget(side.fileno())
         with suppress(OSError, ValueError):
-            self._outer.unwrap()
+            self._outer.unwrap()  # after an error, this also empties the thread's queue in OpenSSL
         self._outer.close()
         self._inner.close()
         self._ended(self, reason)

@@ -14,12 +14,13 @@ from contextlib import suppress
 import pytest
 
 from dqlite_dbapi import tls_context
+from dqlite_dbapi.network.sockets import is_readable
 from dqlite_node import NodeError
 from dqlite_node.gate.gate import HANDSHAKES, Gate
 from dqlite_node.gate.tls import Keyring, TLSFiles
 from tests.node.gate.test_request_filter import HELLO, connect, header, message
 from tests.support.echo import EchoEngine
-from tests.support.fakeserver import FakeServer
+from tests.support.fakeserver import FakeServer, hang_up
 
 LEADER = HELLO + message(0)
 FAILURE = 0
@@ -138,6 +139,20 @@ def test_a_peer_that_does_not_read_holds_up_nobody(make_gate, dial):
     other.sendall(LEADER)
     assert read(other, len(LEADER)) == LEADER
     assert time.monotonic() - started < 2
+
+
+def test_a_peer_that_hangs_up_ends_no_other_connection(make_gate, dial):
+    """The gate's last words to it fail, and OpenSSL keeps that error for the whole thread."""
+    make_gate()
+    slow, last, *rude = peers = [dial() for _ in range(12)]
+    for peer in peers:
+        assert exchange(peer, LEADER) == LEADER
+    for peer in rude:
+        hang_up(peer)
+    socket.socket.send(slow, b"\x17")  # begins a record, so the gate has to wait for the rest
+    for _ in range(3):  # turns of the gate's loop
+        assert exchange(last, message(0)) == message(0)
+    assert not is_readable(slow.fileno())
 
 
 @pytest.mark.parametrize("name", ["other/client", "expired"])
