@@ -14,6 +14,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import InterfaceError, NoLeader, NotSupportedError, OperationalError, Role
 from dqlite_dbapi.aio.cluster import AsyncClient
+from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster, Node
 from dqlite_node.local_cluster import reserve_port
@@ -108,6 +109,22 @@ def test_transfer_to_a_member_that_stands_still_for_a_moment(victims, new_client
     threading.Timer(0.3, victims.resume, [target]).start()
     new_client(victims.addresses).transfer(victims.members[target].id)
     assert victims.leader_index() == target
+
+
+def test_transfer_when_another_voter_wins_the_election(victims, new_client, monkeypatch):
+    first = victims.leader_index()
+    old, wanted, rival = (victims.members[(first + each) % 3] for each in range(3))
+    transfer = membership.transfer
+
+    def astray(session, _member_id):
+        return transfer(session, (wanted if session.address == rival.address else rival).id)
+
+    monkeypatch.setattr(membership, "transfer", astray)
+    client = new_client(victims.addresses)
+    client.transfer(wanted.id)
+    assert client.leader() == wanted.address
+    with pytest.raises(OperationalError, match="3 times, but another leads"):
+        client.transfer(old.id)
 
 
 @pytest.mark.parametrize("is_named", [True, False])
