@@ -117,6 +117,8 @@ def outcome(connection, schema, sql, items):
     for text in schema:
         connection.execute(text)
     connection.commit()
+    if isinstance(connection, sqlite3.Connection):
+        sql = sql.removesuffix(" RETURNING id")  # Python 3.15.1 fails at the second row with it
     before = connection.total_changes
     error = ""
     cursor = connection.cursor()
