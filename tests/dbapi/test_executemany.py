@@ -118,7 +118,7 @@ def outcome(connection, schema, sql, items):
         connection.execute(text)
     connection.commit()
     if isinstance(connection, sqlite3.Connection):
-        sql = sql.removesuffix(" RETURNING id")  # Python 3.15.1 fails at the second row with it
+        sql = sql.removesuffix(" RETURNING id")  # fails on Python 3.15.1 with SQLite 3.54.1
     before = connection.total_changes
     error = ""
     cursor = connection.cursor()

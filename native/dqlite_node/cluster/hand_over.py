@@ -22,9 +22,9 @@ def hand_over(client: Client, member_id: int, *, with_role: bool = True) -> None
 
     Raises the cluster client's errors.
 
-    Leadership is offered once, to a voter that has heard from the present leader. A voter that has
-    just restarted accepts the offer too late. With a second offer to another voter there would be
-    two candidates in one term, which has crashed members.
+    Leadership is offered to one voter only, which has heard from the present leader. A voter that
+    has just restarted accepts the offer too late. With an offer to another voter as well there
+    would be two candidates in one term, which has crashed members.
     """
     states = _look(client)
     leads = any(state.is_leader and state.id == member_id for state in states)
