@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from pathlib import Path
 
+from dqlite_dbapi import OperationalError
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import MIB
 from dqlite_node.data.log import closed_segments
@@ -68,7 +70,11 @@ def _reaches_back(directory: Path, entry: int) -> bool:
 
 
 class AwayUntilLogWasCut(Fault):
-    """A member is down until the others no longer keep the part of the log that it lacks."""
+    """A member is down until the others no longer keep the part of the log that it lacks.
+
+    A leader keeps that part for minutes if the member has just been catching up. Once a follower
+    is a whole log further, it takes the lead, which ends that.
+    """
 
     name = "away, log cut"
     node_options = {"kept_log": 1 << 20}  # noqa: RUF012 - never changed
@@ -76,13 +82,22 @@ class AwayUntilLogWasCut(Fault):
     def inflict(self) -> str:
         victim = self.rig.hosts[self.often_the_leader()]
         victim.kill()
-        has, end = Base(victim.directory).last_entry, time.monotonic() + PATIENCE
-        others = [host.directory for host in self.rig.hosts if host is not victim]
-        while any(_reaches_back(each, has + 1) for each in others):
+        lacks, end = Base(victim.directory).last_entry + 1, time.monotonic() + PATIENCE
+        others = [host for host in self.rig.hosts if host is not victim]
+        note = f"{self.name}: {victim.address}"
+        newest = 0  # the last entry of the first log that was cut, at that moment
+        while keepers := [host for host in others if _reaches_back(host.directory, lacks)]:
             if time.monotonic() > end:
-                raise TimeoutError(f"the log was not cut within {PATIENCE:g} s")
+                where = ", ".join(host.address for host in keepers)
+                raise TimeoutError(f"the log was not cut within {PATIENCE:g} s on {where}")
+            if ahead := next((host for host in others if host not in keepers), None):
+                newest = newest or closed_segments(ahead.directory)[-1].last
+                if not _reaches_back(ahead.directory, newest):
+                    with self.rig.client() as client, suppress(OperationalError):  # tried again
+                        client.transfer(ahead.node.id)
+                        note = f"{self.name}: {victim.address}, {ahead.address} took the lead"
             time.sleep(0.1)
-        return f"{self.name}: {victim.address}"
+        return note
 
 
 class WipedDisk(Fault):
