@@ -39,6 +39,9 @@ from dqlite_node.settings import Settings
 
 #: Seconds for which a founder asks again if a member is slow, or runs without a leader.
 PATIENCE = 5.0
+#: Seconds after which it asks again in any case. Another founder that has just decided to serve
+#: looks absent until libdqlite has taken over its port.
+TAKEOVER = 1.0
 _SEE = "docs/how-to/recovery.md"
 _UNREADABLE = (KeyError, TypeError, ValueError, OverflowError)
 
@@ -58,7 +61,7 @@ class Succession:
         self._origin = read_origin(self._directory, member_id)
         self._successor = read_successor(self._directory, member_id)
         self._is_stored = True  # what is known about the successor
-        self._doubts_until: float | None = None  # monotonic
+        self._unopposed_since: float | None = None  # monotonic
         self._awaited = "it checks that the cluster that it replaces has no leader"
 
     @property
@@ -162,23 +165,32 @@ class Succession:
 
     # --- the founder of the new cluster -----------------------------------------------------------
 
-    def decide(self, answers: Answers) -> None:
+    def decide(self, answers: Answers) -> bool:
         """End the wait of a pending member, if the answers of all `addresses` allow that.
 
-        OSError for a full disk.
+        Returns True if they only have to be the same after TAKEOVER. OSError for a full disk.
         """
         origin = self._origin
         if origin is None or not origin.is_pending:
-            return
+            return False
         peers = {address: each for address, each in answers.items() if isinstance(each, Profile)}
         running = {a: each for a, each in peers.items() if self._competes(origin, a, each)}
         if rivals := self._rivals(running, peers):
             self._change(replace(origin, rivals=rivals))
-        elif not self._must_wait(origin, running, answers):
-            # If the predecessor works, and has no member at this address, this is only a copy.
-            is_copy = any(each.leader and _descends(origin, each) for each in peers.values())
-            asked = () if is_copy else tuple(answers)
-            self._change(replace(origin, addresses=asked, is_pending=False, rivals=()))
+        if rivals or self._must_wait(origin, running, answers):
+            self._unopposed_since = None
+            return False
+        now = time.monotonic()
+        if self._unopposed_since is None:
+            self._unopposed_since = now
+        is_clear = not running and all(map(_is_definite, answers.values()))
+        if answers and now < self._unopposed_since + (TAKEOVER if is_clear else PATIENCE):
+            return is_clear
+        # If the predecessor works, and has no member at this address, this is only a copy.
+        is_copy = any(each.leader and _descends(origin, each) for each in peers.values())
+        asked = () if is_copy else tuple(answers)
+        self._change(replace(origin, addresses=asked, is_pending=False, rivals=()))
+        return False
 
     def _competes(self, origin: Origin, address: str, peer: Profile) -> bool:
         """Whether the peer runs in a cluster that clients would take for this member's."""
@@ -221,10 +233,7 @@ class Succession:
         if undecided := _undecided(answers):
             self._awaited = f"{undecided[0]} was recovered or restored, too"
             return True
-        if self._doubts_until is None:
-            self._doubts_until = time.monotonic() + PATIENCE
-        is_clear = not running and all(map(_is_definite, answers.values()))
-        return not is_clear and time.monotonic() < self._doubts_until
+        return False
 
     def _is_vacated(self, address: str) -> bool:
         """Whether it is certain that no member of another cluster is at the address any more."""
@@ -265,5 +274,5 @@ def _undecided(answers: Answers) -> list[str]:
 
 
 def _is_definite(answer: Profile | Error) -> bool:
-    """Whether asking again would tell no more: a member has answered, or its machine has none."""
+    """Whether a member has answered, or its machine has said that nothing listens there."""
     return isinstance(answer, Profile) or "connection refused" in answer.message.lower()
