@@ -49,7 +49,7 @@ static void count_closing(long more)
 	pthread_mutex_unlock(&lock);
 }
 
-static void await_closing(void)
+void await_closing(void)
 {
 	pthread_mutex_lock(&lock);
 	while (closing > 0 && !is_event_loop()) {

@@ -137,6 +137,27 @@ def test_a_disk_without_room(tmp_path, stack):
         disks.free(number)
 
 
+def test_room_that_is_made_counts_at_once(tmp_path, stack):
+    disks = Disks([tmp_path / "member1"], stack)
+    cluster = stack.enter_context(LocalCluster(1, directory=tmp_path, min_free=32 * MIB))
+    connection = open_table(stack, cluster)
+
+    def is_refused():
+        connection.execute("BEGIN")
+        try:
+            fill(connection, 30)
+        except OperationalError as error:
+            return "too large for the disk" in str(error)
+        connection.execute("ROLLBACK")
+        return False
+
+    for _ in range(5):
+        disks.fill(0, 80 * MIB)
+        wait_until(is_refused)
+        disks.free(0)
+        assert not is_refused()
+
+
 def test_a_spare_that_takes_no_parts(tmp_path, stack):
     cluster = stack.enter_context(LocalCluster(1))
     spare = newcomer(stack, tmp_path, 2, launcher=plain())

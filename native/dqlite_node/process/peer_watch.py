@@ -79,7 +79,7 @@ class PeerWatch:
         if abs(space.free - free) > MIB:
             size = _size_of(Path(self._settings.data_dir, HISTORY))
             self._history = size, space.free
-        libdqlite.note_room(space.free + size - space.limit)  # the history gives way
+        libdqlite.note_room(space.free, space.limit - size)  # the history gives way
         if self._exchange_takers():
             self.publish()
         with suppress(OSError):  # a full disk: the next call tries again

@@ -1,12 +1,13 @@
 /* Lets the leader know how much room the disks of the other members have.
  *
  * They add a word to an answer now and then. libdqlite refuses such an answer, so only a leader gets it that has asked for it in
- * the same term (reads/freshness.c). All but member_note_room() belongs to the thread of the event loop.
+ * the same term (reads/freshness.c). All but what concerns the member's own disk belongs to the thread of the event loop.
  */
 #include "binding.h"
 #include "engine.h"
 
 #include <limits.h>
+#include <sys/statvfs.h>
 
 enum {
 	TELL_MS = 100,   /* between two answers with that word */
@@ -17,13 +18,15 @@ enum {
 };
 
 static atomic_llong own = LLONG_MAX;
+static atomic_llong reserved;
 static _Thread_local raft_term asked_in;
 static _Thread_local long long told_at;
 static _Thread_local long long received = -1; /* with the answer that is handled next */
 
-void member_note_room(long long bytes)
+void member_note_room(long long available, long long reserve)
 {
-	atomic_store(&own, bytes > 0 ? bytes : 0);
+	atomic_store(&reserved, reserve);
+	atomic_store(&own, available > reserve ? available - reserve : 0);
 }
 
 void note_room_wanted(unsigned long long term)
@@ -72,7 +75,15 @@ long long room_of(unsigned long long id)
 	return follower->room_at != 0 && now_ms() - follower->room_at < VALID_MS ? follower->room : LLONG_MAX;
 }
 
-long long own_room(void)
+long long own_room(long long needed)
 {
-	return atomic_load(&own);
+	long long room = atomic_load(&own);
+	if (needed > room) { /* perhaps because of a file that has gone since, such as that of a large sort */
+		struct statvfs disk;
+		await_closing();
+		if (statvfs(member_folder(), &disk) == 0) {
+			room = (long long)disk.f_bavail * (long long)disk.f_frsize - atomic_load(&reserved);
+		}
+	}
+	return room > 0 ? room : 0;
 }

@@ -138,7 +138,8 @@ static bool fits_disks(struct connection *c, long long bytes)
 	/* This member has written its overflow already. */
 	long long written = (long long)cache.overflow < overflow ? (long long)cache.overflow : overflow;
 	struct summary known = summary();
-	return fits_disk(c, known.own, own_room(), bytes, needed - written) && fits_disk(c, known.fullest, known.room, bytes, needed);
+	return fits_disk(c, known.own, own_room(needed - written), bytes, needed - written) &&
+	       fits_disk(c, known.fullest, known.room, bytes, needed);
 }
 
 bool allows_pages(struct connection *c, uint32_t count)
