@@ -387,7 +387,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                     state.abandoned()
                     raise
                 state.failed(error, now, now - start, is_final=is_final(error))
-            log.warning("%s: could not open a connection: %s", self._name, details_of(error))
+            if not state.closed:  # else nobody wants it any more
+                log.warning("%s: could not open a connection: %s", self._name, details_of(error))
             return
         now = time.monotonic()
         # The pool may have been closed or filled meanwhile.

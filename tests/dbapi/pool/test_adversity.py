@@ -27,6 +27,25 @@ def drop(pools):
 # --- threads --------------------------------------------------------------------------------------
 
 
+def test_a_closed_pool_does_not_warn_of_the_connection_that_it_was_opening(
+    single, database, caplog
+):
+    has_begun, may_fail, workers = threading.Event(), threading.Event(), []
+
+    def configure(connection):
+        workers.append(threading.current_thread())
+        has_begun.set()
+        may_fail.wait()
+        connection.execute("X")
+
+    pool = ConnectionPool(single.addresses, database, min_size=1, configure=configure)
+    has_begun.wait()
+    pool.close(timeout=0)
+    may_fail.set()
+    workers[0].join()
+    assert "could not open" not in caplog.text
+
+
 def test_one_thread_and_only_while_there_is_something_to_do(single, database):
     before = set(threading.enumerate())
     pool = ConnectionPool(single.addresses, database, min_size=0, max_size=3, max_idle=0.1)
