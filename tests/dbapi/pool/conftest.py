@@ -17,12 +17,13 @@ def capabilities(request):
 def new_pool(capabilities, request, database):
     """Make pools of either kind; all are closed at the end."""
     made = []
+    # Now, because the loop has sockets of its own, and tests count those of the process.
+    loop = None if capabilities == "sync" else request.getfixturevalue("loop_thread")
 
     def make(addresses, **settings):
-        if capabilities == "sync":
+        if loop is None:
             made.append(ConnectionPool(addresses, database, **settings))
         else:
-            loop = request.getfixturevalue("loop_thread")
             made.append(loop.call(AsyncConnectionPool, addresses, database, **settings))
         return made[-1]
 
