@@ -71,3 +71,8 @@ def test_the_error_of_a_read_needs_too_much_memory(interposer, database):
         with pytest.raises(Refused, match="out of memory"):
             client.read_copy(database, long_error, kind=Request.LONG_READ)
         assert client.query("SELECT count(*) FROM t") == [(0,)]
+
+
+def test_a_message_of_several_megabytes_arrives(raw):
+    assert raw.query("SELECT zeroblob(3000000), 1") == [(bytes(3_000_000), 1)]
+    assert raw.query("SELECT printf('%.2000000c', 'x')") == [("x" * 2_000_000,)]

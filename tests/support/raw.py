@@ -47,10 +47,16 @@ class RawClient:
     def receive(self) -> Frame:
         """Receive one message, which may be a FAILURE."""
         while (frame := self._buffer.next_frame()) is None:
-            data = self.socket.recv(1 << 16)
-            if not data:
+            if self._buffer.is_long:
+                with self._buffer.room() as room:
+                    count = self.socket.recv_into(room)
+                self._buffer.filled(count)
+            else:
+                data = self.socket.recv(1 << 16)
+                count = len(data)
+                self._buffer.feed(data)
+            if not count:
                 raise ConnectionLost("the member closed the connection")
-            self._buffer.feed(data)
         return frame
 
     def read(self) -> Frame:
