@@ -41,7 +41,9 @@ bool leads_fully(void)
 	if (raft_state(r) != RAFT_LEADER || !can_write_log() || applied == 0) {
 		return false;
 	}
-	/* Until an entry of its own term is committed, another member may still win, and commit more of the last leader's. */
+	/* Until an entry of its own term is committed, another member may still win, and commit more of the last leader's. A sole
+	 * voter has no rival, and may have no such entry (mends/sole_voter.c).
+	 */
 	bool is_alone = configurationVoterCount(&r->configuration) == 1;
 	return logTermOf(r->log, applied) == r->current_term ||
 	       (is_alone && (applied == raft_last_index(r) || logTermOf(r->log, applied + 1) == r->current_term));
@@ -97,7 +99,7 @@ void forget_abandoned(void)
 	abandoned = NULL;
 }
 
-/* An entry without pages lets the bases go on. The term may be the same, since a single member holds no elections. */
+/* An entry without pages lets the bases go on. */
 bool end_abandoned(void)
 {
 	if (!leads_fully()) {

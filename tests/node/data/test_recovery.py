@@ -166,7 +166,8 @@ def library(make_node):
 
 def test_a_log_without_metadata(library, make_node, recover):
     """The member does not begin anew over its data, and can be recovered."""
-    (library / "metadata1").unlink()
+    for name in ("metadata1", "metadata2"):
+        (library / name).unlink()
     with pytest.raises(NodeStartError, match="metadata1"):
         make_node(node_id=None).start()
     assert recover(library).returncode == 0

@@ -1,0 +1,65 @@
+"""The only voter of a cluster begins a new term at each start, so that its standby can follow."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import Client, Role, connect
+from dqlite_dbapi.wire.constants import Request
+from dqlite_node import LocalCluster
+from dqlite_node.data.log import open_segments
+from tests.faults.replicas import replicas_agree
+from tests.support.pools import wait_until
+from tests.support.raw import RawClient, Refused
+
+ROWS = "SELECT a FROM orders UNION ALL SELECT a FROM payments"
+
+
+@pytest.fixture
+def pair(interposer):
+    """A voter and a standby, with two empty tables."""
+    with LocalCluster(2, launcher=interposer.launcher, network_latency_ms=100) as cluster:
+        first = cluster.leader_index()
+        voter, standby = cluster.members[first], cluster.members[1 - first]
+        with Client(cluster.addresses) as client:
+            client.assign(standby.id, Role.STANDBY)
+        with RawClient(voter.address, "app") as raw:
+            raw.execute("CREATE TABLE orders (a); CREATE TABLE payments (a)")
+        yield voter, standby
+
+
+def has_stored(member, text):
+    return any(text in path.read_bytes() for path in open_segments(member.data_dir))
+
+
+def test_the_standby_takes_back_what_the_killed_voter_had_only_sent(pair, interposer):
+    voter, standby = pair
+    with RawClient(voter.address, "app") as raw, interposer("hanging log", voter.pid):
+        raw.send(Request.EXEC_SQL, 0, "INSERT INTO orders VALUES ('never acknowledged')", ())
+        wait_until(lambda: has_stored(standby, b"never acknowledged"))
+        voter.kill()
+    voter.start()
+    with closing(connect(voter.address, "app", autocommit=True, timeout=30)) as db:
+        db.execute("INSERT INTO payments VALUES ('acknowledged')")
+        assert db.execute(ROWS).fetchall() == [("acknowledged",)]
+    assert replicas_agree([voter.address, standby.address], "app")
+
+
+def test_the_standby_is_up_to_date_again_without_a_write(pair):
+    """It trusts the commit index only of a leader that has committed an entry of its own term."""
+    voter, standby = pair
+    standby.kill()
+    voter.kill()
+    voter.start()
+    standby.start()
+
+    def is_up_to_date():
+        with RawClient(standby.address) as raw:
+            try:
+                return raw.read_copy("app", ROWS, age=60_000) == []
+            except Refused:
+                return False
+
+    wait_until(is_up_to_date)
