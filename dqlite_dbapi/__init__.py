@@ -14,6 +14,7 @@ from dqlite_dbapi.cluster import (
     Profile,
     RunningStatement,
     Usage,
+    Verification,
     Watch,
     WriteLock,
 )
@@ -158,6 +159,7 @@ __all__ = [
     "Timestamp",
     "TimestampFromTicks",
     "Usage",
+    "Verification",
     "Warning",
     "Watch",
     "WriteLock",

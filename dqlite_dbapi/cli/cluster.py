@@ -11,6 +11,7 @@ from dqlite_dbapi.cli.exit_status import DONE, FAILED, Commands
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.members import ROLES
 from dqlite_dbapi.cli.status import describe_member, status
+from dqlite_dbapi.cli.verify import verify
 
 
 @click.group(cls=Commands, no_args_is_help=False)
@@ -22,6 +23,7 @@ def cluster() -> None:
 
 
 cluster.add_command(status)
+cluster.add_command(verify)
 
 
 @cluster.command()

@@ -199,6 +199,7 @@ IN_PLACE_OF_VFS void VfsClose(sqlite3_vfs *vfs)
 	forget_measuring();
 	forget_copies();
 	forget_age();
+	drop_checksums(true);
 	end_incomplete();
 	unsettled = NULL;
 	while (all != NULL) {
@@ -266,6 +267,7 @@ static int restore_all(struct raft_fsm *fsm, struct raft_buffer *content)
 		d->is_restored = false;
 	}
 	end_incomplete();
+	drop_checksums(true);
 	int rc = restore(fsm, content);
 	for (struct database *d = all; rc == 0 && d != NULL; d = d->next) {
 		if (d->exists && !d->is_restored) {

@@ -14,6 +14,7 @@ void __wrap_tickCb(struct raft_io *io)
 	review_members();
 	end_silent_peers();
 	free_databases();
+	drop_checksums(false);
 	log_long_writers();
 	close_segment_if_wanted(r);
 }

@@ -510,3 +510,11 @@ def test_watching_ends_when_it_is_closed(client):
     next(changes)
     changes.close()
     assert list(changes) == []
+
+
+def test_verify_compares_all_copies(new_client, cluster):
+    client = new_client(cluster.addresses)
+    applied = client.inspect().entries
+    found = client.verify()
+    assert found.is_verified
+    assert (found.compared, found.entry >= applied) == (tuple(sorted(cluster.addresses)), True)

@@ -164,7 +164,10 @@ int handle_dump(struct handle *request, struct buffer *out, handle_cb respond)
 	struct view view = { .store = find_database(name) == NULL ? NULL : open_store(name) };
 	struct dump *d = NULL;
 	int code = NOT_FOUND;
-	if (view.store != NULL) {
+	if (is_copy_withheld()) {
+		code = MEMBER_TOO_OLD;
+		problem = WITHHELD_TEXT;
+	} else if (view.store != NULL) {
 		d = malloc(sizeof *d);
 		code = d == NULL ? SQLITE_NOMEM : begin_view(&view);
 		problem = sqlite3_errstr(code);

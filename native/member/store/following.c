@@ -12,6 +12,7 @@
 void leave_file(struct store *s)
 {
 	forget_filed(s, 0);
+	forget_chunk_sums(s);
 	forget_files(s);
 	free(s->path);
 	s->path = NULL;
@@ -132,6 +133,7 @@ static void leave_to_file(struct store *s, uint32_t number, struct page *p)
 		empty_place(v, number, p);
 	}
 	empty_place(s->draft, number, p);
+	forget_chunk_sum(s, number);
 	struct frame *outdated = filed_frame(s, number);
 	if (outdated != NULL) {
 		release_frame(outdated);

@@ -115,6 +115,10 @@ void forget_files(struct store *s);
 /* Close a pair of files that nobody needs; false if there is none. Releases the lock meanwhile. */
 bool close_forgotten_files(void);
 
+/* checksums.c: the base's file has another content for this page, or for any. */
+void forget_chunk_sum(struct store *s, uint32_t number);
+void forget_chunk_sums(struct store *s);
+
 /* trees.c */
 struct page *find_page(const struct node *root, uint32_t number);
 /* The place of a page; NULL if the tree has no node for it. */

@@ -1,0 +1,58 @@
+"""`dqlite-py cluster verify`: compares the members' copies of all databases."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import asdict
+
+import click
+
+from dqlite_dbapi import Client, Options, Verification
+from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
+from dqlite_dbapi.cli.exit_status import DONE, FAILED, UNAVAILABLE
+from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.protocol.verification import name_databases
+
+
+def _sentences(found: Verification) -> Iterator[str]:
+    for address, reason in found.skipped.items():
+        yield f"{address} was not compared: {reason}"
+    outcome = "" if found.undecided else "; it takes a new copy by itself"
+    for address, names in found.differing.items():
+        yield f"{address} differs from a majority of the voters in {name_databases(names)}{outcome}"
+    if found.undecided:
+        yield found.describe_undecided()
+    if found.has_differences:
+        return
+    members = ", ".join(found.compared)
+    if len(found.compared) > 1:
+        yield f"the copies of {members} are equal at entry {found.entry} of the log"
+    elif found.compared:
+        yield f"there is no other copy to compare that of {members} with"
+
+
+@click.command(cls=UrlCommand)
+@url_argument
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@click.option(
+    "--timeout",
+    type=click.FloatRange(0, min_open=True),
+    default=60.0,
+    show_default=True,
+    help="Seconds that the comparison may take.",
+)
+def verify(url: Options, as_json: bool, timeout: float) -> int:
+    """Check that all members have the same databases.
+
+    Voters and standbys are compared at one entry of the log, while writers go on. The exit status
+    is 0 if all copies are equal, 1 if some differ, and 3 if a member could not be compared.
+    """
+    with Client(url) as client:
+        found = client.verify(timeout)
+    if as_json:
+        click.echo(json.dumps({"verified": found.is_verified, **asdict(found)}))
+    else:
+        for sentence in _sentences(found):
+            say(sentence)
+    return FAILED if found.has_differences else UNAVAILABLE if found.skipped else DONE

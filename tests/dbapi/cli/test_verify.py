@@ -1,0 +1,30 @@
+"""`dqlite-py cluster verify`. Copies that differ: tests/node/cluster/test_verifier.py."""
+
+from __future__ import annotations
+
+import json
+
+from dqlite_node import LocalCluster
+
+
+def test_equal_copies(run, books, cluster):
+    done = run("cluster", "verify", books)
+    assert done.exit_code == 0
+    assert f"the copies of {', '.join(sorted(cluster.addresses))} are equal" in done.stdout
+    found = json.loads(run("cluster", "verify", books, "--json").stdout)
+    assert found.pop("entry") > 0
+    empty = {"skipped": {}, "differing": {}, "undecided": {}}
+    assert found == {"verified": True, "compared": sorted(cluster.addresses), **empty}
+
+
+def test_a_sole_member_is_not_called_equal(run, single):
+    done = run("cluster", "verify", single.addresses[0])
+    assert (done.exit_code, "there is no other copy" in done.stdout) == (0, True)
+
+
+def test_a_member_that_is_down_is_no_success(run):
+    with LocalCluster(3) as cluster:
+        cluster.kill(2)
+        done = run("cluster", "verify", ",".join(cluster.addresses))
+    assert done.exit_code == 3
+    assert f"{cluster.addresses[2]} was not compared" in done.stdout

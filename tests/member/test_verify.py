@@ -1,0 +1,162 @@
+"""A member's checksums are those of its databases at the entry that was asked for."""
+
+from __future__ import annotations
+
+import json
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import Client, connect
+from dqlite_dbapi.wire.log import PAGE, checksum
+from dqlite_node import LocalCluster
+from tests.support.plain import beside_plain
+from tests.support.pools import wait_until
+from tests.support.raw import RawClient
+
+SMALL = {"kept_log": 1 << 20, "cache_size": 1 << 20, "min_free": 0}
+
+
+def mixed(number):
+    for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB)):
+        number = (number ^ number >> shift) * factor % 2**64
+    return number ^ number >> 31
+
+
+def checksum_of(content):
+    """As protocol.md defines it."""
+    pages = enumerate((content[at : at + PAGE] for at in range(0, len(content), PAGE)), 1)
+    return f"{sum(mixed(number << 32 | checksum(page)) for number, page in pages) % 2**64:016x}"
+
+
+class Asker:
+    def __init__(self, raw):
+        self._raw = raw
+
+    def ask(self, function, *values):
+        sql = f"SELECT dqlite_{function}({', '.join('?' * len(values))})"
+        return self._raw.read_copy("", sql, *values)[0][0]
+
+    def state(self, token=1):
+        return json.loads(self.ask("checksum", token))["state"]
+
+    def request(self, ahead=0, token=1):
+        entry = self.ask("index") + ahead
+        self.ask("verify", token, entry, 0)
+        return entry
+
+    def checksums(self, token=1):
+        wait_until(lambda: self.state(token) != "working")
+        assert self.state(token) == "done"
+        return dict(json.loads(self.ask("checksums", token, 0)))
+
+
+@pytest.fixture
+def member():
+    with (
+        LocalCluster(1, **SMALL) as cluster,
+        closing(connect(cluster.addresses, "app", autocommit=True)) as db,
+        Client(cluster.addresses) as client,
+        RawClient(cluster.addresses[0], "app") as raw,
+    ):
+        db.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
+        yield db, client, Asker(raw)
+
+
+def change(db, chance):
+    kind, key = chance.random(), chance.randrange(60)
+    if kind < 0.8:
+        size = chance.choice([10, 5000, 300_000])
+        db.execute("INSERT OR REPLACE INTO t VALUES (?, randomblob(?))", [key, size])
+    elif kind < 0.93:
+        db.execute("DELETE FROM t WHERE a BETWEEN ? AND ?", [key, key + 9])
+    else:
+        db.execute("VACUUM")
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_they_are_those_of_the_pages_wherever_these_are(member, seed):
+    """In the cache, the overflow or the file; or held, since later commits have reached that."""
+    db, client, asker = member
+    chance = random.Random(seed)
+    for token in range(40):
+        asker.request(token=token)
+        expected = checksum_of(client.dump("app")[0][1])
+        for _ in range(chance.randrange(8)):
+            change(db, chance)
+        assert asker.checksums(token) == {"app": expected}
+
+
+def test_an_entry_ahead_is_waited_for(member):
+    db, client, asker = member
+    asker.request(ahead=1)
+    assert asker.state() == "waiting"
+    db.execute("INSERT INTO t VALUES (1, 'counts')")
+    expected = checksum_of(client.dump("app")[0][1])
+    db.execute("INSERT INTO t VALUES (2, 'does not')")
+    assert asker.checksums() == {"app": expected}
+
+
+def test_an_entry_that_was_passed_has_none(member):
+    _, _, asker = member
+    asker.request(ahead=-1)
+    assert (asker.state(), asker.ask("checksums", 1, 0)) == ("passed", None)
+    assert asker.state(token=2) == "passed"
+
+
+def test_a_database_that_is_removed_meanwhile_ends_the_request(member):
+    _, client, asker = member
+    with closing(connect(client.options.addresses, "other", autocommit=True)) as other:
+        other.execute("CREATE TABLE t (a)")
+    asker.request()
+    client.drop_database("other")
+    wait_until(lambda: asker.state() != "working")
+    assert asker.state() == "passed"
+    asker.request()
+    assert list(asker.checksums()) == ["app"]
+
+
+def test_requests_that_nobody_ends_are_bounded(member):
+    _, _, asker = member
+    for token in range(100):
+        asker.request(ahead=1000, token=token)
+    assert 0 < [asker.state(token) for token in range(100)].count("waiting") <= 16
+
+
+def test_copies_are_equal_under_writers_of_all_kinds():
+    stop = threading.Event()
+
+    def write(addresses, name):
+        chance = random.Random(name)
+        with Client(addresses) as client:
+            while not stop.is_set():
+                with closing(connect(addresses, name, autocommit=True, timeout=60)) as db:
+                    db.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
+                    for _ in range(chance.randrange(100)):
+                        change(db, chance)
+                client.drop_database(name)
+
+    with (
+        LocalCluster(3, network_latency_ms=200, **SMALL) as cluster,
+        Client(cluster.addresses) as client,
+        ThreadPoolExecutor() as threads,
+    ):
+        writers = [threads.submit(write, cluster.addresses, name) for name in "ab"]
+        try:
+            found = [client.verify(quick=True) for _ in range(25)]
+        finally:
+            stop.set()
+        for each in writers:
+            each.result()
+    assert not [each for each in found if each.has_differences]
+    assert len({each.entry for each in found if each.is_verified}) > 1
+
+
+def test_a_member_of_another_program_is_left_out():
+    with beside_plain(3) as cluster, Client(cluster.addresses) as client:
+        found = client.verify()
+    assert (set(found.compared), found.has_differences) == (set(cluster.addresses[:2]), False)
+    assert "another program" in found.skipped[cluster.addresses[2]]
