@@ -12,11 +12,18 @@ from itertools import chain
 from pathlib import Path
 
 from dqlite_dbapi.core.durable import clear_flag, sync, sync_tree, write_file
-from dqlite_dbapi.wire.log import Segment, read_entries
+from dqlite_dbapi.wire.log import Entry, read_entries
 from dqlite_node.data.base import Base
 from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.directory import log_files
-from dqlite_node.data.log import METADATA, closed_segments, intact, open_segments, read_segment
+from dqlite_node.data.log import (
+    METADATA,
+    closed_segments,
+    intact,
+    open_segments,
+    read_segment,
+    write_segment,
+)
 from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.data.log_repair import repair_log
 from dqlite_node.process.libdqlite import checksum
@@ -30,13 +37,13 @@ def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = 
 
     `committed`: the last entry that the copied member knew to be committed.
     Others may count on each entry that this member has: without them it must not go on.
-    `is_damaged`: its base is of no use, so one that has more keeps its log with the copy's base.
+    `is_damaged`: its data is of no use, so one that has more adds its later entries to the copy.
     """
     if is_damaged:  # libdqlite has not read this log yet
         repair_log(directory, Base(directory).mark.index, 0)
     reached = min(committed, Base(copy).last_entry)
     has_more = Base(directory).last_entry > reached
-    if has_more and not (is_damaged and _keep_log(directory, copy, reached)):
+    if has_more and not (is_damaged and _keep_later_entries(directory, copy, reached)):
         return False
     for path in open_segments(copy):  # nothing tells which entries these have
         path.unlink()
@@ -47,45 +54,43 @@ def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = 
     return True
 
 
-def _keep_log(directory: Path, copy: Path, reached: int) -> bool:
-    """Give the copy the member's longer log, if that is still needed; False if they do not meet.
+def _keep_later_entries(directory: Path, copy: Path, reached: int) -> bool:
+    """Let the copy's log go on with the member's, if that is needed; False if they do not meet.
 
-    `reached`: the last entry of the copy that is known to be committed.
+    `reached`: the last entry of the copy that is known to be committed. Up to there the copy's log
+    counts: the member's own may be damaged, or have other entries under the same numbers.
     """
-    own, copied = Base(directory).mark, Base(copy).mark
+    own = Base(directory).mark
     if reached > own.index and _term(directory, reached) != _term(copy, reached):
         return True  # what follows an entry that another leader has replaced is never committed
     closed = closed_segments(directory)
-    if (closed[0].first if closed else own.index + 1) > copied.index + 1:
+    if (closed[0].first if closed else own.index + 1) > reached + 1:
         return False
-    for path in log_files(copy):
-        path.unlink()
-    for segment in closed:
-        shutil.copyfile(segment.path, copy / segment.path.name)
-    for first, count, content in _opened(directory):
-        write_file(copy / Segment.name_of(first, first + count - 1), content)
+    for segment in (each for each in closed_segments(copy) if each.last > reached):
+        committed = [each for each in read_segment(segment) if each.index <= reached]
+        segment.path.unlink()
+        write_segment(copy, committed)
+    for entries in _segments(directory, reached + 1):
+        write_segment(copy, [each for each in entries if each.index > reached])
     Base(copy).note_committed(max(reached, own.index))
     return True
 
 
-def _opened(directory: Path) -> Iterator[tuple[int, int, bytes]]:
-    """Yield the first entry, the number of entries and the intact part of the open segments."""
+def _segments(directory: Path, index: int) -> Iterator[Iterator[Entry]]:
+    """Yield the entries of each closed segment that reaches `index`, and of the open ones."""
     closed = closed_segments(directory)
+    yield from (read_segment(each) for each in closed if each.last >= index)
     first = (closed[-1].last if closed else Base(directory).mark.index) + 1
     for content in map(read_whole, open_segments(directory)):
-        size, count = intact(content)
-        if count:
-            yield first, count, content[:size]
-        first += count
+        yield read_entries(content, first, checksum)
+        first += intact(content)[1]
 
 
 def _term(directory: Path, index: int) -> int:
     """Return the term of an entry that the log has, or that is the last one in the base."""
     if (mark := Base(directory).mark).index == index:
         return mark.term
-    closed = (each for each in closed_segments(directory) if each.first <= index <= each.last)
-    opened = (read_entries(content, first, checksum) for first, _, content in _opened(directory))
-    for entry in chain.from_iterable(chain(map(read_segment, closed), opened)):
+    for entry in chain.from_iterable(_segments(directory, index)):
         if entry.index == index:
             return entry.term
     raise damaged(directory, f"no file of its log has the entry {index}")

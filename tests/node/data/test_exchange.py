@@ -54,6 +54,16 @@ def test_entries_that_the_copy_lacks_are_kept(own, index):
     copy = member(own / "copy", index, index + 1, [1] * (5 - index) + [2])
     assert exchange(own, copy, 6, is_damaged=True)
     assert Base(own).mark.index == index
+    expected = {3: 1, 4: 1, 5: 1, 6: 2, 7: 2, 8: 2}
+    assert terms(own) == {entry: term for entry, term in expected.items() if entry > index}
+
+
+def test_committed_entries_are_those_of_the_copy(own):
+    """The member's own may be damaged, or differ under the same number and term."""
+    copy = member(own / "copy", 2, 3, [1, 1, 1, 2, 2])
+    (closed,) = closed_segments(own)
+    closed.path.write_bytes(b"damage")
+    assert exchange(own, copy, 6, is_damaged=True)
     assert terms(own) == {3: 1, 4: 1, 5: 1, 6: 2, 7: 2, 8: 2}
 
 
@@ -68,5 +78,5 @@ def test_an_uncommitted_entry_of_the_copy_replaces_nothing(own):
 
 
 def test_a_copy_that_does_not_reach_the_log_is_refused(own):
-    assert not exchange(own, member(own / "copy", 1, 2, [1]), 2, is_damaged=True)
+    assert not exchange(own, member(own / "copy", 1, 2, [1]), 1, is_damaged=True)
     assert (Base(own).mark.index, Base(own).last_entry) == (4, 8)
