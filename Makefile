@@ -30,7 +30,7 @@ extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test programs newest oldest browser faults outages beyond-memory matrix slice upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test programs newest oldest browser faults outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile
@@ -69,6 +69,9 @@ matrix: ready-test-core $(network) ## each workload under each fault, judged (AR
 
 slice: ready-test-core $(network) ## minutes of the matrix: each fault once, each workload several times
 	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
+
+shapes: ready-test-core $(network) ## KILLS=100 under writers in each shape: standby, five, founding, resizing
+	@$(run) -m tests.faults.matrix --kills $(or $(KILLS),100) --lanes 2 $(ARGS)
 
 upgrade: ready-test-core ## members that another program hosts are replaced by ours, one by one
 	@$(run) -m pytest tests/faults/test_rolling.py -k replaced -s $(ARGS)

@@ -11,6 +11,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_node import LocalCluster
 from tests.faults.matrix.faults import FAULTS
+from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 from tests.faults.outages.situations import SITUATIONS
 from tests.support.reader import Reader, blocks
@@ -126,7 +127,8 @@ def test_links_between_pages_lead_somewhere(page: Path) -> None:
 
 def test_the_page_on_faults_names_what_can_be_chosen() -> None:
     page = (ROOT / "tests" / "faults" / "README.md").read_text(encoding="utf-8")
-    assert [name for name in (*WORKLOADS, *FAULTS, *SITUATIONS) if f"`{name}`" not in page] == []
+    names = (*SHAPES, *WORKLOADS, *FAULTS, *SITUATIONS)
+    assert [name for name in names if f"`{name}`" not in page] == []
 
 
 def _sources() -> list[Path]:

@@ -38,24 +38,42 @@ def content(source: Any, database: str, address: str) -> dict[str, str] | str:
         return repr(error)
 
 
-def replicas_agree(addresses: Sequence[str], database: str, source: Any = None) -> bool:
-    """Whether all come to have the same content, if it takes long as long as they draw nearer.
+def odd_copies(
+    addresses: Sequence[str], database: str, source: Any = None
+) -> dict[str, dict[str, str] | str]:
+    """Return the `content` of each member whose copy is unusable now, or unlike that of most."""
+    return _odd({each: content(source or addresses, database, each) for each in addresses})
+
+
+def _odd(contents: dict[str, dict[str, str] | str]) -> dict[str, dict[str, str] | str]:
+    usable = [each for each in contents.values() if not isinstance(each, str)]
+    usual = max(usable, key=usable.count, default=None)
+    return {address: found for address, found in contents.items() if found != usual}
+
+
+def different_copies(addresses: Sequence[str], database: str, source: Any = None) -> list[str]:
+    """Return the members that do not come to have the usual content; waits while any copy changes.
 
     A leader under load sends one that came back the same entries over and over, which delays it.
     `source`: how to reach them, for `snapshot`, if the addresses do not say enough.
     """
     seen, give_up = None, 0.0
     while True:
-        contents = [content(source or addresses, database, each) for each in addresses]
+        contents = {each: content(source or addresses, database, each) for each in addresses}
         if contents != seen:
             seen, give_up = contents, time.monotonic() + PATIENCE
-        if contents.count(contents[0]) == len(contents) and not isinstance(contents[0], str):
-            return True
+        if not (odd := _odd(contents)):
+            return []
         if time.monotonic() > give_up:
-            for address, found in zip(addresses, contents, strict=True):
+            for address, found in contents.items():
                 logging.warning("the copy of %s: %s", address, found)
-            return False
+            return list(odd)
         time.sleep(0.2)
+
+
+def replicas_agree(addresses: Sequence[str], database: str, source: Any = None) -> bool:
+    """Whether there are no `different_copies`."""
+    return not different_copies(addresses, database, source)
 
 
 def different_files(directories: Sequence[Path], database: str) -> list[str]:

@@ -66,6 +66,16 @@ long syscall(long number, ...)
 		}
 		usleep(10000);
 	}
+	long long slowest = number == SYS_io_submit ? number_of("slow log") : 0;
+	if (slowest > 0) {
+		struct timespec now;
+		if ((*(struct iocb **)a[2])->aio_flags & IOCB_FLAG_RESFD) {
+			errno = EAGAIN;
+			return -1;
+		}
+		clock_gettime(CLOCK_MONOTONIC, &now);
+		usleep(now.tv_nsec % 1000 * slowest); /* the last digits differ from member to member */
+	}
 	return REAL(syscall)(number, a[0], a[1], a[2], a[3], a[4], a[5]);
 }
 

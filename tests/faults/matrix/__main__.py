@@ -15,8 +15,10 @@ from pathlib import Path
 from dqlite_node import engine_version
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.links import HOW
-from tests.faults.matrix.report import line, table, write_page
-from tests.faults.matrix.runner import chosen_slice, pairs, plan, run_all
+from tests.faults.matrix.plans import Choice, chosen_kills, chosen_slice, pairs, plan
+from tests.faults.matrix.report import line, table, totals, write_page
+from tests.faults.matrix.runner import run_all
+from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 
 SECONDS, SLICE_SECONDS = 60.0, 10.0
@@ -25,9 +27,12 @@ NAMESPACES = f"in network namespaces; {HOW}"
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.matrix", description=__doc__)
+    parser.add_argument("--shape", action="append", choices=list(SHAPES))
     parser.add_argument("--workload", action="append", choices=list(WORKLOADS), metavar="W")
     parser.add_argument("--fault", action="append", choices=list(FAULTS), metavar="F")
-    parser.add_argument("--slice", action="store_true", help="a fixed choice: each fault once")
+    fixed = parser.add_mutually_exclusive_group()
+    fixed.add_argument("--slice", action="store_true", help="a fixed choice: each fault once")
+    fixed.add_argument("--kills", type=int, metavar="N", help="a fixed choice: N in each shape")
     parser.add_argument("--seconds", type=float, help=f"of each pair; {SECONDS:g} by default")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
     parser.add_argument("--clients", type=int, default=8)
@@ -40,8 +45,24 @@ def _arguments() -> argparse.Namespace:
         parser.error(f"--local cannot cause {', '.join(refused)}: run as root, without --local")
     if not given.local and os.geteuid() != 0:
         parser.error("network namespaces need root rights; --local runs the faults that do not")
-    given.possible = possible
+    if given.kills is not None and (given.kills < 1 or given.seconds):
+        parser.error("--kills needs a number above 0, and takes the place of --seconds")
+    given.chosen = [
+        each
+        for each in _choices(given)
+        if each.shape in (given.shape or SHAPES)
+        and each.workload in (given.workload or WORKLOADS)
+        and each.fault in (given.fault or possible)
+    ]
+    if not given.chosen:
+        parser.error("no such pair is run in these shapes: see Shapes in tests/faults/README.md")
     return given
+
+
+def _choices(given: argparse.Namespace) -> list[Choice]:
+    if given.kills:
+        return chosen_kills(given.shape, given.kills)
+    return chosen_slice() if given.slice else pairs()
 
 
 def main() -> int:
@@ -50,21 +71,19 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped: pairs that run come to their end"))
     folder = given.report or Path(tempfile.mkdtemp(prefix="matrix-report-"))
     folder.mkdir(parents=True, exist_ok=True)
-    chosen = chosen_slice() if given.slice else pairs(given.workload or WORKLOADS,
-                                                      given.fault or FAULTS)  # fmt: skip
-    chosen = [(workload, fault) for workload, fault in chosen if fault in given.possible]
     place = "on loopback; no faults of links or disks" if given.local else NAMESPACES
     seconds = given.seconds or (SLICE_SECONDS if given.slice else SECONDS)
     trials = plan(
-        chosen,
+        given.chosen,
         seconds=seconds,
         clients=given.clients,
         seed=given.seed,
         folder=folder.absolute(),
         is_local=given.local,
     )
+    length = f"{given.kills} kills in each shape" if given.kills else f"{seconds:g} s each"
     header = (
-        f"libdqlite {engine_version()}, seed {given.seed}, {len(trials)} pairs of {seconds:g} s,"
+        f"libdqlite {engine_version()}, seed {given.seed}, {len(trials)} pairs, {length},"
         f" {given.clients} clients, {given.lanes} at a time on {os.cpu_count()} processors;"
         f" Python {platform.python_version()}, Linux {platform.release()}\n"
         f"members {place}"
@@ -80,7 +99,8 @@ def main() -> int:
     if hits := sum(result.hits for result in results):
         end += f"; {hits} faults began in the middle of a large COMMIT"
     write_page(folder / "index.html", f"{header}\n{end}", results)
-    print(f"\n{table(results)}\n\n{end}; seed {given.seed}; report: {folder / 'index.html'}")
+    print(f"\n{table(results)}\n\n{totals(results)}\n")
+    print(f"{end}; seed {given.seed}; report: {folder / 'index.html'}")
     return 1 if failed else 0
 
 

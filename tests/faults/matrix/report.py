@@ -9,12 +9,18 @@ from collections.abc import Callable, Iterator, Sequence
 from html import escape
 from pathlib import Path
 
+from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.history import OK, History, Operation
 from tests.faults.matrix.runner import Result
 
 HEADINGS = (
-    "workload", "fault", "ops", "faults", "ok", "fail", "unknown", "settled", "lost", "duplicated",
-    "anomalies", "gap median (s)", "gap max (s)", "replicas", "crashes", "took (s)", "",
+    "shape", "workload", "fault", "ops", "faults", "ok", "fail", "unknown", "settled", "lost",
+    "duplicated", "anomalies", "gap median (s)", "gap max (s)", "copies differ", "not back",
+    "crashes", "alarms", "took (s)", "",
+)  # fmt: skip
+TOTALS = (
+    "shape", "kills", "other faults", "lost", "doubled", "copies that differ",
+    "members that did not come back", "crashes", "alarms", "pairs that failed",
 )  # fmt: skip
 SHOWN = 5  #: findings of one kind that are printed
 
@@ -25,7 +31,7 @@ COLOURS = {"ok": "#2a6fb0", "fail": "#d08a00", "unknown": "#c02020"}
 STYLE = """
 body { font: 14px sans-serif; margin: 2em; max-width: 1100px }
 table { border-collapse: collapse } td, th { border: 1px solid #ccc; padding: 2px 6px }
-td { text-align: right } td:nth-child(-n+2) { text-align: left } .failed { background: #fdd }
+td { text-align: right } td:nth-child(-n+3) { text-align: left } .failed { background: #fdd }
 pre { white-space: pre-wrap } svg text { font: 11px sans-serif; fill: #555 }
 """
 Axis = Callable[[float], float]  #: from what is measured to a place
@@ -36,6 +42,7 @@ def cells(result: Result) -> list[str]:
     median, longest = result.gap
     findings = [str(len(result.found(name))) for name in ("lost", "duplicated", "anomalies")]
     return [
+        result.pair.shape,
         result.pair.workload,
         result.pair.fault,
         str(result.count("operations")),
@@ -45,17 +52,20 @@ def cells(result: Result) -> list[str]:
         *findings,
         f"{median:.2f}",
         f"{longest:.2f}",
-        "agree" if result.agree else "DIFFER",
-        str(len(result.crashes)),
+        *(str(len(each)) for each in _of_members(result)),
         f"{result.took:.1f}",
         "passed" if result.passed else "FAILED",
     ]
 
 
+def _of_members(result: Result) -> tuple[list[str], ...]:
+    return result.different, result.missing, result.crashes, result.alarms
+
+
 def line(result: Result) -> str:
     """One pair on one line, and on further ones what was wrong with it."""
     row = dict(zip(HEADINGS, cells(result), strict=True))
-    pair, end = f"{row.pop('workload')} x {row.pop('fault')}", row.pop("")
+    pair, end = " x ".join(row.pop(name) for name in HEADINGS[:3]), row.pop("")
     figures = ", ".join(f"{name} {value}" for name, value in row.items())
     return "\n  ".join([f"{end}: {pair}: {figures}", *details(result)])
 
@@ -67,6 +77,9 @@ def details(result: Result) -> list[str]:
         things = result.found(name)
         found += [f"{name}: {thing}" for thing in things[:SHOWN]]
         found += [f"{name}: and {len(things) - SHOWN} more"] if len(things) > SHOWN else []
+    found += [f"differs: {copy}" for copy in result.different]
+    found += [f"did not come back: {member}" for member in result.missing]
+    found += [f"alarm: {alarm}" for alarm in result.alarms[:SHOWN]]
     found += [f"crash: {crash.strip().splitlines()[-1]}" for crash in result.crashes]
     if not result.passed:
         found.append(f"seed {result.pair.seed}, history {result.pair.history}")
@@ -75,8 +88,26 @@ def details(result: Result) -> list[str]:
 
 def table(results: Sequence[Result]) -> str:
     """All pairs in Markdown."""
-    rows = [HEADINGS, ["---"] * len(HEADINGS), *map(cells, results)]
-    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+    return _markdown(HEADINGS, list(map(cells, results)))
+
+
+def totals(results: Sequence[Result]) -> str:
+    """The sums for each shape in Markdown. A kill is a round, however many members it hits."""
+    shapes: dict[str, list[list[int]]] = defaultdict(list)
+    for result in results:
+        rounds = len(result.bands)
+        kills = rounds if FAULTS[result.pair.fault].only_kills else 0
+        found = (result.found("lost"), result.found("duplicated"), *_of_members(result))
+        shapes[result.pair.shape].append(
+            [kills, rounds - kills, *map(len, found), not result.passed]
+        )
+    sums = {shape: map(sum, zip(*rows, strict=True)) for shape, rows in shapes.items()}
+    return _markdown(TOTALS, [[shape, *map(str, row)] for shape, row in sums.items()])
+
+
+def _markdown(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    lines = [headings, ["---"] * len(headings), *rows]
+    return "\n".join(f"| {' | '.join(each)} |" for each in lines)
 
 
 def write_page(path: Path, header: str, results: Sequence[Result]) -> None:
@@ -108,7 +139,7 @@ def _section(result: Result) -> str:
         if name[0].isupper()
     }
     return (
-        f"<h2>{escape(pair.workload)} &times; {escape(pair.fault)}</h2><p>seed {pair.seed};"
+        f"<h2>{escape(pair.name)}</h2><p>seed {pair.seed};"
         f" errors: {escape(str(errors or 'none'))}</p>"
         f"{picture}<details><summary>what was done</summary><pre>{escape(told)}</pre></details>"
     )

@@ -12,10 +12,12 @@ from typing import Any
 
 from dqlite_dbapi import Client, Error, Role
 from dqlite_node import App, Node, NodeError, NodeNotRunningError
+from dqlite_node.cluster.roles import Targets
 from dqlite_node.local_cluster import reserve_port
 from dqlite_node.process.member import SERVING
 from tests.faults.matrix.links import Links
 from tests.support.disks import Disks
+from tests.support.interposer import Interposer
 from tests.support.netns import Network
 from tests.support.rotation import Rotation
 
@@ -26,6 +28,10 @@ READY = 30.0
 PATIENCE = 60.0  #: seconds for members to be well after a fault
 RESTARTS = 1000  #: within a minute, since faults may end members often
 INTERVAL = 2.0  #: seconds between a leader's looks at the members' roles
+
+
+class NotWell(TimeoutError):
+    """The cluster has not recovered from a fault."""
 
 
 class Host:
@@ -57,7 +63,7 @@ class Host:
         app = App(
             self.directory,
             self.address,
-            rig.addresses,
+            [host.address for host in rig.members],
             voters=rig.voters,
             adjust_interval=INTERVAL,
             tls=rig.rotation.members.files if rig.rotation else None,
@@ -135,7 +141,8 @@ class Host:
 class Rig:
     """Hosts and, if they have a network, the links between them and to the clients.
 
-    Hosts are numbered from 0 here, and from 1 in network and links.
+    Hosts are numbered from 0 here, and from 1 in network and links. `present` has the numbers of
+    those that belong to the cluster now; clients know the addresses of all.
     """
 
     def __init__(
@@ -146,6 +153,8 @@ class Rig:
         self.voters = voters
         self.disks: Disks | None = None
         self.rotation: Rotation | None = None
+        self.interposer: Interposer | None = None
+        self.present = list(range(len(addresses)))
         self.node_options: dict[str, Any] = {}
         self.wrapper: tuple[str, ...] = ()  #: goes before the `launcher` of each host
         self.failed_stops: list[str] = []  #: of members that crashed while they stopped, or hung
@@ -154,6 +163,11 @@ class Rig:
             Host(self, number, folder / f"host{number}", address)
             for number, address in enumerate(self.addresses)
         ]
+
+    @property
+    def members(self) -> list[Host]:
+        """The hosts that belong to the cluster now."""
+        return [self.hosts[number] for number in self.present]
 
     @property
     def links(self) -> Links:
@@ -184,7 +198,7 @@ class Rig:
     def pasts(self) -> list[str]:
         """The places from which databases can be restored: the archive, and each host's history."""
         archive = [self.node_options["archive"]] if "archive" in self.node_options else []
-        return [*map(str, archive), *(str(host.directory) for host in self.hosts)]
+        return [*map(str, archive), *(str(host.directory) for host in self.members)]
 
     def client(self, timeout: float = 5.0) -> Client:
         """A cluster client that knows all hosts, with the rights of a member."""
@@ -205,7 +219,8 @@ class Rig:
 
     def trouble(self) -> str:
         """What keeps the cluster from being well; "" if nothing does."""
-        found = [f"{host.address} {trouble}" for host in self.hosts if (trouble := host.trouble())]
+        hosts = self.members
+        found = [f"{host.address} {trouble}" for host in hosts if (trouble := host.trouble())]
         if found:
             return ", ".join(found)
         try:
@@ -215,18 +230,32 @@ class Rig:
             return repr(error)
         voters = [member for member in health.members if member.role == Role.VOTER]
         followed = {member.follows for member in voters}  # standbys do not tell
-        if not health.is_healthy or len(health.members) != len(self.hosts):
+        if not health.is_healthy or len(health.members) != len(hosts):
             return f"not healthy: {health.warnings}, members {len(health.members)}"
         if followed != {health.leader}:
             return f"they follow {followed}"
-        return "" if len(voters) == self.voters else f"{len(voters)} voters"
+        if any(member.role == Role.SPARE for member in health.members):
+            return "a member is a spare, and has no copy"
+        wanted = Targets(self.voters).voters_of(len(hosts))
+        return "" if len(voters) == wanted else f"{len(voters)} voters"
+
+    def missing(self) -> list[str]:
+        """Addresses of the members that do not serve, or take no part."""
+        taking_part = set()
+        with suppress(Error), self.client() as client:
+            taking_part = {each.address for each in client.health(5.0).members if each.takes_part}
+        return [
+            host.address
+            for host in self.members
+            if host.trouble() or host.address not in taking_part
+        ]
 
     def wait_well(self, timeout: float = PATIENCE) -> None:
-        """Wait until all hosts serve, follow one leader and have their votes; else TimeoutError."""
+        """Wait until all hosts serve, follow one leader and have their roles; else NotWell."""
         deadline = monotonic() + timeout
         while trouble := self.trouble():
             if monotonic() > deadline:
-                raise TimeoutError(f"not well after {timeout:g} s: {trouble}")
+                raise NotWell(f"not well after {timeout:g} s: {trouble}")
             sleep(0.1)
 
     def close(self) -> None:
@@ -243,6 +272,7 @@ def running_rig(
     *,
     count: int = 3,
     voters: int = 3,
+    founders: int | None = None,
     port: int = 9001,
     needs: Sequence[str] = (),
     is_local: bool = False,
@@ -251,8 +281,9 @@ def running_rig(
 ) -> Iterator[Rig]:
     """A cluster that is well, reachable from this thread.
 
-    `needs`: "disks", "certificates", "archive". With `is_local` the hosts are on free ports of
-    loopback, which needs no root rights. `wrapper`: see `Rig`.
+    `founders`: how many of the hosts are started, by default all. `needs`: "disks", "certificates",
+    "archive", "interposer". With `is_local` the hosts are on free ports of loopback, which needs no
+    root rights. `wrapper`: see `Rig`.
     """
     with ExitStack() as stack:
         if is_local:
@@ -274,11 +305,16 @@ def running_rig(
             hosts = sorted({host for host, _ in places})
             rig.rotation = Rotation(folder / "certificates", hosts)
             rig.rotation.new_authority()
+        if "interposer" in needs:
+            (folder / "interposer").mkdir(parents=True)
+            rig.interposer = Interposer(folder / "interposer")
+            rig.wrapper += rig.interposer.launcher
         for host in rig.hosts:
             host.launcher = launcher
         stack.callback(rig.close)
-        everyone = range(count)
-        rig.together(Host.start, everyone)
-        rig.together(Host.ready, everyone)
-        rig.wait_well()
+        rig.present = rig.present[:founders]
+        if rig.present:
+            rig.together(Host.start, rig.present)
+            rig.together(Host.ready, rig.present)
+            rig.wait_well()
         yield rig

@@ -4,52 +4,30 @@ from __future__ import annotations
 
 import logging
 import multiprocessing
-import random
+import shutil
 import statistics
 import tempfile
 import time
 import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.faults.matrix.faults import FAULTS
-from tests.faults.matrix.rig import DATABASE, Rig, running_rig
-from tests.faults.matrix.workloads import WORKLOADS, Target, Verdict
-from tests.faults.replicas import different_files, replicas_agree
+from dqlite_dbapi import Error
+from dqlite_node import NodeError
+from tests.faults.matrix.faults import FAULTS, Fault
+from tests.faults.matrix.plans import Pair
+from tests.faults.matrix.rig import DATABASE, PATIENCE, NotWell, Rig, running_rig
+from tests.faults.matrix.shapes import SHAPES, Shape
+from tests.faults.matrix.workloads import WORKLOADS, Target, Verdict, Workload
+from tests.faults.messages import ALARM, EXIT, OLDER_COPY, logged
+from tests.faults.replicas import different_copies, different_files, odd_copies
 from tests.support.crashes import GAVE_UP, crashes
 
-FIRST_PORT = 9001
 CALM = 1.0  #: seconds at the end in which nothing hurts
-#: Pairs that the slice has in any case.
-IN_THE_SLICE = [("parts", "kill leader"), ("parts", "disk full")]
-
-
-@dataclass(frozen=True)
-class Pair:
-    """A trial to be run; `seed` is its own, `folder` where its history and its log are kept."""
-
-    workload: str
-    fault: str
-    seconds: float
-    clients: int
-    seed: int
-    port: int
-    folder: Path
-    is_local: bool = False
-
-    @property
-    def name(self) -> str:
-        """For files."""
-        return f"{self.workload} {self.fault}".replace(" ", "-")
-
-    @property
-    def history(self) -> Path:
-        """JSON lines of its operations."""
-        return self.folder / f"{self.name}.jsonl"
 
 
 @dataclass
@@ -64,7 +42,9 @@ class Result:
     verdict: Verdict | None = None
     gaps: list[float] = field(default_factory=list)
     hits: int = 0  #: faults that began in the middle of a large COMMIT
-    agree: bool = False
+    different: list[str] = field(default_factory=list)  #: an item for each copy that differs
+    missing: list[str] = field(default_factory=list)  #: one for each member that did not come back
+    alarms: list[str] = field(default_factory=list)  #: of members that have compared their copies
     crashes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
 
@@ -72,7 +52,8 @@ class Result:
     def passed(self) -> bool:
         """Whether nothing was wrong. A crash is, also if a new start has repaired it."""
         judged = self.verdict is not None and self.verdict.passed
-        return judged and self.agree and not self.problems and not self.crashes
+        found = (self.different, self.missing, self.alarms, self.crashes, self.problems)
+        return judged and not any(found)
 
     @property
     def gap(self) -> tuple[float, float]:
@@ -88,44 +69,6 @@ class Result:
         return getattr(self.verdict, name) if self.verdict is not None else []
 
 
-def pairs(workloads: Iterable[str], faults: Iterable[str]) -> list[tuple[str, str]]:
-    """Every workload with every fault."""
-    kinds = list(workloads)
-    return [(workload, fault) for fault in faults for workload in kinds]
-
-
-def chosen_slice() -> list[tuple[str, str]]:
-    """Each fault once, and each workload several times."""
-    kinds = list(WORKLOADS)
-    in_turn = [(kinds[number % len(kinds)], fault) for number, fault in enumerate(FAULTS)]
-    return list(dict.fromkeys(in_turn + IN_THE_SLICE))
-
-
-def plan(
-    chosen: Iterable[tuple[str, str]],
-    *,
-    seconds: float,
-    clients: int,
-    seed: int,
-    folder: Path,
-    is_local: bool = False,
-) -> list[Pair]:
-    """Trials with a seed of their own each, which depends on `seed` and their names only."""
-    return [
-        Pair(
-            workload,
-            fault,
-            seconds,
-            clients,
-            random.Random(f"{seed} {workload} {fault}").getrandbits(32),
-            FIRST_PORT + number,
-            folder,
-            is_local,
-        )
-        for number, (workload, fault) in enumerate(chosen)
-    ]
-
-
 def run_all(trials: list[Pair], lanes: int) -> Iterator[Result]:
     """Run them, `lanes` at a time; results as they come."""
     context = multiprocessing.get_context("spawn")
@@ -138,72 +81,149 @@ def run_all(trials: list[Pair], lanes: int) -> Iterator[Result]:
 
 
 def run_pair(pair: Pair) -> Result:
-    """Run one on members of its own; whatever goes wrong is among its problems."""
+    """Run one on members of its own; whatever goes wrong is in the result."""
     result, started = Result(pair), time.monotonic()
-    fault_class, workload_class = FAULTS[pair.fault], WORKLOADS[pair.workload]
+    fault = FAULTS[pair.fault]
     with (
         _logged(pair),
         crashes() as result.crashes,
+        logged(ALARM) as result.alarms,
+        logged(EXIT) as exits,
+        logged(OLDER_COPY) as put_aside,
         tempfile.TemporaryDirectory(prefix="matrix-") as folder,
     ):
         try:
-            with running_rig(
-                Path(folder),
-                fault_class.launcher(),
-                count=fault_class.hosts,
-                voters=fault_class.voters,
-                port=pair.port,
-                is_local=pair.is_local,
-                needs=fault_class.needs + workload_class.needs,
-                wrapper=workload_class.launcher,
-                **(fault_class.node_options | workload_class.node_options),
-            ) as rig:
-                try:
-                    _run_on(rig, result)
-                finally:
-                    rig.close()  # members can also crash while they stop
-                    result.crashes.extend(rig.failed_stops)
-                    if fault_class.breaks_disks:
-                        result.crashes[:] = [it for it in result.crashes if GAVE_UP not in it]
-                if result.agree:
-                    differing = different_files([host.directory for host in rig.hosts], DATABASE)
-                    result.problems += [f"{path} differs" for path in differing]
+            _run_in(Path(folder), result)
         except Exception as error:
-            result.problems.append(f"{error!r}\n{traceback.format_exc(limit=-4)}")
+            result.problems.append(_described(error))
+        if fault.breaks_disks:
+            result.crashes[:] = [each for each in result.crashes if GAVE_UP not in each]
+        else:
+            result.crashes.extend(exits)
+        if fault.only_kills:
+            result.missing += put_aside
+            if result.missing or result.different:
+                shutil.copytree(folder, pair.folder / pair.name, symlinks=True, dirs_exist_ok=True)
     result.took = time.monotonic() - started
     return result
 
 
+def _described(error: Exception) -> str:
+    return f"{error!r}\n{traceback.format_exc(limit=-4)}"
+
+
+def _run_in(folder: Path, result: Result) -> None:
+    pair = result.pair
+    shape, fault, workload = SHAPES[pair.shape], FAULTS[pair.fault], WORKLOADS[pair.workload]
+    with running_rig(
+        folder,
+        fault.launcher(),
+        count=shape.hosts or fault.hosts,
+        voters=shape.voters or fault.voters,
+        founders=shape.founders,
+        port=pair.port,
+        is_local=pair.is_local,
+        needs=fault.needs + workload.needs,
+        wrapper=workload.launcher,
+        **(fault.node_options | workload.node_options),
+    ) as rig:
+        try:
+            _run_on(rig, result)
+        finally:
+            rig.close()  # members can also crash while they stop
+            result.crashes.extend(rig.failed_stops)
+        if not result.different and not result.missing:
+            differing = different_files([host.directory for host in rig.members], DATABASE)
+            result.different += [path for path in differing if not path.endswith(".sums")]
+            result.different = result.different or differing
+
+
 def _run_on(rig: Rig, result: Result) -> None:
     pair = result.pair
-    fault = FAULTS[pair.fault](rig, pair.seed)
-    target = Target(rig.addresses, DATABASE, rig.options, rig.pasts)
+    shape, fault = SHAPES[pair.shape](rig, pair.seed), FAULTS[pair.fault](rig, pair.seed)
+    target = Target(rig.addresses, DATABASE, rig.options)
     workload = WORKLOADS[pair.workload](target, seed=pair.seed, clients=pair.clients)
-    workload.setup()
     result.began = time.monotonic()
-    workload.start()
     try:
-        fault.run(pair.seconds, workload.aim)
+        with _recovering(rig, result), shape.writing(workload), fault.throughout():
+            _rounds(shape, fault, workload, result)
         time.sleep(CALM)
     except Exception as error:
-        result.problems.append(f"{error!r}\n{traceback.format_exc(limit=-4)}")
+        result.problems.append(_described(error))
     finally:
-        fault.heal()
+        with suppress(NodeError):  # it is among the missing ones
+            fault.heal()
         workload.stop()
         workload.history.save(pair.history)
         result.bands, result.notes = fault.bands, fault.notes
         moments = [began for began, _ in fault.bands]
         result.gaps, result.hits = workload.history.gaps(moments), workload.hits(moments)
+    workload.target = target._replace(pasts=rig.pasts)
     result.verdict = workload.check()
-    with rig.client(30.0) as client:
-        result.agree = replicas_agree(rig.addresses, DATABASE, client)
-    rig.wait_well()
+    if not result.different and not result.missing:
+        with rig.client(30.0) as client:
+            addresses = [host.address for host in rig.members]
+            result.different = different_copies(addresses, DATABASE, client)
+        with _recovering(rig, result):
+            rig.wait_well()
+
+
+@contextmanager
+def _recovering(rig: Rig, result: Result) -> Iterator[None]:
+    """Note which members are missing if one does not start, or the cluster does not recover."""
+    try:
+        yield
+    except (NotWell, NodeError):
+        result.missing = rig.missing()
+        raise
+
+
+def _rounds(shape: Shape, fault: Fault, workload: Workload, result: Result) -> None:
+    """Hurt and heal in turns, for the pair's rounds or about its seconds."""
+    pair, end = result.pair, time.monotonic() + result.pair.seconds
+    while True:
+        time.sleep(fault.chance.uniform(*fault.rest))
+        with shape.changing(fault.notes.append):
+            if shape.is_up:
+                workload.aim(fault.chance)
+            fault.round()
+        logging.info("round %d has ended: %s", len(fault.bands), fault.notes[-1])
+        if shape.is_up:
+            fault.settle()
+        if shape.is_up and fault.only_kills:
+            result.different = _compare_now(shape.rig, workload.target)
+        left = end - time.monotonic()
+        if result.different or len(fault.bands) == pair.rounds:
+            return
+        if not pair.rounds and left < fault.hold[0] + fault.rest[0] and fault.is_done:
+            time.sleep(max(left, 0.0))
+            return
+
+
+def _compare_now(rig: Rig, target: Target) -> list[str]:
+    """Return the copies that differ between two rounds; later commits would overwrite wrong pages.
+
+    The write lock keeps the writers waiting meanwhile. It is taken anew for each attempt, since an
+    election ends it without a word.
+    """
+    addresses, give_up = [host.address for host in rig.members], time.monotonic() + PATIENCE
+    odd = None
+    while time.monotonic() < give_up:
+        with suppress(Error), closing(target.connect()) as connection, rig.client() as client:
+            connection.execute("BEGIN IMMEDIATE")
+            for _ in range(5):
+                if not (odd := odd_copies(addresses, DATABASE, client)):
+                    return []
+                time.sleep(0.05)
+    if odd is None:
+        raise NotWell(f"the write lock was not to be had for {PATIENCE:g} s")
+    return [f"{address}: {found}" for address, found in odd.items()]
 
 
 @contextmanager
 def _logged(pair: Pair) -> Iterator[None]:
     """Keep what the members' hosts say in a file."""
-    handler = logging.FileHandler(pair.folder / f"{pair.name}.log", delay=True)
+    handler = logging.FileHandler(pair.folder / f"{pair.name}.log", "w", delay=True)
     handler.setFormatter(logging.Formatter("%(relativeCreated)d %(levelname)s %(message)s"))
     root = logging.getLogger()
     before = root.level

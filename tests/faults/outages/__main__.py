@@ -14,18 +14,29 @@ from pathlib import Path
 
 from tests.faults.outages.judge import VERDICTS
 from tests.faults.outages.outage import FILE_SYSTEMS
-from tests.faults.outages.situations import SITUATIONS
+from tests.faults.outages.situations import SHAPES, SITUATIONS
 from tests.faults.outages.trial import KILL, SECOND, TRIED, Plan, carry_out
 
 OUTAGES = (KILL, *FILE_SYSTEMS)
 COLUMNS = (TRIED, SECOND, *VERDICTS)
-#: The quick part kills once after each sort of removal and renaming, in these situations.
-QUICK = ("take-back", "exchange", "founding-alone")
-QUICK_SORTS = r"^(unlink|rename|rmdir) #/member/(?!\.|tmp#|snapshot|open|history/)"
+_REMOVALS = r"^(unlink|rename|rmdir) #/member/(?!\.|tmp#|snapshot|open|history/)"
+_LOG = r"^write #/member/open"
+#: The quick part kills in these situations, once after each sort of operation that matches.
+QUICK = {
+    "take-back": _REMOVALS,
+    "exchange": _REMOVALS,
+    "founding-alone": _REMOVALS,
+    "standby-ahead": _LOG,
+    "five-ahead": _LOG,
+    "founding": _LOG,
+    "grow": _LOG,
+    "shrink": _LOG,
+}
 
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.outages", description=__doc__)
+    parser.add_argument("--shape", action="append", choices=SHAPES)
     parser.add_argument("--situation", action="append", choices=list(SITUATIONS))
     parser.add_argument("--outage", action="append", choices=OUTAGES)
     parser.add_argument("--quick", action="store_true", help="a minute of kills")
@@ -50,11 +61,17 @@ def _plans(given: argparse.Namespace) -> list[Plan]:
         given.only,
         given.verbose,
     )
+    chosen = [
+        name
+        for name in given.situation or (QUICK if given.quick else SITUATIONS)
+        if SITUATIONS[name].shape in (given.shape or SHAPES)
+    ]
     if given.quick:
-        return [replace(plan, situation=each, repeats=1, only=QUICK_SORTS) for each in QUICK]
+        sorts = {name: QUICK.get(name, _REMOVALS) for name in chosen}
+        return [replace(plan, situation=name, repeats=1, only=sorts[name]) for name in chosen]
     return [
         replace(plan, situation=situation, outage=outage)
-        for situation in given.situation or SITUATIONS
+        for situation in chosen
         for outage in given.outage or OUTAGES
     ]
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.snapshot import snapshot
+from tests.faults.messages import OLDER_COPY
 from tests.faults.outages.stage import DATABASES, TABLES, Stage, content, padding
 from tests.support.crashes import crashes
 
@@ -35,11 +36,11 @@ def judge(
         try:
             with stage.watch(*watched):
                 situation.resume(stage)
-                _check(stage)
+                check_copies(stage)
             again = [number for number in stage.watched if number in stage.members]
             stage.stop(*again)
             stage.start(*again, **situation.options(stage))
-            _check(stage)
+            check_copies(stage)
             situation.check(stage)
         except Wrong as wrong:
             return wrong
@@ -48,12 +49,12 @@ def judge(
     if crashed:
         return Wrong(NOT_STARTED, crashed[0])
     # A member that starts without its data hides the loss, as long as others have it.
-    if stage.has_said("older copy"):
+    if stage.has_said(OLDER_COPY):
         return Wrong(NOT_STARTED, "a member took its directory for an older copy")
     return None
 
 
-def _check(stage: Stage) -> None:
+def check_copies(stage: Stage) -> None:
     """Write, and compare what was acknowledged with the leader's rows, and these with each copy."""
     stage.settle()
     found: set[int] = set()
@@ -74,10 +75,11 @@ def _check(stage: Stage) -> None:
 
 
 class Rows(NamedTuple):
-    """The numbers of the rows in each table of a database."""
+    """The numbers of the rows in the tables of a database, and the names of all its tables."""
 
     rows: list[int]
     padding: list[int]
+    tables: list[str]
 
 
 def read_rows(connection: Any, verdict: str, where: str) -> Rows:
@@ -94,7 +96,8 @@ def read_rows(connection: Any, verdict: str, where: str) -> Rows:
         raise Wrong(verdict, f"{where} has a wrong content for the transactions {wrong}")
     if aborted:
         raise Wrong(verdict, f"{where} has a transaction that was taken back")
-    return Rows(list(rows), list(padded))
+    tables = connection.execute("SELECT name FROM sqlite_master ORDER BY name").fetchall()
+    return Rows(list(rows), list(padded), [name for (name,) in tables])
 
 
 def require(wanted: Iterable[int], found: set[int], where: str) -> None:

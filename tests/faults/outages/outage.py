@@ -84,7 +84,9 @@ class Kills:
         """Choose the kills in a situation, in order."""
         counts: Counter[str] = Counter()
         chosen, places = [], list(self._places(recording))
-        further = {(each + 1) * len(places) // (self._further + 1) for each in range(self._further)}
+        wanted = [number for number, place in enumerate(places) if re.search(self._only, place[2])]
+        steps = range(1, self._further + 1) if wanted else ()
+        further = {wanted[step * len(wanted) // (self._further + 1)] for step in steps}
         for number, (_, before, sort, moment) in enumerate(places):
             counts[sort] += 1
             self._tried.add((before, sort))

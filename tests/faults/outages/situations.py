@@ -18,20 +18,22 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from dqlite_dbapi import Error
+from dqlite_dbapi import Error, Role
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.data.base import Base
 from dqlite_node.data.log import closed_segments
-from tests.faults.outages.judge import MISSING, Wrong, read_rows, require
+from tests.faults.outages.judge import MISSING, Wrong, check_copies, read_rows, require
 from tests.faults.outages.recording import run
 from tests.faults.outages.stage import DATABASES, PATIENCE, Stage
 from tests.faults.small import SMALL
+from tests.support.interposer import Interposer
 from tests.support.leaders import change_leader
 from tests.support.pools import wait_until
 
 LARGE = 900_000  #: bytes of padding; a segment of the log has room for nine of them
 DONE = "the command has succeeded"
+SHAPES = ("one", "three", "standby", "five", "founding", "resizing")
 
 
 class Situation:
@@ -40,6 +42,20 @@ class Situation:
     members = 1
     spare_disks = 0
     spread = 0  #: for long runs of operations of one sort, see `Kills`
+
+    @property
+    def shape(self) -> str:
+        """One of SHAPES."""
+        return {1: "one", 2: "standby", 3: "three", 5: "five"}[self.members]
+
+    def found(self, stage: Stage, **options: Any) -> None:
+        """Start a new cluster in which all members vote; of two, the second is a standby."""
+        options = {**self.options(stage), **options}
+        if self.members != 2:
+            stage.start(*range(self.members), **options)
+            return
+        stage.start(0, bootstrap=True, **options)
+        _add_standby(stage, 1, **options)
 
     def options(self, stage: Stage) -> dict[str, Any]:
         """Return the options of the members."""
@@ -55,6 +71,21 @@ class Situation:
 
     def check(self, stage: Stage) -> None:
         """Raise Wrong if something is amiss that only this situation has."""
+
+
+def _add_standby(stage: Stage, number: int, **options: Any) -> None:
+    stage.start(number, join_role=int(Role.SPARE), **options)
+    _assign(stage, number, Role.STANDBY)
+
+
+def _assign(stage: Stage, number: int, role: Role) -> None:
+    def has_role() -> bool:
+        with suppress(Error), stage.client() as client:  # another change may be under way
+            client.assign(stage.members[number].id, role)
+            return True
+        return False
+
+    wait_until(has_role, PATIENCE)
 
 
 def _write_until(stage: Stage, condition: Callable[[], object]) -> None:
@@ -77,7 +108,9 @@ def _cut_logs(stage: Stage, entry: int = 1) -> None:
 
 
 class Founding(Situation):
-    """Members with empty directories found a cluster."""
+    """Members with empty directories found a cluster, while a client tries to write."""
+
+    shape, spread = "founding", 2
 
     def __init__(self, members: int, **options: Any) -> None:
         self.members, self._options = members, options
@@ -87,7 +120,8 @@ class Founding(Situation):
 
     def play(self, stage: Stage) -> None:
         with stage.watch(*range(self.members)):
-            self.resume(stage)
+            with stage.writing():
+                self.resume(stage)
             stage.settle()
 
 
@@ -98,7 +132,7 @@ class Writing(Situation):
         self.members = members
 
     def play(self, stage: Stage) -> None:
-        self.resume(stage)
+        self.found(stage)
         history = stage.directory(0) / "history"
         # With SMALL=1 these writes go in parts, and all segments are kept as they are.
         in_parts = "DQLITE_PART_PAGES" in os.environ
@@ -123,7 +157,7 @@ class InParts(Situation):
         return SMALL
 
     def play(self, stage: Stage) -> None:
-        self.resume(stage)
+        self.found(stage)
         stage.write(LARGE)
         with stage.watch(*range(self.members)):
             stage.write(2 * LARGE)
@@ -181,17 +215,119 @@ class Adopting(Situation):
 class Electing(Situation):
     """The leader is lost, the others vote in a new term, and it comes back."""
 
-    members = 3
+    def __init__(self, members: int) -> None:
+        self.members = members
 
     def play(self, stage: Stage) -> None:
         self.resume(stage)
         stage.settle()
-        with stage.watch(0, 1, 2):
+        with stage.watch(*range(self.members)):
             leader = stage.leader()
             stage.kill(leader)
             stage.write()
             stage.start(leader)
             stage.settle()
+
+
+class AheadOfLeader(Situation):
+    """The leader's disk is slow, so the others store an entry before the leader does."""
+
+    spread = 1
+
+    def __init__(self, members: int) -> None:
+        self.members = members
+
+    def play(self, stage: Stage) -> None:
+        with TemporaryDirectory() as folder:
+            fault = Interposer(Path(folder))
+            # The leader keeps its office for seconds, and nobody else votes against it.
+            self.found(stage, launcher=fault.launcher, network_latency_ms=200)
+            stage.settle()
+            leader, mark = stage.leader(), b"\0" * 100 + b"was sent first"
+            others = [number for number in stage.members if number != leader]
+            with stage.watch(*others), ThreadPoolExecutor(1) as pool:
+                with fault("hanging log", stage.members[leader].pid):
+                    done = pool.submit(self._commit, stage, mark * 2)  # one may span two pages
+                    wait_until(lambda: all(_segments(stage, n, mark) for n in others), PATIENCE)
+                done.result()
+                stage.write(LARGE // 9)
+            stage.kill(*stage.members)  # they need the interposer's folder
+
+    def _commit(self, stage: Stage, content: bytes) -> None:
+        """Change pages that no later commit overwrites."""
+        with closing(stage.connect(DATABASES[1])) as connection, suppress(Error):
+            connection.execute("CREATE TABLE early (b)")
+            connection.execute("INSERT INTO early VALUES (?)", [content])
+            connection.commit()
+
+
+class Growing(Situation):
+    """One member gets a standby, and then they become three voters, while a client writes."""
+
+    members, shape, spread = 3, "resizing", 2
+
+    def play(self, stage: Stage) -> None:
+        stage.start(0, cluster=())
+        stage.write(LARGE)
+        with stage.watch(0, 1, 2), stage.writing():
+            _add_standby(stage, 1)
+            stage.start(2)
+            _assign(stage, 1, Role.VOTER)
+
+    def resume(self, stage: Stage) -> None:
+        """Start all three. One that was interrupted may stay a spare, which gets no copy."""
+        super().resume(stage)
+        _assign(stage, 1, Role.VOTER)
+        _assign(stage, 2, Role.VOTER)
+
+
+class Shrinking(Situation):
+    """Three voters become one while a client writes. The leader is the first to be removed."""
+
+    members, shape, spread = 3, "resizing", 2
+
+    def play(self, stage: Stage) -> None:
+        self.found(stage)
+        stage.settle()
+        with stage.watch(0, 1, 2), stage.writing():
+            self._shrink(stage)
+
+    def resume(self, stage: Stage) -> None:
+        stage.start(*(each for each in range(3) if ("leaves", each) not in stage.facts))
+
+    def check(self, stage: Stage) -> None:
+        """The removals can be finished, and the last member has all rows."""
+        self._shrink(stage)
+        check_copies(stage)
+
+    def _shrink(self, stage: Stage) -> None:
+        """Remove members until one is left. Each stops when the others no longer need its vote."""
+        for address in set(stage.addresses) - set(stage.running):
+            self._remove(stage, address)
+        while len(stage.members) > 1:
+            leader = stage.leader()
+            successor = next(number for number in stage.members if number != leader)
+            for number in stage.members:
+                _assign(stage, number, Role.VOTER)
+            change_leader([stage.addresses[leader], stage.addresses[successor]])
+            _assign(stage, leader, Role.STANDBY)
+            stage.note(("leaves", leader))
+            stage.stop(leader)
+            self._remove(stage, stage.addresses[leader])
+
+    def _remove(self, stage: Stage, address: str) -> None:
+        with stage.client() as client:
+            for member in client.cluster():
+                if member.address == address:
+                    client.remove(member.id)
+
+
+def _segments(stage: Stage, number: int, mark: bytes) -> int:
+    """Count the segments of a member's log that contain these bytes."""
+    while True:
+        with suppress(FileNotFoundError):  # it was closed meanwhile
+            paths = stage.directory(number).glob("[0o]*-*")
+            return sum(mark in path.read_bytes() for path in paths if path.is_file())
 
 
 class OneOfThree(Situation):
@@ -225,21 +361,14 @@ class TakingBack(OneOfThree):
             stage.kill(*others)
             for count, connection in enumerate(connections, 1):
                 pool.submit(connection.commit)
-                wait_until(lambda count=count: self._segments(stage, leader) == count)
+                wait_until(lambda count=count: _segments(stage, leader, self._MARK) == count)
             stage.kill(leader)
             stage.start(*others)
         stage.write()
         with stage.watch(leader):
             stage.start(leader)
             stage.settle()
-        assert not self._segments(stage, leader)
-
-    def _segments(self, stage: Stage, number: int) -> int:
-        """Count the segments of a member that have an entry which was never committed."""
-        while True:
-            with suppress(FileNotFoundError):  # it was closed meanwhile
-                paths = stage.directory(number).glob("[0o]*-*")
-                return sum(self._MARK in path.read_bytes() for path in paths)
+        assert not _segments(stage, leader, self._MARK)
 
 
 class Copying(OneOfThree):
@@ -274,7 +403,7 @@ class Exchanging(OneOfThree):
 class Rejoining(Situation):
     """A member that was removed starts again, puts its data aside and joins as a new one."""
 
-    members = 2
+    members, shape = 2, "resizing"
 
     def play(self, stage: Stage) -> None:
         stage.start(0, bootstrap=True)
@@ -428,7 +557,7 @@ SITUATIONS: dict[str, Situation] = {
     "parts-to-base": FollowingParts(1),
     "restart": Restarting(),
     "snapshot": Adopting(),
-    "new-term": Electing(),
+    "new-term": Electing(3),
     "take-back": TakingBack(),
     "copy": Copying(),
     "exchange": Exchanging(),
@@ -436,4 +565,12 @@ SITUATIONS: dict[str, Situation] = {
     "recover": Recovering(),
     "archive": Archiving(),
     "restore": Restoring(),
+    "standby": Writing(2),
+    "standby-ahead": AheadOfLeader(2),
+    "standby-parts": InParts(2),
+    "five": Writing(5),
+    "five-ahead": AheadOfLeader(5),
+    "five-new-term": Electing(5),
+    "grow": Growing(),
+    "shrink": Shrinking(),
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 import sys
+import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -133,7 +134,7 @@ class Stage(logging.Handler):
     @property
     def running(self) -> list[str]:
         """The addresses of `members`."""
-        return [member.address for member in self.members.values()]
+        return [member.address for member in list(self.members.values())]
 
     def client(self) -> Client:
         """Return a client of the cluster."""
@@ -157,7 +158,7 @@ class Stage(logging.Handler):
 
     def connect(self, database: str) -> Connection[Any]:
         """Return a connection to the cluster."""
-        return connect(self.running, database, timeout=PATIENCE)
+        return connect(self.running or self.addresses, database, timeout=PATIENCE)
 
     def write(self, size: int = 0, databases: Sequence[str] = DATABASES) -> None:
         """Commit a row to each database, together with `size` bytes of padding."""
@@ -171,6 +172,24 @@ class Stage(logging.Handler):
                     if time.monotonic() > give_up:
                         raise
                     time.sleep(0.05)
+
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """Write in the background during the `with` block, also before any member is up."""
+        has_ended = threading.Event()
+
+        def write() -> None:
+            while not has_ended.is_set():
+                self.write()
+                has_ended.wait(0.05)  # keeps the recording short
+
+        with ThreadPoolExecutor(1) as pool:
+            writer = pool.submit(write)
+            try:
+                yield
+            finally:
+                has_ended.set()
+            writer.result()
 
     def settle(self) -> None:
         """Write, and wait until all running members have that."""

@@ -12,11 +12,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_node.local_cluster import HOST, reserve_port
-from tests.faults.outages.judge import Wrong, judge
+from tests.faults.messages import ALARM, logged
+from tests.faults.outages.judge import DIFFERENT, NOT_STARTED, Wrong, judge
 from tests.faults.outages.outage import Kills, Moment, PowerCuts, Recording
 from tests.faults.outages.recording import copy_folder, enter_workspace, read_log
 from tests.faults.outages.situations import SITUATIONS
 from tests.faults.outages.stage import Stage
+from tests.support.crashes import crashes
 
 KILL = "kill"
 TRIED, SECOND = "outages", "in a repair"
@@ -74,7 +76,12 @@ class _Trial:
         empty = self._work / "empty"
         empty.mkdir()
         self._outage.prepare(empty, self._situation.members + self._situation.spare_disks)
-        played = self._run(empty, (), self._situation.play)
+        with crashes() as crashed:
+            played = self._run(empty, (), self._situation.play)
+        if crashed:
+            played = played._replace(wrong=Wrong(NOT_STARTED, crashed[0]))
+        if played.wrong:
+            self._report(played, empty, "before any outage")
         first, second = self._work / "first", self._work / "second"
         moments = self._outage.moments(played.recording)
         for moment in self._outage.states(played.recording, moments, first):
@@ -94,8 +101,11 @@ class _Trial:
         with (
             self._outage.mounted(state, disks, log),
             Stage(disks, self._addresses, log, known) as stage,
+            logged(ALARM) as alarms,
         ):
             wrong = action(stage)
+        if alarms:
+            wrong = Wrong(DIFFERENT, f"a member has logged: {alarms[0]}")
         recording = Recording(state, read_log(log), stage.window, stage.watched, stage.started)
         return Run(stage, recording, wrong)
 
@@ -110,6 +120,11 @@ class _Trial:
         )
         run = self._run(state, known, action)
         self._counts[TRIED] += 1
+        self._report(run, state, text)
+        return run
+
+    def _report(self, run: Run, state: Path, text: str) -> None:
+        """Count and print what was wrong with a run that began on `state`."""
         name = f"{self._plan.situation}, {self._plan.outage}"
         if run.wrong:
             verdict, details = run.wrong.args
@@ -117,7 +132,6 @@ class _Trial:
             print(f"{name}, {text}: {verdict}: {details}{self._keep(state, run)}", flush=True)
         elif self._plan.is_verbose:
             print(f"{name}, {text}: well", flush=True)
-        return run
 
     def _keep(self, state: Path, run: Run) -> str:
         """Keep the disks as the outage has left them, and the members' messages; say where."""

@@ -24,8 +24,10 @@ from tests.faults.matrix.faults.networks import (
 )
 from tests.faults.matrix.faults.processes import (
     FrozenSuccessor,
+    KillInCommit,
     KillLeader,
     KillMajority,
+    KillOnSlowDisk,
     KillRandom,
     OutOfMemory,
     PauseMajority,
@@ -61,6 +63,8 @@ FAULTS: dict[str, type[Fault]] = {
         RollingCertificates,
         SilentDrop,
         ClientLosesPower,
+        KillInCommit,
+        KillOnSlowDisk,
     )
 }
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ClassVar
 
 from tests.faults.matrix.rig import Rig
@@ -17,11 +17,12 @@ class Fault:
     """
 
     name: ClassVar[str]
-    hosts: ClassVar[int] = 3
+    hosts: ClassVar[int] = 3  #: unless the shape says otherwise
     voters: ClassVar[int] = 3
     needs: ClassVar[tuple[str, ...]] = ()  #: see `running_rig`
     needs_root: ClassVar[bool] = False  #: for network namespaces, or to mount something
     breaks_disks: ClassVar[bool] = False  #: so that members have to give up
+    only_kills: ClassVar[bool] = False  #: so that each member has to come back with its own data
     node_options: ClassVar[dict[str, Any]] = {}  #: for every `App`
     hold: ClassVar[tuple[float, float]] = (1.0, 2.5)  #: seconds that it lasts
     rest: ClassVar[tuple[float, float]] = (0.5, 1.5)  #: seconds before it
@@ -42,53 +43,50 @@ class Fault:
         """Whether it may end here."""
         return True
 
+    def throughout(self) -> AbstractContextManager[None]:
+        """Cause what lasts from the first round to the last."""
+        return nullcontext()
+
     def inflict(self) -> str:
         """Begin to hurt; what was chosen, in a few words."""
         raise NotImplementedError
 
     def heal(self) -> None:
         """End it, here by starting the hosts that are down; nothing happens if it has ended."""
-        for host in self.rig.hosts:
+        for host in self.rig.members:
             host.start()
 
     def settle(self) -> None:
         """Wait until the rig has recovered; TimeoutError if it does not."""
         self.rig.wait_well()
 
-    def run(self, seconds: float, aim: Callable[[random.Random], None] = lambda _: None) -> None:
-        """Hurt and heal in turns for about that long; TimeoutError if the rig does not recover.
+    def duration(self) -> float:
+        """Seconds for which this round hurts."""
+        return self.chance.uniform(*self.hold)
 
-        `aim` returns at the moment at which a round is to begin.
-        """
-        end = time.monotonic() + seconds
-        while True:
-            time.sleep(self.chance.uniform(*self.rest))
-            aim(self.chance)
-            self._round()
-            self.settle()
-            left = end - time.monotonic()
-            if left < self.hold[0] + self.rest[0] and self.is_done:
-                time.sleep(max(left, 0.0))
-                return
-
-    def _round(self) -> None:
+    def round(self) -> None:
+        """Hurt once, and heal."""
         began = time.monotonic()
         try:
             self.notes.append(self.inflict())
-            time.sleep(self.chance.uniform(*self.hold))
+            time.sleep(self.duration())
         finally:
             self.heal()
             self.bands.append((began, time.monotonic()))
 
     def sample(self, count: int) -> list[int]:
-        """Numbers of that many hosts."""
-        return self.chance.sample(range(self.hosts), count)
+        """Numbers of that many of the cluster's hosts."""
+        return self.chance.sample(self.rig.present, count)
 
     def majority(self) -> list[int]:
         """Numbers of just more than half of the hosts."""
-        return self.sample(self.hosts // 2 + 1)
+        return self.sample(len(self.rig.present) // 2 + 1)
+
+    def others(self, number: int) -> list[int]:
+        """Numbers of all hosts of the cluster but one."""
+        return [each for each in self.rig.present if each != number]
 
     def often_the_leader(self) -> int:
         """Number of the leader, or of any host; both in half of the cases."""
-        any_host = self.chance.randrange(self.hosts)
+        any_host = self.chance.choice(self.rig.present)
         return self.rig.leader() if self.chance.random() < 0.5 else any_host

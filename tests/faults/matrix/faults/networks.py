@@ -38,7 +38,7 @@ class PartitionOne(_Cut):
 
     def lost(self) -> list[tuple[int, int]]:
         alone = self.often_the_leader()
-        others = [each for each in range(self.hosts) if each != alone]
+        others = self.others(alone)
         return [*product([alone], others), *product(others, [alone])]
 
 
@@ -73,7 +73,7 @@ class PartitionAsymmetric(_Cut):
 
     def lost(self) -> list[tuple[int, int]]:
         lonely = self.often_the_leader()
-        others = [each for each in range(self.hosts) if each != lonely]
+        others = self.others(lonely)
         ways = [product([lonely], others), product(others, [lonely])]
         return list(self.chance.choice(ways))
 

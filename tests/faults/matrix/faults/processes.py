@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import signal
-from contextlib import suppress
+import time
+from contextlib import AbstractContextManager, suppress
 
 from dqlite_dbapi import Error
 from tests.faults.matrix.faults.base import Fault
 from tests.faults.matrix.rig import Host
 from tests.soak.figures import sample
+from tests.support.interposer import Interposer
 
 
 class _Hit(Fault):
@@ -24,7 +26,8 @@ class _Hit(Fault):
         raise NotImplementedError
 
     def inflict(self) -> str:
-        self._hit = self.victims()
+        # A leader may be on its way out of the cluster.
+        self._hit = [each for each in self.victims() if each in self.rig.present] or self.sample(1)
         self.rig.together(self.strike, self._hit)
         return f"{self.name}: {sorted(self._hit)}"
 
@@ -54,6 +57,7 @@ class KillLeader(_Hit):
     """SIGKILL, and a new start a while later."""
 
     name = "kill leader"
+    only_kills = True
 
     def victims(self) -> list[int]:
         return [self.rig.leader()]
@@ -63,6 +67,7 @@ class KillRandom(_Hit):
     """Any member."""
 
     name = "kill random"
+    only_kills = True
 
     def victims(self) -> list[int]:
         return self.sample(1)
@@ -72,9 +77,57 @@ class KillMajority(_Hit):
     """So many that nobody can lead."""
 
     name = "kill majority"
+    only_kills = True
 
     def victims(self) -> list[int]:
         return self.majority()
+
+
+class KillInCommit(_Hit):
+    """The leader, any member or several are killed, and start again at once or after 0.5 s."""
+
+    name = "kill in commit"
+    only_kills = True
+    rest = (0.1, 0.5)
+
+    def victims(self) -> list[int]:
+        chosen = self.sample(self.chance.randint(1, len(self.rig.present)))
+        kind = self.chance.choice(["leader", "leader", "any", "several"])
+        if kind == "leader":
+            # While a cluster is founded there is none yet, and this must not wait for one.
+            with suppress(Error), self.rig.client(0.1) as client:
+                return [self.rig.addresses.index(client.leader())]
+        return chosen if kind == "several" else chosen[:1]
+
+    def duration(self) -> float:
+        return self.chance.choice([0.0, 0.5])
+
+
+class KillOnSlowDisk(KillInCommit):
+    """The same while all logs are slow. Often one victim's log hangs before it is killed.
+
+    So members have entries that others lack, above all entries that their leader lacks.
+    """
+
+    name = "kill on slow disk"
+    needs = ("interposer",)
+    _SLOWEST = 20  #: milliseconds for a write
+
+    def throughout(self) -> AbstractContextManager[None]:
+        return self._interposer("slow log", self._SLOWEST)
+
+    def strike(self, host: Host) -> None:
+        if host is not self.rig.hosts[self._hit[0]] or self.chance.random() < 0.3:
+            host.kill()
+            return
+        with self._interposer("hanging log", host.node.pid):
+            time.sleep(self.chance.uniform(0.02, 0.2))
+            host.kill()
+
+    @property
+    def _interposer(self) -> Interposer:
+        assert self.rig.interposer is not None
+        return self.rig.interposer
 
 
 class OutOfMemory(_Hit):
@@ -125,7 +178,7 @@ class FrozenSuccessor(_Frozen):
 
     def victims(self) -> list[int]:
         leader = self.rig.leader()
-        return [self.chance.choice([each for each in range(self.hosts) if each != leader])]
+        return [self.chance.choice(self.others(leader))]
 
     def inflict(self) -> str:
         told = super().inflict()

@@ -11,7 +11,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, TypeVar
 
 from dqlite_dbapi import Error, OperationalError, run_transaction
 from tests.faults.matrix.checkers import Findings
@@ -19,11 +19,24 @@ from tests.faults.matrix.history import FAIL, OK, UNKNOWN, History, Operation
 from tests.faults.matrix.workloads.clients import PATIENCE, Client, Target
 from tests.faults.matrix.workloads.settlements import settlements
 
+T = TypeVar("T")
 #: Seconds in which clients must end once they are told to; one may wait for a lost COMMIT.
 GRACE = PATIENCE + 15.0
 REST = 0.05  #: seconds after an error, so that a cluster that is down is not flooded
 #: Process number of what a workload itself does before its clients start and after they end.
 CHECKER = -1
+
+
+def patiently(function: Callable[[], T]) -> T:
+    """Call `function` again while it fails for certain, for `PATIENCE` seconds at most."""
+    give_up = time.monotonic() + PATIENCE
+    while True:
+        try:
+            return function()
+        except Error as error:
+            if not error.is_retryable or time.monotonic() > give_up:
+                raise
+        time.sleep(REST)
 
 
 class Verdict(NamedTuple):
@@ -77,9 +90,13 @@ class Workload:
     # -- what the runner calls
 
     def setup(self) -> None:
-        """Make and fill the tables."""
-        with closing(self.target.connect(connect_timeout=30.0)) as connection:
-            run_transaction(connection, self._create)
+        """Make and fill the tables; the members may still be starting."""
+
+        def create() -> None:
+            with closing(self.target.connect(connect_timeout=30.0)) as connection:
+                run_transaction(connection, self._create, deadline=PATIENCE)
+
+        patiently(create)
 
     def start(self) -> None:
         """Start the clients, in the network namespace of the calling thread."""
@@ -181,15 +198,12 @@ class Workload:
 
     def stored(self, sql: str) -> list[tuple[Any, ...]]:
         """Rows as they are in the end; asked again while the cluster recovers."""
-        give_up = time.monotonic() + PATIENCE
-        while True:
-            try:
-                with closing(self.target.connect(timeout=30.0)) as connection:
-                    return connection.execute(sql, consistency="linearizable").fetchall()
-            except Error as error:
-                if not error.is_retryable or time.monotonic() > give_up:
-                    raise
-            time.sleep(0.2)
+
+        def read() -> list[tuple[Any, ...]]:
+            with closing(self.target.connect(timeout=30.0)) as connection:
+                return connection.execute(sql, consistency="linearizable").fetchall()
+
+        return patiently(read)
 
     def _live(self, process: int) -> None:
         with self.observed(f"client {process}"):

@@ -8,7 +8,8 @@ from typing import Any
 
 from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.checkers.large import UPDATED, Entry, check_large, content
-from tests.faults.matrix.workloads.base import CHECKER, Workload
+from tests.faults.matrix.workloads.aimed import AimedWorkload
+from tests.faults.matrix.workloads.base import CHECKER, patiently
 from tests.faults.matrix.workloads.clients import Client
 
 LEAST, MOST = 250, 2000  #: rows of 4 kB that a transaction writes
@@ -31,7 +32,7 @@ NEWEST = (
 )
 
 
-class LargeWorkload(Workload):
+class LargeWorkload(AimedWorkload):
     """Each transaction is there as a whole or not at all, also if it fills the log by itself."""
 
     name = "large"
@@ -43,7 +44,7 @@ class LargeWorkload(Workload):
     def setup(self) -> None:
         """Make the tables and write the old rows."""
         super().setup()
-        with closing(self.make_client()) as client:
+        with closing(patiently(self.make_client)) as client:
             self._write(client, Entry(CHECKER, 0, 0, 0, OLD))
 
     def step(self, process: int, client: Client, chance: random.Random) -> None:
@@ -60,18 +61,31 @@ class LargeWorkload(Workload):
         count = int(LEAST * (MOST / LEAST) ** chance.random())  # small ones are more frequent
         first = chance.randrange(OLD, KEYS - 2 * count)
         self._write(client, Entry(process, self.next_number(process), old, first, count))
-        self.stopped.wait(self.clients * count / PACE)
+        if process:
+            self.stopped.wait(self.clients * count / PACE)
+        else:  # this client also writes whenever a fault waits for that
+            self.is_wanted.wait(self.clients * count / PACE)
+
+    def stop(self) -> None:
+        """End the first client's rest, too."""
+        self.stopped.set()
+        self.is_wanted.set()
+        super().stop()
 
     def _write(self, client: Client, entry: Entry) -> None:
         process, number, *_ = entry
         rows = [(key, process, number, content(key, process, number)) for key in entry.written]
+        begun: list[float] = []
 
-        def write(connection: Any) -> None:
+        def write(connection: Any) -> bool:
             connection.executemany(WRITE, rows)
             connection.execute(DELETE, (entry.deleted.start, entry.deleted.stop))
             connection.execute(NOTE, entry)
+            begun.append(self.commits())
+            return True
 
-        self.attempt(process, "write", list(entry), lambda: client.transaction(write))
+        is_done = self.attempt(process, "write", list(entry), lambda: client.transaction(write))
+        self.has_ended(begun, bool(is_done))
 
     def judge(self) -> Findings:
         """Compare the rows with what the journal says."""

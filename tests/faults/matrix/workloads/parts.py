@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import random
 import sqlite3
-import threading
 import time
-from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -17,7 +15,7 @@ from dqlite_node.archive.restore import restore_file, survey
 from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.checkers.parts import State, check_parts
 from tests.faults.matrix.history import OK
-from tests.faults.matrix.workloads.base import Workload
+from tests.faults.matrix.workloads.aimed import AimedWorkload
 from tests.faults.matrix.workloads.copies import Tools
 from tests.faults.matrix.workloads.sets import INSERT, SetWorkload
 from tests.faults.small import SMALL_MEMORY, SMALL_PARTS
@@ -42,7 +40,7 @@ FROM {NEWEST}
 """
 
 
-class PartsWorkload(Workload):
+class PartsWorkload(AimedWorkload):
     """Each transaction rewrites a whole table, so every state shows whether it is a whole one.
 
     Two clients do that. The others read the leader and the copies, or make small commits to the
@@ -61,10 +59,6 @@ class PartsWorkload(Workload):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._other = self.target._replace(database=f"{self.target.database}_other")
-        self._is_wanted = threading.Event()  # a fault waits for a COMMIT
-        self._begins = threading.Event()
-        self._commits: list[tuple[float, float]] = []  # from when to when
-        self._took = 0.0  # seconds of the last COMMIT that has succeeded
         self._times: list[float] = []  # of the day, at which transactions were acknowledged
 
     def setup(self) -> None:
@@ -84,28 +78,15 @@ class PartsWorkload(Workload):
         (self._look if process % 2 else self._add)(process, client, chance)
         self.stopped.wait(0.02)
 
-    def aim(self, chance: random.Random) -> None:
-        """Have a COMMIT begin, and wait for a part of the time that it takes."""
-        self._begins.clear()
-        self._is_wanted.set()
-        self._begins.wait(10.0)
-        self._is_wanted.clear()
-        time.sleep(chance.uniform(0, min(self._took, 0.5)))
-
-    def hits(self, moments: Sequence[float]) -> int:
-        """Count the moments at which a large COMMIT was under way."""
-        return sum(any(start < at < end for start, end in self._commits) for at in moments)
-
     def _rewrite(self, process: int, client: Tools, chance: random.Random) -> None:
-        count = MOST if self._is_wanted.is_set() else chance.randint(LEAST, MOST)
+        count = MOST if self.is_wanted.is_set() else chance.randint(LEAST, MOST)
         entry, begun = [process, self.next_number(process), count], []
 
         def write(connection: Any) -> bool:
             connection.execute("INSERT INTO journal VALUES (?, ?, ?)", entry)
             connection.execute("DELETE FROM pages WHERE key > ?", [count])
             connection.execute(REWRITE, [count])
-            begun.append(time.monotonic())
-            self._begins.set()
+            begun.append(self.commits())
             return True
 
         def once() -> bool:
@@ -118,14 +99,12 @@ class PartsWorkload(Workload):
         is_done = self.attempt(
             process, "write", entry, once if process else lambda: client.write(write)
         )
-        if begun:
-            self._commits.append((begun[0], time.monotonic()))
+        self.has_ended(begun, bool(is_done))
         if is_done:
-            self._took = time.monotonic() - begun[-1]
             self._times.append(time.time())
         if chance.random() < 0.1:  # cuts the file
             self.attempt(process, "vacuum", None, lambda: client.connected().write("VACUUM"))
-        self._is_wanted.wait(count / PACE)
+        self.is_wanted.wait(count / PACE)
 
     def _add(self, process: int, client: Tools, chance: random.Random) -> None:
         row = [process, self.next_number(process)]
