@@ -74,6 +74,7 @@ def as_json(health: Health) -> dict[str, Any]:
                 "settings": dict(member.settings),
                 "cache": member.cache and member.cache._asdict(),
                 "error": member.error,
+                "trouble": member.trouble,
             }
             for member in health.members
         ],
@@ -127,7 +128,7 @@ def table_lines(health: Health) -> list[str]:
     WRITERS["table"](names, rows, table)
     lines = table.getvalue().splitlines()
     for number, member in enumerate(health.members, start=_HEAD):
-        colour = None if member.reachable else "red"
+        colour = ("yellow" if member.trouble else None) if member.reachable else "red"
         lines[number] = click.style(lines[number], fg=colour, bold=member.is_leader)
     lines += _cache_lines(health)
     state = state_of(health)

@@ -14,7 +14,15 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.responses import ListedMember
 
 NONE = "none"  #: the value of a setting that is not set
-_TYPES = {"id": int, "settings": dict, "voters": int, "origin": dict, "halt": dict, "parts": dict}
+_TYPES = {
+    "id": int,
+    "settings": dict,
+    "voters": int,
+    "origin": dict,
+    "halt": dict,
+    "parts": dict,
+    "trouble": str,
+}
 
 
 @dataclass(frozen=True)
@@ -28,6 +36,7 @@ class Profile:
     many the cluster should have. `origin`: which cluster this one has replaced, if any. `halt`: why
     the member does not serve its data, under the key `reason`; empty if it does. `parts`: what it
     knows of which members take transactions in parts, by their ids; empty if it takes none itself.
+    `trouble`: everything that it knows to be wrong, as in `Node.trouble`; "" if nothing is.
     """
 
     leader: str = ""
@@ -38,6 +47,7 @@ class Profile:
     origin: Mapping[str, Any] = field(default_factory=dict)
     halt: Mapping[str, Any] = field(default_factory=dict)
     parts: Mapping[str, Any] = field(default_factory=dict)
+    trouble: str = ""
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

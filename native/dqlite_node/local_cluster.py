@@ -171,7 +171,7 @@ class LocalCluster:
 
     def _agree(self, health: Health) -> bool:
         views = {(each.follows, each.knows_voters) for each in health.members}
-        return health.is_healthy and views == {(health.leader, len(self.members))}
+        return health.is_complete and views == {(health.leader, len(self.members))}
 
     def _add(self, members: Sequence[Node]) -> None:
         with Client(self.addresses, **self._options) as client:

@@ -92,10 +92,14 @@ def _settings(health: Health) -> Iterator[Metric]:
 def _members(health: Health) -> Iterator[Metric]:
     up = GaugeMetricFamily("dqlite_node_up", "1 when the member takes part.", labels=["node"])
     leads = GaugeMetricFamily("dqlite_node_is_leader", "1 when the member leads.", labels=["node"])
+    text = "1 when the member reports trouble; the status page says which."
+    trouble = GaugeMetricFamily("dqlite_node_trouble", text, labels=["node"])
     for member in health.members:
         up.add_metric([member.address], float(member.takes_part))
+        trouble.add_metric([member.address], float(bool(member.trouble)))
         leads.add_metric([member.address], float(member.is_leader))
     yield up
+    yield trouble
     yield leads
     text = "Days until the member's certificate expires."
     certificates = GaugeMetricFamily("dqlite_certificate_days", text, labels=["node"])

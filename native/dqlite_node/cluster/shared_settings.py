@@ -25,6 +25,7 @@ _NUMBERS = (
     "statement_timeout",
 )
 _CREDENTIALS = re.compile(r"(?<=://).*@|[?#].*")
+_URL = re.compile(r"\w+://\S+")
 
 
 def shared_settings(settings: Settings) -> dict[str, str]:
@@ -59,6 +60,11 @@ def wanted_voters(settings: Settings) -> int:
     if settings.roles is not None and settings.roles.voters != usual:
         return settings.roles.voters
     return min(usual, len(settings.others) + 1) if settings.others else 0
+
+
+def without_credentials(text: str) -> str:
+    """Return a text whose URLs have no user, password or query."""
+    return _URL.sub(lambda url: _CREDENTIALS.sub("", url[0]), text)
 
 
 def _place(location: str) -> str:

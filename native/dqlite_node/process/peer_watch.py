@@ -12,7 +12,7 @@ from dqlite_dbapi import Client, Error
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.protocol.profile import Profile, differences
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.shared_settings import shared_settings, wanted_voters
+from dqlite_node.cluster.shared_settings import shared_settings, wanted_voters, without_credentials
 from dqlite_node.cluster.succession import Answers, Succession
 from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB, DiskSpace
@@ -23,6 +23,7 @@ from dqlite_node.settings import Settings
 INTERVAL = 5.0  #: seconds between two rounds of questions
 TIMEOUT = 2.0  #: seconds in which a peer has to answer
 MOST_THREADS = 16
+MAX_TROUBLE = 4000  #: characters in the profile, which has to fit into one short response
 
 _log = get_logger("dqlite_node")
 
@@ -46,6 +47,8 @@ class PeerWatch:
         self._shared: dict[str, str] = {}
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
         self._logged: dict[str, str] = {}
+        self._trouble = ""
+        self._publishing = threading.Lock()  # or an older profile could replace a newer one
         self._takers = Takers(Path(settings.data_dir))
         self._takers.see(member_id, takes_parts=True)
         self._told: dict[int, bool] = {}  # to libdqlite, or by it
@@ -62,14 +65,22 @@ class PeerWatch:
             origin=self.succession.origin,
             halt=self.succession.halt,
             parts={str(member): record for member, record in self._takers.records.items()},
+            trouble=self._trouble,
         )
+
+    def show_trouble(self, trouble: str) -> None:
+        """Put the member's trouble into its profile, which every client can read; "" ends it."""
+        self._trouble = without_credentials(trouble)[:MAX_TROUBLE]
+        if self._shared:  # otherwise only the waiting room has run, which asks for the profile
+            self.publish()
 
     def publish(self) -> None:
         """Let libdqlite answer with the profile; call it before libdqlite runs."""
         with suppress(Error):  # functions that cannot be loaded keep libdqlite from starting
             self._shared = self._shared or shared_settings(self._settings)
         self._exchange_takers()
-        libdqlite.set_profile(self.profile().to_json())
+        with self._publishing:
+            libdqlite.set_profile(self.profile().to_json())
 
     def tick(self, space: DiskSpace) -> None:
         """Call this several times a second, with the disk's free space."""
