@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -12,6 +13,7 @@ import pytest
 
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_node import LocalCluster, NodeCrashed
+from tests.support.large_pages import preload_for_pages
 from tests.support.raw import RawClient, Refused
 
 BUSY = 5
@@ -74,6 +76,16 @@ class Victim:
             self.cluster.close()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def system_page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """With SYSTEM_PAGE=16384 or 65536, all members have memory pages of so many bytes."""
+    with pytest.MonkeyPatch.context() as patch:
+        if size := os.environ.get("SYSTEM_PAGE"):
+            folder = tmp_path_factory.mktemp("pages")
+            patch.setenv("LD_PRELOAD", preload_for_pages(int(size), folder))
+        yield
+
+
 @pytest.fixture
 def build_extension(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Path]:
     """Compile an extension from the body of its entry function, which has `db`, and others."""
@@ -85,7 +97,16 @@ def build_extension(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable
         source, target = tmp_path / "extension.c", tmp_path / "extension.so"
         source.write_text(EXTENSION % (functions, body))
         headers = native_build.find_engine().headers
-        command = ["cc", "-shared", "-fPIC", f"-I{headers}", source, "-o", target]
+        command = [
+            "cc",
+            "-shared",
+            "-fPIC",
+            f"-I{headers}",
+            "-Inative/member",
+            source,
+            "-o",
+            target,
+        ]
         subprocess.run(command, check=True)
         return target
 

@@ -14,7 +14,7 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.wire.requests import HANDSHAKE
 from dqlite_node import LocalCluster
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.log import closed_segments, open_segments
 from dqlite_node.local_cluster import reserve_port
 from tests.support.raw import RawClient, Refused
 
@@ -90,3 +90,31 @@ def test_the_disk_fails_while_the_term_of_such_entries_is_stored(database: str, 
             leader.sendall(_connect(99, f"127.0.0.1:{port.getsockname()[1]}") + _first_entries(1))
             _wait(lambda: "Raft has ended" in caplog.text or member.crash is not None)
         assert member.crash is None
+
+
+def test_a_follower_commits_no_further_than_the_message_reaches() -> None:
+    """Beyond a shortened message, it may have entries that only a deposed leader had."""
+    with LocalCluster(1, network_latency_ms=1000) as cluster, reserve_port() as port:
+        (member,), (address,) = cluster.members, cluster.addresses
+
+        def applied() -> int:
+            with RawClient(address) as client:
+                return client.read_copy("", "SELECT dqlite_index()")[0][0]
+
+        last = applied()
+        terms = [1] * last + [TERM] * COUNT
+        entries = b"".join(struct.pack("<QB3xI", term, BARRIER, 8) for term in terms)
+        header = _words(TERM, 0, 0, 0, len(terms)) + entries + _words(0)
+        uncommitted = _words(APPEND_ENTRIES, len(header)) + header + b"received" * len(terms)
+        header = _words(TERM + 1, last + 1, TERM, last + COUNT, 0, 0)
+        shortened = _words(APPEND_ENTRIES, len(header)) + header
+
+        def has_stored() -> bool:
+            return any(b"received" in each.read_bytes() for each in open_segments(member.data_dir))
+
+        with socket.create_connection(split_address(address)) as leader:
+            leader.sendall(_connect(99, f"127.0.0.1:{port.getsockname()[1]}") + uncommitted)
+            _wait(has_stored)
+            _wait(lambda: leader.sendall(shortened) or applied() > last)
+            assert applied() == last + 1
+        member.kill()  # it has no leader to hand over to

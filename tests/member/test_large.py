@@ -7,6 +7,7 @@ import shutil
 import sqlite3
 import threading
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ import pytest
 from dqlite_dbapi import Client, connect
 from dqlite_dbapi.protocol import dump as dump_module
 from dqlite_dbapi.snapshot import dump
+from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.log import read_transaction
 from dqlite_node import LocalCluster, Node
 from dqlite_node.data.base import Base
@@ -23,6 +25,7 @@ from dqlite_node.local_cluster import reserve_port
 from tests.faults.replicas import replicas_agree
 from tests.support.logs import write_segment
 from tests.support.pools import wait_until
+from tests.support.raw import RawClient
 
 MIB = 1 << 20
 KEPT = MIB  #: so that segments have 256 kB
@@ -252,3 +255,28 @@ def test_a_member_joins_while_they_are_committed(make_node):
             stop.set()
             writer.join()
         assert replicas_agree([*cluster.addresses, joiner.address], "app")
+
+
+def test_large_transactions_of_several_databases_go_in_the_order_of_their_commits(interposer):
+    names = ["first", "second", "third", "fourth"]
+    with LocalCluster(1, launcher=interposer.launcher) as cluster, ExitStack() as stack:
+        (member,) = cluster.members
+        clients = [stack.enter_context(RawClient(member.address, name)) for name in names]
+        watcher = stack.enter_context(RawClient(member.address))
+        for client in clients:
+            client.execute(TABLE)
+
+        def have_committed(count):
+            listed = watcher.read_copy("", "SELECT json_array_length(dqlite_commits())")
+            return listed == [(count,)]
+
+        with interposer("hanging log", member.pid):
+            for count, client in enumerate(clients, 1):
+                client.send(Request.EXEC_SQL, 0, FILL, (ROWS,))
+                wait_until(partial(have_committed, count))
+        for client in clients:
+            client.read()
+        cluster.stop(0)
+        entries = [e for each in closed_segments(member.data_dir) for e in read_segment(each)]
+    parts = [part for entry in entries if (part := read_transaction(entry)) and part.place == 1]
+    assert [part.database for part in parts] == names

@@ -102,6 +102,33 @@ void *realloc(void *memory, size_t size)
 	return __libc_realloc(memory, size);
 }
 
+/* A task for the member's pool of threads has this size (speed/threads.c, pool.c). */
+void *malloc(size_t size)
+{
+	extern void *__libc_malloc(size_t size);
+	if (size == 7 * sizeof(void *) && number_of("no tasks") == getpid()) {
+		errno = ENOMEM;
+		return NULL;
+	}
+	return __libc_malloc(size);
+}
+
+int open(const char *path, int flags, ...)
+{
+	char refused[PATH_MAX];
+	va_list arguments;
+	va_start(arguments, flags);
+	mode_t mode = va_arg(arguments, mode_t);
+	va_end(arguments);
+	if (is_on("no descriptor", refused) && strcmp(path, refused) == 0) {
+		errno = EMFILE;
+		return -1;
+	}
+	return REAL(open)(path, flags, mode);
+}
+
+int open64(const char *path, int flags, ...) __attribute__((alias("open")));
+
 static bool is_unreadable(int file)
 {
 	char bad[PATH_MAX], link[64], path[PATH_MAX] = "";

@@ -9,6 +9,8 @@
 | `clock ahead` | seconds | the time of day is wrong by so much |
 | `clock of PID` | seconds | the same, for one process |
 | `no memory` | bytes | `realloc` fails for exactly this size |
+| `no tasks` | a pid | this process has no memory to give work to another thread |
+| `no descriptor` | a path | `open` of this file fails with EMFILE |
 """
 
 from __future__ import annotations

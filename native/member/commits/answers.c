@@ -83,6 +83,7 @@ static void send_now(struct connection *c, bool is_lost)
 static void hold(struct connection *c)
 {
 	struct line *line = c->view->store->line;
+	require(c->view->store, line != NULL, "commits 2, an answer waits only for a commit that is under way");
 	c->answer.is_held = true;
 	c->answer.next = NULL;
 	*line->end_of_held = c;

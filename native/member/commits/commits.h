@@ -26,7 +26,8 @@ struct progress {
 	uint32_t pages;           /* how many were */
 	unsigned entries;         /* the same */
 	uint64_t indexes[PARTS_AHEAD]; /* of the last ones */
-	long long begun_at;       /* ms */
+	long long begun_at;       /* ms; 0 before its turn to send parts */
+	uint64_t term;            /* of its entries */
 	bool is_written;          /* its last entry */
 	bool is_cancelled;        /* so that has no pages */
 };
@@ -38,6 +39,7 @@ struct line {
 	struct batch *first, *last;
 	uint32_t pages;            /* of all */
 	struct progress progress;
+	struct line *next_sender;  /* of parts, in the order in which they have asked */
 	struct connection *keeper; /* of the write lock, until the last batch is confirmed */
 	struct connection *first_held, **end_of_held; /* whose answers wait */
 };

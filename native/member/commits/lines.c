@@ -81,6 +81,7 @@ static struct line *line_up(struct connection *c, const struct commit *commit)
 	}
 	struct version *before = batch->version;
 	batch->version = publish(c->view, &batch->serial);
+	require(s, batch->version != NULL, "commits 2, a committed draft is not dropped while the member leads");
 	if (before != NULL) {
 		unpin_version(line->store, before);
 	}
@@ -121,6 +122,9 @@ void take_commit(struct connection *c, bool has_failed)
 
 void confirm_first(struct line *line, uint64_t index)
 {
+	const struct progress *progress = &line->progress;
+	require(line->store, progress->is_written && index == progress->indexes[(progress->entries - 1) % PARTS_AHEAD],
+		"commits 1, the entry that confirms a batch is the one that was written for it");
 	confirm_version(line->store, line->first->version, index);
 }
 
@@ -151,7 +155,10 @@ static void let_go(struct line *line)
 void finish_first(struct line *line)
 {
 	if (line->progress.is_cancelled) {
+		require(line->store, line->first->next == NULL, "commits 2, no commit is dropped with a cancelled transaction");
 		drop_unconfirmed(line->store, NULL);
+	} else {
+		require(line->store, confirmed_serial(line->store) == line->first->serial, "commits 2, a batch ends only when it is confirmed");
 	}
 	forget_first(line);
 	send_first(line);

@@ -1,11 +1,12 @@
 /* Writes the first batch of a line to the log: the pages in which its version differs from the confirmed one.
  *
  * Raft sends an entry as one message, and members hear nothing else meanwhile. So a large transaction goes in parts, a few at a
- * time, as fast as the members store them. Only one does so at a time, so that there are entries between which none is
+ * time, as fast as the members store them. They take turns, so that there are entries between which none is
  * incomplete: only there can the base have its mark.
  *
  * What Raft does not take now, as during a transfer of the leadership, waits for the next tick.
  */
+#include "binding.h"
 #include "commits.h"
 
 #include <stdlib.h>
@@ -31,7 +32,7 @@ struct request {
 	struct line *line; /* of which it ends the first batch; else NULL */
 };
 
-static struct line *sender;     /* of parts */
+static struct line *sender;     /* of parts; the others wait behind it */
 static struct store *abandoned; /* whose incomplete transaction the log has yet to end */
 
 bool leads_fully(void)
@@ -217,11 +218,22 @@ static void forget_entry(struct progress *progress)
 	progress->entry.base = NULL;
 }
 
+/* The line's place among those that send parts; the end of that queue if it has none. */
+static struct line **place_in_queue(struct line *line)
+{
+	struct line **place = &sender;
+	while (*place != NULL && *place != line) {
+		place = &(*place)->next_sender;
+	}
+	return place;
+}
+
 void forget_progress(struct line *line)
 {
 	forget_entry(&line->progress);
 	line->progress = (struct progress){ 0 };
-	sender = sender == line ? NULL : sender;
+	*place_in_queue(line) = line->next_sender;
+	line->next_sender = NULL;
 }
 
 /* --- writing them --------------------------------------------------------------------------------- */
@@ -229,11 +241,21 @@ void forget_progress(struct line *line)
 static bool may_write_part(struct line *line)
 {
 	struct progress *progress = &line->progress;
-	if (sender == NULL) {
-		sender = line;
+	*place_in_queue(line) = line;
+	if (sender == line && progress->begun_at == 0) {
 		progress->begun_at = now_ms();
 	}
 	return sender == line && stored_by_all(progress->begun_at) >= progress->indexes[progress->entries % PARTS_AHEAD];
+}
+
+static void check_entry(struct line *line, const struct frames_entry *entry)
+{
+	const struct progress *progress = &line->progress;
+	struct store *s = line->store;
+	require(s, entry->commits || entry->place != 0, "commits 3, an entry has a whole batch, or is a numbered part");
+	require(s, progress->entries == 0 || progress->term == member_raft()->current_term,
+		"commits 3, all parts of a transaction are written in one term");
+	require(s, entry->place != 1 || member_incomplete() == 0, "commits 4, at most one transaction is incomplete");
 }
 
 static bool write_next(struct line *line)
@@ -241,10 +263,12 @@ static bool write_next(struct line *line)
 	struct progress *progress = &line->progress;
 	struct frames_entry entry;
 	read_entry(&progress->entry, &entry);
+	check_entry(line, &entry);
 	uint32_t last_page = entry.count == 0 ? 0 : number_in(&entry, entry.count - 1);
 	if (!write_entry(&progress->entry, entry.commits ? line : NULL)) {
 		return false;
 	}
+	progress->term = member_raft()->current_term;
 	progress->last_page = last_page;
 	progress->pages += entry.count;
 	progress->indexes[progress->entries++ % PARTS_AHEAD] = raft_last_index(member_raft());

@@ -225,9 +225,10 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 		c->actions |= trigger == NULL ? action_on_rows(action, a) : 0;
 		c->has_temporary |= action >= SQLITE_CREATE_TEMP_INDEX && action <= SQLITE_CREATE_TEMP_VIEW;
 		/* A function or a virtual table of a SELECT may run statements. libdqlite would not replicate what
-		 * they write, and the database would stay locked.
+		 * they write, and the database would stay locked. Writes of rows are refused only when they run
+		 * (store/vfs.c), since a virtual table such as an R-tree compiles them whenever it connects.
 		 */
-		if (c->is_stepping && !c->may_write && (schema == NULL || strcmp(schema, "temp") != 0)) {
+		if (changes_schema(action) && c->is_stepping && !c->may_write && (schema == NULL || strcmp(schema, "temp") != 0)) {
 			refuse_write(c);
 			return SQLITE_DENY;
 		}

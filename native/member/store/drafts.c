@@ -41,7 +41,8 @@ static int may_begin(struct store *s, struct view *writer)
 			s->writer->is_lost = true;
 		}
 		drop_draft(s);
-		return s->newest == s->confirmed ? SQLITE_OK : SQLITE_MISUSE;
+		require(s, s->newest == s->confirmed, "commits 1, another leader's entry is applied on the confirmed version");
+		return SQLITE_OK;
 	}
 	if (writer->is_lost || writer->version->is_dropped) {
 		return SQLITE_ABORT;
@@ -61,6 +62,7 @@ int begin_draft(struct store *s, struct view *writer)
 		rc = SQLITE_IOERR_NOMEM;
 	} else if (rc == SQLITE_OK) {
 		*s->draft = (struct version){ .root = s->newest->root, .size = s->newest->size, .counter = s->newest->counter };
+		s->draft->older = s->newest;
 		memcpy(s->draft->header, s->newest->header, HEADER);
 		s->writer = writer;
 	}
@@ -119,6 +121,7 @@ int write_page(struct store *s, struct view *writer, uint32_t number, const void
 	int rc = !has_draft(s, writer) ? SQLITE_ABORT : error != 0 && writer != NULL ? SQLITE_FULL : grow(s, number);
 	if (rc == SQLITE_OK) {
 		struct page *p = own_page(s, number);
+		require(s, p == NULL || p->entry == NEVER, "store 1, a confirmed page never changes");
 		rc = p == NULL ? SQLITE_IOERR_NOMEM : set_content(p, content);
 		*changed = s->draft->changed;
 	}
@@ -146,18 +149,19 @@ bool revert_page(struct view *writer, uint32_t number)
 int resize(struct store *s, struct view *writer, uint32_t size)
 {
 	int rc = SQLITE_OK;
-	for (uint32_t number = size; rc == SQLITE_OK;) { /* others get the lock in between */
-		lock_store();
+	lock_store();
+	for (uint32_t number = size; rc == SQLITE_OK;) {
 		rc = has_draft(s, writer) ? grow(s, size) : SQLITE_ABORT;
 		number = rc == SQLITE_OK ? next_own_page(s->draft->root, NULL, number + 1) : 0;
 		if (number != 0) {
 			rc = replace_page(s, number, NULL);
+			yield_store();
 		} else if (rc == SQLITE_OK) {
 			s->draft->size = size;
 			rc = SQLITE_DONE;
 		}
-		unlock_store();
 	}
+	unlock_store();
 	return rc == SQLITE_DONE ? SQLITE_OK : rc;
 }
 

@@ -153,8 +153,7 @@ static void settle(struct store *s, uint64_t entry)
 			leave_to_file(s, number, p);
 		}
 		if (count % AT_ONCE == 0) {
-			unlock_store();
-			lock_store();
+			yield_store();
 		}
 	}
 	if (s->draft == NULL && s->newest->older == NULL) {

@@ -71,6 +71,8 @@ extern struct cache {
 
 void lock_store(void);
 void unlock_store(void);
+/* Let a thread that waits for the lock have it, and take it again. */
+void yield_store(void);
 /* Make a frame the last one of a ring; NULL: of none. */
 void move_frame(struct frame *f, struct ring *to);
 /* NULL without memory. */

@@ -15,6 +15,7 @@ enum {
 };
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static pthread_mutex_t turnstile = PTHREAD_MUTEX_INITIALIZER; /* held by the thread that gets the lock next */
 static pthread_cond_t has_work = PTHREAD_COND_INITIALIZER, has_room = PTHREAD_COND_INITIALIZER;
 static bool is_running;
 
@@ -31,9 +32,25 @@ static struct {
 	uint64_t evictions; /* when that began */
 } loading;
 
+static void wait_for_lock(void)
+{
+	pthread_mutex_lock(&turnstile);
+	pthread_mutex_lock(&lock);
+	pthread_mutex_unlock(&turnstile);
+}
+
 void lock_store(void)
 {
-	pthread_mutex_lock(&lock);
+	if (pthread_mutex_trylock(&lock) != 0) {
+		wait_for_lock();
+	}
+}
+
+/* A mutex is not fair: a thread that unlocks it and locks it again has it back before a waiting one is awake. */
+void yield_store(void)
+{
+	pthread_mutex_unlock(&lock);
+	wait_for_lock();
 }
 
 void unlock_store(void)
@@ -50,11 +67,12 @@ static void free_some(void)
 	}
 	bool trims = garbage == NULL && freed >= WORTH_TRIMMING;
 	freed = trims ? 0 : freed;
-	unlock_store();
 	if (trims) {
+		unlock_store();
 		malloc_trim(0);
+		lock_store();
 	}
-	lock_store();
+	yield_store();
 }
 
 static void load_some(void)

@@ -42,6 +42,18 @@ void unwatch_pages(struct connection *c)
 
 /* --- the database --------------------------------------------------------------------------------- */
 
+/* A statement that was taken for a read has not waited for its turn among the writers. */
+static int begin_writing(struct file *f)
+{
+	struct connection *c = f->connection;
+	if (c != NULL && c->is_stepping && !c->may_write) {
+		refuse_write(c);
+		return SQLITE_AUTH;
+	}
+	f->has_same_first = false;
+	return begin_draft(f->view.store, &f->view);
+}
+
 static int lock_file(sqlite3_file *file, int lock)
 {
 	struct file *f = (struct file *)file;
@@ -49,8 +61,7 @@ static int lock_file(sqlite3_file *file, int lock)
 	if (f->lock == SQLITE_LOCK_NONE) {
 		rc = begin_view(&f->view);
 	} else if (f->lock == SQLITE_LOCK_SHARED && lock > f->lock) {
-		f->has_same_first = false;
-		rc = begin_draft(f->view.store, &f->view);
+		rc = begin_writing(f);
 	}
 	f->lock = rc == SQLITE_OK && lock > f->lock ? lock : f->lock;
 	return rc;
@@ -88,6 +99,9 @@ int read_for_sqlite(struct file *f, uint32_t number, unsigned offset, unsigned c
 	if (rc == SQLITE_ABORT && f->connection != NULL && f->connection->leader == NULL) {
 		refuse(f->connection, MEMBER_TOO_OLD, "this member's copy was removed or replaced");
 	}
+	if (rc == MEMBER_TOO_MANY_FILES && f->connection != NULL) {
+		refuse(f->connection, rc, NO_DESCRIPTOR_FOR("the database's file"));
+	}
 	return rc == WOULD_WAIT ? SQLITE_INTERRUPT : rc;
 }
 
@@ -98,9 +112,8 @@ static int read_file(sqlite3_file *file, void *out, int count, sqlite3_int64 off
 	if (offset % PAGE + count > PAGE) {
 		return SQLITE_IOERR_READ;
 	}
-	bool only_reads = c != NULL && (c->leader == NULL || (c->is_stepping && sqlite3_stmt_readonly(c->handle) &&
-							     sqlite3_column_count(c->handle) > 0));
-	if (only_reads && count == PAGE && ++f->reads % LOOK_EVERY == 0 && check_progress(c)) {
+	bool may_end = c != NULL && (c->leader == NULL || (c->is_stepping && only_reads(c->handle)));
+	if (may_end && count == PAGE && ++f->reads % LOOK_EVERY == 0 && check_progress(c)) {
 		return SQLITE_INTERRUPT;
 	}
 	return read_for_sqlite(f, (uint32_t)(offset / PAGE + 1), offset % PAGE, (unsigned)count, out, FOR_SQLITE);

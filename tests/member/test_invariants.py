@@ -1,0 +1,50 @@
+"""A broken invariant ends the member before the commit reaches its log.
+
+An extension breaks them: it finds the store behind the file of its connection.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from dqlite_dbapi.errors import ConnectionLost
+from dqlite_node import LocalCluster
+from tests.support.pools import wait_until
+from tests.support.raw import RawClient, Refused
+
+DAMAGE = """
+#define DQLITE_MEMBER_BINDING_H /* which needs the headers of libdqlite */
+#include "store/inside.h"
+static void damage(sqlite3_context *context, int count, sqlite3_value **values)
+{
+    struct file *f;
+    sqlite3_file_control(sqlite3_context_db_handle(context), "main", SQLITE_FCNTL_FILE_POINTER, &f);
+    struct store *s = f->view.store;
+    %s;
+}
+"""
+ADD = 'return sqlite3_create_function(db, "damage", 0, SQLITE_UTF8, 0, damage, 0, 0);'
+BREAKS = {
+    "store 3": "s->draft->size += 5",
+    "store 4": "s->draft->older = NULL",
+    "store 5": "s->last_counter += 8; s->newest->counter = s->last_counter + 1",
+    "commits 2": "f->connection->answer.owed = s->last_serial + 1",
+}
+
+
+@pytest.mark.crashes
+@pytest.mark.parametrize("invariant", BREAKS)
+def test_it_ends_the_member_which_starts_again_without_the_commit(build_extension, invariant):
+    extension = build_extension(ADD, DAMAGE % BREAKS[invariant])
+    with LocalCluster(1, extensions=[extension], restart=0) as cluster:
+        (member,) = cluster.members
+        with RawClient(member.address, "app") as raw:
+            raw.execute("CREATE TABLE t AS SELECT 'kept' AS a")
+            raw.execute("BEGIN")
+            with pytest.raises((ConnectionLost, ConnectionError, Refused)):
+                raw.execute("INSERT INTO t VALUES (damage()); COMMIT")
+        wait_until(lambda: member.crash is not None)
+        assert f"invariant is broken in database app: {invariant}," in str(member.crash)
+        member.start()
+        with RawClient(member.address, "app") as raw:
+            assert raw.query("SELECT a FROM t") == [("kept",)]
