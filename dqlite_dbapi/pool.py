@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, overload
 
 from dqlite_dbapi.connection import Connection, connect
+from dqlite_dbapi.core.dependency import DependencySignature, without_parameters
 from dqlite_dbapi.core.executor import LAST_CHANCE
 from dqlite_dbapi.core.pool import (
     BasePool,
@@ -31,16 +32,36 @@ from dqlite_dbapi.rowfactory import RowFactory
 Hook = Callable[[Connection[Any]], object]
 
 
+def _commit_after_handler() -> Iterator[list[Connection[Any]]]:
+    """Yield a list for the connection of a request, and commit that unless the handler raises."""
+    lent: list[Connection[Any]] = []
+    yield lent
+    for connection in lent:
+        was_open = connection.in_transaction
+        _commit(connection)
+        # Another dependency may still send the COMMIT for its own BEGIN.
+        connection.executor.transaction.is_assumed |= was_open
+
+
+def _commit(connection: Connection[Any]) -> None:
+    """Commit as the end of a `with` block does."""
+    # Without a transaction there is nothing to commit, which saves the call.
+    if not (connection.closed or is_quiet(connection)):
+        connection.__exit__(None, None, None)
+
+
 class ConnectionPool(BasePool[Connection[R]], Generic[R]):
     """Lends connections, with the methods and options of psycopg_pool.
 
     A thread or task of the pool opens and closes connections; it exists only while there are any.
     After a fork, the child's pool is empty. With FastAPI, `Depends(pool)` lends a connection to a
-    request.
+    request, and commits before the response is sent.
 
     With asyncio, you may make a pool before an event loop runs. It belongs to the first loop that
     uses it; when that is closed, the next loop gets an empty pool.
     """
+
+    __signature__ = DependencySignature(_commit_after_handler)
 
     @overload
     def __init__(
@@ -121,10 +142,21 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         """
         return Lease(self, timeout)
 
-    def __call__(self) -> Iterator[Connection[R]]:
-        """Lend a connection as a generator, which FastAPI's `Depends(pool)` needs."""
+    @without_parameters
+    def __call__(self, *, _lent: list[Connection[R]] | None = None) -> Iterator[Connection[R]]:
+        """Lend a connection as a generator, which FastAPI's `Depends(pool)` needs.
+
+        It commits at its end, as `connection()` does. FastAPI also commits when the handler has
+        returned, before it sends the response.
+        """
+        lent = [] if _lent is None else _lent
         with Lease(self, None) as connection:
-            yield connection
+            lent.append(connection)
+            try:
+                yield connection
+            finally:
+                # With scope="function" this generator ends first, and another request may follow.
+                lent.clear()
 
     def getconn(self, timeout: float | None = None) -> Connection[R]:
         """Lend a connection; return it with `putconn`. Prefer `connection()`, which does both.
@@ -140,6 +172,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
                 connection = self._state.take(time.monotonic())
             if connection is None:
                 connection = self._wait_for_one(started, give_up)
+            connection.executor.is_returned = False
             if self._hooks.check is None:
                 return connection
             failure = self._failure_of_check(connection, give_up)
@@ -176,7 +209,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
     ) -> Exception | None:
         """Check a lent connection before `give_up`. If that fails, remove it and return why."""
         check, executor = self._hooks.check or self.check_connection, connection.executor
-        now, keep = time.monotonic(), False
+        now, keep, executor.is_returned = time.monotonic(), False, False
         try:
             if give_up + LAST_CHANCE >= now + executor.timeout:  # its own limit is soon enough
                 check(connection)
@@ -197,7 +230,8 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         """Return a connection to the pool. An open transaction is rolled back.
 
         The pool replaces it if it is closed, or if settings were changed that cannot be set back,
-        such as PRAGMAs. `InterfaceError` if this pool did not lend the connection.
+        such as PRAGMAs. Until it is lent again, it only reads; other statements and `acquire_lock`
+        raise `InterfaceError`. So does this method if this pool did not lend the connection.
         """
         # Lent before the process was forked, or before the event loop was replaced.
         if connection in self._inherited:
@@ -215,10 +249,13 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
     def _is_clean(self, connection: Connection[R]) -> bool:
         if connection.closed:
             return False
+        # Before the rollback, so that another thread or task cannot begin a transaction behind it.
+        connection.executor.is_returned = True
         try:
             if not is_quiet(connection):
                 connection.rollback()
             if self._hooks.reset is not None:
+                connection.executor.is_returned = False
                 self._hooks.reset(connection)
                 require_quiet(connection, "reset")
         except Exception as error:
@@ -229,7 +266,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         return True
 
     def _give_back(self, connection: Connection[R], *, keep: bool, is_check: bool = False) -> None:
-        now = time.monotonic()
+        now, connection.executor.is_returned = time.monotonic(), True
         with self._lock:
             stays = self._state.give_back(connection, now, keep=keep, is_check=is_check)
             if not stays:
@@ -422,13 +459,11 @@ class Lease(Generic[R]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        connection = self._connection
         try:
-            # Without a transaction there is nothing to commit, which saves the call.
-            if not (connection.closed or is_quiet(connection)):
-                connection.__exit__(kind, error, traceback)
+            if kind is None:
+                _commit(self._connection)
         finally:
-            self._pool.putconn(connection)
+            self._pool.putconn(self._connection)  # which rolls back
 
 
 def _work(reference: weakref.ref[ConnectionPool[Any]], signals: tasks.Signal) -> None:

@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, Generic, overload
 
 from dqlite_dbapi.aio.connection import AsyncConnection, connect
+from dqlite_dbapi.core.dependency import DependencySignature, without_parameters
 from dqlite_dbapi.core.executor import LAST_CHANCE
 from dqlite_dbapi.core.pool import (
     BasePool,
@@ -29,16 +30,36 @@ from dqlite_dbapi.rowfactory import RowFactory
 Hook = Callable[[AsyncConnection[Any]], Awaitable[object]]
 
 
+async def _commit_after_handler() -> AsyncIterator[list[AsyncConnection[Any]]]:
+    """Yield a list for the connection of a request, and commit that unless the handler raises."""
+    lent: list[AsyncConnection[Any]] = []
+    yield lent
+    for connection in lent:
+        was_open = connection.in_transaction
+        await _commit(connection)
+        # Another dependency may still send the COMMIT for its own BEGIN.
+        connection.executor.transaction.is_assumed |= was_open
+
+
+async def _commit(connection: AsyncConnection[Any]) -> None:
+    """Commit as the end of a `with` block does."""
+    # Without a transaction there is nothing to commit, which saves the call.
+    if not (connection.closed or is_quiet(connection)):
+        await connection.__aexit__(None, None, None)
+
+
 class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     """Lends connections, with the methods and options of psycopg_pool.
 
     A thread or task of the pool opens and closes connections; it exists only while there are any.
     After a fork, the child's pool is empty. With FastAPI, `Depends(pool)` lends a connection to a
-    request.
+    request, and commits before the response is sent.
 
     With asyncio, you may make a pool before an event loop runs. It belongs to the first loop that
     uses it; when that is closed, the next loop gets an empty pool.
     """
+
+    __signature__ = DependencySignature(_commit_after_handler)
 
     @overload
     def __init__(
@@ -119,10 +140,23 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         """
         return AsyncLease(self, timeout)
 
-    async def __call__(self) -> AsyncIterator[AsyncConnection[R]]:
-        """Lend a connection as a generator, which FastAPI's `Depends(pool)` needs."""
+    @without_parameters
+    async def __call__(
+        self, *, _lent: list[AsyncConnection[R]] | None = None
+    ) -> AsyncIterator[AsyncConnection[R]]:
+        """Lend a connection as a generator, which FastAPI's `Depends(pool)` needs.
+
+        It commits at its end, as `connection()` does. FastAPI also commits when the handler has
+        returned, before it sends the response.
+        """
+        lent = [] if _lent is None else _lent
         async with AsyncLease(self, None) as connection:
-            yield connection
+            lent.append(connection)
+            try:
+                yield connection
+            finally:
+                # With scope="function" this generator ends first, and another request may follow.
+                lent.clear()
 
     async def getconn(self, timeout: float | None = None) -> AsyncConnection[R]:
         """Lend a connection; return it with `putconn`. Prefer `connection()`, which does both.
@@ -138,6 +172,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 connection = self._state.take(time.monotonic())
             if connection is None:
                 connection = await self._wait_for_one(started, give_up)
+            connection.executor.is_returned = False
             if self._hooks.check is None:
                 return connection
             failure = await self._failure_of_check(connection, give_up)
@@ -174,7 +209,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     ) -> Exception | None:
         """Check a lent connection before `give_up`. If that fails, remove it and return why."""
         check, executor = self._hooks.check or self.check_connection, connection.executor
-        now, keep = time.monotonic(), False
+        now, keep, executor.is_returned = time.monotonic(), False, False
         try:
             if give_up + LAST_CHANCE >= now + executor.timeout:  # its own limit is soon enough
                 await check(connection)
@@ -195,7 +230,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         """Return a connection to the pool. An open transaction is rolled back.
 
         The pool replaces it if it is closed, or if settings were changed that cannot be set back,
-        such as PRAGMAs. `InterfaceError` if this pool did not lend the connection.
+        such as PRAGMAs. Until it is lent again, it only reads; other statements and `acquire_lock`
+        raise `InterfaceError`. So does this method if this pool did not lend the connection.
         """
         # Lent before the process was forked, or before the event loop was replaced.
         if connection in self._inherited:
@@ -213,10 +249,13 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     async def _is_clean(self, connection: AsyncConnection[R]) -> bool:
         if connection.closed:
             return False
+        # Before the rollback, so that another thread or task cannot begin a transaction behind it.
+        connection.executor.is_returned = True
         try:
             if not is_quiet(connection):
                 await connection.rollback()
             if self._hooks.reset is not None:
+                connection.executor.is_returned = False
                 await self._hooks.reset(connection)
                 require_quiet(connection, "reset")
         except Exception as error:
@@ -229,7 +268,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     def _give_back(
         self, connection: AsyncConnection[R], *, keep: bool, is_check: bool = False
     ) -> None:
-        now = time.monotonic()
+        now, connection.executor.is_returned = time.monotonic(), True
         with self._lock:
             stays = self._state.give_back(connection, now, keep=keep, is_check=is_check)
             if not stays:
@@ -422,13 +461,11 @@ class AsyncLease(Generic[R]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        connection = self._connection
         try:
-            # Without a transaction there is nothing to commit, which saves the call.
-            if not (connection.closed or is_quiet(connection)):
-                await connection.__aexit__(kind, error, traceback)
+            if kind is None:
+                await _commit(self._connection)
         finally:
-            await self._pool.putconn(connection)
+            await self._pool.putconn(self._connection)  # which rolls back
 
 
 async def _work(reference: weakref.ref[AsyncConnectionPool[Any]], signals: tasks.Signal) -> None:

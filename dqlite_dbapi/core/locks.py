@@ -71,6 +71,8 @@ def acquire(executor: Executor, name: str, give_up: float) -> Flow[bool]:
     If the leader changes, the wait goes on at the new one, unless the old session had locks or a
     transaction.
     """
+    if executor.is_returned:
+        raise executor.returned_error(f"cannot acquire the lock {name!r}")
     executor.is_cancelled = False
     if executor.stream.is_open:
         yield from executor.stream.give_way()

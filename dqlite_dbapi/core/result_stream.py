@@ -49,12 +49,15 @@ class ResultStream:
         self._result = self._flush = None
         self.is_open = False
 
-    def lose(self) -> None:
-        """Forget what was open, because it will not arrive; the result's cursor gets an error."""
+    def lose(self, error: Error | None = None) -> None:
+        """Forget what was open, because it will not arrive.
+
+        The result's cursor gets `error`, by default a `ConnectionLost`.
+        """
         result = self._result() if self._result is not None else None
         if result is not None and result.more:
             result.more = False
-            result.error = ConnectionLost(
+            result.error = error or ConnectionLost(
                 "the result was lost before all rows had arrived",
                 address=self.session.address,
             )
@@ -97,12 +100,12 @@ class ResultStream:
         while result.more:
             yield from self.read_part(result)
 
-    def give_way(self, *, rolls_back: bool = False) -> Flow[None]:
+    def give_way(self, *, rolls_back: bool = False, reason: Error | None = None) -> Flow[None]:
         """Make the session free for the next statement.
 
         Unsent rows are sent. The rest of a half-read result is read into its buffer, where its
         cursor finds it. If the transaction `rolls_back`, a long result is given up instead: the
-        cursor gets an error.
+        cursor gets an error, which is `reason` if there is one.
         """
         if self._flush is not None:
             yield from self._flush()
@@ -122,7 +125,7 @@ class ResultStream:
             if isinstance(error, Interrupted):
                 raise
         if result.more:
-            self.lose()
+            self.lose(reason)
             yield from self.abandon(rolls_back=True)
 
     def abandon(self, *, rolls_back: bool = False, is_read: bool = True) -> Flow[None]:

@@ -82,7 +82,7 @@ class Transaction:
     __slots__ = (
         *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
-        "lost_commit",
+        *("is_assumed", "is_implicit", "lost_commit"),
     )
 
     def __init__(self) -> None:
@@ -100,12 +100,29 @@ class Transaction:
         #: The error of a COMMIT that broke the connection, until a rollback or a new session.
         self.lost_commit: Error | None = None
         self.is_drivers = False  #: whether the program does not know of it
+        self.is_implicit = False  #: whether the driver sent its BEGIN, for a statement
+        #: None is open, but the program may think so: the driver has left it out, or ended it. The
+        #: statements COMMIT and ROLLBACK then succeed, and a PRAGMA that needs one begins it.
+        self.is_assumed = False
         self.writes = 0  #: number of statements that were not plain reads
 
     @property
     def is_open(self) -> bool:
         """True while the server holds a transaction."""
         return self.state is TransactionState.OPEN
+
+    @property
+    def is_empty(self) -> bool:
+        """True if the open transaction has no savepoint, no write and no write lock."""
+        return self.is_open and not (
+            self.savepoints or self.may_have_written or self.has_write_lock
+        )
+
+    def is_resumed_by(self, statement: Statement) -> bool:
+        """True if `statement` is a PRAGMA that belongs to the transaction that `is_assumed`."""
+        if not self.is_assumed or statement.pragma is None or statement.is_read:
+            return False
+        return may_change_data(statement) or statement.pragma.name == "defer_foreign_keys"
 
     def commits(self, statement: Statement) -> bool:
         """True if `statement` makes work durable when it succeeds."""
@@ -135,6 +152,7 @@ class Transaction:
         if kind is Kind.BEGIN:
             self.state, self.opening = TransactionState.OPEN, statement
             self.may_have_written = self.has_work = self.is_committing = False
+            self.is_assumed = False
             self.has_write_lock = _LOCKS.search(statement.encoded) is not None
         elif kind is Kind.WRITE:
             self.has_write_lock = self.is_open
@@ -144,6 +162,7 @@ class Transaction:
             if not self.is_open:  # outside of a transaction, SAVEPOINT begins one
                 self.state, self.opening = TransactionState.OPEN, statement
                 self.may_have_written = self.has_work = self.is_committing = False
+                self.is_assumed = False
             self.savepoints.append(statement.target)
         elif kind is Kind.RELEASE:
             if self._releases_all(statement):
@@ -158,6 +177,7 @@ class Transaction:
         self.state, self.opening = TransactionState.IDLE, None
         self.savepoints.clear()
         self.may_have_written = self.has_work = self.is_drivers = False
+        self.is_implicit = self.is_assumed = False
         self.token, self.has_write_lock, self.lost_commit = None, False, None
         self.serial += 1
 

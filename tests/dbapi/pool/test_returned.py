@@ -1,0 +1,82 @@
+"""A connection that is back in its pool only reads."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+
+from dqlite_dbapi import InterfaceError
+from tests.support.pools import count_rows
+
+INSERT = "INSERT INTO t VALUES (1)"
+LONG = (
+    "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 100000)"
+    " SELECT x, zeroblob(200) FROM n"
+)
+LATE = {
+    "write": lambda db, _: db.execute(INSERT),
+    "earlier cursor": lambda _, cursor: cursor.execute(INSERT),
+    "executemany": lambda db, _: db.executemany(INSERT, [(), ()]),
+    "executescript": lambda db, _: db.executescript(f"{INSERT}; {INSERT}"),
+    "schema": lambda db, _: db.execute("DROP TABLE IF EXISTS t"),
+    "begin": lambda db, _: db.execute("BEGIN"),
+    "savepoint": lambda db, _: db.execute("SAVEPOINT s"),
+    "setting": lambda db, _: db.execute("PRAGMA foreign_keys = 0"),
+    "lock": lambda db, _: db.acquire_lock("job"),
+}
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize("late", LATE)
+def test_it_begins_nothing(pool_of, late, autocommit):
+    pool = pool_of(min_size=1, autocommit=autocommit)
+    with pool.connection() as db:
+        cursor = db.execute("CREATE TABLE t (a)")
+    with pytest.raises(InterfaceError, match="returned to its pool") as caught:
+        LATE[late](db, cursor)
+    assert "with pool.connection()" in caught.value.hint
+    with pool.connection() as again:
+        assert (again, again.in_transaction, again.locks) == (db, False, frozenset())
+        again.execute(INSERT)
+    assert count_rows(pool) == 1
+
+
+@pytest.mark.parametrize("begin", ["deferred", "immediate"])
+@pytest.mark.parametrize("consistency", ["leader", "linearizable", "session"])
+def test_it_reads_without_a_transaction(pool_of, begin, consistency):
+    with pool_of(min_size=1, begin=begin).connection() as db:
+        db.executescript(f"CREATE TABLE t (a); {INSERT}")
+    assert db.execute("SELECT a FROM t", consistency=consistency).fetchall() == [(1,)]
+    assert not db.in_transaction
+    with pytest.raises(InterfaceError):
+        db.execute(INSERT)
+
+
+def test_the_pools_own_functions_may_write(pool_of, hook):
+    write = hook("PRAGMA user_version = 1")
+    pool = pool_of(min_size=1, check=write, reset=write)
+    with pool.connection() as db:
+        pass
+    pool.check()
+    stats = pool.get_stats()
+    assert (stats["connections_lost"], stats["returns_bad"]) == (0, 0)
+    with pytest.raises(InterfaceError, match="returned to its pool"):
+        db.execute("BEGIN")
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_long_result_says_why_it_has_ended(pool, fails):
+    with suppress(ZeroDivisionError), pool.connection() as db:
+        cursor = db.execute(LONG)
+        if fails:
+            raise ZeroDivisionError
+    with pytest.raises(InterfaceError, match="discarded: the connection was returned") as caught:
+        cursor.fetchall()
+    assert not caught.value.is_disconnect
+
+
+def test_a_short_result_keeps_its_rows(pool):
+    with pool.connection() as db:
+        cursor = db.execute(f"{LONG} LIMIT 100")
+    assert len(cursor.fetchall()) == 100

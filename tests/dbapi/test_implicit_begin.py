@@ -1,0 +1,250 @@
+"""A statement that writes nothing leaves no transaction that could keep an old snapshot."""
+
+from __future__ import annotations
+
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+import dqlite_dbapi
+from dqlite_dbapi import Busy, BusySnapshot, IntegrityError, OperationalError
+
+SCHEMA = """
+CREATE TABLE t (a UNIQUE); CREATE INDEX i ON t (a); CREATE VIEW v AS SELECT 1;
+CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 1; END;
+"""
+CREATE = "CREATE TABLE IF NOT EXISTS t (a UNIQUE)"
+UNCHANGING = [
+    CREATE,
+    "create /* it */ unique index if not exists main.i ON t (a) -- is there",
+    "CREATE VIEW IF NOT EXISTS v AS SELECT 2;",
+    "CREATE TRIGGER IF NOT EXISTS g AFTER DELETE ON t BEGIN SELECT 2; END",
+    *(f"DROP {kind} IF EXISTS missing" for kind in ("TABLE", "INDEX", "VIEW", "TRIGGER")),
+    "REINDEX rtrim",
+]
+
+
+@pytest.fixture
+def other(connect):
+    """A connection with autocommit, which has made `SCHEMA` and hardly waits for a writer."""
+    connection = connect(autocommit=True, busy_timeout=0.05)
+    connection.executescript(SCHEMA)
+    return connection
+
+
+def rows(connection, sql="SELECT a FROM t ORDER BY a"):
+    return [value for (value,) in connection.execute(sql).fetchall()]
+
+
+def assert_follows(connection, other):
+    """`connection` has no lock, sees what `other` commits, and can write after that."""
+    assert rows(connection) == []
+    other.execute("INSERT INTO t VALUES (1)")
+    assert rows(connection) == [1]
+    other.execute("INSERT INTO t VALUES (2)")
+    connection.execute("INSERT INTO t VALUES (3)")
+    assert rows(other) == [1, 2]
+    connection.commit()
+    assert rows(other) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("sql", UNCHANGING)
+def test_a_schema_statement_that_changes_nothing(connection, other, sql):
+    connection.execute(sql)
+    assert not connection.in_transaction
+    assert_follows(connection, other)
+
+
+@pytest.mark.parametrize("sql", UNCHANGING)
+def test_it_does_not_wait_for_a_writer(connect, other, sql):
+    connection = connect(busy_timeout=0.05)
+    other.executescript("BEGIN; INSERT INTO t VALUES (1)")
+    connection.execute(sql)
+    assert rows(connection) == []
+
+
+def test_executemany_and_executescript_after_it(connection, other):
+    connection.executescript(f"{CREATE}; DROP TABLE IF EXISTS missing")
+    connection.execute(CREATE)
+    other.execute("INSERT INTO t VALUES (1)")
+    connection.executemany("INSERT INTO t VALUES (?)", [(2,), (3,)])
+    connection.commit()
+    assert rows(other) == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("sql", "message"),
+    [
+        ("CREATE TABLE t (a)", "already exists"),
+        ("ALTER TABLE t ADD COLUMN a", "duplicate column"),
+        ("CREATE TABLE IF NOT EXISTS t (a", "incomplete input"),
+        ("CREATE INDEX IF NOT EXISTS i ON missing (a)", "no such table"),
+        ("DELETE FROM missing", "no such table"),
+    ],
+)
+def test_a_first_statement_that_fails(connection, other, sql, message):
+    with pytest.raises(OperationalError, match=message):
+        connection.execute(sql)
+    assert_follows(connection, other)
+
+
+@pytest.mark.parametrize("sql", ["DELETE FROM t", "CREATE TABLE IF NOT EXISTS u (a)"])
+def test_a_first_statement_that_finds_the_database_locked(connect, other, sql):
+    connection = connect(busy_timeout=0.05)
+    other.execute("BEGIN IMMEDIATE")
+    with pytest.raises(Busy):
+        connection.execute(sql)
+    other.execute("COMMIT")
+    assert_follows(connection, other)
+
+
+def test_what_a_failed_statement_leaves_is_kept(connection, other):
+    with pytest.raises(IntegrityError):
+        connection.execute("INSERT OR FAIL INTO t VALUES (1), (1)")
+    with pytest.raises(OperationalError):
+        connection.execute("CREATE TABLE t (a)")
+    connection.execute(CREATE)
+    connection.commit()
+    assert rows(other) == [1]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CREATE TABLE IF NOT EXISTS u (a)",
+        "CREATE TEMP TABLE IF NOT EXISTS u (a)",
+        "DROP TABLE IF EXISTS t",
+        "PRAGMA user_version = 7",
+    ],
+)
+def test_a_change_is_undone_by_a_rollback(connection, other, sql):
+    state = """
+    SELECT name FROM sqlite_master UNION SELECT name FROM sqlite_temp_master
+    UNION SELECT * FROM pragma_user_version"""
+    before = rows(connection, state)
+    connection.execute(CREATE)
+    connection.execute(sql)
+    assert rows(connection, state) != before
+    assert rows(other, state) == before
+    connection.rollback()
+    assert rows(connection, state) == before
+
+
+def test_a_temporary_table_takes_no_lock(connection, other):
+    for sql in ("CREATE TEMP TABLE IF NOT EXISTS u (a)", "DROP TABLE IF EXISTS u"):
+        connection.execute(sql)
+        other.execute("INSERT INTO t VALUES (NULL)")
+        connection.commit()
+    assert rows(connection) == [None, None]
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+def test_the_program_may_end_the_transaction_that_was_left_out(connection, other, end):
+    connection.execute(CREATE)
+    connection.execute(end)
+    with pytest.raises(OperationalError, match="no transaction is active"):
+        connection.execute(end)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_foreign_keys_stay_deferred(connection, other, order):
+    other.execute("CREATE TABLE child (a REFERENCES t (a))")
+    for sql in (CREATE, "PRAGMA defer_foreign_keys = 1")[::order]:
+        connection.execute(sql)
+    connection.execute("INSERT INTO child VALUES (1)")
+    connection.execute("INSERT INTO t VALUES (1)")
+    connection.commit()
+    assert rows(other, "SELECT a FROM child") == [1]
+
+
+def test_a_connection_stays_read_only(connection, other):
+    connection.execute("PRAGMA query_only = ON")
+    connection.execute(CREATE)
+    for sql in ("CREATE TABLE IF NOT EXISTS u (a)", "INSERT INTO t VALUES (1)"):
+        with pytest.raises(OperationalError, match="readonly"):
+            connection.execute(sql)
+
+
+def test_a_lock_that_the_program_asked_for_is_taken(connect, other):
+    connect(begin="immediate").execute(CREATE)
+    with pytest.raises(Busy):
+        other.execute("INSERT INTO t VALUES (1)")
+
+
+def test_another_program_makes_the_table_at_the_last_moment(connection, other, single, database):
+    def overtake(sql):
+        if sql.startswith("BEGIN"):
+            connection.set_trace_callback(None)
+            # A blocking connection, since the event loop may be the caller.
+            with closing(dqlite_dbapi.connect(single.addresses, database)) as faster:
+                faster.executescript("CREATE TABLE u (a)")
+
+    connection.set_trace_callback(overtake)
+    connection.execute("CREATE TABLE IF NOT EXISTS u (a)")
+    assert not connection.in_transaction
+    assert_follows(connection, other)
+
+
+def test_copies_of_the_first_script_run_at_once(connect):
+    def run(connection):
+        for _ in range(10):
+            connection.execute(CREATE)
+            connection.execute("INSERT INTO t VALUES (NULL)")
+            connection.commit()
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(run, [connect(busy_timeout=30) for _ in range(4)]))
+    assert rows(connect(), "SELECT count(*) FROM t") == [40]
+
+
+def test_ordinary_statements_cost_no_more_requests(connection, other, monkeypatch):
+    session, sent = connection.executor.session, []
+    call = type(session).call
+
+    def count(self, message, *others):
+        sent.append(self)
+        return call(self, message, *others)
+
+    monkeypatch.setattr(type(session), "call", count)
+    for script, requests in (
+        (["INSERT INTO t VALUES (1)"], 3),
+        (["CREATE TABLE u (a)"], 3),
+        ([CREATE, "INSERT INTO t VALUES (2)"], 4),
+        ([CREATE], 1),
+    ):
+        sent.clear()
+        for sql in script:
+            connection.execute(sql)
+        connection.commit()
+        assert sent.count(session) == requests, script
+
+
+def test_a_released_savepoint_that_has_only_read(connection, other):
+    for sql in ("SAVEPOINT a", "SAVEPOINT b", "SELECT * FROM t", "RELEASE b", "RELEASE a"):
+        connection.execute(sql)
+    assert_follows(connection, other)
+
+
+def test_a_released_savepoint_keeps_the_programs_own_transaction(connection, other):
+    for sql in ("BEGIN deferred", "SAVEPOINT a", "SELECT * FROM t", "RELEASE a"):
+        connection.execute(sql)
+    other.execute("INSERT INTO t VALUES (1)")
+    assert rows(connection) == []
+
+
+def test_an_open_savepoint_protects_its_reads_as_in_sqlite3(connection, other, tmp_path):
+    def update_old_rows(reader, writer):
+        reader.execute("SAVEPOINT a")
+        assert rows(reader) == []
+        writer.executescript("INSERT INTO t VALUES (1)")
+        reader.execute("INSERT INTO t VALUES (2)")
+
+    path = tmp_path / "file.db"
+    with closing(sqlite3.connect(path)) as reader, closing(sqlite3.connect(path)) as writer:
+        writer.executescript(f"PRAGMA journal_mode = WAL; {SCHEMA}")
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            update_old_rows(reader, writer)
+    with pytest.raises(BusySnapshot):
+        update_old_rows(connection, other)

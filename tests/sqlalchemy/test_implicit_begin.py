@@ -1,0 +1,44 @@
+"""DDL that changes nothing, and a savepoint that only reads, beside another writer."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.schema import CreateTable, DropTable
+
+import dqlite_dbapi
+
+METADATA = sa.MetaData()
+VISITS = sa.Table("visits", METADATA, sa.Column("page", sa.Integer))
+MISSING = sa.Table("missing", sa.MetaData())
+
+
+def read_in_savepoint(connection):
+    with connection.begin_nested():
+        connection.execute(VISITS.select()).all()
+
+
+FIRST = {
+    "create": lambda connection: connection.execute(CreateTable(VISITS, if_not_exists=True)),
+    "drop": lambda connection: connection.execute(DropTable(MISSING, if_exists=True)),
+    "create_all": METADATA.create_all,
+    "savepoint": read_in_savepoint,
+}
+
+
+@pytest.mark.parametrize("first", FIRST)
+def test_a_block_writes_after_another_commit(make_engine, single, database, first):
+    engine = make_engine()
+    with engine.begin() as connection:
+        METADATA.create_all(connection)
+    with (
+        closing(dqlite_dbapi.connect(single.addresses, database, autocommit=True)) as other,
+        engine.begin() as connection,
+    ):
+        FIRST[first](connection)
+        other.execute("INSERT INTO visits VALUES (1)")
+        connection.execute(VISITS.insert().values(page=2))
+    with engine.connect() as connection:
+        assert connection.execute(VISITS.select()).all() == [(1,), (2,)]
