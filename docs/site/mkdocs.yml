@@ -90,6 +90,7 @@ nav:
       - how-to/operate.md
       - how-to/observe.md
       - how-to/failures.md
+      - how-to/verify.md
       - how-to/recovery.md
       - how-to/upgrade.md
       - how-to/cluster-client.md

@@ -22,6 +22,7 @@ _TYPES = {
     "halt": dict,
     "parts": dict,
     "trouble": str,
+    "is_replacing": bool,
 }
 
 
@@ -37,6 +38,7 @@ class Profile:
     the member does not serve its data, under the key `reason`; empty if it does. `parts`: what it
     knows of which members take transactions in parts, by their ids; empty if it takes none itself.
     `trouble`: everything that it knows to be wrong, as in `Node.trouble`; "" if nothing is.
+    `is_replacing`: it has stopped to take a new copy of the data, or is about to.
     """
 
     leader: str = ""
@@ -48,6 +50,7 @@ class Profile:
     halt: Mapping[str, Any] = field(default_factory=dict)
     parts: Mapping[str, Any] = field(default_factory=dict)
     trouble: str = ""
+    is_replacing: bool = False
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

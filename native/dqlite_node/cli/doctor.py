@@ -167,11 +167,9 @@ def directory(path: Path) -> Iterator[Fact]:
     yield Fact("free on disk", f"{space.free // _MIB} MiB", low)
     many = "many log segments: look in the member's log for why" if len(sizes) > _MANY_FILES else ""
     yield Fact("files", f"{len(sizes)}, {sum(sizes) // _MIB} MiB", many)
-    older = [entry.stat().st_size for entry in path.glob("older-copy/*")]
+    older = [entry.stat().st_size for entry in path.glob("older-copy/**/*") if entry.is_file()]
     if older:
-        advice = (
-            "data from before the member was removed and joined again: delete it if nobody needs it"
-        )
+        advice = "data that the member had before it took a new copy: delete it if nobody needs it"
         yield Fact("older-copy", f"{sum(older) // _MIB} MiB", advice)
     try:
         identity = read_identity(path)

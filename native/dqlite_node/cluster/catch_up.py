@@ -188,8 +188,11 @@ class CatchUp:
         with suppress(Error):  # a busy member is asked again by `look`
             self._show(is_behind=True)
 
-    def look(self, role: int) -> None:
-        """Find out whether the member, which has this role, takes part, and show it to others."""
+    def look(self, role: int, *, is_withheld: bool = False) -> None:
+        """Find out whether the member, which has this role, takes part, and show it to others.
+
+        `is_withheld`: its copy differs. It then shows as behind, so it gets no vote or leadership.
+        """
         try:
             self._measure(role)
         except Error as error:
@@ -198,7 +201,7 @@ class CatchUp:
         is_done = time.monotonic() - self._level_at <= self._longest_lag
         if is_done or self.is_done:  # while it has not caught up since its start, nothing is wrong
             self.trouble = "" if is_done else _LAGS
-        self.is_done, is_behind = is_done, not is_done
+        self.is_done, is_behind = is_done, is_withheld or not is_done
         self._is_level = self._is_level or is_done
         if is_behind is not self._is_shown:
             self._show(is_behind=is_behind)

@@ -116,9 +116,9 @@ class Healer:
     def mend(self) -> None:
         """Try to mend all that is known, unless the last attempt was just now."""
         begun, mark = time.monotonic(), self._base.mark
-        self.needs_copy = False
         if begun < self._next_attempt or mark.begun > mark.index:
             return
+        self.needs_copy = False
         try:
             for name, known in list(self._known.items()):
                 # The disk may work again, or the base may have written over the pages.
@@ -174,7 +174,7 @@ class Healer:
         damage = self.damage
         note_doubt(self._base, damage)
         if damage is None:
-            self.trouble = self._obstacle = ""
+            self.trouble, self._obstacle, self.needs_copy = "", "", False
         elif self._obstacle or self.is_alone:
             obstacle = self._obstacle or "there is no other member"
             self.trouble = f"it has damaged pages: {damage}; {obstacle}; {damage.hint}"

@@ -39,6 +39,7 @@ from dqlite_node.data.exchange import finish_exchange
 from dqlite_node.data.history import History
 from dqlite_node.data.lineage import RECOVERED, Origin, read_origin, write_lineage
 from dqlite_node.data.log import closed_segments, read_segment
+from dqlite_node.data.replacement import forget_replacement, read_replacement
 from dqlite_node.data.salvage import drop_damaged, restore_metadata
 from dqlite_node.data.snapshots import drop_newest_snapshot
 from dqlite_node.errors import NodeError
@@ -56,7 +57,7 @@ class Survivor:
     """A data directory that is left.
 
     `last`: the highest term in its log, and the index of the last entry. `damaged`: names of the
-    files whose end is lost.
+    files whose end is lost. `differs`: the member has found that its copy differs from a majority.
     """
 
     directory: Path
@@ -64,6 +65,7 @@ class Survivor:
     members: tuple[NodeInfo, ...]
     last: tuple[int, int]
     damaged: tuple[str, ...] = ()
+    differs: bool = False
 
 
 class Recovery:
@@ -205,7 +207,7 @@ class Recovery:
     def _choose(self, survivors: Sequence[Survivor]) -> Survivor:
         if self._newest is not None:
             return next(each for each in survivors if each.directory == self._newest)
-        return max(survivors, key=lambda each: each.last)
+        return max(survivors, key=lambda each: (each.last, not each.differs))
 
     def _survey(self, directory: Path) -> Survivor:
         """Find out which member the directory belongs to, and how far its log goes."""
@@ -231,7 +233,8 @@ class Recovery:
                     hint="choose another directory, or restore a backup into a new cluster",
                 )
             term = last[0] if last[0] > 1 else _highest_term(copy)
-            return Survivor(directory, identity, members, (term, last[1]), damaged)
+            differs = (replacement := read_replacement(copy)) is not None and replacement.differs
+            return Survivor(directory, identity, members, (term, last[1]), damaged, differs)
 
     def _read(
         self, identity: Identity, directory: Path, history: History | None = None
@@ -277,6 +280,7 @@ def make_alone(
         restore_metadata(directory, term)
     write_identity(directory, identity)
     end_join(directory)
+    forget_replacement(directory)
     write_cluster(directory, [NodeInfo(identity.id, identity.address, int(Role.VOTER), False)])
 
 
@@ -300,7 +304,8 @@ def describe(survivor: Survivor) -> str:
     term, index = survivor.last
     who = f"member {survivor.identity.id} at {survivor.identity.address}"
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
-    return f"{who} in {survivor.directory}: log term {term}, index {index}{lost}"
+    doubt = "; its copy differed from a majority of the voters" if survivor.differs else ""
+    return f"{who} in {survivor.directory}: log term {term}, index {index}{lost}{doubt}"
 
 
 def next_steps(chosen: Survivor, identity: Identity) -> Iterator[str]:

@@ -46,6 +46,7 @@ class PeerWatch:
         self._wake_up = threading.Event()
         self._shared: dict[str, str] = {}
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
+        self._is_replacing = False
         self._logged: dict[str, str] = {}
         self._trouble = ""
         self._publishing = threading.Lock()  # or an older profile could replace a newer one
@@ -66,6 +67,7 @@ class PeerWatch:
             halt=self.succession.halt,
             parts={str(member): record for member, record in self._takers.records.items()},
             trouble=self._trouble,
+            is_replacing=self._is_replacing,
         )
 
     def show_trouble(self, trouble: str) -> None:
@@ -81,6 +83,11 @@ class PeerWatch:
         self._exchange_takers()
         with self._publishing:
             libdqlite.set_profile(self.profile().to_json())
+
+    def announce(self, is_replacing: bool) -> None:
+        """Tell the peers whether this member takes a new copy."""
+        self._is_replacing = is_replacing
+        self.publish()
 
     def tick(self, space: DiskSpace) -> None:
         """Call this several times a second, with the disk's free space."""

@@ -143,10 +143,12 @@ class WaitingRoom:
         failure_domain: int,
         profile: Callable[[], Profile] = Profile,
         lending: Lending | None = None,
+        *,
+        is_damaged: bool = False,
     ) -> None:
         """`mark` and `failure_domain` are the answer to DESCRIBE. `profile` gives the member's."""
         self._facts = (mark, failure_domain, profile, lending)
-        self.is_lending = lending is not None  #: the member waits for good pages
+        self.is_damaged = is_damaged  #: the member waits for good pages, or for a new copy
         self._server: _Server | None = None
         self.bind_address = ""
 

@@ -1,0 +1,125 @@
+"""Compares a member's copy with those of the others, again and again.
+
+Each member compares for itself, and acts only on what it has found about its own copy.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dqlite_dbapi import Client, Role, Verification
+from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.errors import details_of
+from dqlite_dbapi.protocol.verification import name_databases
+from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.data.replacement import Replacement
+from dqlite_node.settings import Settings
+
+FIRST_INTERVAL, INTERVAL = 3.0, 15.0  #: seconds before a comparison, on average
+LEADER_TIMEOUT = 2.0  #: seconds
+TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
+
+_log = get_logger("dqlite_node")
+
+
+class Finding(NamedTuple):
+    """What a member knows about its own copy.
+
+    `trouble`: a sentence, or "" if no copy is known to differ from it. `is_withheld`: nobody must
+    read or copy it, and the member must not lead. `replacement`: it has to be replaced.
+    """
+
+    trouble: str = ""
+    is_withheld: bool = False
+    replacement: Replacement | None = None
+
+
+def conclude(found: Verification, address: str, voters: set[str], before: Finding) -> Finding:
+    """Return what a comparison means for the member at `address`; `before` if it shows nothing."""
+    if address not in found.compared:
+        return before
+    own = found.differing.get(address)
+    reason = own and f"its copy differs from a majority of the voters in {name_databases(own)}"
+    if found.undecided:
+        # A new copy would be a second vote for whatever its source has in those databases.
+        groups = (group for each in found.undecided.values() for group in each if address in group)
+        is_outsider = any(map(voters.isdisjoint, groups))
+        return Finding(found.describe_undecided(), bool(reason) or is_outsider)
+    if reason:
+        sources = tuple(each for each in found.compared if each not in found.differing)
+        if sources:
+            return Finding(reason, True, Replacement(reason, sources))
+        # If all of them withheld their copies, nobody could make a backup.
+        return Finding(
+            f"{reason}, but so does each member's in some database, so nothing is replaced: see"
+            " docs/how-to/verify.md"
+        )
+    is_confirmed = len(voters.intersection(found.compared)) >= max(len(voters) // 2 + 1, 2)
+    return Finding() if is_confirmed or not found.skipped else before
+
+
+class Verifier:
+    """Compares in a thread of its own, while `is_running` says so. `finding` is the last result."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        members: MemberList,
+        is_running: Callable[[], bool],
+        stopping: threading.Event,
+    ) -> None:
+        """`settings` and `members` are those of the member. `stopping` ends the thread."""
+        self.finding = Finding()
+        self._settings = settings
+        self._members = members
+        self._is_running = is_running
+        self._stopping = stopping
+        self._lock = threading.Lock()
+        self._copies = 0  # that the member has taken
+
+    def start(self) -> None:
+        """Begin to compare."""
+        threading.Thread(target=self._run, name="dqlite_node verifier", daemon=True).start()
+
+    def forget(self) -> None:
+        """Note that the member has a new copy, of which a running comparison says nothing."""
+        with self._lock:
+            self.finding = Finding()
+            self._copies += 1
+
+    def _run(self) -> None:
+        interval = FIRST_INTERVAL
+        while not self._stopping.wait(interval * random.uniform(0.8, 1.2)):  # noqa: S311
+            try:
+                if self._is_running():
+                    self._compare()
+                    interval = INTERVAL
+            except Exception as error:  # such as no leader, or a lack of descriptors
+                reason = details_of(error)
+                _log.debug("member %s cannot compare copies: %s", self._settings.address, reason)
+
+    def _compare(self) -> None:
+        address, members, copies = self._settings.address, self._members, self._copies
+        if not members.addresses:
+            self.finding = Finding()
+            return
+        if any(each.address == address and each.role == Role.SPARE for each in members.members):
+            return
+        addresses = members.preferred(address, *members.addresses)
+        with Client(addresses, timeout=LEADER_TIMEOUT, **self._settings.client_options) as client:
+            found = client.verify(TIMEOUT, quick=True)
+            if found.has_differences:  # a member may have kept the sum of a page that is mended now
+                found = client.verify(TIMEOUT)
+            if members.is_other_cluster(listed := client.cluster()):
+                return
+        voters = {each.address for each in listed if each.role == Role.VOTER}
+        finding = conclude(found, address, voters, self.finding)
+        with self._lock:
+            if copies != self._copies:
+                return
+            if finding.trouble and finding.trouble != self.finding.trouble:
+                _log.error("member %s, at entry %d: %s", address, found.entry, finding.trouble)
+            self.finding = finding

@@ -1,0 +1,245 @@
+"""Members compare their copies, and one that differs from a majority takes a new one."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sqlite3
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+
+import pytest
+
+from dqlite_dbapi import Client, Error, Role, Verification, connect, run_transaction
+from dqlite_dbapi.snapshot import snapshot
+from dqlite_node import LocalCluster
+from dqlite_node.cluster.verifier import Finding, conclude
+from dqlite_node.data.base import Base
+from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
+from tests.support.forgery import forge
+from tests.support.hosts import Hosts
+from tests.support.pools import wait_until
+
+OPTIONS = {"kept_log": 1 << 20, "min_free": 0}
+RIGHT, WRONG = b"pay 1000", b"pay 9000"
+
+
+def execute(addresses, *statements, database="app"):
+    with closing(connect(addresses, database, autocommit=True, timeout=60)) as connection:
+        cursor = [connection.execute(each) for each in statements][-1]
+        return cursor.fetchall() if cursor.description else None
+
+
+def fill(addresses, members, databases=("app",)):
+    """Write a payment, and so much after it that the members' files have it."""
+    for name in databases:
+        execute(addresses, "CREATE TABLE payment AS SELECT 'pay 1000' AS what", database=name)
+    with Client(addresses) as client:
+        entry = client.inspect().entries
+    execute(addresses, "CREATE TABLE filler (b)", database="filler")
+    execute(addresses, *["INSERT INTO filler VALUES (zeroblob(300000))"] * 3, database="filler")
+    wait_until(lambda: all(Base(each.data_dir).mark.index >= entry for each in members), 60)
+
+
+def payment_at(address, database="app"):
+    """Return what a member's own copy has; None while it gives none."""
+    try:
+        with closing(snapshot([address], database, address=address)) as copy:
+            return copy.execute("SELECT what FROM payment").fetchone()[0].encode()
+    except Error:
+        return None
+
+
+def restart_forged(member, database="app"):
+    member.kill()
+    forge(member.data_dir, RIGHT, WRONG, database)
+    member.start()
+
+
+def is_replaced(member):
+    return (member.data_dir / "older-copy").exists() and not read_replacement(member.data_dir)
+
+
+def tool(*words):
+    command = [sys.executable, "-m", "dqlite_dbapi", *map(str, words)]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def is_well(client):
+    return client.health(5).is_healthy and client.verify().is_verified
+
+
+@pytest.fixture
+def three(caplog):
+    caplog.set_level(logging.INFO, "dqlite_node")
+    with LocalCluster(3, **OPTIONS) as cluster, Client(cluster.addresses) as client:
+        fill(cluster.addresses, cluster.members, ["app", "other"])
+        yield cluster, client
+
+
+def test_a_leader_that_differs_is_replaced_under_a_writer(three, caplog, tmp_path):
+    """Its file is changed while it runs, after it has kept the checksum of that part."""
+    cluster, client = three
+    member = cluster.members[cluster.leader_index()]
+    assert client.verify(quick=True).is_verified
+    forge(member.data_dir, RIGHT, WRONG)
+    execute(cluster.addresses, "CREATE TABLE t (a)", database="visits")
+    written = []
+
+    def writes_until_replaced():
+        with closing(connect(cluster.addresses, "visits", timeout=60)) as db:
+            run_transaction(db, lambda c: c.execute("INSERT INTO t VALUES (?)", [len(written)]))
+        written.append((len(written),))
+        return is_replaced(member)
+
+    wait_until(writes_until_replaced, 120)
+    wait_until(lambda: is_well(client), 60)
+    assert f"member {member.address}, at entry" in caplog.text
+    assert "its copy differs from a majority of the voters in database 'app'" in caplog.text
+    assert execute(cluster.addresses, "SELECT a FROM t", database="visits") == written
+    assert [payment_at(each) for each in cluster.addresses] == [RIGHT] * 3
+    assert [each.id for each in client.cluster()] == [1, 2, 3]
+    assert [is_replaced(each) for each in cluster.members].count(True) == 1
+    aside, file = member.data_dir / "older-copy", tmp_path / "old.db"
+    done = tool("restore", aside, file, "--at", "now", "--database", "app")
+    assert done.returncode == 0, done.stderr
+    with closing(sqlite3.connect(file)) as old:
+        assert old.execute("SELECT what FROM payment").fetchall() == [(WRONG.decode(),)]
+
+
+def test_two_that_differ_take_turns_and_copy_the_third(three, caplog):
+    cluster, client = three
+    forged = cluster.members[:2]
+    for member, database in zip(forged, ["app", "other"], strict=True):
+        restart_forged(member, database=database)
+    at_once = []
+
+    def are_replaced():
+        before, second, after = (read_replacement(forged[at].data_dir) for at in (0, 1, 0))
+        at_once.append(bool(before and second and after))
+        return all(map(is_replaced, forged))
+
+    wait_until(are_replaced, 120)
+    wait_until(lambda: is_well(client), 60)
+    assert not any(at_once)
+    found = {payment_at(each, name) for each in cluster.addresses for name in ("app", "other")}
+    assert found == {RIGHT}
+    assert caplog.text.count("has copied all databases") == 2
+
+
+def test_nothing_is_replaced_until_a_majority_agrees(three):
+    cluster, client = three
+    forged, right, away = cluster.members
+    away.kill()
+    restart_forged(forged)
+    wait_until(lambda: all("the copies differ" in each.trouble for each in (forged, right)), 60)
+    assert f"bring back or upgrade {away.address}" in right.trouble
+    done = tool("cluster", "verify", ",".join(cluster.addresses), "--json")
+    assert done.returncode == 1
+    groups = json.loads(done.stdout)["undecided"]["app"]
+    assert sorted(groups) == sorted([[forged.address], [right.address]])
+    execute(cluster.addresses, "CREATE TABLE it_still_serves (a)", database="visits")
+    assert not any(map(is_replaced, cluster.members))
+    away.start()
+    wait_until(lambda: is_replaced(forged) and is_well(client), 120)
+    assert payment_at(forged.address) == RIGHT
+
+
+def test_a_member_that_has_given_up_its_data_never_serves_it_again(three):
+    """It was killed before it had the copy, and needs no leader to get that."""
+    cluster, _ = three
+    forged, source, away = cluster.members
+    wait_until(lambda: payment_at(source.address) == RIGHT)
+    for member in cluster.members:
+        member.kill()
+    forge(forged.data_dir, RIGHT, WRONG)
+    write_replacement(forged.data_dir, Replacement("its copy differs", (source.address,)))
+    forged.start()
+    away.start()  # which is no source
+    wait_until(lambda: "its copy differs" in forged.trouble)
+    assert payment_at(forged.address) is None
+    with Client(forged.address) as client, pytest.raises(Error):
+        client.files(forged.address)
+    assert not is_replaced(forged)
+    away.kill()
+    source.start()
+    assert execute(cluster.addresses, "SELECT what FROM payment") == [(RIGHT.decode(),)]
+    wait_until(lambda: payment_at(forged.address) == RIGHT)
+
+
+def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
+    with ExitStack() as stack:
+        hosts = Hosts(2, tmp_path, stack, **OPTIONS)
+        apps = hosts.start()
+        wait_until(lambda: sorted(hosts.roles()) == [Role.VOTER, Role.STANDBY], 60)
+        client = stack.enter_context(Client(hosts.addresses))
+        first = hosts.leader()
+        voter, standby = apps[first], apps[1 - first]
+        fill(hosts.addresses, apps)
+        forge(standby.data_dir, RIGHT, WRONG)
+        wait_until(lambda: any(each.is_behind for each in client.health(5).members), 60)
+        done = tool("cluster", "status", ",".join(hosts.addresses), "--timeout", 5)
+        assert done.returncode == 1
+        assert "move its directory away" in " ".join(done.stdout.split())
+        assert payment_at(standby.address) is None
+        with pytest.raises(Error, match="copy differs"):
+            client.read_file(standby.address, "base/0", 0, 1, bytes)
+        voter.close()
+        hosts.start([first])
+        assert client.leader() == voter.address
+        assert not is_replaced(standby)
+
+
+def test_a_member_with_a_damaged_log_takes_a_new_copy(three, caplog):
+    cluster, client = three
+    member = cluster.members[(cluster.leader_index() + 1) % 3]
+    execute(cluster.addresses, "CREATE TABLE later AS SELECT 'pay 2000' AS what", "VACUUM")
+
+    def find():
+        return [each for each in member.data_dir.glob("open-*") if b"pay 2000" in each.read_bytes()]
+
+    wait_until(find)
+    with find()[0].open("r+b") as file:
+        file.seek(file.read().index(b"pay 2000"))
+        file.write(WRONG)
+    grow = ["INSERT INTO filler VALUES (zeroblob(300000))"] * 3
+    execute(cluster.addresses, *grow, database="filler")
+    wait_until(lambda: "has copied all databases" in caplog.text, 90)
+    wait_until(lambda: is_well(client), 60)
+    assert "is damaged" in caplog.text
+    assert not (member.data_dir / "older-copy").exists()
+
+
+# --- what a member concludes ----------------------------------------------------------------------
+
+EARLIER = Finding("the copies differ")
+
+
+def test_a_member_copies_only_those_that_are_right_in_all_databases():
+    found = Verification(1, tuple("abcs"), differing={"a": ("x",), "b": ("y",), "s": ("x",)})
+    assert conclude(found, "a", {*"abc"}, Finding()).replacement.sources == ("c",)
+    assert conclude(found, "c", {*"abc"}, EARLIER) == Finding()
+
+
+def test_nothing_is_replaced_if_each_member_differs_somewhere():
+    found = Verification(1, tuple("abc"), differing={"a": ("x",), "b": ("y",), "c": ("z",)})
+    finding = conclude(found, "a", {*"abc"}, Finding())
+    assert (finding.is_withheld, finding.replacement) == (False, None)
+    assert "nothing is replaced" in finding.trouble
+
+
+def test_nothing_is_replaced_while_another_database_is_undecided():
+    groups = {"y": (("a",), ("b",), ("c",))}
+    found = Verification(1, tuple("abc"), differing={"a": ("x",)}, undecided=groups)
+    assert conclude(found, "a", {*"abc"}, Finding())[1:] == (True, None)
+    assert conclude(found, "b", {*"abc"}, Finding())[1:] == (False, None)
+
+
+@pytest.mark.parametrize(
+    ("compared", "skipped", "expected"),
+    [("a", "bc", EARLIER), ("bc", "a", EARLIER), ("ab", "c", Finding()), ("abc", "", Finding())],
+)
+def test_a_difference_is_not_forgotten_because_a_member_is_silent(compared, skipped, expected):
+    found = Verification(1, tuple(compared), dict.fromkeys(skipped, "it is down"))
+    assert conclude(found, "a", {*"abc"}, EARLIER) == expected
