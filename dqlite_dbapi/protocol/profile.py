@@ -23,6 +23,8 @@ _TYPES = {
     "parts": dict,
     "trouble": str,
     "is_replacing": bool,
+    "first_voters": int,
+    "is_founding": bool,
 }
 
 
@@ -38,7 +40,9 @@ class Profile:
     the member does not serve its data, under the key `reason`; empty if it does. `parts`: what it
     knows of which members take transactions in parts, by their ids; empty if it takes none itself.
     `trouble`: everything that it knows to be wrong, as in `Node.trouble`; "" if nothing is.
-    `is_replacing`: it has stopped to take a new copy of the data, or is about to.
+    `is_replacing`: it has stopped to take a new copy of the data, or is about to. `first_voters`:
+    how many voters it expects a new cluster to get. `is_founding`: it has founded its cluster, and
+    lets applications wait until the others have joined.
     """
 
     leader: str = ""
@@ -51,6 +55,8 @@ class Profile:
     parts: Mapping[str, Any] = field(default_factory=dict)
     trouble: str = ""
     is_replacing: bool = False
+    first_voters: int = 0
+    is_founding: bool = False
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

@@ -7,7 +7,7 @@
  * becomes a client when it opens or reads a database, if there is room. Some room is for visitors only. When that is used up
  * too, an idle visitor gives way to the new one.
  *
- * All of this but has_descriptors_left() and member_clients() happens in the thread of the event loop.
+ * All of this but has_descriptors_left(), member_clients() and member_set_founding() happens in the thread of the event loop.
  */
 #include "binding.h"
 #include "engine.h"
@@ -59,6 +59,8 @@ static size_t sockets; /* places there */
 static long granted = INT_MAX, reserve_begins = INT_MAX;
 static long most_clients = INT_MAX, for_visitors = FOR_VISITORS; /* connections */
 static long most_databases = MOST_DATABASES;
+
+static atomic_bool is_founding;
 
 static long least(long a, long b)
 {
@@ -274,10 +276,19 @@ static bool is_host_full(const struct peer *p)
 	return count >= p->most_of_host;
 }
 
+void member_set_founding(int is_on)
+{
+	is_founding = is_on != 0;
+}
+
 /* Return 0 if the peer may use the database, else a code, with the reason in `text`. */
 static int check_room(const struct peer *p, const char *name, bool creates, char *text, size_t size)
 {
 	long clients = lists[CLIENT].count;
+	if (creates && is_founding) {
+		snprintf(text, size, "the cluster is new, and waits for its other members to join (see dqlite-py cluster status)");
+		return SQLITE_IOERR_NOT_LEADER; /* after which drivers try again */
+	}
 	if (creates && !is_database_in_use(name) && used_databases() >= most_databases) {
 		snprintf(text, size, "too many databases: the member takes %ld; remove a database, or start another cluster", most_databases);
 		return MEMBER_TOO_MANY_DATABASES;

@@ -13,9 +13,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from dqlite_dbapi import Client, Error, NodeInfo, Role
+from dqlite_dbapi import Error, NodeInfo, Role
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark, are_strangers
+from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
     INFO_FILE,
@@ -126,7 +127,7 @@ def _check_is_one_cluster(settings: Settings, lists: list[list[NodeInfo]]) -> No
 def _ask(settings: Settings, address: str) -> list[NodeInfo] | int | Error:
     """Return the members if the asked one knows a cluster, else its mark, or why it is silent."""
     try:
-        with Client(address, timeout=ANSWER_TIMEOUT, **settings.client_options) as client:
+        with PeerClient(address, timeout=ANSWER_TIMEOUT, **settings.client_options) as client:
             return client.cluster(address) or client.describe(address).weight
     except Error as error:
         return error
@@ -185,7 +186,7 @@ def join(
 
     Raises NoLeader, other errors of the client, ClusterJoinError if id or address are taken.
     """
-    with Client(settings.others, timeout=LEADER_TIMEOUT, **settings.client_options) as client:
+    with PeerClient(settings.others, timeout=LEADER_TIMEOUT, **settings.client_options) as client:
         members = client.cluster()
         _check_id_is_free(settings, node_id, members)
         for member in members:

@@ -16,8 +16,11 @@ from typing import Any
 
 from dqlite_dbapi import Client, NodeInfo, NotSupportedError, Role, parse_options
 from dqlite_dbapi.nodestore import shared_store
+from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node.addresses import same
+from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.directory import read_cluster, write_cluster, write_role
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
@@ -70,6 +73,17 @@ class MemberList:
         """Whether the list has a member with this id at this address."""
         return any(each.id == member_id and same(each.address, address) for each in self.members)
 
+    def is_conflict(self, address: str, peer: Profile) -> bool:
+        """Whether another cluster serves at the address of a member, or at one of the given list.
+
+        A peer without a leader may be a lost member of the cluster that this one has replaced.
+        """
+        expected = (*self._given, *(each.address for each in self.members))
+        is_expected = any(same(each, address) for each in expected)
+        # A new member may have a list of long ago.
+        is_foreign = are_strangers(self.members, peer.members) and not self.has(peer.id, address)
+        return is_expected and is_foreign and bool(peer.leader)
+
     def preferred(self, *addresses: str) -> list[str]:
         """Return `addresses` for a client that wants this cluster: see `prefer_cluster`."""
         return prefer_cluster(self._members, addresses, self._options)
@@ -94,7 +108,7 @@ class MemberList:
         client's errors, and OSError for a full disk.
         """
         known = self.preferred(self._address, *self.addresses)
-        with Client(known, timeout=PEER_TIMEOUT, **self._options) as client:
+        with PeerClient(known, timeout=PEER_TIMEOUT, **self._options) as client:
             members = client.cluster()
         if self.is_other_cluster(members):
             others = ", ".join(member.address for member in members)
@@ -115,7 +129,7 @@ class MemberList:
         that is removed before would not know its cluster again.
         """
         ids = {member.id: member.address for member in self._members if member.id}
-        with Client(address, timeout=PEER_TIMEOUT, **self._options) as client:
+        with PeerClient(address, timeout=PEER_TIMEOUT, **self._options) as client:
             if self.is_other_cluster(client.cluster(address)):
                 if self._id(client, address) not in ids:
                     raise ClusterError(

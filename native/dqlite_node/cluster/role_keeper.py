@@ -77,7 +77,8 @@ class RoleKeeper:
         `interval`: seconds until a silent member is replaced.
         """
         self.members = [member for member in known if member.id]
-        self.is_settled = False  #: this member has the role that it should have
+        #: This member has the role that it should have, in a cluster that serves.
+        self.is_settled = False
         self.id = member_id
         self._address = address
         self._targets = targets
@@ -103,25 +104,27 @@ class RoleKeeper:
         if me is None:
             self.is_settled = True  # it was removed: there is no role to wait for
             return
+        # Asked first, so that the list of a settled member has all that the founder waited for.
+        is_founding = not self.is_settled and client.profile().is_founding
         if me.is_leader:
-            self.is_settled = True
             if not has_led:  # what this member saw earlier does not tell since when one is silent
                 self._failure_detector = FailureDetector(self._interval)
-            if has_changed or time.monotonic() >= self._next_check:
+            if has_changed or is_founding or time.monotonic() >= self._next_check:
                 self._next_check = time.monotonic() + self._interval / CHECKS
                 self.adjust(client)
                 self.members = self._ask(client)
-        elif not self.is_settled:
-            self._settle(client)
-            self.members = self._ask(client)
+        if not self.is_settled:
+            has_role = me.is_leader or self._settle(client)
+            self.members = self._ask(client, from_leader=True)
+            self.is_settled = has_role and not is_founding
 
-    def _ask(self, client: Client) -> list[NodeInfo]:
+    def _ask(self, client: Client, *, from_leader: bool = False) -> list[NodeInfo]:
         """Return the members as this one knows them.
 
         A spare is not told, and a new member knows an old list until it has caught up: they ask the
         leader.
         """
-        own = client.cluster(self._address)
+        own = [] if from_leader else client.cluster(self._address)
         if any(member.id == self.id for member in own):
             return own
         members = client.cluster()
@@ -129,15 +132,16 @@ class RoleKeeper:
             raise ClusterError(f"the leader {members[0].address} belongs to another cluster")
         return members
 
-    def _settle(self, client: Client) -> None:
-        """Wait until the leader gives this new member its role; after PATIENCE, take it."""
+    def _settle(self, client: Client) -> bool:
+        """Return whether the leader has given this member its role; after PATIENCE, take it."""
         states = self._failure_detector.states(client.health(HEALTH_TIMEOUT))
         steps = roles.changes(states, self._targets)
         if not any(step.id == self.id for step in steps):
-            self.is_settled = any(state.is_leader for state in states)
-        elif time.monotonic() - self._since > PATIENCE:
+            return any(state.is_leader for state in states)
+        if time.monotonic() - self._since > PATIENCE:
             # The leader runs without role management, such as a plain `Node`.
             self._apply(client, steps[0])
+        return False
 
     def adjust(self, client: Client) -> None:
         """Make the changes that `roles` asks for, one at a time, with a new check before each."""

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import re
 
+from dqlite_dbapi import Role
 from dqlite_dbapi.protocol.profile import NONE
+from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.part import Seal
 from dqlite_node.process import libdqlite
 from dqlite_node.process.functions import start_functions
@@ -60,6 +62,16 @@ def wanted_voters(settings: Settings) -> int:
     if settings.roles is not None and settings.roles.voters != usual:
         return settings.roles.voters
     return min(usual, len(settings.others) + 1) if settings.others else 0
+
+
+def first_voters(settings: Settings) -> int:
+    """Return how many voters the listed members become when they join; 0 without a list."""
+    size = len(settings.others) + 1
+    if size == 1:
+        return 0
+    if settings.roles is not None:
+        return Targets(settings.roles.voters, settings.roles.standbys).voters_of(size)
+    return size if settings.join_role == Role.VOTER else 1
 
 
 def without_credentials(text: str) -> str:

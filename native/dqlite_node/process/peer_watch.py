@@ -12,7 +12,12 @@ from dqlite_dbapi import Client, Error
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.protocol.profile import Profile, differences
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.shared_settings import shared_settings, wanted_voters, without_credentials
+from dqlite_node.cluster.shared_settings import (
+    first_voters,
+    shared_settings,
+    wanted_voters,
+    without_credentials,
+)
 from dqlite_node.cluster.succession import Answers, Succession
 from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB, DiskSpace
@@ -46,7 +51,8 @@ class PeerWatch:
         self._wake_up = threading.Event()
         self._shared: dict[str, str] = {}
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
-        self._is_replacing = False
+        self._is_replacing = self._is_founding = False
+        self.conflict = ""  #: which listed addresses serve another cluster, and what to do
         self._logged: dict[str, str] = {}
         self._trouble = ""
         self._publishing = threading.Lock()  # or an older profile could replace a newer one
@@ -68,6 +74,8 @@ class PeerWatch:
             parts={str(member): record for member, record in self._takers.records.items()},
             trouble=self._trouble,
             is_replacing=self._is_replacing,
+            first_voters=first_voters(self._settings),
+            is_founding=self._is_founding,
         )
 
     def show_trouble(self, trouble: str) -> None:
@@ -88,6 +96,14 @@ class PeerWatch:
         """Tell the peers whether this member takes a new copy."""
         self._is_replacing = is_replacing
         self.publish()
+
+    def show_founding(self, is_founding: bool) -> None:
+        """Let applications wait, or let them in; clients see that in the profile."""
+        if is_founding != self._is_founding:
+            libdqlite.set_founding(is_founding)
+            self._is_founding = is_founding
+            if self._shared:
+                self.publish()
 
     def tick(self, space: DiskSpace) -> None:
         """Call this several times a second, with the disk's free space."""
@@ -165,23 +181,37 @@ class PeerWatch:
             self._wake_up.clear()
             try:
                 if self._shared:  # libdqlite has run
-                    self._round()
+                    self.compare()
             except Exception as error:  # such as a lack of threads; the next round may work
                 _log.debug("member %s cannot ask its peers: %r", self._settings.address, error)
             self._wake_up.wait(INTERVAL)
 
-    def _round(self) -> None:
+    def compare(self) -> None:
+        """Ask the peers which cluster they belong to, and with which settings."""
         answers = self.ask(libdqlite.stranger())  # which the list of members may not have yet
         peers = {address: each for address, each in answers.items() if isinstance(each, Profile)}
         self.publish()  # with the origin, if a peer has told it
         is_foreign = self._members.is_other_cluster
         self._foreign = {address for address, each in peers.items() if is_foreign(each.members)}
+        self.conflict = _conflict(
+            [a for a, each in peers.items() if self._members.is_conflict(a, each)]
+        )
         shown = {a: each.settings for a, each in peers.items() if self._members.has(each.id, a)}
         found = differences({self._settings.address: self._shared, **shown})
         for name, warning in found.items():
             if warning != self._logged.get(name):
                 _log.warning("member %s: %s", self._settings.address, warning)
         self._logged = found
+
+
+def _conflict(addresses: list[str]) -> str:
+    if not addresses:
+        return ""
+    return (
+        f"another cluster, with databases of its own, serves at {', '.join(sorted(addresses))},"
+        " which this member's list of the cluster names: correct the list, or keep the data of one"
+        " cluster and start the other machines with empty directories (docs/how-to/recovery.md)"
+    )
 
 
 def _size_of(folder: Path) -> int:

@@ -9,6 +9,7 @@ from pathlib import Path
 from dqlite_dbapi import Client, Error, NodeInfo
 from dqlite_dbapi.core.escaping import get_logger
 from dqlite_node.cluster.member_list import prefer_cluster
+from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.cluster.role_keeper import RoleKeeper
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.directory import read_cluster
@@ -84,7 +85,7 @@ class RoleThread:
         addresses = [settings.address, *(each.address for each in keeper.members or known)]
         options = settings.client_options
         addresses = prefer_cluster(known, addresses, options)
-        with Client(addresses, timeout=CALL_TIMEOUT, **options) as self._client:
+        with PeerClient(addresses, timeout=CALL_TIMEOUT, **options) as self._client:
             keeper.tick(self._client)
         news = (keeper.members, keeper.is_settled)
         if news != self._reported:

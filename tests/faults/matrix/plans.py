@@ -27,12 +27,13 @@ class Choice(NamedTuple):
     rounds: int = 0
 
 
-#: What the slice has in any case. `founding` is not in it while a founder commits with one copy.
+#: What the slice has in any case.
 IN_THE_SLICE = [
     Choice(USUAL, "parts", "kill leader"),
     Choice(USUAL, "parts", "disk full"),
     Choice("standby", "large", "kill on slow disk", 6),
     Choice("five", "set", "kill in commit", 5),
+    Choice("founding", "set", "kill in commit", 8),
     Choice("resizing", "autocommit", "kill on slow disk", 7),
 ]
 #: The pairs that share the kills of a shape: small and large transactions, on fast and slow disks.

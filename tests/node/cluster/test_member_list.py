@@ -6,12 +6,13 @@ from contextlib import closing
 
 import pytest
 
-from dqlite_dbapi import NodeInfo, Role
-from dqlite_node import ClusterError
+from dqlite_dbapi import Client, NodeInfo, Role
+from dqlite_node import ClusterError, ClusterJoinError
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.salvage import restore_metadata
 from dqlite_node.process.libdqlite import Handle
 from dqlite_node.settings import Settings
+from tests.support.hosts import read, write
 
 MEMBER, GONE, STRANGER = 71, 72, 73
 
@@ -31,3 +32,26 @@ def test_a_new_member_with_a_list_of_long_ago(make_node, tmp_path):
     known.store([NodeInfo(STRANGER, node.address, Role.VOTER, False)])
     with pytest.raises(ClusterError):
         known.check(node.address)
+
+
+def test_machines_that_ran_alone_and_get_a_list(hosts, eventually, caplog):
+    three = hosts(3)
+    for number in range(3):
+        (app,) = three.start([number], cluster=[])
+        write(app, f"from {number}")
+        app.close()
+    first = three.start([0])[0]  # the others are silent, which says nothing
+    for number in (1, 2):
+        three.make(number).start()
+        with pytest.raises(ClusterJoinError, match=f"another cluster.* {three.addresses[0]}"):
+            three.apps[number].ready(1)
+    eventually(lambda: three.addresses[1] in first.node.trouble)
+    assert any("another cluster" in each.message for each in caplog.records)
+    with Client(first.address) as client:
+        assert not client.health(5).is_healthy
+
+    for number in (1, 2):
+        three.lose(number)
+    three.start([1, 2])
+    eventually(lambda: (first.node.status, first.node.trouble) == ("serving", ""))
+    assert read(three.apps[2]) == ["from 0"]
