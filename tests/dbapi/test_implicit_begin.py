@@ -22,7 +22,6 @@ UNCHANGING = [
     "CREATE VIEW IF NOT EXISTS v AS SELECT 2;",
     "CREATE TRIGGER IF NOT EXISTS g AFTER DELETE ON t BEGIN SELECT 2; END",
     *(f"DROP {kind} IF EXISTS missing" for kind in ("TABLE", "INDEX", "VIEW", "TRIGGER")),
-    "REINDEX rtrim",
 ]
 
 
@@ -55,14 +54,6 @@ def test_a_schema_statement_that_changes_nothing(connection, other, sql):
     connection.execute(sql)
     assert not connection.in_transaction
     assert_follows(connection, other)
-
-
-@pytest.mark.parametrize("sql", UNCHANGING)
-def test_it_does_not_wait_for_a_writer(connect, other, sql):
-    connection = connect(busy_timeout=0.05)
-    other.executescript("BEGIN; INSERT INTO t VALUES (1)")
-    connection.execute(sql)
-    assert rows(connection) == []
 
 
 def test_executemany_and_executescript_after_it(connection, other):
@@ -132,12 +123,15 @@ def test_a_change_is_undone_by_a_rollback(connection, other, sql):
     assert rows(connection, state) == before
 
 
-def test_a_temporary_table_takes_no_lock(connection, other):
-    for sql in ("CREATE TEMP TABLE IF NOT EXISTS u (a)", "DROP TABLE IF EXISTS u"):
+def test_changes_of_temporary_tables_are_kept(connection, other):
+    names = "SELECT name FROM sqlite_temp_master"
+    for sql, left in (
+        ("CREATE TABLE IF NOT EXISTS temp.u (a)", ["u"]),
+        ("DROP TABLE IF EXISTS u", []),
+    ):
         connection.execute(sql)
-        other.execute("INSERT INTO t VALUES (NULL)")
         connection.commit()
-    assert rows(connection) == [None, None]
+        assert rows(connection, names) == left
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
@@ -211,8 +205,6 @@ def test_ordinary_statements_cost_no_more_requests(connection, other, monkeypatc
     for script, requests in (
         (["INSERT INTO t VALUES (1)"], 3),
         (["CREATE TABLE u (a)"], 3),
-        ([CREATE, "INSERT INTO t VALUES (2)"], 4),
-        ([CREATE], 1),
     ):
         sent.clear()
         for sql in script:

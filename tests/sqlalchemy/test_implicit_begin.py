@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.schema import CreateTable, DropTable
-
-import dqlite_dbapi
 
 METADATA = sa.MetaData()
 VISITS = sa.Table("visits", METADATA, sa.Column("page", sa.Integer))
@@ -29,16 +25,14 @@ FIRST = {
 
 
 @pytest.mark.parametrize("first", FIRST)
-def test_a_block_writes_after_another_commit(make_engine, single, database, first):
+def test_a_block_writes_after_another_commit(make_engine, first):
     engine = make_engine()
     with engine.begin() as connection:
         METADATA.create_all(connection)
-    with (
-        closing(dqlite_dbapi.connect(single.addresses, database, autocommit=True)) as other,
-        engine.begin() as connection,
-    ):
+    with engine.begin() as connection:
         FIRST[first](connection)
-        other.execute("INSERT INTO visits VALUES (1)")
+        with engine.begin() as other:
+            other.execute(VISITS.insert().values(page=1))
         connection.execute(VISITS.insert().values(page=2))
     with engine.connect() as connection:
         assert connection.execute(VISITS.select()).all() == [(1,), (2,)]

@@ -1,0 +1,39 @@
+"""Finds out whether a schema statement, such as CREATE TABLE IF NOT EXISTS, has changed anything.
+
+One that has not must leave no transaction. That would keep its snapshot without the write lock, so
+reads would not see later commits, and the next write would fail after any of them.
+"""
+
+from __future__ import annotations
+
+import re
+
+from dqlite_dbapi.core.leader_session import LeaderSession, is_temporary
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.sql import Kind, Statement
+from dqlite_dbapi.wire.constants import Request
+from dqlite_dbapi.wire.requests import encode_sql
+from dqlite_dbapi.wire.values import encode_text
+
+#: A match in another place, such as the body of a trigger, only costs round trips.
+_EXISTS = re.compile(rb"\bexists\b", re.IGNORECASE)
+_SCHEMA_VERSION = encode_sql(int(Request.QUERY_SQL), encode_text("PRAGMA schema_version"), ())
+
+
+def is_conditional(leader: LeaderSession, statement: Statement) -> bool:
+    """Whether `statement` may succeed without a change, and `schema_version` would show one.
+
+    It does not show changes of temporary tables. A read-only connection cannot take the lock.
+    """
+    return (
+        statement.kind is Kind.SCHEMA
+        and statement.verb.upper().startswith(("CREATE", "DROP"))
+        and _EXISTS.search(statement.encoded) is not None
+        and not (leader.is_altered or is_temporary(statement) or "query_only" in leader.kept)
+    )
+
+
+def schema_version(session: Session) -> Flow[object]:
+    """Return the number that SQLite raises with each change of the schema."""
+    return (yield from session.query(_SCHEMA_VERSION)).rows[0][0]
