@@ -405,7 +405,9 @@ def test_a_member_that_waits_for_its_cluster_needs_no_other_advice(new_client, t
         with Node(address, tmp_path / "waiting", cluster=[address, "127.0.0.1:1"]):
             health = new_client(address).health()
     assert not health.is_known
-    assert len(health.warnings) == 1
+    # Once it has asked the others, it also says for whom it waits.
+    advice = [each for each in health.warnings if f"{address} reports: waiting for" not in each]
+    assert advice == [f"{address} is not available: it is waiting to join its cluster"]
 
 
 def _peer(leads_with, members):
