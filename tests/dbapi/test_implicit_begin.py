@@ -154,6 +154,7 @@ def test_foreign_keys_stay_deferred(connection, other, order):
 
 
 def test_a_connection_stays_read_only(connection, other):
+    assert rows(connection) == []  # so that it knows the table
     connection.execute("PRAGMA query_only = ON")
     connection.execute(CREATE)
     for sql in ("CREATE TABLE IF NOT EXISTS u (a)", "INSERT INTO t VALUES (1)"):
