@@ -170,10 +170,10 @@ def test_a_lock_that_the_program_asked_for_is_taken(connect, other):
 
 def test_another_program_makes_the_table_at_the_last_moment(connection, other, single, database):
     def overtake(sql):
-        if sql == "BEGIN IMMEDIATE":
+        if sql.startswith("BEGIN"):
             # A blocking connection, since the event loop may be the caller.
             with closing(dqlite_dbapi.connect(single.addresses, database)) as faster:
-                faster.executescript("CREATE TABLE u (a)")
+                faster.executescript("CREATE TABLE IF NOT EXISTS u (a)")
 
     connection.set_trace_callback(overtake)
     connection.execute("CREATE TABLE IF NOT EXISTS u (a)")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dqlite_dbapi import Health, MemberHealth, NodeInfo, Role
+from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node.cluster import role_keeper
 from dqlite_node.cluster.role_keeper import RoleKeeper
 from dqlite_node.cluster.roles import Targets
@@ -41,6 +42,9 @@ class PlayedCluster:
             for each, role in self.roles.items()
         )
         return Health(self.leader, members, 2, 3, 3, ())
+
+    def profile(self):
+        return Profile()
 
     def assign(self, member_id, role):
         self.roles[str(member_id)] = role
