@@ -31,6 +31,11 @@ def last_entry(directory):
     return closed + sum(intact(path.read_bytes())[1] for path in open_segments(directory))
 
 
+def log_size(directory):
+    closed = sum(each.path.stat().st_size for each in closed_segments(directory))
+    return closed + sum(intact(path.read_bytes())[0] for path in open_segments(directory))
+
+
 def lose_the_leader(cluster):
     """Kill all members, the leader with entries in two segments that no other has; return it."""
     connections = [connect(cluster.addresses, name, autocommit=True) for name in LOST]
@@ -40,7 +45,7 @@ def lose_the_leader(cluster):
         each.execute("BEGIN IMMEDIATE")
         each.execute("INSERT INTO t VALUES (randomblob(?))", [9 if each is connections[0] else 5e6])
     leader = cluster.members[cluster.leader_index()]
-    before = last_entry(leader.data_dir)
+    before, size = last_entry(leader.data_dir), log_size(leader.data_dir)
     for each in cluster.members:
         if each is not leader:
             each.kill()
@@ -51,7 +56,9 @@ def lose_the_leader(cluster):
 
     def is_written(count):
         with suppress(FileNotFoundError):  # a segment was closed
-            return last_entry(leader.data_dir) >= before + count
+            # The comparison of the copies writes entries, too, but no large ones.
+            has_grown = log_size(leader.data_dir) >= size + (count - 1) * 5e6
+            return has_grown and last_entry(leader.data_dir) >= before + count
 
     threads = [threading.Thread(target=commit, args=[each]) for each in connections]
     for count, thread in enumerate(threads, 1):
