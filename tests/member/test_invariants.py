@@ -32,6 +32,11 @@ BREAKS = {
 }
 
 
+def commit_damage(raw):
+    raw.execute("INSERT INTO t VALUES (damage())")  # its answer has no commit to wait for
+    raw.execute("COMMIT")
+
+
 @pytest.mark.crashes
 @pytest.mark.parametrize("invariant", BREAKS)
 def test_it_ends_the_member_which_starts_again_without_the_commit(build_extension, invariant):
@@ -42,7 +47,7 @@ def test_it_ends_the_member_which_starts_again_without_the_commit(build_extensio
             raw.execute("CREATE TABLE t AS SELECT 'kept' AS a")
             raw.execute("BEGIN")
             with pytest.raises((ConnectionLost, ConnectionError, Refused)):
-                raw.execute("INSERT INTO t VALUES (damage()); COMMIT")
+                commit_damage(raw)
         wait_until(lambda: member.crash is not None)
         assert f"invariant is broken in database app: {invariant}," in str(member.crash)
         member.start()

@@ -60,7 +60,7 @@ def test_clients_take_all_connections(has_tls, certificates):
         for _ in range(20):  # several files of the log
             held[0].execute("INSERT INTO t VALUES (zeroblob(1000000))")
         follower.start()
-        wait_until(lambda: client.health(database="app").is_healthy, 30)
+        wait_until(lambda: client.health(database="app").is_complete, 30)
         assert all(each.execute("SELECT count(*) FROM t").fetchone() == (20,) for each in held)
         with ExitStack() as more:  # a busy machine may have changed the leader
             fill(more, cluster.addresses, **options)
@@ -68,6 +68,8 @@ def test_clients_take_all_connections(has_tls, certificates):
             assert health.confirmed
             assert health.usage.connections == health.usage.max_connections
             assert any(f"has {len(held)} connections" in each for each in health.warnings)
+            wait_until(lambda: "nearly all connections" in str(client.health(5).warnings))
+            assert not client.health(5).is_healthy
             held.pop().close()
             wait_until(lambda: client.health(5).usage.connections == len(held))
             connect(cluster.addresses, "app", **options).close()
