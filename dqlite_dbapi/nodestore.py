@@ -14,12 +14,12 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dqlite_dbapi.core.durable import write_file
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
 from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.util.durable import write_file
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError, OperationalError
 from dqlite_dbapi.options import Options, split_address
 from dqlite_dbapi.protocol.effects import timed_out
+from dqlite_dbapi.util.escaping import get_logger
 
 if TYPE_CHECKING:
     import ssl

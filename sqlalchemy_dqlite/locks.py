@@ -27,8 +27,8 @@ from sqlalchemy.orm.session import Session, _sessions
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import lock_lost, lock_timeout
+from dqlite_dbapi.util.escaping import get_logger
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine

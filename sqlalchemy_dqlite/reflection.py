@@ -11,8 +11,8 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.engine import Connection, reflection
 
-from .schema_changes.definition import Clause, Column, Definition, columns_of
-from .schema_changes.text import fold
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
+from dqlite_dbapi.sql.names import fold
 
 _MANY = 20  #: scans of sqlite_master, after which its rows are listed
 _KNOWN = "dqlite rows of sqlite_master"  #: key in `Connection.info`

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.options import Options
+from dqlite_dbapi.util.escaping import get_logger
 
 from .base import DqliteDialectBase, driver_connection, read_row
 

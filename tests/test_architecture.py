@@ -29,7 +29,7 @@ DOCUMENTED = [*PACKAGES.values(), "native", "tests/support"]
 LIMITED = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples", "benchmarks", "tests"]
 
 #: Each layer from 4 on may import it.
-ESCAPING = "dqlite_dbapi.core.escaping"
+ESCAPING = "dqlite_dbapi.util.escaping"
 FUNCTION_LINES = 60
 #: Accesses to private names of other objects in `dqlite_dbapi/core`.
 PRIVATE_ACCESSES = 10
@@ -258,7 +258,7 @@ def test_imports_follow_the_layers() -> None:
         ("dqlite_dbapi.cli.backup", "from dqlite_node import engine_version", False),
         ("dqlite_node.cli.history", "from dqlite_node.archive.restore import survey", True),
         ("dqlite_node.data.directory", "from dqlite_node._ffi import lib", False),
-        ("dqlite_node.process.libdqlite", "from dqlite_node._ffi import lib", True),
+        ("dqlite_node.binding.libdqlite", "from dqlite_node._ffi import lib", True),
     ],
 )
 def test_the_scanner_tells_good_from_bad(importer: str, statement: str, is_fine: bool) -> None:

@@ -15,9 +15,9 @@ from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.progress import progress
-from dqlite_dbapi.core.text_file import decoded
 from dqlite_dbapi.drop_in.links import read_link
 from dqlite_dbapi.snapshot import Loaded
+from dqlite_dbapi.util.text_file import decoded
 
 _CHUNK = 1 << 20
 _SHA256 = re.compile(r"\b[0-9a-fA-F]{64}\b").finditer

@@ -9,8 +9,8 @@ import click
 from dqlite_dbapi import Client, NotSupportedError, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.core.escaping import printable
 from dqlite_dbapi.options import DEFAULT_DATABASE
+from dqlite_dbapi.util.escaping import printable
 
 
 @click.command(cls=UrlCommand)

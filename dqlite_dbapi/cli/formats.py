@@ -16,7 +16,7 @@ from weakref import WeakSet
 
 import click
 
-from dqlite_dbapi.core.escaping import CONTROL, printable, shortened
+from dqlite_dbapi.util.escaping import CONTROL, printable, shortened
 
 Rows = Iterable[Sequence[Any]]
 _IN_MEMORY = 8 << 20  #: bytes of a table; a larger one waits in a temporary file for its widths

@@ -12,8 +12,8 @@ from click.core import ParameterSource
 from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.backup import FILE, copy_in, load_options
-from dqlite_dbapi.cli.csv_file import SUFFIXES
-from dqlite_dbapi.cli.csv_import import CsvOptions, import_csv
+from dqlite_dbapi.cli.csv_load.loader import CsvOptions, import_csv
+from dqlite_dbapi.cli.csv_load.reader import SUFFIXES
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.progress import progress
 

@@ -12,7 +12,7 @@ from dqlite_dbapi.cli.exit_status import Commands
 #: Names of the commands, in the order of the help, and the module of each. Commands that read a
 #: member's files belong to `dqlite_node`; the driver knows nothing of them but these names.
 COMMANDS = {
-    "shell": "dqlite_dbapi.cli.shell",
+    "shell": "dqlite_dbapi.cli.repl.shell",
     "sql": "dqlite_dbapi.cli.sql",
     "cluster": "dqlite_dbapi.cli.cluster",
     "serve-status": "dqlite_dbapi.cli.status_server.serve",

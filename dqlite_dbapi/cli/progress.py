@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from dqlite_dbapi import Connection, LargeCommit
-from dqlite_dbapi.core.escaping import printable
+from dqlite_dbapi.util.escaping import printable
 
 
 @contextmanager

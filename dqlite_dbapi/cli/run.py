@@ -13,9 +13,9 @@ import click
 import dqlite_dbapi
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.core.escaping import shell_words
 from dqlite_dbapi.drop_in.links import SCHEME, VARIABLE, read_link, told_links, write_link
 from dqlite_dbapi.snapshot import restore
+from dqlite_dbapi.util.escaping import shell_words
 
 _STARTUP = Path(dqlite_dbapi.__file__).with_name("startup")
 

@@ -14,8 +14,8 @@ from dqlite_dbapi import Connection, Error, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.progress import showing_commits
-from dqlite_dbapi.core.text_file import decoded, refuse_other_kinds
 from dqlite_dbapi.sql import Line, misleading_name, numbered, shown
+from dqlite_dbapi.util.text_file import decoded, refuse_other_kinds
 
 #: SQL that begins with a comment. The name of an option has no blanks.
 _COMMENT = re.compile(r"--(?:[^=\s]*\s|.*\n)")

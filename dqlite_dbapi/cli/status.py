@@ -17,8 +17,8 @@ import click
 from dqlite_dbapi import Change, Client, Health, MemberHealth, Options, PageCache
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, width
-from dqlite_dbapi.core.escaping import printable, shortened
 from dqlite_dbapi.protocol.health import changes
+from dqlite_dbapi.util.escaping import printable, shortened
 
 HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3
 STATES = ("healthy", "degraded", "down", "unknown")

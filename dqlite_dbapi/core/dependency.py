@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, TypeVar
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 
 F = TypeVar("F", bound=Callable[..., Any])
 _log = get_logger("dqlite_dbapi.pool")

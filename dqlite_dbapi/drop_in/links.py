@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
-from dqlite_dbapi.core.escaping import get_logger, shell_words
+from dqlite_dbapi.util.escaping import get_logger, shell_words
 
 SCHEME = "dqlite://"
 VARIABLE = "DQLITE_LINKS"

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from dqlite_dbapi import Client, NodeInfo
     from dqlite_node.app import App
+    from dqlite_node.binding.libdqlite import engine_version
     from dqlite_node.earlier import features, is_recommended
     from dqlite_node.errors import (
         ClusterError,
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from dqlite_node.gate.tls import TLSFiles
     from dqlite_node.local_cluster import LocalCluster
     from dqlite_node.node import Node
-    from dqlite_node.process.libdqlite import engine_version
 else:
     _MODULES = {
         **dict.fromkeys(("Client", "NodeInfo"), "dqlite_dbapi"),
@@ -34,7 +34,7 @@ else:
         "LocalCluster": "dqlite_node.local_cluster",
         "Node": "dqlite_node.node",
         "TLSFiles": "dqlite_node.gate.tls",
-        "engine_version": "dqlite_node.process.libdqlite",
+        "engine_version": "dqlite_node.binding.libdqlite",
         **dict.fromkeys(("features", "is_recommended"), "dqlite_node.earlier"),
     }
 

@@ -7,9 +7,10 @@ from importlib.metadata import version
 
 import click
 
-from dqlite_node import commands, engine_version
+from dqlite_node import engine_version
+from dqlite_node.cli import commands
+from dqlite_node.cli.certificates import certs
 from dqlite_node.earlier import show_features
-from dqlite_node.gate.certificates import certs
 
 
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:

@@ -14,9 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 from dqlite_dbapi import Error, InterfaceError
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.network import dialing, liveness, names
 from dqlite_dbapi.options import PEER_TIMEOUT, parse_address, split_address
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import NodeError
 
 MAX_THREADS = 16

@@ -15,9 +15,9 @@ from dqlite_dbapi import (
     Role,
     connect,
 )
-from dqlite_node.call_lock import CallLock
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.cluster.roles import Targets
+from dqlite_node.control.call_lock import CallLock
 from dqlite_node.data.directory import read_cluster
 from dqlite_node.earlier import EarlierApp
 from dqlite_node.errors import ClusterJoinError, NodeError, NodeNotRunningError, NodeStartError

@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding.libdqlite import engine_version
 from dqlite_node.errors import NodeError
-from dqlite_node.process.libdqlite import engine_version
 from dqlite_node.settings import NodeOptions
 
 #: What `features` told about libdqlite. Members have all of it now.

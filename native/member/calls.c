@@ -1,6 +1,6 @@
 /* SQL functions that were written in Python.
  *
- * They run in processes of their own, which dqlite_node/process/function_server.py starts. So a function that computes for
+ * They run in processes of their own, which dqlite_node/binding/function_server.py starts. So a function that computes for
  * long, or that crashes, holds up neither Raft nor other clients, and ends with its statement. A process does one thing at a
  * time: a call, or all of an aggregate.
  *

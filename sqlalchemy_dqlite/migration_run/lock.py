@@ -17,11 +17,11 @@ import uuid
 from contextlib import suppress
 
 from dqlite_dbapi.core import locks
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.own_tables import MIGRATION_LOCK_TABLE
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Busy, Error, LockLost, NotSupportedError, OperationalError, Timeout
+from dqlite_dbapi.sql.own_tables import MIGRATION_LOCK_TABLE
+from dqlite_dbapi.util.escaping import get_logger
 
 #: Below Alembic's, as the files that `alembic init` writes switch off all other loggers.
 log = get_logger("alembic.runtime.migration.dqlite")

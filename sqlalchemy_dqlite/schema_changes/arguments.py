@@ -10,12 +10,12 @@ import sqlalchemy as sa
 from sqlalchemy.exc import SAWarning
 
 from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
+from dqlite_dbapi.sql.names import fold, normalized, unquoted
 
 from . import compiled
 from .change import Change
 from .columns import Operation
-from .definition import Clause, Column, Definition, Index, columns_of
-from .text import fold, normalized, unquoted
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl

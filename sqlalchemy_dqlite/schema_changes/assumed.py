@@ -7,10 +7,11 @@ from collections.abc import Sequence
 import sqlalchemy as sa
 from sqlalchemy.engine import Dialect
 
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition
+from dqlite_dbapi.sql.names import fold
+
 from . import compiled
 from .columns import Operation
-from .definition import Clause, Column, Definition
-from .text import fold
 
 _UNKNOWN = "_dqlite_unknown"
 _BODIES = {

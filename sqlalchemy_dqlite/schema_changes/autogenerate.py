@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.operations.ops import CreateForeignKeyOp, CreateUniqueConstraintOp
 
-from dqlite_dbapi.core.own_tables import OWN_TABLES
 from dqlite_dbapi.sql import single_tokens
+from dqlite_dbapi.sql.ddl import columns_of
+from dqlite_dbapi.sql.names import fold, unquoted
+from dqlite_dbapi.sql.own_tables import OWN_TABLES
 
 from .catalog import Catalog
-from .definition import columns_of
 from .names import default_name
-from .text import fold, unquoted
 
 if TYPE_CHECKING:
     from sqlalchemy import Column, UniqueConstraint

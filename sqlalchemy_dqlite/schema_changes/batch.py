@@ -9,20 +9,20 @@ from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
 
 from dqlite_dbapi import errors
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.sql.ddl import Definition, Index
+from dqlite_dbapi.sql.names import fold
+from dqlite_dbapi.util.escaping import get_logger
 
 from . import arguments, in_place
 from .assumed import assumed, rounds
 from .catalog import Catalog, message_of
 from .change import Change
 from .columns import Operation
-from .definition import Definition, Index
 from .dependents import is_refusal
 from .in_place import NeedsRebuildError, Step
 from .names import apply_convention
 from .rebuild import rebuild
 from .set_aside import SetAside
-from .text import fold
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl

@@ -14,9 +14,8 @@ from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.schema import ExecutableDDLElement
 
 from dqlite_dbapi.sql import quoted
-
-from .definition import Definition, Index
-from .text import literal
+from dqlite_dbapi.sql.ddl import Definition, Index
+from dqlite_dbapi.sql.names import literal
 
 _HEAD = re.compile(r"CREATE (?:UNIQUE )?(?:INDEX|TRIGGER|VIEW) ")
 

@@ -12,14 +12,14 @@ from sqlalchemy.engine import Dialect
 from sqlalchemy.types import TypeEngine, to_instance
 from sqlalchemy.util import topological
 
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
+from dqlite_dbapi.sql.names import fold, items, normalized, parentheses, unquoted, with_names
+from dqlite_dbapi.util.escaping import get_logger
 
 from . import compiled
 from .columns import Columns, Operation, Slot
-from .definition import Clause, Column, Definition, Index, columns_of
 from .names import default_names, give_name, unique_only
-from .text import fold, items, normalized, parentheses, unquoted, with_names
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 _CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")

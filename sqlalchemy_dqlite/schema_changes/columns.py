@@ -9,8 +9,7 @@ from typing import Any, NamedTuple
 from sqlalchemy.exc import OperationalError
 
 from dqlite_dbapi import errors
-
-from .text import fold
+from dqlite_dbapi.sql.names import fold
 
 
 class Operation(NamedTuple):

@@ -13,9 +13,8 @@ from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable
 from sqlalchemy.types import TypeEngine
 
 from dqlite_dbapi.sql import single_tokens
-
-from .definition import Clause, Column, Definition, Index, parse_column
-from .text import replaced
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, parse_column
+from dqlite_dbapi.sql.names import replaced
 
 
 def column(dialect: Dialect, item: sa.Column[Any]) -> Column:

@@ -17,8 +17,7 @@ from alembic.util import CommandError
 
 from dqlite_dbapi.errors import Error, NotSupportedError, ProgrammingError
 from dqlite_dbapi.sql import Token, quoted, single_tokens
-
-from .text import closing, fold, is_double_quoted, names_in, replaced, unquoted
+from dqlite_dbapi.sql.names import closing, fold, is_double_quoted, names_in, replaced, unquoted
 
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
 _NO_COLUMN = re.compile(r"no such column: (.*)", re.DOTALL)

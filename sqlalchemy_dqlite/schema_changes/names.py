@@ -10,9 +10,8 @@ import sqlalchemy as sa
 from sqlalchemy.exc import InvalidRequestError
 
 from dqlite_dbapi.sql import quoted
-
-from .definition import Clause, Column, Definition, columns_of
-from .text import fold, unquoted
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
+from dqlite_dbapi.sql.names import fold, unquoted
 
 _PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq", "CHECK": "ck", "PRIMARY": "pk"}
 

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import ROWID_NAMES, Definition, Index
+from dqlite_dbapi.sql.names import literal
 
 from .catalog import Catalog
-from .definition import ROWID_NAMES, Definition, Index
-from .text import literal
 
 
 def rebuild(catalog: Catalog, old: Definition, new: Definition, indexes: Sequence[Index]) -> None:

@@ -11,8 +11,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from dqlite_dbapi.sql import quoted, single_tokens
-
-from .text import fold, unquoted
+from dqlite_dbapi.sql.names import fold, unquoted
 
 _CREATE = re.compile(
     r"(?:\s|--[^\n]*\n|/\*.*?\*/)*CREATE\s+(?:UNIQUE\s+)?(?:INDEX|TRIGGER)\b", re.I | re.S

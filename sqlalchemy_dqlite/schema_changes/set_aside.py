@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from sqlalchemy.exc import DBAPIError
 
 from dqlite_dbapi.sql import single_tokens
+from dqlite_dbapi.sql.names import fold, is_double_quoted, names_in, unquoted, with_names
 
 from .catalog import Catalog, Stored, message_of
-from .text import fold, is_double_quoted, names_in, unquoted, with_names
 
 
 class SetAside:

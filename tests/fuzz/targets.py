@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator
 from functools import cache
 
 from dqlite_dbapi import _rows
+from dqlite_dbapi.backup.dump import Fetch
 from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError
 from dqlite_dbapi.nodestore import MemoryNodeStore
 from dqlite_dbapi.options import Options, check_database, parse, parse_address
 from dqlite_dbapi.protocol import membership as admin
-from dqlite_dbapi.protocol.dump import Fetch
 from dqlite_dbapi.protocol.effects import Flow, Into, Limit, Open
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import pyrows, rows

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from dqlite_dbapi import Client, connect
-from dqlite_dbapi.protocol import dump as dump_module
+from dqlite_dbapi.backup import dump as dump_module
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.log import read_transaction

@@ -11,7 +11,7 @@ import pytest
 
 from dqlite_dbapi import Client
 from dqlite_node import App, Node, TLSFiles
-from dqlite_node.commands import run
+from dqlite_node.cli.commands import run
 from dqlite_node.settings import NodeOptions
 from tests.support.manager import RUN
 

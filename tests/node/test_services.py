@@ -19,7 +19,7 @@ import pytest
 import yaml
 
 from dqlite_dbapi import connect
-from dqlite_node.commands import notify
+from dqlite_node.cli.commands import notify
 from tests.support.netns import Network
 
 ROOT = Path(__file__).parents[2]

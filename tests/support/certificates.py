@@ -1,4 +1,4 @@
-"""Certificates that a member's gate must accept or refuse, from `dqlite_node.gate.certificates`."""
+"""Certificates that a member's gate must accept or refuse, from `dqlite_node.cli.certificates`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ try:
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("install it with: pip install trustme") from error
 
-from dqlite_node.gate.certificates import issue, make_authority
+from dqlite_node.cli.certificates import issue, make_authority
 from dqlite_node.gate.tls import TLSFiles
 
 HOSTS = ("127.0.0.1", "::1", "localhost")

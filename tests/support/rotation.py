@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from dqlite_node.gate.certificates import Pair, issue, make_authority, pair_in
+from dqlite_node.cli.certificates import Pair, issue, make_authority, pair_in
 from dqlite_node.gate.tls import TLSFiles
 from tests.support.certificates import HOSTS
 

@@ -11,9 +11,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import is_loopback
+from dqlite_dbapi.util.escaping import get_logger
 
 _log = get_logger("dqlite_dbapi.cli")
 _IDLE_TIMEOUT = 5.0  # seconds

@@ -11,16 +11,17 @@ from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
-from dqlite_dbapi.core.durable import write_file
-from dqlite_dbapi.core.escaping import get_logger
-from dqlite_dbapi.core.snapshot import FileSink, beside
+from dqlite_dbapi.backup.snapshot import FileSink, beside
 from dqlite_dbapi.options import MEMBERS_DATABASE
+from dqlite_dbapi.util.durable import write_file
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.addresses import check_advertised
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.copy import TOGETHER, Copy, Period, Survey
 from dqlite_node.archive.member import SEE, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
+from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
 from dqlite_node.data.lineage import restored_origin
 from dqlite_node.data.log import encode_members
@@ -28,7 +29,6 @@ from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.recovery import make_alone, own_files
 from dqlite_node.errors import ArchiveError
-from dqlite_node.process.libdqlite import page_sums
 
 T = TypeVar("T")
 NOTHING = "there was no database at that time"

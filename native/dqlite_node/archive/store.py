@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Protocol
 
-from dqlite_dbapi.core.durable import sync
+from dqlite_dbapi.util.durable import sync
 from dqlite_node.errors import ArchiveError
 
 SCHEMES = ("s3", "gs", "az")

@@ -11,18 +11,18 @@ import threading
 import time
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE, Transaction
 from dqlite_node.archive.archive import Archive, Place, Start
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
+from dqlite_node.binding import libdqlite
+from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.clock import Tick, jumps_in
 from dqlite_node.data.log_reader import LocalFiles, LogReader
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut, NodeStartError
-from dqlite_node.process import libdqlite
-from dqlite_node.process.base_keeper import BaseKeeper
 from dqlite_node.settings import Settings
 
 MOST = 1 << 24  #: bytes of pages in a part, unless one entry has more

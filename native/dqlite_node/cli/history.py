@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING
 import click
 
 from dqlite_dbapi import Options
+from dqlite_dbapi.backup.snapshot import open_copy
+from dqlite_dbapi.backup.stand_ins import add_collations
 from dqlite_dbapi.cli.arguments import UrlCommand, read_url
 from dqlite_dbapi.cli.formats import WRITERS, say
-from dqlite_dbapi.cli.moment import NEWEST, read_moment, show_moment
-from dqlite_dbapi.cli.table_text import table_text
-from dqlite_dbapi.core.escaping import printable
-from dqlite_dbapi.core.snapshot import open_copy
-from dqlite_dbapi.core.stand_ins import add_collations
+from dqlite_dbapi.util.escaping import printable
+from dqlite_node.cli.moment import NEWEST, read_moment, show_moment
+from dqlite_node.cli.table_text import table_text
 
 if TYPE_CHECKING:
     from dqlite_node.archive.copy import Period

@@ -31,11 +31,11 @@ from dqlite_dbapi import (
     connect,
     parse_options,
 )
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.near import CopyReader
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from dqlite_dbapi import Client, NodeInfo, Role
-from dqlite_dbapi.core.durable import clear_flag, write_file
 from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_node.addresses import same
 from dqlite_node.cluster.shared_settings import first_voters
 from dqlite_node.cluster.succession import Answers

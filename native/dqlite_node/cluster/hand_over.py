@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from dqlite_dbapi import Client, Error, Role
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.role_keeper import FailureDetector
 from dqlite_node.cluster.roles import Assignment, MemberState

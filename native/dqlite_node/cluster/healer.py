@@ -17,7 +17,7 @@ from itertools import chain, groupby, islice
 from pathlib import Path
 
 from dqlite_dbapi import Client, Error, NotSupportedError
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.page_copy import PageCopy, Pages
 from dqlite_node.data.base import Base

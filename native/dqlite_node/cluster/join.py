@@ -14,8 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from dqlite_dbapi import Error, NodeInfo, Role
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark, are_strangers
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,

@@ -13,11 +13,11 @@ from dqlite_dbapi import Client, Error
 from dqlite_dbapi.errors import DAMAGED_PAGE
 from dqlite_dbapi.protocol.membership import DONE, MARK
 from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, read_entries, read_transaction
+from dqlite_node.binding.libdqlite import checksum, page_sums
 from dqlite_node.data.comparison import SUM
 from dqlite_node.data.log_reader import Files, RemoteFiles, piece_of
 from dqlite_node.data.mark import Mark
 from dqlite_node.errors import LogCut
-from dqlite_node.process.libdqlite import checksum, page_sums
 
 Pages = dict[int, bytes]
 _UNUSED = bytes(PAGE)  #: a page that was cut off, and that SQLite has not written since

@@ -10,10 +10,10 @@ import re
 
 from dqlite_dbapi import Role
 from dqlite_dbapi.protocol.profile import NONE
+from dqlite_node.binding import libdqlite
+from dqlite_node.binding.functions import start_functions
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.part import Seal
-from dqlite_node.process import libdqlite
-from dqlite_node.process.functions import start_functions
 from dqlite_node.settings import RoleOptions, Settings
 
 #: Whichever member leads applies its own value to everybody.

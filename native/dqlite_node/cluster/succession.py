@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Any
 
 from dqlite_dbapi import Client, Error, Role
-from dqlite_dbapi.core.escaping import shell_words
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS
 from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.util.escaping import shell_words
 from dqlite_node.addresses import same
 from dqlite_node.cluster.member_list import PEER_TIMEOUT, MemberList
 from dqlite_node.data.lineage import (

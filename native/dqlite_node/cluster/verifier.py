@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from dqlite_dbapi import Client, Role, Verification
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.errors import details_of
 from dqlite_dbapi.protocol.verification import name_databases
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.replacement import Replacement
 from dqlite_node.settings import Settings

@@ -17,12 +17,12 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from pathlib import Path
 
-from dqlite_dbapi.core.durable import clear_flag, write_file
+from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_dbapi.wire.log import PAGE
+from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.base import Base
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.data.directory import damage_hint
-from dqlite_node.process.libdqlite import page_sums
 
 STRETCH = 256  #: pages that are compared at a time
 SUM = 4  #: bytes of a checksum

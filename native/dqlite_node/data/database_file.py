@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from itertools import groupby
 from pathlib import Path
 
-from dqlite_dbapi.core.durable import write_file
+from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire.log import PAGE, is_tombstone
+from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.damage import read_whole, reading
 from dqlite_node.data.history import UNSYNCED
-from dqlite_node.process.libdqlite import page_sums
 
 TOGETHER = 256  #: pages in one write
 

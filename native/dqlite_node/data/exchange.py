@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
 
-from dqlite_dbapi.core.durable import clear_flag, sync, sync_tree, write_file
+from dqlite_dbapi.util.durable import clear_flag, sync, sync_tree, write_file
 from dqlite_dbapi.wire.log import Entry, read_entries
+from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base import Base
 from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.directory import log_files
@@ -26,7 +27,6 @@ from dqlite_node.data.log import (
 )
 from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.data.log_repair import repair_log
-from dqlite_node.process.libdqlite import checksum
 
 _NEXT = "next"
 _OLD_IS_THERE = "old-data"  #: a file in `next` until the old data is gone

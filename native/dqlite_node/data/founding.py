@@ -9,7 +9,8 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from dqlite_dbapi.core.durable import clear_flag, set_flag
+from dqlite_dbapi.util.durable import clear_flag, set_flag
+from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.data.directory import (
     BOOTSTRAP_ID,
     BOOTSTRAP_IDS,
@@ -23,7 +24,6 @@ from dqlite_node.data.directory import (
     remove_data,
     write_identity,
 )
-from dqlite_node.process.libdqlite import Handle
 
 _UNFINISHED = "founding"  #: a file that is there while the others are of no use
 

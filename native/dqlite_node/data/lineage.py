@@ -16,8 +16,8 @@ from typing import Any
 
 import yaml
 
-from dqlite_dbapi.core.durable import clear_flag
 from dqlite_dbapi.nodestore import write_yaml
+from dqlite_dbapi.util.durable import clear_flag
 from dqlite_node.addresses import same
 from dqlite_node.data.directory import Identity
 from dqlite_node.errors import NodeStartError

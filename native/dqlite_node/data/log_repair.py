@@ -10,12 +10,12 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import batch_end
+from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.log import closed_segments, intact, open_segments
 from dqlite_node.data.snapshots import newest_snapshot
-from dqlite_node.process.libdqlite import checksum
 
 _VERSION = (1).to_bytes(8, "little")  #: the first bytes of a segment
 

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_dbapi.wire.log import PAGE, Transaction
+from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.changes import FileChange, PageNumbers
 from dqlite_node.data.part import Part, Seal
 from dqlite_node.errors import ArchiveError
-from dqlite_node.process.libdqlite import page_sums
 
 MOST_IN_ONE = 1 << 23  #: bytes of pages in a file of one part, which earlier releases can read
 TOGETHER = 512  #: pages in each of several parts

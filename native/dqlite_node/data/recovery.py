@@ -18,8 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from dqlite_dbapi import NodeInfo, Role
-from dqlite_dbapi.core.durable import sync, sync_tree
+from dqlite_dbapi.util.durable import sync, sync_tree
 from dqlite_node.addresses import check_advertised, served
+from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import (
     LIBDQLITE_LOCK,
@@ -43,7 +44,6 @@ from dqlite_node.data.replacement import forget_replacement, read_replacement
 from dqlite_node.data.salvage import drop_damaged, restore_metadata
 from dqlite_node.data.snapshots import drop_newest_snapshot
 from dqlite_node.errors import NodeError
-from dqlite_node.process.libdqlite import Handle
 
 CONNECT_TIMEOUT = 1.0  #: seconds in which a running member accepts a connection
 

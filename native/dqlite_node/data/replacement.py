@@ -9,7 +9,7 @@ import json
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from dqlite_dbapi.core.durable import clear_flag, write_file
+from dqlite_dbapi.util.durable import clear_flag, write_file
 
 _FILE = "base/replace"
 

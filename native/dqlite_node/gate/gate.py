@@ -23,9 +23,9 @@ from contextlib import suppress
 from functools import partial
 
 from dqlite_dbapi import InterfaceError
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.network.liveness import tune
 from dqlite_dbapi.options import PEER_TIMEOUT
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node.addresses import Dialer, bound_socket
 from dqlite_node.errors import NodeError

@@ -15,9 +15,9 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple
 
 from dqlite_dbapi import Error, tls_context
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.tls import PairFiles
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.gate.request_filter import ROLES
 

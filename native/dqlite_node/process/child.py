@@ -21,7 +21,7 @@ from dataclasses import asdict
 from typing import Any, TypeVar
 
 from dqlite_dbapi import NodeInfo
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.process.member import ALL, LEADERSHIP, HostedMember, disk_problem

@@ -9,8 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from dqlite_dbapi import Client, Error
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.protocol.profile import Profile, differences
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.shared_settings import (
     first_voters,
@@ -22,7 +23,6 @@ from dqlite_node.cluster.succession import Answers, Succession
 from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB, DiskSpace
 from dqlite_node.data.log_reader import HISTORY
-from dqlite_node.process import libdqlite
 from dqlite_node.settings import Settings
 
 INTERVAL = 5.0  #: seconds between two rounds of questions

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from dqlite_dbapi import Client, Error, NodeInfo
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.cluster.role_keeper import RoleKeeper

@@ -8,12 +8,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.healer import Healer
 from dqlite_node.data.base import Base
+from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.comparison import STRETCH, StoredDatabase
-from dqlite_node.process import libdqlite
-from dqlite_node.process.base_keeper import BaseKeeper
 
 TICK = 0.25  #: seconds for each stretch, which makes 4 MB a second
 LEAST = STRETCH // 8  #: pages that a database counts for, however small it is

@@ -6,11 +6,11 @@ import os
 import threading
 from collections.abc import Callable
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.damage import LIMITS_HINT
 from dqlite_node.data.exchange import finish_exchange
 from dqlite_node.errors import NodeStartError
-from dqlite_node.process.base_keeper import BaseKeeper
 from dqlite_node.process.engine import Engine
 
 _log = get_logger("dqlite_node")

@@ -17,8 +17,8 @@ import pexpect
 import pytest
 
 import dqlite_dbapi
+from dqlite_dbapi.backup.snapshot import FileSink
 from dqlite_dbapi.cli import backup, exit_status
-from dqlite_dbapi.core.snapshot import FileSink
 
 ROWS = 30_000
 

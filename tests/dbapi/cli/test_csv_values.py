@@ -12,9 +12,10 @@ from decimal import Decimal
 import click
 import pytest
 
-from dqlite_dbapi.cli import csv_file, exit_status
-from dqlite_dbapi.cli.csv_columns import distinct
-from dqlite_dbapi.cli.csv_file import CsvFile
+from dqlite_dbapi.cli import exit_status
+from dqlite_dbapi.cli.csv_load import reader as csv_file
+from dqlite_dbapi.cli.csv_load.columns import distinct
+from dqlite_dbapi.cli.csv_load.reader import CsvFile
 from tests.dbapi.cli.test_csv_import import read
 from tests.support.texts import odd_texts
 

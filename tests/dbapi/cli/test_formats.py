@@ -17,7 +17,7 @@ import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status, formats
 from dqlite_dbapi.cli.formats import WRITERS
 from dqlite_dbapi.cli.progress import progress
-from dqlite_dbapi.core.escaping import printable
+from dqlite_dbapi.util.escaping import printable
 from tests.support.texts import odd_texts
 
 TEXTS = odd_texts(2000)

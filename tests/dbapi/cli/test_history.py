@@ -14,7 +14,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
-from dqlite_dbapi.cli.moment import read_moment, show_moment
+from dqlite_node.cli.moment import read_moment, show_moment
 
 
 def execute(url, *statements):

@@ -17,7 +17,7 @@ import pytest
 
 from dqlite_dbapi import Client, parse_options
 from dqlite_dbapi.cli import exit_status
-from dqlite_dbapi.cli.shell_session import ShellSession
+from dqlite_dbapi.cli.repl.session import ShellSession
 from tests.support.pools import wait_until
 
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b[()][A-Z0-9]|\x1b[=>]")

@@ -10,9 +10,9 @@ from contextlib import closing, nullcontext
 import pytest
 
 from dqlite_dbapi import connect
-from dqlite_dbapi.core.durable import clear_flag, make_folder, set_flag, sync, sync_tree, write_file
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.snapshot import dump
+from dqlite_dbapi.util.durable import clear_flag, make_folder, set_flag, sync, sync_tree, write_file
 from tests.support.syncs import syncs
 
 

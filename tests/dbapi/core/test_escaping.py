@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import dqlite_dbapi
-from dqlite_dbapi.core.escaping import printable, shell_words
+from dqlite_dbapi.util.escaping import printable, shell_words
 from dqlite_node.data.directory import damage_hint
 from tests.support.texts import odd_texts
 from tests.test_architecture import ROOT

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from dqlite_dbapi.core.own_tables import OWN_TABLES, PROGRESS_TABLES
+from dqlite_dbapi.sql.own_tables import OWN_TABLES, PROGRESS_TABLES
 
 ROOT = Path(__file__).resolve().parents[3]
 

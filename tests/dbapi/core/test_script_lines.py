@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dqlite_dbapi import DataError
-from dqlite_dbapi.core.script_lines import pieces
-from dqlite_dbapi.core.script_source import read_script
+from dqlite_dbapi.loading.script_source import read_script
 from dqlite_dbapi.sql import in_parts, numbered
+from dqlite_dbapi.sql.script_lines import pieces
 from tests.support.texts import odd_texts
 
 COMMENT = re.compile("#")

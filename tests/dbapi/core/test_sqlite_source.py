@@ -13,7 +13,7 @@ import pytest
 import dqlite_dbapi
 import dqlite_dbapi.snapshot
 from dqlite_dbapi import DataError, InterfaceError
-from dqlite_dbapi.core.script_source import read_script
+from dqlite_dbapi.loading.script_source import read_script
 
 
 def test_iterdump_comes_back(copies, target, full):

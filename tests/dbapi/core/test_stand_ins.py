@@ -12,8 +12,8 @@ import sqlite_vec
 
 import dqlite_dbapi
 from dqlite_dbapi import DataError, NotSupportedError
-from dqlite_dbapi.core import stand_ins
-from dqlite_dbapi.core.integrity import check_integrity
+from dqlite_dbapi.backup import stand_ins
+from dqlite_dbapi.backup.integrity import check_integrity
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import dump, load, restore, snapshot
 from dqlite_node import LocalCluster

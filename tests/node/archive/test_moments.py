@@ -19,10 +19,10 @@ from dqlite_node.archive.archive import Archive, Start
 from dqlite_node.archive.moments import now
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.archive.upkeep import Upkeep
+from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.clock import Jump
 from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
-from dqlite_node.process.base_keeper import BaseKeeper
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 
 HOUR, DAY = 3600, 86400

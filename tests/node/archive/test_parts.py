@@ -23,17 +23,17 @@ from dqlite_node.archive.moments import Stamp
 from dqlite_node.archive.restore import PagedFile, survey
 from dqlite_node.archive.upkeep import Upkeep, remove_older
 from dqlite_node.archive.writer import ArchiveWriter
+from dqlite_node.binding import libdqlite
 from dqlite_node.cli.history import history as history_command
 from dqlite_node.data import base as base_module
 from dqlite_node.data import history_room, old_pages
 from dqlite_node.data.base import Base
+from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.database_file import DatabaseFile
 from dqlite_node.data.directory import START_NEEDS, DiskSpace
 from dqlite_node.data.history import History
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.errors import ArchiveError
-from dqlite_node.process import libdqlite
-from dqlite_node.process.base_keeper import BaseKeeper
 from tests.support.killed import killed_at
 from tests.support.logs import command, write_segment
 

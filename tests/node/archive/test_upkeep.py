@@ -10,11 +10,11 @@ import pytest
 from dqlite_node.archive import upkeep
 from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
 from dqlite_node.archive.upkeep import Replaced, Upkeep, remove_older
+from dqlite_node.binding import libdqlite
+from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.clock import MOST_JUMPS, Jump
 from dqlite_node.data.mark import Mark
 from dqlite_node.errors import ArchiveError
-from dqlite_node.process import libdqlite
-from dqlite_node.process.base_keeper import BaseKeeper
 
 
 def test_few_names_are_listed_to_remove_older_parts(monkeypatch, tmp_path):

@@ -13,10 +13,10 @@ from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
+from dqlite_node.binding import libdqlite
+from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
-from dqlite_node.process import libdqlite
-from dqlite_node.process.base_keeper import BaseKeeper
 from tests.node.archive.test_archive import begin, insert, last_number
 
 

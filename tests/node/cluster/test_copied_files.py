@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from dqlite_dbapi import Client, OperationalError, connect
-from dqlite_dbapi.core.durable import write_file
 from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire import log
 from dqlite_node import LocalCluster
 from dqlite_node.cluster import base_copy

@@ -8,9 +8,9 @@ import pytest
 
 from dqlite_dbapi import Client, NodeInfo, Role
 from dqlite_node import ClusterError, ClusterJoinError
+from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.salvage import restore_metadata
-from dqlite_node.process.libdqlite import Handle
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 

@@ -11,8 +11,8 @@ from contextlib import closing
 import pytest
 
 from dqlite_dbapi import Client, OperationalError, connect
+from dqlite_dbapi.backup import dump as dump_module
 from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE, parse
-from dqlite_dbapi.protocol import dump as dump_module
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.log import PAGE, Kind, Transaction
 from dqlite_node import LocalCluster

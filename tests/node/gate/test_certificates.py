@@ -10,8 +10,8 @@ from click.testing import CliRunner
 from cryptography import x509
 
 from dqlite_node import NodeError
-from dqlite_node.gate.certificates import certs as command
-from dqlite_node.gate.certificates import issue, make_authority, pair_in
+from dqlite_node.cli.certificates import certs as command
+from dqlite_node.cli.certificates import issue, make_authority, pair_in
 from dqlite_node.gate.tls import Certificate, TLSFiles, load
 
 

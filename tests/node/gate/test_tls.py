@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from dqlite_node import NodeError, NodeStartError
-from dqlite_node.gate.certificates import issue
+from dqlite_node.cli.certificates import issue
 from dqlite_node.gate.tls import Keyring, TLSFiles, load
 from tests.support.certificates import HOSTS
 
@@ -86,7 +86,7 @@ def test_new_files_are_taken_and_bad_ones_are_not(certificates, tmp_path, caplog
 
 def test_a_certificate_that_is_valid_soon(certificates, tmp_path, caplog, monkeypatch):
     """The clock of the machine that has made it is ahead."""
-    monkeypatch.setattr("dqlite_node.gate.certificates.CLOCK_SKEW", timedelta(seconds=-3))
+    monkeypatch.setattr("dqlite_node.cli.certificates.CLOCK_SKEW", timedelta(seconds=-3))
     issue(certificates.directory, "soon", ["member"], hosts=HOSTS, ids=[3])
     ring = Keyring(certificates.copy(tmp_path / "own"), ADDRESS)
     certificates.replace(tmp_path / "own", "soon")

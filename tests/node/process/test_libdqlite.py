@@ -10,7 +10,7 @@ WITHOUT_BINDING = """
 import sys
 sys.modules["dqlite_node._ffi"] = None
 from dqlite_node import NodeError, engine_version
-from dqlite_node.process.libdqlite import Handle
+from dqlite_node.binding.libdqlite import Handle
 for call in (engine_version, lambda: Handle(1, "127.0.0.1:1", sys.argv[1])):
     try:
         call()

@@ -18,6 +18,7 @@ from dqlite_node import (
     NodeCrashed,
     NodeStartError,
 )
+from dqlite_node.control.restarts import RestartPolicy
 from dqlite_node.data.directory import (
     LEAST_RESERVED,
     MIB,
@@ -26,7 +27,6 @@ from dqlite_node.data.directory import (
     default_min_free,
     disk_space,
 )
-from dqlite_node.process.restarts import RestartPolicy
 
 # --- options --------------------------------------------------------------------------------------
 
@@ -319,7 +319,7 @@ def test_a_member_whose_disk_was_away_goes_on(eventually, caplog):
 
 
 def test_a_stop_wins_over_a_restart(make_node, eventually, monkeypatch):
-    monkeypatch.setattr("dqlite_node.process.restarts.FIRST_DELAY", 5.0)
+    monkeypatch.setattr("dqlite_node.control.restarts.FIRST_DELAY", 5.0)
     member = make_node()
     member.start()
     os.kill(member.pid, signal.SIGKILL)

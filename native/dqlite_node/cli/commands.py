@@ -19,11 +19,11 @@ from typing import Any
 
 import click
 
-from dqlite_dbapi.core.escaping import get_logger, printable
+from dqlite_dbapi.util.escaping import get_logger, printable
 from dqlite_node.app import App
+from dqlite_node.cli.flags import app_flag, member_flags
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
-from dqlite_node.flags import app_flag, member_flags
 from dqlite_node.gate.request_filter import ROLES
 from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.process.child import take

@@ -24,10 +24,10 @@ from prompt_toolkit.application import get_app
 from prompt_toolkit.filters import Condition, Filter
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.cli.shell_commands import Output, register_cluster_commands, split_words
-from dqlite_dbapi.cli.shell_formats import DATA_WRITERS, ESCAPES, Writer
-from dqlite_dbapi.cli.shell_session import ShellSession
-from dqlite_dbapi.core.escaping import CONTROL, get_logger, printable
+from dqlite_dbapi.cli.repl.commands import Output, register_cluster_commands, split_words
+from dqlite_dbapi.cli.repl.formats import DATA_WRITERS, ESCAPES, Writer
+from dqlite_dbapi.cli.repl.session import ShellSession
+from dqlite_dbapi.util.escaping import CONTROL, get_logger, printable
 
 _log = get_logger("dqlite_dbapi.cli")
 PROMPT = "\\d \\L\\x> "

@@ -14,8 +14,7 @@ from itertools import pairwise
 from typing import Any
 
 from dqlite_dbapi.sql import Token, quoted, single_tokens
-
-from .text import (
+from dqlite_dbapi.sql.names import (
     closing,
     fold,
     is_double_quoted,

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from dqlite_dbapi.cli.csv_types import as_blob, as_number, with_point
+from dqlite_dbapi.cli.csv_load.inference import as_blob, as_number, with_point
 
 #: Types that are meant for numbers. Others, such as DATE, take numbers and texts.
 _FOR_NUMBERS = re.compile("INT|REAL|FLOA|DOUB|NUM|DEC|MONEY", re.IGNORECASE)

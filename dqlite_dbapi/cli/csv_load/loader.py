@@ -22,15 +22,15 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, IntegrityError, Options
-from dqlite_dbapi.cli.csv_columns import Column, conversion, distinct, named
-from dqlite_dbapi.cli.csv_file import CsvFile, Report, RowReader
-from dqlite_dbapi.cli.csv_notes import Target, kept_types, names_as_row, row_as_names
-from dqlite_dbapi.cli.csv_types import Survey, is_grouped, with_point
-from dqlite_dbapi.core.escaping import shortened
-from dqlite_dbapi.core.own_tables import CSV_LOAD_TABLE
-from dqlite_dbapi.core.resumable import BEGINNING, Place, Record, ResumableLoad
+from dqlite_dbapi.cli.csv_load.columns import Column, conversion, distinct, named
+from dqlite_dbapi.cli.csv_load.inference import Survey, is_grouped, with_point
+from dqlite_dbapi.cli.csv_load.notes import Target, kept_types, names_as_row, row_as_names
+from dqlite_dbapi.cli.csv_load.reader import CsvFile, Report, RowReader
+from dqlite_dbapi.loading.resumable import BEGINNING, Place, Record, ResumableLoad
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.own_tables import CSV_LOAD_TABLE
+from dqlite_dbapi.util.escaping import shortened
 
 #: The most rows and characters of one transaction. Members refuse too large ones.
 _MOST_ROWS, _MOST_TEXT = 10_000, 1 << 20

@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from dqlite_dbapi.core.escaping import get_logger
 from dqlite_dbapi.core.executemany import execute_many
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import RowBuffer
@@ -22,6 +21,7 @@ from dqlite_dbapi.errors import Error
 from dqlite_dbapi.protocol.backoff import Retries, draw
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.util.escaping import get_logger
 
 T = TypeVar("T")
 _log = get_logger("dqlite_dbapi.load")

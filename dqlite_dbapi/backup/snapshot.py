@@ -15,16 +15,16 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
-from dqlite_dbapi.core import stand_ins
-from dqlite_dbapi.core.durable import sync
-from dqlite_dbapi.core.escaping import get_logger
-from dqlite_dbapi.core.integrity import check_integrity
+from dqlite_dbapi.backup import stand_ins
+from dqlite_dbapi.backup.dump import Fetch, Origin, Sink
+from dqlite_dbapi.backup.integrity import check_integrity
 from dqlite_dbapi.errors import DataError, Error
 from dqlite_dbapi.nodestore import shared_store
 from dqlite_dbapi.options import Options, check_database
 from dqlite_dbapi.protocol.backoff import draw
-from dqlite_dbapi.protocol.dump import Fetch, Origin, Sink
 from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.util.durable import sync
+from dqlite_dbapi.util.escaping import get_logger
 
 if TYPE_CHECKING:
     import sqlite3

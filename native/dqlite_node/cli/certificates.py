@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from dqlite_dbapi.core.escaping import printable
+from dqlite_dbapi.util.escaping import printable
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import ROLES
 from dqlite_node.gate.tls import ID_URI, MEMBER, ROLE_URI

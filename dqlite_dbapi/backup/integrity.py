@@ -13,11 +13,11 @@ from contextlib import closing
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING
 
-from dqlite_dbapi.core import stand_ins
-from dqlite_dbapi.core.escaping import get_logger
-from dqlite_dbapi.core.stand_ins import BUILT_IN_COLLATIONS, Definition, Parser
+from dqlite_dbapi.backup import stand_ins
+from dqlite_dbapi.backup.stand_ins import BUILT_IN_COLLATIONS, Definition, Parser
 from dqlite_dbapi.errors import DataError
 from dqlite_dbapi.sql.tokenizer import quoted, single_tokens
+from dqlite_dbapi.util.escaping import get_logger
 
 if TYPE_CHECKING:
     import sqlite3

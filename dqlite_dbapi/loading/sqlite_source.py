@@ -19,15 +19,15 @@ from math import isinf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dqlite_dbapi.core import stand_ins
-from dqlite_dbapi.core.own_tables import LOAD_TABLE, TOKEN_TABLE
-from dqlite_dbapi.core.snapshot import reading
-from dqlite_dbapi.core.stand_ins import is_virtual
-from dqlite_dbapi.core.text_file import require_database
-from dqlite_dbapi.core.virtual_tables import VirtualTable
+from dqlite_dbapi.backup import stand_ins
+from dqlite_dbapi.backup.snapshot import reading
+from dqlite_dbapi.backup.stand_ins import is_virtual
 from dqlite_dbapi.errors import DataError, InterfaceError, NotSupportedError
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.own_tables import LOAD_TABLE, TOKEN_TABLE
+from dqlite_dbapi.sql.virtual_tables import VirtualTable
+from dqlite_dbapi.util.text_file import require_database
 
 if TYPE_CHECKING:
     import sqlite3

@@ -11,14 +11,14 @@ import threading
 import time
 from functools import cache
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding.libdqlite import Function
 from dqlite_node.errors import NodeError
-from dqlite_node.process.libdqlite import Function
 
 PAUSE = 1.0  #: seconds before the next start
 _SERVER = (
     "import sys; sys.path[:] = sys.argv[3:];"
-    " from dqlite_node.process.function_server import main; main()"
+    " from dqlite_node.binding.function_server import main; main()"
 )
 
 _log = get_logger("dqlite_node")

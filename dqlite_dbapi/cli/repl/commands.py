@@ -20,13 +20,12 @@ from rich import filesize
 
 from dqlite_dbapi import NotSupportedError, Options, snapshot
 from dqlite_dbapi.cli import members
-from dqlite_dbapi.cli.csv_import import import_csv
+from dqlite_dbapi.cli.csv_load.loader import import_csv
 from dqlite_dbapi.cli.load import csv_options, csv_wanted, encoding_option
-from dqlite_dbapi.cli.shell_session import ShellSession
+from dqlite_dbapi.cli.repl.session import ShellSession
 from dqlite_dbapi.cli.sql import script_text
 from dqlite_dbapi.cli.status import STATES, state_of
-from dqlite_dbapi.core import script_lines
-from dqlite_dbapi.sql import Line
+from dqlite_dbapi.sql import Line, script_lines
 
 #: A command, which gets the shell's connection and its own arguments.
 _Command = Callable[[ShellSession, str], Iterable[tuple[Any, ...]]]

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Any
 
-from dqlite_dbapi.core.escaping import printable
+from dqlite_dbapi.util.escaping import printable
 
 _TOGETHER = 1 << 16  #: characters of rows after which a statement ends
 _GENERATED = (2, 3)  #: kinds of columns that SQLite fills by itself

@@ -12,10 +12,10 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from dqlite_dbapi.backup.log_files import read_piece
 from dqlite_dbapi.errors import NotSupportedError, OperationalError
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Sleep
-from dqlite_dbapi.protocol.log_files import read_piece
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.log import (
     PAGE,

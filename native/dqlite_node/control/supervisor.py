@@ -27,7 +27,7 @@ from dataclasses import asdict
 from typing import Any
 
 from dqlite_dbapi import NodeInfo
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import errors
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 from dqlite_node.settings import Facts, Settings

@@ -11,10 +11,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, TextIO
 
-from dqlite_dbapi.core.escaping import get_logger, shell_words, shortened
-from dqlite_dbapi.core.script_lines import pieces
-from dqlite_dbapi.core.stand_ins import is_virtual
-from dqlite_dbapi.core.text_file import opened_text, refuse_other_kinds
+from dqlite_dbapi.backup.stand_ins import is_virtual
 from dqlite_dbapi.errors import DataError, InterfaceError
 from dqlite_dbapi.sql import (
     Kind,
@@ -26,6 +23,9 @@ from dqlite_dbapi.sql import (
     quoted,
     shown,
 )
+from dqlite_dbapi.sql.script_lines import pieces
+from dqlite_dbapi.util.escaping import get_logger, shell_words, shortened
+from dqlite_dbapi.util.text_file import opened_text, refuse_other_kinds
 
 if TYPE_CHECKING:
     import sqlite3

@@ -7,9 +7,9 @@ from contextlib import suppress
 import click
 
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.cli.interactive import Shell
-from dqlite_dbapi.cli.shell_commands import pieces
-from dqlite_dbapi.cli.shell_session import ShellSession
+from dqlite_dbapi.cli.repl.commands import pieces
+from dqlite_dbapi.cli.repl.interactive import Shell
+from dqlite_dbapi.cli.repl.session import ShellSession
 from dqlite_dbapi.cli.sql import describe_committed
 from dqlite_dbapi.sql import Line, misleading_name, shown
 

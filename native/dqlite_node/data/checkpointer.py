@@ -7,14 +7,14 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from dqlite_dbapi.core.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding import libdqlite
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import disk_space
 from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
 from dqlite_node.data.snapshots import remove_snapshots
 from dqlite_node.errors import NodeStartError
-from dqlite_node.process import libdqlite
 from dqlite_node.settings import Settings
 
 FINISH = 3.0  #: seconds; what is left of a step is done again at the next start

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, TextIO
 
 import click
 
-from dqlite_dbapi.core.text_file import opened_text, refuse_other_kinds
+from dqlite_dbapi.util.text_file import opened_text, refuse_other_kinds
 
 #: Names of files that are read as CSV; values in the second and third are separated by tabs.
 SUFFIXES = (".csv", ".tsv", ".tab")

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from dqlite_dbapi.backup.base_files import FileDownload, PagedSink
 from dqlite_dbapi.errors import (
     COPY_TOO_OLD,
     DAMAGED_PAGE,
@@ -22,7 +23,6 @@ from dqlite_dbapi.errors import (
     from_failure,
 )
 from dqlite_dbapi.protocol import membership
-from dqlite_dbapi.protocol.base_files import FileDownload, PagedSink
 from dqlite_dbapi.protocol.effects import Flow, Limit, Race, Sleep
 from dqlite_dbapi.protocol.leader_search import WIDTH, LeaderSearch, MemberView
 from dqlite_dbapi.protocol.near import NearestMember, greet

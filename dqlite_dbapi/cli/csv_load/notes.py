@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from dqlite_dbapi.cli.csv_columns import Column
-from dqlite_dbapi.cli.csv_types import Form, Survey, form_of
-from dqlite_dbapi.core.escaping import shell_words, shortened
+from dqlite_dbapi.cli.csv_load.columns import Column
+from dqlite_dbapi.cli.csv_load.inference import Form, Survey, form_of
+from dqlite_dbapi.util.escaping import shell_words, shortened
 
 #: What is a value rather than a name: a number, a date or a time. Years are names in many tables.
 _VALUE = re.compile(r"(?!(?:19|20)[0-9]{2}$)[-+]?[0-9][-+0-9.:/ TZ]*|\S+@\S+\.\w+|https?://\S+")

@@ -23,8 +23,8 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any
 
-from dqlite_dbapi.core.likeness import SEARCHES, SEARCHES_IN_LINES, finds
-from dqlite_node.process.libdqlite import (
+from dqlite_dbapi.sql.function_equivalence import SEARCHES, SEARCHES_IN_LINES, finds
+from dqlite_node.binding.libdqlite import (
     AGGREGATE,
     COLLATION,
     SCALAR,

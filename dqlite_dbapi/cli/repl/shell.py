@@ -32,12 +32,12 @@ def shell(url: Options) -> None:
     text = "" if sys.stdin.isatty() else script_text(sys.stdin.buffer.read(), "stdin")
     if not (text.strip() or sys.stdin.isatty()):
         raise click.UsageError("the shell needs a terminal, or statements on stdin")
-    from dqlite_dbapi.cli.interactive import Shell
-    from dqlite_dbapi.cli.shell_session import ShellSession
+    from dqlite_dbapi.cli.repl.interactive import Shell
+    from dqlite_dbapi.cli.repl.session import ShellSession
 
     executor = ShellSession(url)
     if text:
-        from dqlite_dbapi.cli.script import run_script
+        from dqlite_dbapi.cli.repl.script import run_script
 
         run_script(executor, text)
         return

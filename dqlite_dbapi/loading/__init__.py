@@ -1,0 +1,1 @@
+"""From a local SQLite file or script to a cluster."""

@@ -1,0 +1,1 @@
+"""Helpers for files, logs and terminals."""

@@ -1,0 +1,1 @@
+"""libdqlite, and the Python functions that it calls."""

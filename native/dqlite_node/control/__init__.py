@@ -1,0 +1,1 @@
+"""What `Node` runs in the application's process."""
