@@ -23,7 +23,7 @@ main := $(addprefix tests/dbapi/,compliance drop_in core/test_functions.py test_
 	tests/dbapi/test_tls.py tests/node/gate/test_gate.py \
 	--deselect tests/dbapi/drop_in/test_objects.py::test_type_checkers_see_sqlite3
 # One test file for each of the other dependencies.
-extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/gate/test_certificates.py \
+extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/cli/test_certificates.py \
 	tests/node/archive/test_bucket.py::test_a_large_content_on_a_slow_line \
 	$(addprefix tests/ecosystem/test_,instrumentor.py litecli.py)
 # With --local, the matrix makes no network namespaces.

@@ -16,7 +16,7 @@ from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.csv_load import reader as csv_file
 from dqlite_dbapi.cli.csv_load.columns import distinct
 from dqlite_dbapi.cli.csv_load.reader import CsvFile
-from tests.dbapi.cli.test_csv_import import read
+from tests.dbapi.cli.csv_load.test_csv_import import read
 from tests.support.texts import odd_texts
 
 
