@@ -7,7 +7,6 @@ out. Only committed entries get there, and of these all members have the same.
 
 from __future__ import annotations
 
-import threading
 import time
 
 from dqlite_dbapi import Error
@@ -23,6 +22,7 @@ from dqlite_node.data.log_reader import LocalFiles, LogReader
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.part import Landmark, Part, Seal
 from dqlite_node.errors import ArchiveError, LogCut, NodeStartError
+from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
 
 MOST = 1 << 24  #: bytes of pages in a part, unless one entry has more
@@ -59,7 +59,12 @@ class ArchiveWriter:
         self._has_rival = False
         self._seems_lost = False  # at the last look, the archive lacked something that it needs
         self._has_told = False  # that this member writes now
-        self._finishing, self._finished = threading.Event(), threading.Event()
+        self._task = PeriodicTask(
+            "archive",
+            self._step,
+            self._note_failure,
+            log_prefix=f"member {settings.address}: the archive failed",
+        )
         self._upkeep = Upkeep(settings, keeper, lambda: self._place)
 
     def check(self) -> None:
@@ -75,13 +80,12 @@ class ArchiveWriter:
         """Begin, if the member has an archive."""
         if self._location:
             self._upkeep.start()
-            threading.Thread(target=self._run, name="dqlite_node archive", daemon=True).start()
+            self._task.start()
 
     def finish(self) -> None:
         """Store what is missing, if this member still leads, and stop; gives up after a while."""
-        if self._location:
-            self._finishing.set()
-            self._finished.wait(FINISH)
+        self._task.finish()
+        self._task.join(FINISH)
 
     @property
     def trouble(self) -> str:
@@ -107,26 +111,20 @@ class ArchiveWriter:
             return f"the archive {self._location} lacks what was written since {since}: {reason}"
         return self._upkeep.trouble
 
-    def _run(self) -> None:
-        while True:
-            is_last = self._finishing.is_set()
-            pause = TICK
-            try:
-                if libdqlite.leads():
-                    pause = self._write()
-                else:
-                    self._place, self._has_rival, self._has_told = None, False, False
-                    self._complete_at = time.monotonic()
-                    libdqlite.note_archive(0, 0)
-                self._reason = ""
-            except Exception as error:  # whatever it is: the member goes on, and so does this
-                reason = error.message if isinstance(error, Error) else repr(error)
-                _log.debug("member %s: the archive failed: %r", self._settings.address, error)
-                self._place, self._reason, pause = None, reason, RETRY
-            if is_last:
-                self._finished.set()
-                return
-            self._finishing.wait(pause)
+    def _step(self) -> float:
+        pause = TICK
+        if libdqlite.leads():
+            pause = self._write()
+        else:
+            self._place, self._has_rival, self._has_told = None, False, False
+            self._complete_at = time.monotonic()
+            libdqlite.note_archive(0, 0)
+        self._reason = ""
+        return pause
+
+    def _note_failure(self, error: Exception) -> float:
+        self._place, self._reason = None, reason_of(error)
+        return RETRY
 
     def _write(self) -> float:
         """Store what is committed; return the seconds until the next time."""

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from dqlite_dbapi import Client, Role, Verification
-from dqlite_dbapi.errors import details_of
 from dqlite_dbapi.protocol.verification import name_databases
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.replacement import Replacement
+from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
 FIRST_INTERVAL, INTERVAL = 3.0, 15.0  #: seconds before a comparison, on average
@@ -76,13 +76,20 @@ class Verifier:
         self._settings = settings
         self._members = members
         self._is_running = is_running
-        self._stopping = stopping
         self._lock = threading.Lock()
         self._copies = 0  # that the member has taken
+        self._interval = FIRST_INTERVAL
+        self._task = PeriodicTask(
+            "verifier",
+            self._step,
+            lambda _: self._pause(),
+            log_prefix=f"member {settings.address} cannot compare copies",
+            stopping=stopping,
+        )
 
     def start(self) -> None:
         """Begin to compare."""
-        threading.Thread(target=self._run, name="dqlite_node verifier", daemon=True).start()
+        self._task.start(self._pause())
 
     def forget(self) -> None:
         """Note that the member has a new copy, of which a running comparison says nothing."""
@@ -90,16 +97,14 @@ class Verifier:
             self.finding = Finding()
             self._copies += 1
 
-    def _run(self) -> None:
-        interval = FIRST_INTERVAL
-        while not self._stopping.wait(interval * random.uniform(0.8, 1.2)):  # noqa: S311
-            try:
-                if self._is_running():
-                    self._compare()
-                    interval = INTERVAL
-            except Exception as error:  # such as no leader, or a lack of descriptors
-                reason = details_of(error)
-                _log.debug("member %s cannot compare copies: %s", self._settings.address, reason)
+    def _step(self) -> float:
+        if self._is_running():
+            self._compare()
+            self._interval = INTERVAL
+        return self._pause()
+
+    def _pause(self) -> float:
+        return self._interval * random.uniform(0.8, 1.2)  # noqa: S311
 
     def _compare(self) -> None:
         address, members, copies = self._settings.address, self._members, self._copies

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from contextlib import suppress
@@ -15,6 +16,7 @@ from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
 from dqlite_node.data.snapshots import remove_snapshots
 from dqlite_node.errors import NodeStartError
+from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
 FINISH = 3.0  #: seconds; what is left of a step is done again at the next start
@@ -47,15 +49,23 @@ class BaseKeeper:
         self.base.meanwhile = self._note_committed
         self._address = settings.address
         self._min_free = settings.min_free
-        self._stopping = stopping
         self._offered_until = 0.0  # monotonic
         self._committed = 0  # the last committed entry at the last step
         self._removed = 0  # bytes of removed databases, when a segment was last closed for them
         self._closed_at = -CLOSING  # monotonic
+        self._step_begun = 0.0  # monotonic
+        self._task = PeriodicTask(
+            "base",
+            self._step,
+            self._note_failure,
+            log_prefix=f"member {settings.address} cannot keep its files",
+            log_level=logging.ERROR,
+            stopping=stopping,
+        )
 
     def start(self) -> None:
         """Begin to follow the log."""
-        threading.Thread(target=self._run, name="dqlite_node base", daemon=True).start()
+        self._task.start()
 
     def finish(self) -> None:
         """Leave whole files, if they are soon; nothing changes them after that."""
@@ -72,21 +82,17 @@ class BaseKeeper:
         if stored := libdqlite.stored():
             self.base.note_committed(stored)
 
-    def _run(self) -> None:
-        while not self._stopping.is_set():
-            is_busy, pause, begun = False, PAUSE, time.monotonic()
-            try:
-                with self.lock:
-                    is_busy = self._follow()
-                self.trouble = self.damage = ""
-            except Exception as error:
-                self.damage = error.message if isinstance(error, NodeStartError) else ""
-                if not self.trouble:
-                    _log.error("member %s cannot keep its files: %s", self._address, error)
-                self.trouble = f"it cannot write what its log has to its database files: {error}"
-                pause = min(max(PAUSE, time.monotonic() - begun), LONGEST_PAUSE)
-            if not is_busy:
-                self._stopping.wait(pause)
+    def _step(self) -> float:
+        self._step_begun = time.monotonic()
+        with self.lock:
+            is_busy = self._follow()
+        self.trouble = self.damage = ""
+        return 0.0 if is_busy else PAUSE
+
+    def _note_failure(self, error: Exception) -> float:
+        self.damage = error.message if isinstance(error, NodeStartError) else ""
+        self.trouble = f"it cannot write what its log has to its database files: {error}"
+        return min(max(PAUSE, time.monotonic() - self._step_begun), LONGEST_PAUSE)
 
     def _follow(self) -> bool:
         """Do one step; whether there may be more to do at once."""

@@ -23,6 +23,7 @@ from dqlite_node.cluster.succession import Answers, Succession
 from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB, DiskSpace
 from dqlite_node.data.log_reader import HISTORY
+from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
 INTERVAL = 5.0  #: seconds between two rounds of questions
@@ -47,8 +48,13 @@ class PeerWatch:
         self._settings = settings
         self._members = members
         self._id = member_id
-        self._stopping = stopping
-        self._wake_up = threading.Event()
+        self._task = PeriodicTask(
+            "peers",
+            self._step,
+            lambda _: INTERVAL,
+            log_prefix=f"member {settings.address} cannot ask its peers",
+            stopping=stopping,
+        )
         self._shared: dict[str, str] = {}
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
         self._is_replacing = self._is_founding = False
@@ -121,7 +127,7 @@ class PeerWatch:
         wanted = {each.address for each in self._members.members if each.id not in self._told}
         wanted.add(libdqlite.stranger())
         if wanted - self._wanted - {""}:
-            self._wake_up.set()
+            self._task.wake()
         self._wanted = wanted
 
     def _exchange_takers(self) -> bool:
@@ -137,12 +143,12 @@ class PeerWatch:
 
     def start(self) -> None:
         """Begin to ask the peers, in a thread."""
-        threading.Thread(target=self._run, name="dqlite_node peers", daemon=True).start()
+        self._task.start()
 
     def hurry(self, address: str = "") -> None:
         """Ask at once, unless the last round has already found another cluster at `address`."""
         if address not in self._foreign:
-            self._wake_up.set()
+            self._task.wake()
 
     def ask(self, *strangers: str) -> Answers:
         """Ask all peers at the same time, and those at further addresses."""
@@ -176,15 +182,10 @@ class PeerWatch:
             self._takers.see(self._id, takes_parts=True)
         self._exchange_takers()
 
-    def _run(self) -> None:
-        while not self._stopping.is_set() and not self.succession.is_replaced:
-            self._wake_up.clear()
-            try:
-                if self._shared:  # libdqlite has run
-                    self.compare()
-            except Exception as error:  # such as a lack of threads; the next round may work
-                _log.debug("member %s cannot ask its peers: %r", self._settings.address, error)
-            self._wake_up.wait(INTERVAL)
+    def _step(self) -> float:
+        if self._shared and not self.succession.is_replaced:  # `_shared`: libdqlite has run
+            self.compare()
+        return INTERVAL
 
     def compare(self) -> None:
         """Ask the peers which cluster they belong to, and with which settings."""

@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-import threading
+import logging
 from collections.abc import Callable
 from pathlib import Path
 
-from dqlite_dbapi import Client, Error, NodeInfo
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi import Client, NodeInfo
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.cluster.role_keeper import RoleKeeper
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.directory import read_cluster
+from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
 TICK = 0.1  #: seconds between ticks until the member has its role
 LEADER_TICK = 0.5
 FOLLOWER_TICK = 2.0
 CALL_TIMEOUT = 5.0
-
-_log = get_logger("dqlite_node")
 
 
 class RoleThread:
@@ -39,40 +37,33 @@ class RoleThread:
         self._reported: tuple[list[NodeInfo], bool] = ([], False)
         self._keeper: RoleKeeper | None = None
         self._client: Client | None = None
-        self._stopping = threading.Event()
-        self._thread: threading.Thread | None = None
+        self._member_id = 0
+        self._task = PeriodicTask(
+            "roles",
+            self._step,
+            lambda _: self._pause(),
+            log_prefix=f"member {settings.address}",
+            log_level=logging.WARNING,
+        )
 
     def start(self, member_id: int) -> None:
         """Begin to look after the roles, if the member was told to do so."""
         if self._settings.roles is not None:
-            self._thread = threading.Thread(
-                target=self._run, args=[member_id], name="dqlite_node roles", daemon=True
-            )
-            self._thread.start()
+            self._member_id = member_id
+            self._task.start(TICK)
 
     def stop(self) -> None:
         """Make no more changes; others may be about to take over this member's role."""
-        self._stopping.set()
+        self._task.stop()
         client = self._client
         if client is not None:
             client.close()
-        if self._thread is not None:
-            self._thread.join(CALL_TIMEOUT)
+        self._task.join(CALL_TIMEOUT)
 
-    def _run(self, member_id: int) -> None:
-        logged = ""
-        while not self._stopping.wait(self._pause()):
-            if not self._is_serving():
-                continue
-            try:
-                self._tick(member_id)
-            except Exception as error:  # try again, whatever fails: roles have to be managed
-                reason = error.message if isinstance(error, Error) else repr(error)
-                if reason != logged and not self._stopping.is_set():
-                    logged = reason
-                    _log.warning("member %s: %s", self._settings.address, logged)
-            else:
-                logged = ""
+    def _step(self) -> float:
+        if self._is_serving():
+            self._tick(self._member_id)
+        return self._pause()
 
     def _tick(self, member_id: int) -> None:
         settings, roles = self._settings, self._settings.roles

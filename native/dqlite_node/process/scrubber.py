@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import random
 import threading
@@ -14,6 +15,7 @@ from dqlite_node.cluster.healer import Healer
 from dqlite_node.data.base import Base
 from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.comparison import STRETCH, StoredDatabase
+from dqlite_node.periodic import PeriodicTask
 
 TICK = 0.25  #: seconds for each stretch, which makes 4 MB a second
 LEAST = STRETCH // 8  #: pages that a database counts for, however small it is
@@ -42,27 +44,26 @@ class Scrubber:
         self._base = Base(keeper.directory)
         self._healer = healer
         self._is_running = is_running
-        self._stopping = stopping
         self._round: Iterator[tuple[StoredDatabase, int, int]] | None = None
         self._begun = 0.0  # monotonic, as the next one
         self._next_round = time.monotonic() + FIRST_REST
+        self._task = PeriodicTask(
+            "scrubber",
+            self._step,
+            lambda _: TICK,
+            log_prefix=f"the files in {self._base.folder} cannot be compared",
+            log_level=logging.WARNING,
+            stopping=stopping,
+        )
 
     def start(self) -> None:
         """Begin the rounds."""
-        threading.Thread(target=self._run, name="dqlite_node scrubber", daemon=True).start()
+        self._task.start(TICK)
 
-    def _run(self) -> None:
-        logged = ""
-        while not self._stopping.wait(TICK):
-            try:
-                if self._is_running():
-                    self.tick(time.monotonic())
-            except Exception as error:  # such as a lack of descriptors
-                if repr(error) != logged:
-                    logged = repr(error)
-                    _log.warning(
-                        "the files in %s cannot be compared: %s", self._base.folder, logged
-                    )
+    def _step(self) -> float:
+        if self._is_running():
+            self.tick(time.monotonic())
+        return TICK
 
     def tick(self, now: float) -> None:
         """Compare what a copy has stumbled over and the next stretch, and mend what is known."""
