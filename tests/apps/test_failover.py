@@ -15,6 +15,7 @@ import dqlite_dbapi
 from dqlite_node import LocalCluster
 from dqlite_node.pytest_plugin import url_of
 from tests.support.components import need
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.programs
 
@@ -84,10 +85,8 @@ class Load:
         return answer.text
 
     def wait_for_more(self, count):
-        goal, give_up = len(self.added) + count, time.monotonic() + SECONDS
-        while len(self.added) < goal:
-            assert time.monotonic() < give_up, self.statuses
-            time.sleep(0.01)
+        goal = len(self.added) + count
+        wait_until(lambda: len(self.added) >= goal, SECONDS, failure=self.statuses)
 
     def longest_pauses(self):
         """Seconds between two answers of all clients together, longest first."""
@@ -101,11 +100,9 @@ def kill_leader(members):
     members.kill(index)
     yield
     members.restart(index)
-    give_up = time.monotonic() + SECONDS
+    count = len(members.members)
     with dqlite_dbapi.Client(members.addresses) as client:
-        while client.health(timeout=5).voters_reachable < len(members.members):
-            assert time.monotonic() < give_up
-            time.sleep(0.1)
+        wait_until(lambda: client.health(timeout=5).voters_reachable >= count, SECONDS, 0.1)
 
 
 def test_every_request_is_answered_and_applied_once(client, members, database):

@@ -13,6 +13,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi import CommitUnknown, ConnectionLost, Error, NoLeader
+from tests.support.pools import wait_until
 
 
 @pytest.fixture
@@ -226,10 +227,7 @@ def test_no_acknowledged_row_is_lost_or_doubled(victims, connect):
 
 def wait_for_rows(acknowledged, more):
     goal = len(acknowledged) + more
-    deadline = time.monotonic() + 30
-    while len(acknowledged) < goal:
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    wait_until(lambda: len(acknowledged) >= goal)
 
 
 def test_a_search_in_a_daemon_thread_does_not_delay_the_program_s_end():

@@ -8,7 +8,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 import uuid
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from sqlalchemy import create_engine, text
 
 from dqlite_node.quickstart.errors import QuickstartError
 from dqlite_node.quickstart.zonetable import read_zone_table
+from tests.support.pools import wait_until
 
 COMMAND = [sys.executable, "-u", "-m", "dqlite_node", "demo"]
 
@@ -47,13 +47,6 @@ class Demo:
     def lines(self):
         """What it prints, line by line until its end."""
         return iter(self.process.stdout.readline, "")
-
-    def wait(self, condition, seconds):
-        """Wait until `condition()`; fail the test after `seconds`."""
-        deadline = time.monotonic() + seconds
-        while not condition():
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
 
     def end(self, seconds):
         """Wait for the end; return the exit status and the output."""
@@ -106,7 +99,7 @@ def test_keep_leaves_a_usable_cluster_until_ctrl_c(start):
 @pytest.mark.parametrize("steps", [0, 4])
 def test_interrupts_leave_no_process(start, number, steps):
     demo = start()
-    demo.wait(lambda: len(demo.processes()) > 3, 20)
+    wait_until(lambda: len(demo.processes()) > 3, 20, 0.05)
     done = (line for line in demo.lines() if line.startswith("ok "))
     for _ in range(steps):  # the fifth takes a second anywhere: it writes through a failover
         next(done)

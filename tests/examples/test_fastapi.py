@@ -19,6 +19,7 @@ import yaml
 from dqlite_dbapi import Client, Role
 from dqlite_node.local_cluster import reserve_port
 from tests.support.components import need
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.programs
 
@@ -97,10 +98,8 @@ class Clients:
 
     def more(self, count, seconds=60):
         """Wait until so many more books are there."""
-        goal, deadline = len(self.added) + count, time.monotonic() + seconds
-        while len(self.added) < goal:
-            assert time.monotonic() < deadline, self.statuses
-            time.sleep(0.02)
+        goal = len(self.added) + count
+        wait_until(lambda: len(self.added) >= goal, seconds, failure=self.statuses)
 
     def __enter__(self):
         for thread in self._threads:

@@ -42,9 +42,12 @@ def disks(tmp_path):
 def wait_for(statuses, members):
     """Seconds until each of them has one of the statuses."""
     began = time.monotonic()
-    while any(member.status not in statuses for member in members):
-        assert time.monotonic() - began < NOTICED, [member.status for member in members]
-        time.sleep(0.02)
+    wait_until(
+        lambda: all(member.status in statuses for member in members),
+        NOTICED,
+        0.02,
+        lambda: [member.status for member in members],
+    )
     return time.monotonic() - began
 
 

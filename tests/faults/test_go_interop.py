@@ -14,6 +14,7 @@ import pytest
 from dqlite_dbapi import Role
 from dqlite_node.local_cluster import reserve_port
 from tests.support.hosts import Hosts, read, write
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -119,11 +120,8 @@ def get(app, key):
 
 
 def wait_for_voters(app, n):
-    deadline = time.monotonic() + 20
     with app.client() as client:
-        while sum(member.role == Role.VOTER for member in client.cluster()) != n:
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
+        wait_until(lambda: sum(each.role == Role.VOTER for each in client.cluster()) == n, 20, 0.1)
 
 
 def test_the_go_shell_talks_to_our_cluster(scene, shell):

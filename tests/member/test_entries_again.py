@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import socket
 import struct
-import time
-from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -16,6 +15,7 @@ from dqlite_dbapi.wire.requests import HANDSHAKE
 from dqlite_node import LocalCluster
 from dqlite_node.data.log import closed_segments, open_segments
 from dqlite_node.local_cluster import reserve_port
+from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
 CONNECT, APPEND_ENTRIES = 11, 1  # a request of members, and a message of Raft
@@ -41,11 +41,7 @@ def _first_entries(count: int) -> bytes:
     return _words(APPEND_ENTRIES, len(header)) + header + bytes(8 * count)
 
 
-def _wait(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+_wait = partial(wait_until, pause=0.1)
 
 
 def test_entries_that_were_cut_from_the_log(database: str) -> None:

@@ -16,6 +16,8 @@ from typing import Any
 
 import pytest
 
+from tests.support.pools import wait_until
+
 NAMES = ("chromium-headless-shell", "chromium")
 _FLAGS = (
     *("--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--no-first-run"),
@@ -113,10 +115,8 @@ class Page:
 
     def wait_for(self, expression: str, timeout: float = _PATIENCE) -> None:
         """Wait until a JavaScript expression is true."""
-        limit = time.monotonic() + timeout
-        while not self.value(f"Boolean({expression})"):
-            assert time.monotonic() < limit, f"not so within {timeout} s: {expression}"
-            time.sleep(0.1)
+        failure = f"not so within {timeout} s: {expression}"
+        wait_until(lambda: self.value(f"Boolean({expression})"), timeout, 0.1, failure)
 
     def screenshot(self, path: Path) -> None:
         """Write a screenshot as PNG."""

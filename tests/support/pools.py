@@ -19,12 +19,15 @@ def wait_until(
     condition: Callable[[], object],
     seconds: float = 30.0,
     pause: float = 0.005,
-    failure: str = "the condition did not come true",
+    failure: object = "the condition did not come true",
 ) -> None:
-    """Wait until `condition()` is true, for at most so many seconds."""
+    """Wait until `condition()` is true, for at most so many seconds.
+
+    `failure` is the message of the AssertionError; a function is called for it.
+    """
     give_up = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < give_up, failure
+        assert time.monotonic() < give_up, failure() if callable(failure) else failure
         time.sleep(pause)
 
 

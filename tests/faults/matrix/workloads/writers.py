@@ -13,6 +13,7 @@ from dqlite_dbapi import Error, aio, connect, run_transaction
 from tests.faults.matrix.history import OK, Operation, figures
 from tests.faults.matrix.workloads.clients import Client, Function, Target
 from tests.faults.matrix.workloads.sets import INSERT, SetWorkload
+from tests.support.pools import wait_until
 
 T = TypeVar("T")
 OVERWRITE = "INSERT OR REPLACE INTO bulk VALUES (?, randomblob(?))"
@@ -56,10 +57,12 @@ class Writers(SetWorkload):
 
     def wait_for_more(self, count: int, timeout: float = 60.0) -> None:
         """Wait until that many further rows were acknowledged; AssertionError if it takes long."""
-        goal, deadline = self.history.acknowledged + count, time.monotonic() + timeout
-        while self.history.acknowledged < goal:
-            assert time.monotonic() < deadline, f"no progress; errors: {self.surprises}"
-            time.sleep(0.005)
+        goal = self.history.acknowledged + count
+        wait_until(
+            lambda: self.history.acknowledged >= goal,
+            timeout,
+            failure=lambda: f"no progress; errors: {self.surprises}",
+        )
 
     def verify(self, title: str, moments: Sequence[float]) -> None:
         """Print the figures and the gaps after `moments`; AssertionError if anything is wrong."""
