@@ -11,13 +11,15 @@ from pathlib import Path
 import griffe
 
 PACKAGES = {"dqlite_dbapi": ".", "sqlalchemy_dqlite": ".", "dqlite_node": "native"}
-#: Parts that others are not meant to import.
-INTERNAL = (
-    *(f"dqlite_dbapi.{name}." for name in ("cli", "core", "network", "protocol", "sql", "wire")),
-    *(f"dqlite_node.{name}." for name in ("cli", "cluster", "data", "gate", "process")),
-    "sqlalchemy_dqlite.migration_run.",
-    "sqlalchemy_dqlite.schema_changes.",
-)
+#: The modules that programs may import, beside the three packages themselves.
+PUBLIC = {
+    "dqlite_dbapi": "aio aio.cluster aio.connection aio.cursor aio.pool aio.retry aio.snapshot"
+    " cluster connection cursor errors nodestore options otel pool retry rowfactory snapshot"
+    " sqlite3 tls types",
+    "sqlalchemy_dqlite": "aio alembic alembic_plugin base dbapi locks provision requirements retry"
+    " url",
+    "dqlite_node": "app errors exceptions local local_cluster node pytest_plugin tls",
+}
 
 
 def load(root: Path, package: str) -> griffe.Object | griffe.Alias:
@@ -27,6 +29,14 @@ def load(root: Path, package: str) -> griffe.Object | griffe.Alias:
     found = loader.load(package, try_relative_path=False)
     loader.resolve_aliases()
     return found
+
+
+def is_public(found: griffe.Object | griffe.Alias) -> bool:
+    """Whether something is a public module, or has its name in one."""
+    while found.parent is not None and (found.is_alias or not found.is_module):
+        found = found.parent
+    package, _, module = found.path.partition(".")
+    return not module or module in PUBLIC[package].split()
 
 
 def main(ref: str) -> int:
@@ -42,7 +52,7 @@ def main(ref: str) -> int:
             for breakage in griffe.find_breaking_changes(
                 load(Path(folder), package), load(Path(), package)
             )
-            if not f"{breakage.obj.path}.".startswith(INTERNAL)
+            if is_public(breakage.obj)
         ]
     print("\n".join([*broken, f"{len(broken)} changes of the public API since {ref}"]))
     return 1 if broken else 0
