@@ -12,7 +12,6 @@ from types import TracebackType
 from typing import Any, Generic, overload
 
 from dqlite_dbapi.connection import Connection, connect
-from dqlite_dbapi.core.dependency import DependencySignature, without_parameters
 from dqlite_dbapi.core.executor import LAST_CHANCE
 from dqlite_dbapi.core.pool import (
     BasePool,
@@ -28,6 +27,7 @@ from dqlite_dbapi.errors import details_of
 from dqlite_dbapi.network import sync_tasks as tasks
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.rowfactory import RowFactory
+from dqlite_dbapi.util.dependency import DependencySignature, without_parameters
 
 Hook = Callable[[Connection[Any]], object]
 

@@ -1,4 +1,4 @@
-"""The rules of docs/explanation/architecture.md, read from its table and checked with `ast`.
+"""The rules of docs/explanation/architecture.md, read from its tables and checked with `ast`.
 
 Each test gathers every breach as `file:line: what`, so that one run shows all of them.
 """
@@ -28,8 +28,6 @@ PACKAGES = {
 DOCUMENTED = [*PACKAGES.values(), "native", "tests/support"]
 LIMITED = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples", "benchmarks", "tests"]
 
-#: Each layer from 4 on may import it.
-ESCAPING = "dqlite_dbapi.util.escaping"
 FUNCTION_LINES = 60
 #: Accesses to private names of other objects in `dqlite_dbapi/core`.
 PRIVATE_ACCESSES = 10
@@ -54,59 +52,61 @@ BACK_IMPORTS = {
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-# --- the page's table -----------------------------------------------------------------------------
+# --- the page's tables ----------------------------------------------------------------------------
 
 
-class Layer(NamedTuple):
-    """One row of the table; patterns are module names, `a.b.*` means a.b and all below it."""
+class Part(NamedTuple):
+    """A module or a folder in the table of layers; `a.__init__` is the package `a` itself."""
 
-    label: str
-    modules: tuple[str, ...]
-    ours: tuple[str, ...]
-    denied: tuple[str, ...]
-    allowed: tuple[str, ...] | None
+    name: str
+    layer: str
 
 
-def matches(module: str, patterns: tuple[str, ...]) -> bool:
-    """Say whether a pattern names `module`."""
-    return any(
-        module == pattern.removesuffix(".*")
-        or (pattern.endswith(".*") and module.startswith(pattern[:-1]))
-        for pattern in patterns
-    )
+class Ban(NamedTuple):
+    """`imported` is allowed only in `places`, or with `is_inverse` everywhere else."""
+
+    imported: tuple[str, ...]
+    places: tuple[str, ...]
+    is_inverse: bool
+
+
+def is_within(module: str, *names: str) -> bool:
+    """Say whether `module` is one of `names`, or below one."""
+    return any(f"{module}.".startswith(f"{name}.") for name in names)
 
 
 def _quoted(cell: str) -> tuple[str, ...]:
     return tuple(re.findall(r"`([^`]+)`", cell))
 
 
+def _table(heading: str) -> list[list[str]]:
+    """The rows of the page's table whose first column has this heading."""
+    text = PAGE.read_text(encoding="utf-8").partition(f"\n| {heading} |")[2].partition("\n\n")[0]
+    return [line.strip("| ").split(" | ") for line in text.splitlines()[2:]]
+
+
 @cache
-def layers() -> tuple[Layer, ...]:
-    """Rows of the page's table, in order; the layer labels of its third column are resolved."""
-    rows = [
-        [cell.strip() for cell in line.strip("|\n ").split("|")]
-        for line in PAGE.read_text(encoding="utf-8").splitlines()
-        if re.match(r"\| \d", line)
-    ]
-    by_label: dict[str, tuple[str, ...]] = {}
-    for label, modules, _, _ in rows:
-        number = label.partition(" ")[0]
-        by_label[number] = by_label.get(number, ()) + _quoted(modules)
-    found = []
-    for label, modules, ours, outside in rows:
-        named = [by_label[word] for word in re.findall(r"\b\d\w?\b", re.sub(r"`[^`]*`", "", ours))]
-        only = _quoted(outside) if outside.startswith("all but") else None
-        denied = () if only is not None else _quoted(outside)
-        patterns = tuple(name for names in named for name in names) + _quoted(ours)
-        found.append(Layer(label, _quoted(modules), patterns, denied, only))
-    return tuple(found)
+def parts() -> tuple[Part, ...]:
+    """All parts, in the order of the page: each may import those before it."""
+    return tuple(
+        Part(name if name in PACKAGES else f"{package.strip('`')}.{name}", layer)
+        for layer, package, names in _table("layer")
+        for name in _quoted(names)
+    )
 
 
-def layer_of(module: str) -> Layer | None:
-    """The row that names `module` most closely: a.b.c before a.b.*, and that before a.*."""
-    named = [(len(pattern), layer) for layer in layers() for pattern in layer.modules
-             if matches(module, (pattern,))]  # fmt: skip
-    return max(named, key=lambda pair: pair[0])[1] if named else None
+@cache
+def bans() -> tuple[Ban, ...]:
+    """The rows of the table of confined imports."""
+    return tuple(
+        Ban(_quoted(imported), _quoted(places), places.startswith("all but"))
+        for imported, places in _table("import of")
+    )
+
+
+def part_of(module: str) -> Part | None:
+    """The part that `module` belongs to."""
+    return next((part for part in parts() if is_within(f"{module}.__init__", part.name)), None)
 
 
 # --- the sources ----------------------------------------------------------------------------------
@@ -144,8 +144,8 @@ def modules() -> dict[str, Path]:
     for package, folder in PACKAGES.items():
         base = ROOT / folder
         for path in [*base.rglob("*.pyi"), *base.rglob("*.py")]:
-            parts = path.relative_to(base).with_suffix("").parts
-            names = parts[:-1] if parts[-1] == "__init__" else parts
+            steps = path.relative_to(base).with_suffix("").parts
+            names = steps[:-1] if steps[-1] == "__init__" else steps
             found[".".join((package, *names))] = path
     return found
 
@@ -180,19 +180,17 @@ def is_ours(module: str) -> bool:
     return module.partition(".")[0] in PACKAGES
 
 
-def breach(layer: Layer, importer: str, found: Import) -> str | None:
-    """What is wrong with an import of a module of `layer`; None if nothing is."""
+def breach(importer: str, found: Import) -> str | None:
+    """What is wrong with an import in the module `importer`; None if nothing is."""
     target, name = found.module, found.name
-    if matches(target, tuple(f"{denied}.*" for denied in layer.denied)):
-        return f"layer {layer.label} must not import {target}"
-    if not is_ours(target):
-        top = target.partition(".")[0]
-        if layer.allowed is not None and top not in (*layer.allowed, "__future__"):
-            return f"layer {layer.label} may import only {', '.join(layer.allowed)}; not {target}"
-        return None
-    is_for_all = target == ESCAPING and layer.label >= "4"
-    if target != importer and not matches(target, layer.ours) and not is_for_all:
-        return f"layer {layer.label} may not import {target}"
+    for ban in bans():
+        if is_within(target, *ban.imported) and is_within(importer, *ban.places) == ban.is_inverse:
+            return f"{target} is not allowed here"
+    own, other = part_of(importer), part_of(target)
+    if own is None or other is None:
+        return f"{target} or its importer is in no layer" if is_ours(target) else None
+    if parts().index(other) > parts().index(own) and (importer, target) not in BACK_IMPORTS:
+        return f"{other.name} (layer {other.layer}) comes after {own.name} (layer {own.layer})"
     is_foreign = target.partition(".")[0] != importer.partition(".")[0]
     if is_foreign and name is not None and re.match(r"_(?!_)", name):
         return f"{name} is private to {target}"
@@ -208,30 +206,30 @@ def report(breaches: list[str]) -> None:
 # --- layers ---------------------------------------------------------------------------------------
 
 
-def test_the_page_has_a_table() -> None:
-    assert [layer.label[0] for layer in layers()][:4] == ["1", "2", "3", "4"]
+def test_the_page_has_its_tables() -> None:
+    assert [int(layer.split()[0]) for layer, _, _ in _table("layer")] == list(range(1, 11))
+    assert bans()
 
 
 def test_every_module_has_a_layer() -> None:
     report([f"{path.relative_to(ROOT)}:1: {name} is in no layer"
-            for name, path in modules().items() if layer_of(name) is None])  # fmt: skip
+            for name, path in modules().items() if part_of(name) is None])  # fmt: skip
 
 
-def test_the_table_names_no_module_that_is_not_there() -> None:
-    listed = {pattern for layer in layers() for pattern in (*layer.modules, *layer.ours)}
-    report([f"{PAGE.name}: no module {pattern}" for pattern in sorted(listed)
-            if not any(matches(name, (pattern,)) for name in modules())])  # fmt: skip
+def test_the_tables_name_no_module_that_is_not_there() -> None:
+    listed = {part.name.removesuffix(".__init__") for part in parts()}
+    listed |= {name for ban in bans() for name in (*ban.imported, *ban.places) if is_ours(name)}
+    report([f"{PAGE.name}: no module {name}" for name in sorted(listed - modules().keys())])
 
 
 def test_imports_follow_the_layers() -> None:
     breaches = []
     for module, path in sorted(modules().items()):
-        layer = layer_of(module)
-        if layer is None or path.suffix != ".py":
+        if path.suffix != ".py":
             continue
         package = module if path.stem == "__init__" else module.rpartition(".")[0]
         for found in imports(package, source(path).tree):
-            problem = breach(layer, module, found)
+            problem = breach(module, found)
             if problem:
                 breaches.append(source(path).at(found.node, f"{module}: {problem}"))
     report(list(dict.fromkeys(breaches)))
@@ -253,7 +251,12 @@ def test_imports_follow_the_layers() -> None:
         ("sqlalchemy_dqlite.base", "from dqlite_dbapi import _hidden", False),
         ("sqlalchemy_dqlite.base", "import alembic.ddl", False),
         ("sqlalchemy_dqlite.alembic", "from alembic.ddl.sqlite import SQLiteImpl", True),
-        ("sqlalchemy_dqlite.base", "from dqlite_dbapi.wire import constants", False),
+        ("sqlalchemy_dqlite.base", "from dqlite_node import Node", False),
+        ("dqlite_dbapi.loading.restore", "from dqlite_dbapi.backup import snapshot", True),
+        ("dqlite_dbapi.backup.snapshot", "from dqlite_dbapi.loading import restore", False),
+        ("dqlite_dbapi.core.pool", "import dqlite_dbapi", False),
+        ("dqlite_dbapi.core.pool", "import asyncio", False),
+        ("dqlite_node.data.base", "from dqlite_node.process import memory", False),
         ("dqlite_dbapi.cli.backup", "from dqlite_node.archive.restore import survey", False),
         ("dqlite_dbapi.cli.backup", "from dqlite_node import engine_version", False),
         ("dqlite_node.cli.history", "from dqlite_node.archive.restore import survey", True),
@@ -262,16 +265,14 @@ def test_imports_follow_the_layers() -> None:
     ],
 )
 def test_the_scanner_tells_good_from_bad(importer: str, statement: str, is_fine: bool) -> None:
-    layer = layer_of(importer)
-    assert layer is not None
+    assert part_of(importer) is not None
     found = next(imports(importer.rpartition(".")[0], ast.parse(statement)))
-    assert (breach(layer, importer, found) is None) is is_fine
+    assert (breach(importer, found) is None) is is_fine
 
 
 def test_no_layer_of_the_driver_may_import_the_members() -> None:
-    report([f"{PAGE.name}: layer {layer.label} may import {pattern}"
-            for layer in layers() if any(each.startswith("dqlite_dbapi") for each in layer.modules)
-            for pattern in layer.ours if pattern.startswith("dqlite_node")])  # fmt: skip
+    is_of_members = [is_within(part.name, "dqlite_node") for part in parts()]
+    assert is_of_members == sorted(is_of_members)
 
 
 def test_the_help_of_the_command_loads_only_commands_of_the_members() -> None:

@@ -10,7 +10,6 @@ from types import TracebackType
 from typing import Any, Generic, overload
 
 from dqlite_dbapi.aio.connection import AsyncConnection, connect
-from dqlite_dbapi.core.dependency import DependencySignature, without_parameters
 from dqlite_dbapi.core.executor import LAST_CHANCE
 from dqlite_dbapi.core.pool import (
     BasePool,
@@ -26,6 +25,7 @@ from dqlite_dbapi.errors import details_of
 from dqlite_dbapi.network import async_tasks as tasks
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.rowfactory import RowFactory
+from dqlite_dbapi.util.dependency import DependencySignature, without_parameters
 
 Hook = Callable[[AsyncConnection[Any]], Awaitable[object]]
 

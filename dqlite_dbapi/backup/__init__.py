@@ -1,1 +1,1 @@
-"""From a cluster to a local SQLite file."""
+"""Copies a database from a cluster to a local SQLite file, and checks the copy."""

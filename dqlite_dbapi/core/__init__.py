@@ -1,1 +1,1 @@
-"""What the blocking and the asyncio API share: no socket, no thread, no await."""
+"""Connections, cursors, pools and the cluster client of both APIs: no socket, thread or await."""

@@ -1,1 +1,1 @@
-"""From a local SQLite file or script to a cluster."""
+"""Loads a local SQLite file or an SQL script into a cluster."""

@@ -1,6 +1,6 @@
 """Copies a SQLite database into a cluster's database, in batches that are applied exactly once.
 
-The table `dqlite_load` records the progress; `core.resumable` says how.
+The table `dqlite_load` records the progress; `loading.resumable` says how.
 """
 
 # ruff: noqa: S608 - names cannot be parameters; they are quoted

@@ -5,7 +5,7 @@ response to a COMMIT is lost, the next transaction reads there whether the batch
 answer is final: the reader holds the write lock, and the Raft log is ordered, so that the older
 COMMIT cannot be applied later.
 
-`core.restore` loads databases and scripts with this, and `cli.csv_import` CSV files.
+`loading.restore` loads databases and scripts with this, and `cli.csv_load` CSV files.
 """
 
 from __future__ import annotations

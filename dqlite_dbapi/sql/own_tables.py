@@ -5,9 +5,9 @@ Their names and columns are stored data: a later release must go on with what an
 
 #: The tokens of `run_transaction`; see `core.retry`.
 TOKEN_TABLE = "dqlite_transactions"  # noqa: S105 - no secret
-#: The progress of a restore or of a script's load; see `core.restore`.
+#: The progress of a restore or of a script's load; see `loading.restore`.
 LOAD_TABLE = "dqlite_load"
-#: The progress of CSV loads; see `cli.csv_import`.
+#: The progress of CSV loads; see `cli.csv_load`.
 CSV_LOAD_TABLE = "dqlite_csv_load"
 #: The lease of a run of migrations; see `sqlalchemy_dqlite.migration_run.lock`.
 MIGRATION_LOCK_TABLE = "dqlite_migration_lock"

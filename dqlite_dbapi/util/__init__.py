@@ -1,1 +1,1 @@
-"""Helpers for files, logs and terminals."""
+"""Helpers that know nothing of dqlite: files, logs, terminals, and FastAPI's dependencies."""

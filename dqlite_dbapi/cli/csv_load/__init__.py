@@ -1,1 +1,1 @@
-"""CSV import."""
+"""Loads CSV files, for `dqlite-py load` and the shell's `.import`."""

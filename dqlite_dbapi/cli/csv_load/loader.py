@@ -1,8 +1,8 @@
 """Loads CSV files into tables, for the shell and `dqlite-py load`.
 
 A file is read twice: to check it and to find types, then to insert its rows. They are inserted in
-batches by `core.resumable`, each exactly once. The table `dqlite_csv_load` records the progress, in
-a row for each file and target table.
+batches by `loading.resumable`, each exactly once. The table `dqlite_csv_load` records the progress,
+in a row for each file and target table.
 """
 
 # ruff: noqa: S608 - names cannot be parameters; they are quoted

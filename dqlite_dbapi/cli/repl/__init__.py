@@ -1,1 +1,1 @@
-"""The interactive shell."""
+"""`dqlite-py shell`: SQL and dot commands, from a terminal or a script."""

@@ -1,1 +1,1 @@
-"""The process that hosts a member, from both sides, down to libdqlite."""
+"""What runs in a member's own process. It begins in `child`, and `member` decides."""

@@ -135,7 +135,7 @@ class _Server(ThreadingMixIn, TCPServer):
 
 
 class WaitingRoom:
-    """Has those methods of `process.libdqlite.Handle` that bind an address, start and stop."""
+    """Has those methods of `binding.libdqlite.Handle` that bind an address, start and stop."""
 
     def __init__(
         self,
