@@ -151,7 +151,7 @@ def link(file: Path, url: str) -> None:
     other machines, where there is no FILE, the link alone is written. Stop the programs that use
     FILE first.
     """
-    url = os.environ.get("DQLITE_URL", url) if url == "-" else url
+    url = (os.environ.get("DQLITE_URL") or url) if url == "-" else url
     read_url(url)
     if not url.startswith(SCHEME):
         raise click.BadParameter(f"{url!r} does not begin with {SCHEME}")

@@ -24,7 +24,7 @@ ask: Callable[[int, bytes, Callable[[int], None]], pyrows.WholeResult | bytes] |
 #: `take(descriptor)` receives like `ask`, but without waiting; None if nothing has come.
 take: Callable[[int], pyrows.WholeResult | bytes | None] | None = None
 
-_wanted = os.environ.get("DQLITE_DBAPI_ACCEL", "auto")
+_wanted = os.environ.get("DQLITE_DBAPI_ACCEL") or "auto"
 if _wanted not in ("auto", "c", "python"):
     raise ImportError(f"DQLITE_DBAPI_ACCEL is {_wanted!r}; it takes auto, c or python")
 if _wanted != "python":

@@ -50,10 +50,10 @@ def test_an_import_loads_little():
     assert not {"asyncio", "ssl", "sqlalchemy", "cffi"} & set(done.stdout.split())
 
 
-@pytest.mark.parametrize("wanted", ["c", "python"])
-def test_the_accelerator_can_be_chosen(wanted):
+@pytest.mark.parametrize(("wanted", "used"), [("c", "c"), ("python", "python"), ("", "c")])
+def test_the_accelerator_can_be_chosen(wanted, used):
     check = "import dqlite_dbapi; print(dqlite_dbapi.accelerator)"
     environment = {"DQLITE_DBAPI_ACCEL": wanted, "PYTHONPATH": ":".join(sys.path)}
     done = subprocess.run([sys.executable, "-c", check], env=environment,
                           capture_output=True, text=True, check=True)  # fmt: skip
-    assert done.stdout.split() == [wanted]
+    assert done.stdout.split() == [used]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Sequence
@@ -219,6 +220,11 @@ def _settings() -> Path:
 
     If it cannot be written, as in many containers, litecli uses its own settings without a history.
     """
+    # An empty or relative value counts as none, as the XDG specification says. Both click and
+    # litecli read these variables, and would write to the current folder or to the root.
+    for name in ("XDG_CONFIG_HOME", "APPDATA"):
+        if not Path(os.environ.get(name, "")).is_absolute():
+            os.environ.pop(name, None)
     folder = Path(click.get_app_dir("dqlite-py"))
     path = folder / "config"
     with suppress(OSError):

@@ -180,6 +180,22 @@ def test_without_a_home(books, tmp_path):
     assert "Momo" in done.stdout
 
 
+@pytest.mark.parametrize("config_home", ["", "relative"])
+def test_an_empty_or_relative_config_home_is_ignored(books, tmp_path, config_home):
+    """The history has the typed SQL, and must not end up in the user's current project."""
+    project = tmp_path / "project"
+    project.mkdir()
+    subprocess.run(
+        [sys.executable, "-m", "dqlite_dbapi", "shell", books],
+        input=b"SELECT title FROM book;",
+        cwd=project,
+        env={**os.environ, "HOME": str(tmp_path), "XDG_CONFIG_HOME": config_home},
+        check=True,
+    )
+    assert not list(project.iterdir())
+    assert (tmp_path / ".config" / "dqlite-py" / "config").exists()
+
+
 @pytest.fixture
 def pipe(books, tmp_path):
     """Run a script; gives what `subprocess.run` does."""
