@@ -1,4 +1,4 @@
-"""The clusters that tests run against, kept for the session."""
+"""The clusters that tests run against, kept for the session, and the rules for all tests."""
 
 from __future__ import annotations
 
@@ -12,16 +12,22 @@ import uuid
 from collections.abc import Iterator
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 from dqlite_node import LocalCluster
 from tests.support import ports
 from tests.support.certificates import Certificates
 from tests.support.crashes import crashes
 from tests.support.interposer import Interposer
+from tests.support.privileges import has_privileges
 
 STDERR = pytest.StashKey[int]()  # not captured
 
 ports.use_for_members()
+
+# How long an example takes depends on the machine's load, so it must not fail a test.
+settings.register_profile("dqlite", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("dqlite")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -40,6 +46,15 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Skip a test with the mark `root` if privileges are missing; with REQUIRE_ROOT=1, fail it."""
+    if item.get_closest_marker("root") and not has_privileges():
+        reason = "needs root with CAP_SYS_ADMIN and CAP_NET_ADMIN"
+        if os.environ.get("REQUIRE_ROOT"):
+            pytest.fail(f"{reason}, and REQUIRE_ROOT forbids skipping it", pytrace=False)
+        pytest.skip(reason)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
     """End the process, with a traceback, if cleaning up hangs: a failed test has no time limit."""
@@ -48,6 +63,17 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
         return (yield)
     finally:
         faulthandler.cancel_dump_traceback_later()
+        _reserve_tmp_path(item)
+
+
+def _reserve_tmp_path(item: pytest.Item) -> None:
+    """Put an empty folder where pytest has removed the `tmp_path` of a test that passed.
+
+    Otherwise the next test with a similar name gets the same path, and with it what this process
+    and the session's members remember about that path.
+    """
+    if path := (getattr(item, "funcargs", None) or {}).get("tmp_path"):
+        path.mkdir(exist_ok=True)
 
 
 @pytest.fixture(scope="session")

@@ -46,13 +46,11 @@ def execution(chance, count, span, outcomes):
     return history, lists
 
 
-@settings(deadline=None)
 @given(executions())
 def test_what_was_really_carried_out_is_accepted(execution):
     assert not check_append(*execution)
 
 
-@settings(deadline=None)
 @given(executions(st.just(EXACT), outcomes=(OK,)), st.randoms(use_true_random=False))
 def test_a_read_that_is_changed_is_refused(execution, chance):
     history, final = execution

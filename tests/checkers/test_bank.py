@@ -35,13 +35,11 @@ def executions(draw, spans=SPANS, outcomes=OUTCOMES):
     return history, INITIAL, journal, balances
 
 
-@settings(deadline=None)
 @given(executions())
 def test_what_was_really_carried_out_is_accepted(execution):
     assert not check_bank(*execution)
 
 
-@settings(deadline=None)
 @given(executions(st.just(EXACT), st.just(OK)), st.permutations([1, -1, 0]), st.data())
 def test_a_read_that_is_changed_is_refused(execution, change, data):
     history = execution[0]

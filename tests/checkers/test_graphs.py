@@ -25,7 +25,6 @@ def reachable(graph, kinds, start):
     return found
 
 
-@settings(deadline=None)
 @given(GRAPHS, st.sampled_from([frozenset({"ww"}), frozenset({"ww", "wr"})]))
 def test_each_group_has_a_cycle(graph, kinds):
     graph = {node: {n: k for n, k in edges.items() if n != node} for node, edges in graph.items()}

@@ -28,7 +28,7 @@ OPERATIONS = st.builds(
 )
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=30)
 @given(operations=st.lists(OPERATIONS, max_size=5))
 def test_a_history_survives_its_file(tmp_path_factory, operations):
     path = tmp_path_factory.getbasetemp() / "history.jsonl"

@@ -84,7 +84,7 @@ def histories(draw):
     return history
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(histories())
 def test_the_search_finds_an_order_if_there_is_one(history):
     assert bool(check_registers(history)) is not some_order_explains(history)

@@ -32,13 +32,11 @@ def executions(draw, spans=SPANS, outcomes=OUTCOMES):
     return history, stored
 
 
-@settings(deadline=None)
 @given(executions())
 def test_what_was_really_carried_out_is_accepted(execution):
     assert not check_sets(*execution)
 
 
-@settings(deadline=None)
 @given(executions(st.just(EXACT), st.just(OK)), st.data())
 def test_a_read_that_is_changed_is_refused(execution, data):
     history, stored = execution

@@ -45,7 +45,7 @@ VALUES = (
 )
 
 
-@settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(VALUES, min_size=1, max_size=40))
 def test_round_trips(connection, values):
     sql = f"SELECT {', '.join('?' * len(values))}"

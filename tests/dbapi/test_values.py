@@ -52,8 +52,7 @@ FLOATS = st.floats(allow_nan=False) | st.sampled_from([5e-324, 2.225073858507201
 VALUES = st.none() | INT64 | FLOATS | CLEAN | st.binary()
 MEMBER = settings(
     max_examples=25,
-    deadline=None,
-    suppress_health_check=[HealthCheck.function_scoped_fixture],
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 
 

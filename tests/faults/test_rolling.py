@@ -109,6 +109,7 @@ def test_members_restart_one_after_the_other(driver, check):
         check("restarts", cluster, driver, ROUNDS)
 
 
+@pytest.mark.upgrade
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("driver", ["sync", "aio"])
 def test_members_of_another_program_are_replaced(driver, check):

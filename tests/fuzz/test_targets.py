@@ -33,7 +33,7 @@ def test_what_was_found(target, seed):
 
 @pytest.mark.parametrize("name", list(TARGETS))
 def test_what_hypothesis_makes_up(name):
-    @settings(max_examples=100, deadline=None)
+    @settings(max_examples=100)
     @given(st.binary(max_size=200))
     def run(data):
         TARGETS[name](data)
@@ -41,7 +41,7 @@ def test_what_hypothesis_makes_up(name):
     run()
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(st.sampled_from([APART, DERIVED]), st.binary(min_size=1, max_size=60))
 def test_statements_that_sqlite_mostly_takes(kind, choices):
     TARGETS["statements"](bytes([kind]) + choices)

@@ -31,6 +31,11 @@ int sqlite3_extension_init(sqlite3 *db, char **error, const sqlite3_api_routines
 """
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Give each test of this folder the mark `hazards`."""
+    item.add_marker(pytest.mark.hazards)
+
+
 class Victim:
     """A cluster of one member, replaced by a new one when a test has killed or locked it."""
 

@@ -70,6 +70,7 @@ def site(request, tmp_path):
         yield Site(stack, tmp_path, request.param == "tls")
 
 
+@pytest.mark.root
 def test_a_client_without_power_loses_its_locks(site):
     """One is idle, for one an answer is under way, and one is in the middle of a large result."""
     with site.losing_power():
@@ -89,6 +90,7 @@ def test_a_client_without_power_loses_its_locks(site):
         idle.execute("SELECT 1")
 
 
+@pytest.mark.root
 def test_a_client_that_pauses_keeps_its_connection(site):
     idle, reading = site.connect("idle"), site.connect("reading")
     idle.execute("CREATE TABLE t (a)")
@@ -99,6 +101,7 @@ def test_a_client_that_pauses_keeps_its_connection(site):
     idle.commit()
 
 
+@pytest.mark.root
 def test_a_member_that_does_not_read_keeps_its_connections(site):
     connections = [site.connect(driver, driver, autocommit=True) for driver in ("sync", "aio")]
     for each in connections:
@@ -118,6 +121,7 @@ def test_a_member_that_does_not_read_keeps_its_connections(site):
         assert [each.result().rowcount for each in writes] == [1, 1]
 
 
+@pytest.mark.root
 def test_after_a_firewall_has_forgotten_them(site):
     """Reads are repeated, also if `timeout` is the shorter limit; a write is not."""
     drivers = ("sync", "aio")
@@ -139,6 +143,7 @@ def is_all_acknowledged():
     return all(row.split()[4].startswith("00000000:") for row in rows)
 
 
+@pytest.mark.root
 def test_a_member_that_vanishes_during_a_long_statement(site):
     """The request was acknowledged, so only keep-alive probes can tell."""
     connections = [site.connect("a", driver) for driver in ("sync", "aio")]

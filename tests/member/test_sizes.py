@@ -119,6 +119,7 @@ def test_rows_that_are_too_much_for_one_transaction(limited, database):
         assert connection.execute("SELECT length(b) FROM t").fetchall() == rows
 
 
+@pytest.mark.root
 def test_a_disk_without_room(tmp_path, stack):
     disks = Disks([tmp_path / f"member{number}" for number in (1, 2)], stack)
     cluster = LocalCluster(2, directory=tmp_path, min_free=32 * MIB, **PATIENT)
@@ -137,6 +138,7 @@ def test_a_disk_without_room(tmp_path, stack):
         disks.free(number)
 
 
+@pytest.mark.root
 def test_room_that_is_made_counts_at_once(tmp_path, stack):
     disks = Disks([tmp_path / "member1"], stack)
     cluster = stack.enter_context(LocalCluster(1, directory=tmp_path, min_free=32 * MIB))

@@ -43,6 +43,7 @@ def member(tmp_path_factory):
         yield cluster.members[0]
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("sql", [SORT, TABLE], ids=["sort", "table"])
 def test_they_are_in_the_data_directory_and_go_with_their_connection(member, database, sql):
     before = nameless(member.pid)  # the files of the test before may still be open
@@ -58,6 +59,7 @@ def test_they_are_in_the_data_directory_and_go_with_their_connection(member, dat
     wait_until(lambda: member.data_dir not in new_folders())
 
 
+@pytest.mark.root
 def test_what_they_hold_comes_back(member, database):
     with closing(connect(member.address, database, autocommit=True)) as db:
         db.execute(TABLE.format(5000))
@@ -70,6 +72,7 @@ def test_what_they_hold_comes_back(member, database):
         assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("sql", [SORT, TABLE], ids=["sort", "table"])
 def test_they_leave_the_member_its_space(member, database, sql):
     with closing(connect(member.address, database, autocommit=True)) as db:
@@ -83,6 +86,7 @@ def test_they_leave_the_member_its_space(member, database, sql):
         assert member.status == "serving"
 
 
+@pytest.mark.root
 def test_the_system_has_no_room_for_them(tmp_path_factory):
     """As in a container with a small /tmp."""
     small = tmp_path_factory.mktemp("system") / "small"
@@ -96,6 +100,7 @@ def test_the_system_has_no_room_for_them(tmp_path_factory):
         assert db.execute("SELECT count(*) FROM t").fetchone() == (5000,)
 
 
+@pytest.mark.root
 def test_another_folder_that_is_full(tmp_path, monkeypatch):
     monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path / "small"))
     with (

@@ -14,6 +14,7 @@ from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("restarts", [True, False])
 def test_a_member_votes_before_it_hears_of_its_promotion(tmp_path, caplog, restarts):
     with ExitStack() as stack:

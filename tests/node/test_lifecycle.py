@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, settings
 from tests.support.lifecycle import Lifecycle
 
 SHORT = settings(
-    max_examples=3, stateful_step_count=12, deadline=None,
+    max_examples=3, stateful_step_count=12,
     suppress_health_check=list(HealthCheck), database=None,
 )  # fmt: skip
 

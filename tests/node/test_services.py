@@ -100,6 +100,7 @@ def machines(managers, tmp_path):
         yield partial(Machines, network, managers(3), tmp_path)
 
 
+@pytest.mark.root
 @pytest.mark.programs
 def test_the_unit(machines):
     """Each machine finds 127.0.1.1 for its own name, and runs the same command."""
@@ -124,6 +125,7 @@ def test_an_abstract_socket_of_the_service_manager(monkeypatch, tmp_path):
         assert inbox.recv(100) == b"READY=1"
 
 
+@pytest.mark.root
 @pytest.mark.programs
 def test_the_compose_file(machines, eventually):
     entry = (CONTAINERS / "Dockerfile").read_text().partition("ENTRYPOINT ")[2].replace("\\\n", "")
@@ -148,6 +150,7 @@ def test_a_restricted_namespace_takes_the_manifest(name):
     assert re.search(r"^USER [1-9]\d*\b", (CONTAINERS / "Dockerfile").read_text(), re.M)
 
 
+@pytest.mark.root
 @pytest.mark.programs
 def test_the_manifest(machines, eventually):
     """A pod that is replaced has another IP address and the same name."""

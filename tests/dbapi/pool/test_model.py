@@ -172,5 +172,5 @@ class Pool(RuleBasedStateMachine):
         self.seat()
 
 
-Pool.TestCase.settings = settings(max_examples=100, stateful_step_count=30, deadline=None)
+Pool.TestCase.settings = settings(max_examples=100, stateful_step_count=30)
 TestPool = Pool.TestCase

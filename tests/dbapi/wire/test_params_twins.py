@@ -50,7 +50,7 @@ def outcome(encode, *arguments):
         return type(error)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(st.lists(VALUES, max_size=80), st.booleans(), st.sampled_from([b"", HEAD, HEAD * 3]))
 def test_both_twins_agree(values, wide, head):
     tuples = [
@@ -65,7 +65,7 @@ def test_both_twins_agree(values, wide, head):
         assert struct.unpack_from("<I", tuples[0])[0] * 8 == len(tuples[0]) - 8
 
 
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=50)
 @given(st.lists(st.lists(VALUES, min_size=3, max_size=3), min_size=1, max_size=9), st.booleans())
 def test_rows_are_joined_to_one_tuple(rows, wide):
     try:
@@ -84,7 +84,7 @@ ITEMS = st.lists(
 )
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(
     ITEMS,
     st.integers(0, 3),

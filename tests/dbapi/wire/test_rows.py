@@ -68,7 +68,7 @@ def tables(draw):
     return [shape for shape in shapes for _ in range(draw(st.integers(1, 3)))]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(tables(), st.booleans(), st.integers(0, 3))
 def test_round_trip_and_both_decoders_agree(rows, more, prefix):
     body = bytes(prefix * 8) + b"".join(map(encode_row, rows)) + (PART if more else DONE)
@@ -82,7 +82,7 @@ def test_round_trip_and_both_decoders_agree(rows, more, prefix):
         assert typed == [(*row, head) for row, head in zip(found, heads, strict=True)]
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(tables(), st.data())
 def test_damage_is_an_error_and_never_more(rows, data):
     body = bytearray(b"".join(map(encode_row, rows)) + DONE)
@@ -109,7 +109,7 @@ def answer(rows, columns, marker=DONE, kind=7):
 ANSWERS = {"c": _rows.decode_answer, "python": pyrows.decode_answer}
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(tables())
 def test_a_whole_answer(rows):
     columns = len(rows[0])
@@ -124,7 +124,7 @@ def test_a_whole_answer(rows):
         assert decode_answer(answer(rows, columns, kind=0)) is None
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(tables(), st.data())
 def test_a_damaged_answer_is_left_to_others(rows, data):
     chunk = bytearray(answer(rows, len(rows[0])))
@@ -136,7 +136,7 @@ def test_a_damaged_answer_is_left_to_others(rows, data):
     assert found[0] == found[1]
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(tables(), st.lists(st.integers(0, 3), max_size=6), st.booleans(), st.data())
 def test_parts_are_taken_as_far_as_they_are_whole(rows, sizes, is_typed, data):
     columns = len(rows[0])

@@ -211,7 +211,7 @@ def test_the_volume_of_a_container(library, make_node):
         assert again.query("SELECT title FROM book") == [{"title": "kept"}]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to others")
+@pytest.mark.root
 def test_root_leaves_the_files_to_their_owner(lost, recover):
     directory = lost.directories[0]
     for path in (directory, *directory.iterdir()):
