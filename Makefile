@@ -14,7 +14,12 @@ endif
 export PYTHONDONTWRITEBYTECODE :=
 run := $(VENV)/bin/python
 # Three tests at a time, since many wait. A worker that has run its share takes tests from others.
-spread := --numprocesses 3 --dist worksteal
+WORKERS ?= 3
+spread := --numprocesses $(WORKERS) --dist worksteal
+# The marks of the tests that `make test` leaves out; pyproject.toml describes them.
+rest := slow or root or programs
+# Not empty if ARGS names files or folders of tests.
+named := $(filter tests,$(ARGS))$(findstring tests/,$(ARGS))
 # The main tests of the driver, the dialects, the module sqlite3 and TLS, for `newest` and `oldest`.
 main := $(addprefix tests/dbapi/,compliance drop_in core/test_functions.py test_connection.py \
 	test_module.py test_options.py test_rowfactory.py test_sqlite3_habits.py test_types.py) \
@@ -30,19 +35,65 @@ extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test programs newest oldest browser faults outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test test-all test-slow programs newest oldest browser faults outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
-help: ## this list
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile
+help:
+	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
+		/^[a-z-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' Makefile
 
-demo: ready-demo ## a cluster that loses its leader (KEEP=1: keep it running)
+##@ Everyday work
+
+demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running)
 	@$(run) -m dqlite_node demo $(if $(KEEP),--keep)
 
-test: ready-test-core ready-network ## the tests, against real clusters
-	@$(run) -m pytest -m "not programs" $(or $(ARGS),$(spread))
+test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
+	@$(run) -m pytest -m "not ($(if $(named),programs,$(rest)))" $(or $(ARGS),$(spread))
 
-programs: ready-test ready-network ## tests of installs, services, whole programs and large libraries (not part of test)
+test-all: ready-test ready-network ## run the quick and the slow tests (half an hour; some are skipped without root)
+	@$(run) -m pytest $(or $(ARGS),$(spread))
+	@$(if $(ARGS),,$(MAKE) --no-print-directory upgrade)
+
+lint: ready-dev ## check rules and format with ruff, and the C with the compiler's warnings
+	@$(run) -m ruff check .
+	@$(run) -m ruff format --check .
+	@$(run) .ci/blocking.py --check
+	@sh .ci/lint_c.sh
+
+types: ready-dev ## check types with mypy (strict)
+	@$(run) -m mypy
+
+check: lint types test ## run lint, types and test
+
+docs: ready-site ## build the documentation in build/site; a warning is an error
+	@NO_MKDOCS_2_WARNING=1 $(run) -m mkdocs build --strict --config-file docs/site/mkdocs.yml
+	@echo "open $(CURDIR)/build/site/index.html"
+
+doctest: ready-test ## run the code in README.md and docs/
+	@$(run) -m pytest tests/test_docs.py
+
+api: ready-site ## compare the public API with the newest tag or the last commit (BASE=REF: with that)
+	@$(run) .ci/api.py $(or $(BASE),$(shell git describe --tags --abbrev=0 2>/dev/null || echo HEAD))
+
+wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)
+	@sh .ci/wheel.sh $(ARGS)
+
+clean: ## remove what the other targets made
+	rm -rf .engines .pythons .venv* build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	find dqlite_dbapi native -name "*.so" -delete
+
+##@ Parts of test-all, and other environments
+
+test-slow: ready-test ready-network ## the tests that `make test` leaves out: marks slow, root and programs
+	@$(run) -m pytest -m "$(rest)" $(or $(ARGS),$(spread))
+
+hazards: ready-test-core ready-network ## the tests of the C code in members
+	@$(run) -m pytest $(if $(named),,tests/member) -m hazards $(or $(ARGS),$(spread))
+
+programs: ready-test ready-network ## the tests of installs, services, whole programs and large libraries
 	@$(run) -m pytest $(or $(ARGS),-m programs $(spread))
+
+upgrade: ready-test-core ## replace the members that another program hosts by ours, one by one
+	@$(run) -m pytest tests/faults -m upgrade -s $(ARGS)
 
 newest: ready-test-core ## the main tests on the newest Python, with the newest libraries; a warning is an error
 	@sh .ci/versions.sh newest
@@ -55,8 +106,25 @@ oldest: ready-test-core ## the main tests on the oldest Python, with each depend
 browser: docs ready-browser ## the status page and the documentation in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 
-faults: ready-test-core ready-outages ready-network ## long trials on clusters that lose and freeze members (not part of test)
+installs: ready-environment ## the last commit, installed in each way there is, each time with a demo
+	@$(run) .ci/installs.py
+
+audit: ready-dev ## known vulnerabilities in what is installed here (asks the network)
+	@$(run) -m pip freeze --exclude-editable | $(run) -m pip_audit --strict --disable-pip --no-deps -r /dev/stdin
+
+##@ Long trials
+
+faults: ready-test-core ready-outages ready-network ## long trials on clusters that lose and freeze members
 	@$(run) -m pytest $(if $(findstring tests/,$(ARGS)),,tests/faults) -s -p no:randomly $(ARGS)
+
+matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
+	@$(run) -m tests.faults.matrix $(ARGS)
+
+slice: ready-test-core $(network) ## short version of `make matrix`: each fault once, each workload several times
+	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
+
+shapes: ready-test-core $(network) ## KILLS=100 under writers in each shape: standby, five, founding, resizing
+	@$(run) -m tests.faults.matrix --kills $(or $(KILLS),100) --lanes 2 $(ARGS)
 
 outages: ready-test-core ready-outages ## kills between any two file operations, and power cuts (ARGS=--quick: a minute)
 	@$(run) -m tests.faults.outages $(ARGS)
@@ -64,32 +132,8 @@ outages: ready-test-core ready-outages ## kills between any two file operations,
 beyond-memory: ready-test-core ## 6 GB on members with 512 MB of memory each (ARGS="--size 600": a few minutes)
 	@$(run) -m tests.faults.beyond_memory $(ARGS)
 
-matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
-	@$(run) -m tests.faults.matrix $(ARGS)
-
-slice: ready-test-core $(network) ## minutes of the matrix: each fault once, each workload several times
-	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
-
-shapes: ready-test-core $(network) ## KILLS=100 under writers in each shape: standby, five, founding, resizing
-	@$(run) -m tests.faults.matrix --kills $(or $(KILLS),100) --lanes 2 $(ARGS)
-
-upgrade: ready-test-core ## members that another program hosts are replaced by ours, one by one
-	@$(run) -m pytest tests/faults/test_rolling.py -k replaced -s $(ARGS)
-
-hazards: ready-test-core ready-network ## what members defend themselves against (not part of test)
-	@$(run) -m pytest tests/member $(or $(ARGS),$(spread))
-
 suites: ready-test ## test suites that others wrote, on a live member and beside SQLite (an hour)
 	@$(run) tests/suites/run.py $(ARGS)
-
-lint: ready-dev ## ruff: rules and format; the compiler's warnings for C
-	@$(run) -m ruff check .
-	@$(run) -m ruff format --check .
-	@$(run) .ci/blocking.py --check
-	@sh .ci/lint_c.sh
-
-types: ready-dev ## mypy, strict
-	@$(run) -m mypy
 
 sanitize: ready-test ## the C parts under the sanitizers for addresses, undefined behaviour and threads
 	@sh .ci/sanitize.sh $(ARGS)
@@ -100,36 +144,11 @@ fuzz: ready-fuzz ## decoders, gate, options, classifier, members and large SQL, 
 soak: ready-test-core ## MINUTES=30 of churn: memory, descriptors, threads and latency must stay flat
 	@$(run) -m tests.soak.run --minutes $(or $(MINUTES),30) $(ARGS)
 
-audit: ready-dev ## known vulnerabilities in what is installed here (asks the network)
-	@$(run) -m pip freeze --exclude-editable | $(run) -m pip_audit --strict --disable-pip --no-deps -r /dev/stdin
-
 bench: ready-test ## floor, peers and the driver, measured in turns (ARGS=--quick: a minute)
 	@$(run) benchmarks/run.py $(ARGS)
 
 figures: ready-test ## the same, written into the tables and pictures of performance.md and benchmarks/README.md
 	@$(run) benchmarks/run.py --page docs/explanation/performance.md --page benchmarks/README.md --plots docs/explanation/img $(ARGS)
-
-docs: ready-site ## the documentation as web pages, in build/site; a warning is an error
-	@NO_MKDOCS_2_WARNING=1 $(run) -m mkdocs build --strict --config-file docs/site/mkdocs.yml
-	@echo "open $(CURDIR)/build/site/index.html"
-
-doctest: ready-test ## run the code in README.md and docs/
-	@$(run) -m pytest tests/test_docs.py
-
-api: ready-site ## the public API against the newest tag, or the last commit (BASE=REF: against that)
-	@$(run) .ci/api.py $(or $(BASE),$(shell git describe --tags --abbrev=0 2>/dev/null || echo HEAD))
-
-wheel: ready-environment ## wheels for x86-64 and arm64 in dist/, tried on each Python here (ARGS=all: on arm64 too)
-	@sh .ci/wheel.sh $(ARGS)
-
-installs: ready-environment ## the last commit, installed in each way there is, each time with a demo
-	@$(run) .ci/installs.py
-
-check: lint types test ## lint, types and tests
-
-clean: ## remove what the other targets made
-	rm -rf .engines .pythons .venv* build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
-	find dqlite_dbapi native -name "*.so" -delete
 
 ready-environment:
 	@sh .ci/bootstrap.sh environment

@@ -51,7 +51,8 @@ missing_packages() {
         return
     fi
     if [ "$extra" = network ]; then
-        command -v ip >/dev/null || echo iproute2
+        # Without root, the tests that need it are skipped.
+        [ "$(id -u)" -ne 0 ] || command -v ip >/dev/null || echo iproute2
         return
     fi
     if [ "$extra" = outages ]; then
