@@ -8,6 +8,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 import uuid
 from collections.abc import Iterator
 
@@ -132,6 +133,22 @@ def no_member_crashes(request: pytest.FixtureRequest) -> Iterator[None]:
     with crashes() as found:
         yield
     assert request.node.get_closest_marker("crashes") or not found, "\n".join(found)
+
+
+@pytest.fixture
+def own_log(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:
+    """`caplog` with only the records of the test's thread, for tests that count all records.
+
+    Other threads log whatever the session's members report, such as a slow disk on a busy machine.
+    """
+    thread = threading.get_ident()
+
+    def is_own(record: logging.LogRecord) -> bool:
+        return record.thread == thread
+
+    caplog.handler.addFilter(is_own)
+    yield caplog
+    caplog.handler.removeFilter(is_own)
 
 
 @pytest.fixture

@@ -130,8 +130,8 @@ def test_nobody_listens_at_the_address(driver_connect):
     with reserve_port() as port:
         begun = time.monotonic()
         with pytest.raises(OperationalError):
-            driver_connect(f"127.0.0.1:{port.getsockname()[1]}", "app")
-        assert time.monotonic() - begun < 4
+            driver_connect(f"127.0.0.1:{port.getsockname()[1]}", "app", connect_timeout=60)
+        assert time.monotonic() - begun < 30  # it has not waited for the time limit
 
 
 def test_systems_without_what_only_linux_has(single, database):
@@ -236,28 +236,28 @@ def test_a_second_writer_waits_for_the_busy_timeout(connect, connection, table):
 
 def test_the_wait_for_another_writer_can_be_shortened_later(connect, connection, table):
     """The member waits as well. It must answer in time, or the outcome of a write is unknown."""
-    waiting = connect(autocommit=True)
+    waiting = connect(autocommit=True, busy_timeout=60, timeout=90)
     connection.execute("DELETE FROM t WHERE id = 1")
     begun = time.monotonic()
-    waiting.timeout = 0.4
+    waiting.timeout = 2
     with pytest.raises(Busy):
         waiting.execute("DELETE FROM t")
-    waiting.timeout = 10
+    waiting.timeout = 90
     waiting.execute("PRAGMA busy_timeout = 100")
     with pytest.raises(Busy):
         waiting.execute("DELETE FROM t")
-    assert time.monotonic() - begun < 3
+    assert time.monotonic() - begun < 30  # neither has waited for the first busy_timeout
 
 
 @pytest.mark.parametrize("limit", ["timeout", "transaction_timeout"])
 def test_no_time_limit_is_exceeded_for_another_writer(connect, connection, table, limit):
-    other = connect(**{limit: 0.5})
+    other = connect(**{"busy_timeout": 60, "timeout": 90, limit: 1})
     other.execute("SELECT 1")
     connection.execute("DELETE FROM t")
     begun = time.monotonic()
     with pytest.raises(OperationalError):
         other.execute("DELETE FROM t")
-    assert time.monotonic() - begun < 3
+    assert time.monotonic() - begun < 30  # it has not waited for busy_timeout
 
 
 def test_a_script_waits_for_another_writer_after_a_transaction_s_time(connect, connection, table):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -17,6 +16,7 @@ from dqlite_dbapi import (
     OperationalError,
     ProgrammingError,
 )
+from tests.support.processes import processor_time
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,10 @@ VALUES = (
 )
 
 
-@settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=40,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(st.lists(VALUES, min_size=1, max_size=40))
 def test_round_trips(connection, values):
     sql = f"SELECT {', '.join('?' * len(values))}"
@@ -105,18 +108,19 @@ def test_a_result_without_end_that_is_left_delays_no_transaction(connection, tab
     assert connection.execute("SELECT id FROM t").fetchall() == [(3,)]
 
 
-def test_a_slow_result_that_is_left_hardly_delays_the_next_statement(connection):
+def test_a_slow_result_that_is_left_hardly_delays_the_next_statement(connection, single):
     # Each row takes the member a while, and is a part of the result by itself.
     slow = (
         "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100)"
         " SELECT hex(zeroblob(50000 + 0 * (WITH RECURSIVE m (j) AS (SELECT i UNION ALL"
         " SELECT j + 1 FROM m WHERE j < 500000) SELECT count(*) FROM m))) FROM n"
     )
-    started = time.monotonic()
+    member = single.members[0].pid
+    started = processor_time(member)
     connection.execute(slow).fetchone()
-    first = time.monotonic()
+    first = processor_time(member)
     connection.execute("SELECT 1")
-    assert time.monotonic() - first < 20 * (first - started)  # and not 32 times as long
+    assert processor_time(member) - first < 20 * (first - started)  # and not 32 times as long
 
 
 def test_fetchmany_with_a_negative_size_gives_all_rows(connection, table):

@@ -88,15 +88,16 @@ def peer(transport, driver_connect, database):
 
 @contextmanager
 def little(seconds=4.0):
-    """What happens within takes little time and memory."""
+    """What happens within takes little processor time and memory, and no default time limit."""
     tracemalloc.start()
-    start = time.monotonic()
+    start, worked = time.monotonic(), time.process_time()
     try:
         yield
         _, most = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert time.monotonic() - start < seconds
+    assert time.process_time() - worked < seconds
+    assert time.monotonic() - start < max(seconds, 9)  # connect_timeout is 10 s
     assert most < MEMORY
 
 

@@ -168,7 +168,7 @@ def test_signals_do_not_prolong_the_time_limit(database, sql):
         begun = time.monotonic()
         with alarms(lambda *_: None, 0.2, 0.2), pytest.raises(OperationalError) as caught:
             connection.execute(sql, ("x" * 10_000_000,) if "?" in sql else ())
-        assert time.monotonic() - begun < 3
+        assert time.monotonic() - begun < 15  # a limit that each signal renews would never end
         assert isinstance(caught.value, Timeout) or caught.value.is_ambiguous
         member.resume(0)
         connection.close()

@@ -183,7 +183,7 @@ def test_a_member_says_what_it_lacks(lacks, caplog):
         wait_until(has_ended, 60)
         wait_until(lambda: "crashed: Raft has ended: the process has" in caplog.text)
         assert lacks in caplog.text
-        assert "disk" not in caplog.text
+        assert not [each for each in caplog.messages if follower.address in each and "disk" in each]
         follower.start()
 
 

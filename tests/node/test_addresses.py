@@ -102,18 +102,18 @@ def test_names_are_dialled():
         os.close(descriptor)
 
 
-def test_a_failure_is_kept_and_logged_once(port, caplog):
-    caplog.set_level(logging.INFO, "dqlite_node")
+def test_a_failure_is_kept_and_logged_once(port, own_log):
+    own_log.set_level(logging.INFO, "dqlite_node")
     dial = Dialer(2.0, allow)
     address = f"127.0.0.1:{port}"
     assert [dial(address), dial(address)] == [None, None]
     assert "Connection refused" in str(dial.failures[address])
-    assert len(caplog.records) == 1
+    assert len(own_log.records) == 1
     with socket.create_server(("127.0.0.1", port)):
         os.close(dial(address))
     assert not dial.failures
     assert dial(address) is None
-    assert [record.levelno for record in caplog.records] == [30, 20, 30]
+    assert [record.levelno for record in own_log.records] == [30, 20, 30]
 
 
 @pytest.mark.parametrize("address", ["nonsense", "no-such-host.invalid:1", "\0:1"])

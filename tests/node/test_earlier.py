@@ -19,14 +19,14 @@ def test_modules():
     assert TLSFiles is dqlite_node.TLSFiles
 
 
-def test_names_of_members(caplog, port, tmp_path):
+def test_names_of_members(own_log, port, tmp_path):
     with LocalCluster(1, in_process=True) as cluster:
-        assert "in_process has no effect" in caplog.text
+        assert "in_process has no effect" in own_log.text
         cluster.members[0].wait_level(20)
-    caplog.clear()
-    with caplog.at_level(logging.WARNING):
+    own_log.clear()
+    with own_log.at_level(logging.WARNING):
         LocalCluster(1, in_process=False).close()
-    assert not caplog.text
+    assert not own_log.text
     with App(tmp_path / "member", f"127.0.0.1:{port}") as app:
         app.ready(20)
         assert app.failure is None

@@ -108,9 +108,9 @@ def test_stop_gives_leadership_away_and_keeps_the_vote(machines):
         ("localhost:1", None, 0),
     ],
 )
-def test_what_is_warned_about(tmp_path, caplog, address, cluster, count):
+def test_what_is_warned_about(tmp_path, own_log, address, cluster, count):
     (tmp_path / "file").touch()
     with pytest.raises(NodeStartError):
         Node(address, tmp_path / "file", cluster=cluster, launcher=["/no/such"]).start()
-    warned = [record for record in caplog.records if record.name == "dqlite_node"]
+    warned = [record for record in own_log.records if record.name == "dqlite_node"]
     assert len(warned) == count

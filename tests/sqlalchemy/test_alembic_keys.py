@@ -186,14 +186,14 @@ def test_rows_that_break_keys_fail_the_migration(enforced, way):
     assert columns["name"]["nullable"] is True
 
 
-def test_rows_that_break_keys_which_are_off_are_told(make_engine, caplog):
+def test_rows_that_break_keys_which_are_off_are_told(make_engine, own_log):
     engine = make_engine()
     fill(engine)
     with engine.begin() as connection:
         connection.exec_driver_sql("INSERT INTO children0 VALUES (9, 9)")
-    with caplog.at_level(logging.WARNING, "sqlalchemy_dqlite"):
+    with own_log.at_level(logging.WARNING, "sqlalchemy_dqlite"):
         run(engine, rebuild_all)
-    (record,) = caplog.records
+    (record,) = own_log.records
     assert "children0" in record.getMessage()
 
 
@@ -272,11 +272,11 @@ def count(engine, table):
         ),
     ],
 )
-def test_an_old_orphan_fails_no_run(enforced, make_engine, caplog, work):
+def test_an_old_orphan_fails_no_run(enforced, make_engine, own_log, work):
     orphan(make_engine)
     run(enforced, work)
     assert count(enforced, "alembic_version") == 1
-    (message,) = caplog.messages
+    (message,) = own_log.messages
     assert "as they did before the migration" in message
 
 

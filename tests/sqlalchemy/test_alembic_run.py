@@ -189,7 +189,7 @@ def test_a_rollback_of_a_new_table_fails_the_run(db):
     assert stored(db) == ("1", {"a": 0})
 
 
-def test_a_failed_run_says_what_is_stored(db, caplog):
+def test_a_failed_run_says_what_is_stored(db, own_log):
     def revision(op):
         commit_method(op)
         raise RuntimeError
@@ -197,7 +197,7 @@ def test_a_failed_run_says_what_is_stored(db, caplog):
     with pytest.raises(RuntimeError):
         run(db, table("a"), revision)
     assert stored(db) == ("1", {"a": 1})
-    (message,) = caplog.messages
+    (message,) = own_log.messages
     assert "up to 'upgrade  -> 1' are stored; a part of 'upgrade 1 -> 2' is stored" in message
 
 
@@ -251,13 +251,13 @@ def test_an_autocommit_block_in_a_savepoint_is_refused(db):
     assert stored(db) == (None, {})
 
 
-def test_the_caller_may_roll_a_run_back(db, caplog):
+def test_the_caller_may_roll_a_run_back(db, own_log):
     with db.connect() as connection:
         transaction = connection.begin()
         run_revisions(connection, [table("a")])
         transaction.rollback()
     assert stored(db) == (None, {})
-    assert caplog.messages == ["a rollback has undone 'upgrade  -> 1'; nothing was migrated"]
+    assert own_log.messages == ["a rollback has undone 'upgrade  -> 1'; nothing was migrated"]
 
 
 @blocking

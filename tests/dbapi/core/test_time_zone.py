@@ -80,10 +80,14 @@ def test_a_connection_follows_tzset(connection, set_zone):
 def test_a_member_that_takes_no_zone_is_named_once(connect, set_zone, caplog, monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.core.leader_session.zone_text", lambda: "")
     monkeypatch.setattr("dqlite_dbapi.protocol.session.Session.knows_program", False)
+
+    def logged():
+        return [text for name, _, text in caplog.record_tuples if name == "dqlite_dbapi.connection"]
+
     connect().execute(TOKYO)
-    assert not caplog.messages
+    assert not logged()
     set_zone("<+0907>-9:07")
     connection = connect()
     for _ in range(2):
         connection.execute(TOKYO)
-    assert ["time zone of the member" in each for each in caplog.messages] == [True]
+    assert ["time zone of the member" in each for each in logged()] == [True]

@@ -142,7 +142,7 @@ def test_a_link_without_a_copy_is_remembered(tmp_path, habit):
 
 
 @pytest.mark.parametrize("is_told", [False, True])
-def test_a_database_in_place_of_a_link_is_named_once(tmp_path, caplog, monkeypatch, is_told):
+def test_a_database_in_place_of_a_link_is_named_once(tmp_path, own_log, monkeypatch, is_told):
     file = tmp_path / "shop.db"
     write_link(file, URL)
     monkeypatch.setenv(VARIABLE, json.dumps({str(file): URL} if is_told else {}))
@@ -150,14 +150,14 @@ def test_a_database_in_place_of_a_link_is_named_once(tmp_path, caplog, monkeypat
         new.execute("CREATE TABLE t (a)")
     (tmp_path / "new.db").replace(file)
     assert find_database(file) == find_database(file) == (URL if is_told else None)
-    (message,) = caplog.messages
+    (message,) = own_log.messages
     assert ("is ignored" if is_told else f"`rm -f {copy_of(file)}`") in message
 
 
-def test_a_link_is_given_up_with_its_copy(tmp_path, caplog):
+def test_a_link_is_given_up_with_its_copy(tmp_path, own_log):
     file = tmp_path / "shop.db"
     write_link(file, URL)
     file.unlink()
     copy_of(file).unlink()
     assert find_database(file) is None
-    assert not caplog.messages
+    assert not own_log.messages

@@ -86,9 +86,9 @@ def test_another_text_is_refused_by_its_first_lines(tmp_path):
 
 
 @pytest.mark.parametrize("blank", "\xa0\u200b\u3000", ids=ascii)
-def test_a_blank_that_becomes_part_of_a_name_is_told(tmp_path, caplog, blank):
+def test_a_blank_that_becomes_part_of_a_name_is_told(tmp_path, own_log, blank):
     read_script(f"CREATE TABLE s (\"{blank}a\" DEFAULT '{blank}'); -- {blank}", tmp_path / "s.db")
-    assert caplog.messages == []
+    assert own_log.messages == []
     read_script(f"\nCREATE TABLE t (\n{blank}id INTEGER,\n{blank}name\n);", tmp_path / "t.db")
-    (note,) = caplog.messages
+    (note,) = own_log.messages
     assert re.match("line 3 has an? .* space", note)

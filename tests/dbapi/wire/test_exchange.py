@@ -203,10 +203,10 @@ def test_parts_are_gathered_as_they_come():
     ],
 )
 def test_what_is_no_whole_result_comes_as_bytes_and_soon(parts):
-    with pair() as (ours, peer), answering(peer, b"".join(parts)):
+    with pair(timeout=60) as (ours, peer), answering(peer, b"".join(parts)):
         start = time.monotonic()
         assert _rows.ask(ours.fileno(), b"?") == b"".join(parts)
-        assert time.monotonic() - start < 4  # the peer's silence would cost 5
+        assert time.monotonic() - start < 30  # the peer's silence would cost 60
 
 
 @pytest.mark.parametrize("before", [0, 1 << 20], ids=["short as yet", "long"])
@@ -232,11 +232,11 @@ def test_a_long_result_comes_in_pieces(before):
     ],
 )
 def test_what_has_come_is_taken_without_waiting(came, taken):
-    with pair() as (ours, peer):
+    with pair(timeout=60) as (ours, peer):
         peer.sendall(came)
         start = time.monotonic()
         assert _rows.take(ours.fileno()) == taken
-        assert time.monotonic() - start < 4  # the peer's silence would cost 5
+        assert time.monotonic() - start < 30  # the peer's silence would cost 60
         peer.close()
         assert _rows.take(ours.fileno()) == b""
     with pytest.raises((OSError, ValueError)):

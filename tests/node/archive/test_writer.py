@@ -32,17 +32,17 @@ def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     assert archive.start(2).at > ended_at
 
 
-def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, caplog):
+def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, own_log):
     """The writer looks for its place each time, but does not fill the log with that."""
     monkeypatch.setattr(libdqlite, "committed", lambda: 0)
-    caplog.set_level(logging.INFO, "dqlite_node")
+    own_log.set_level(logging.INFO, "dqlite_node")
     settings = make_node(archive=tmp_path)._settings
     Archive(str(tmp_path)).begin(1, Start(1, 1, 0, 0))
     writer = ArchiveWriter(settings, BaseKeeper(settings, threading.Event()))
     for _ in range(3):
         writer._write()
         writer._place = None  # as after each error
-    assert len(caplog.records) == 1
+    assert len(own_log.records) == 1
 
 
 def test_two_clusters_in_one_archive(monkeypatch, make_node, tmp_path):

@@ -127,7 +127,8 @@ def test_standard_error_is_logged_and_kept(make_node, caplog):
         node.start()
     assert caught.value.exitcode == 3
     assert caught.value.last_lines == ("first", "second")
-    levels = [record.levelno for record in caplog.records if record.levelno != logging.WARNING]
+    own = [level for _, level, text in caplog.record_tuples if node.address in text]
+    levels = [level for level in own if level != logging.WARNING]
     assert levels[:2] == [logging.INFO, logging.ERROR]
     assert not node.is_running
 

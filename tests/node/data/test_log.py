@@ -115,11 +115,11 @@ def make_segments(directory, names):
         (directory / "-".join(part.zfill(16) for part in name.split("-"))).touch()
 
 
-def test_databases_that_may_have_what_was_taken_back(tmp_path, caplog):
+def test_databases_that_may_have_what_was_taken_back(tmp_path, own_log):
     make_segments(tmp_path, "2-16 2-17 17-34")
     repair_log(tmp_path, 34, 0)
-    assert [each.levelno for each in caplog.records] == [logging.ERROR]
-    assert "never committed" in caplog.text
+    assert [each.levelno for each in own_log.records] == [logging.ERROR]
+    assert "never committed" in own_log.text
 
 
 def test_a_gap_is_damage_and_nothing_is_removed(tmp_path):

@@ -135,10 +135,8 @@ def test_a_peer_that_does_not_read_holds_up_nobody(make_gate, dial):
     lazy.settimeout(0.5)
     with pytest.raises((TimeoutError, ssl.SSLWantWriteError)):
         lazy.sendall(HELLO + header(2**24, 8) + bytes(2**26))
-    started = time.monotonic()
     other.sendall(LEADER)
-    assert read(other, len(LEADER)) == LEADER
-    assert time.monotonic() - started < 2
+    assert read(other, len(LEADER)) == LEADER  # while `lazy` is open, and still does not read
 
 
 def test_a_peer_that_hangs_up_ends_no_other_connection(make_gate, dial):

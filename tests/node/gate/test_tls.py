@@ -64,7 +64,7 @@ def test_they_travel_as_json(certificates):
     assert TLSFiles.from_json(None) is None
 
 
-def test_new_files_are_taken_and_bad_ones_are_not(certificates, tmp_path, caplog):
+def test_new_files_are_taken_and_bad_ones_are_not(certificates, tmp_path, own_log):
     files = certificates.copy(tmp_path / "own")
     ring = Keyring(files, ADDRESS)
     first = ring.current
@@ -73,9 +73,9 @@ def test_new_files_are_taken_and_bad_ones_are_not(certificates, tmp_path, caplog
     certificates.replace(tmp_path / "own", "expired")
     ring.refresh()
     assert ring.current is first
-    assert [record.levelno for record in caplog.records] == [logging.ERROR]
+    assert [record.levelno for record in own_log.records] == [logging.ERROR]
     ring.refresh()
-    assert len(caplog.records) == 1
+    assert len(own_log.records) == 1
     certificates.replace(tmp_path / "own", "ending")
     ring.refresh()
     assert ring.current.own.expires < first.own.expires
@@ -84,7 +84,7 @@ def test_new_files_are_taken_and_bad_ones_are_not(certificates, tmp_path, caplog
     assert ring.current is not current
 
 
-def test_a_certificate_that_is_valid_soon(certificates, tmp_path, caplog, monkeypatch):
+def test_a_certificate_that_is_valid_soon(certificates, tmp_path, own_log, monkeypatch):
     """The clock of the machine that has made it is ahead."""
     monkeypatch.setattr("dqlite_node.cli.certificates.CLOCK_SKEW", timedelta(seconds=-3))
     issue(certificates.directory, "soon", ["member"], hosts=HOSTS, ids=[3])
@@ -95,7 +95,7 @@ def test_a_certificate_that_is_valid_soon(certificates, tmp_path, caplog, monkey
         assert time.monotonic() < deadline
         ring.refresh()
         time.sleep(0.1)
-    assert len(caplog.records) <= 1
+    assert len(own_log.records) <= 1
 
 
 def test_half_a_change_is_survived(certificates, tmp_path):
@@ -111,8 +111,8 @@ def test_half_a_change_is_survived(certificates, tmp_path):
 
 
 @pytest.mark.parametrize(("name", "warnings"), [("member", 0), ("ending", 1)])
-def test_the_end_is_told_two_weeks_before_once(certificates, caplog, name, warnings):
+def test_the_end_is_told_two_weeks_before_once(certificates, own_log, name, warnings):
     ring = Keyring(certificates.member(name), ADDRESS)
     ring.warn_of_expiry()
     ring.warn_of_expiry()
-    assert [record.levelno for record in caplog.records] == [logging.WARNING] * warnings
+    assert [record.levelno for record in own_log.records] == [logging.WARNING] * warnings
