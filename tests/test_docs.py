@@ -16,6 +16,8 @@ from tests.faults.matrix.workloads import WORKLOADS
 from tests.faults.outages.situations import SITUATIONS
 from tests.support.reader import Reader, blocks
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parent.parent
 #: Those of maintainers' tools stand beside the tools.
 PAGES = [

@@ -7,8 +7,12 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from dqlite_node import LocalCluster
 from tests.support.fakeserver import FakeServer
+
+pytestmark = pytest.mark.slow
 
 COUNT = 300
 OTHER_WORKER = f"""

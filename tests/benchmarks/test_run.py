@@ -14,6 +14,8 @@ from click.testing import CliRunner
 from benchmarks import cases, contestants, figures, goals, page, worlds, writers
 from benchmarks.run import main
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 RUN = [sys.executable, "-W", "error", str(ROOT / "benchmarks" / "run.py")]
 REPLY = {"wall": 0.002, "cpu": 0.001, "members": 0.003, "calls": 4, "rss": 20.0}

@@ -13,6 +13,8 @@ from tests.checkers.serial import EXACT, SPANS, operation
 from tests.faults.matrix.checkers.append import check_append
 from tests.faults.matrix.history import FAIL, OK, UNKNOWN
 
+pytestmark = pytest.mark.slow
+
 TOGETHER = (50.0, 50.0)  #: overlaps with every other transaction
 
 

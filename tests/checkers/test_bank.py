@@ -10,6 +10,8 @@ from tests.checkers.serial import EXACT, SPANS, operation
 from tests.faults.matrix.checkers.bank import Entry, check_bank
 from tests.faults.matrix.history import FAIL, OK, UNKNOWN
 
+pytestmark = pytest.mark.slow
+
 INITIAL = [10, 10, 10]
 OUTCOMES = st.sampled_from([OK, OK, FAIL, UNKNOWN])
 

@@ -20,6 +20,8 @@ from tests.faults.matrix.workloads import WORKLOADS, Target
 from tests.faults.matrix.workloads.clients import Assuming, Client, Resending
 from tests.support.swallow import SwallowingProxy
 
+pytestmark = pytest.mark.slow
+
 CLIENTS = 4
 MISHAPS = 16  #: COMMITs that are spoilt in a trial, at least
 FEW = 4  #: of those have to be settled

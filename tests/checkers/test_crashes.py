@@ -11,6 +11,8 @@ import pytest
 from dqlite_node import LocalCluster
 from tests.support.crashes import crashes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.crashes
 @pytest.mark.parametrize(("number", "expected"), [(signal.SIGABRT, 1), (signal.SIGKILL, 0)])

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.faults.matrix.checkers.graphs import cycles
+
+pytestmark = pytest.mark.slow
 
 NODES = st.integers(0, 7)
 GRAPHS = st.dictionaries(

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from tests.checkers.serial import operation
 from tests.faults.matrix.history import FAIL, UNKNOWN, History, Operation
 
+pytestmark = pytest.mark.slow
+
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(),
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),

@@ -8,6 +8,8 @@ from tests.checkers.serial import operation
 from tests.faults.matrix.checkers.large import Entry, check_large, content
 from tests.faults.matrix.history import FAIL, UNKNOWN
 
+pytestmark = pytest.mark.slow
+
 FIRST, SECOND = Entry(0, 1, 0, 100, 4), Entry(1, 1, 5, 102, 1)
 HISTORY = [
     operation(1, "write", list(FIRST)),

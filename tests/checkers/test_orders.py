@@ -8,6 +8,8 @@ from tests.checkers.serial import operation
 from tests.faults.matrix.checkers.orders import check_orders
 from tests.faults.matrix.history import FAIL, UNKNOWN
 
+pytestmark = pytest.mark.slow
+
 ADD = operation(1, "add", [0, 1, 2])
 READ = {"left": 98, "lines": 2, "uneven": 0}
 

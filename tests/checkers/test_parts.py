@@ -8,6 +8,8 @@ from tests.checkers.serial import operation
 from tests.faults.matrix.checkers.parts import State, check_parts
 from tests.faults.matrix.history import FAIL, UNKNOWN
 
+pytestmark = pytest.mark.slow
+
 EMPTY, FIRST, SECOND, REFUSED = (-1, 0, 0), (0, 1, 40), (1, 1, 30), (1, 2, 50)
 HISTORY = [
     operation(1, "write", list(FIRST)),

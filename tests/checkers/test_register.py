@@ -16,6 +16,8 @@ from tests.faults.matrix.checkers import register
 from tests.faults.matrix.checkers.register import check_registers
 from tests.faults.matrix.history import FAIL, OK, UNKNOWN, Operation
 
+pytestmark = pytest.mark.slow
+
 VALUES = st.integers(0, 2)
 
 

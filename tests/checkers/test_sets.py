@@ -10,6 +10,8 @@ from tests.checkers.serial import EXACT, SPANS, operation
 from tests.faults.matrix.checkers.sets import check_sets
 from tests.faults.matrix.history import FAIL, OK, UNKNOWN
 
+pytestmark = pytest.mark.slow
+
 OUTCOMES = st.sampled_from([OK, OK, OK, FAIL, UNKNOWN])
 
 

@@ -16,6 +16,8 @@ from dqlite_dbapi import Interrupted, Timeout, aio, connect, run_transaction
 from tests.support.processes import wait_until_idle
 from tests.support.swallow import SwallowingProxy
 
+pytestmark = pytest.mark.slow
+
 LONG = (
     "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 1000000000000) "
     "SELECT count(*) FROM c"

@@ -12,6 +12,8 @@ import pytest
 from dqlite_dbapi import Error
 from dqlite_dbapi.aio import connect
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = (
     "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)"
     " SELECT i + ? FROM n"

@@ -23,6 +23,8 @@ from tests.support.flows import failure, message, server, text
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
 
 

@@ -22,6 +22,8 @@ from tests.dbapi.test_cluster import new_client  # noqa: F401 - a fixture
 from tests.support.plain import plain
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def client(new_client, cluster):  # noqa: F811

@@ -15,6 +15,8 @@ import dqlite_dbapi
 from dqlite_dbapi import CommitUnknown, ConnectionLost, Error, NoLeader
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def connect(driver_connect, victims, database):

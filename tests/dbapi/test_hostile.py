@@ -29,6 +29,8 @@ from dqlite_dbapi import (
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, about, failure, message, text
 
+pytestmark = pytest.mark.slow
+
 DONE, PART = b"\xff" * 8, b"\xee" * 8
 RESULT = message(6, bytes(16))
 MEMORY = 32 << 20

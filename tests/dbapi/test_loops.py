@@ -13,6 +13,8 @@ from dqlite_dbapi.network import async_io
 from dqlite_dbapi.protocol import leader_search
 from dqlite_dbapi.protocol.effects import Sleep
 
+pytestmark = pytest.mark.slow
+
 
 def test_each_statement_runs_once_in_the_next_loop(single, database):
     async def begin():

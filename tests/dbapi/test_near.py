@@ -14,6 +14,8 @@ import dqlite_dbapi
 from dqlite_dbapi import Client, Error, Interrupted, NoLeader, ProgrammingError
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 #: 2 million combinations of rows
 LONG = "SELECT sum(x.a) FROM t AS x, t AS y, t AS z WHERE z.a < 50"
 

@@ -15,6 +15,8 @@ from dqlite_dbapi.nodestore import FileNodeStore, MemoryNodeStore, shared_store
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.responses import ListedMember
 
+pytestmark = pytest.mark.slow
+
 
 def leader(address, *members):
     session = Session(address, lambda: 0.0, 1.0)

@@ -11,6 +11,8 @@ from dqlite_dbapi import Client, IntegrityError, NotSupportedError, connect
 from dqlite_node import LocalCluster
 from tests.support.plain import beside_plain, plain
 
+pytestmark = pytest.mark.slow
+
 FILL = (
     "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 3000) "
     "INSERT INTO t (b) SELECT iif(n < ?, randomblob(5000), 1) FROM c"

@@ -13,6 +13,8 @@ from dqlite_dbapi import OperationalError, ProgrammingError, Timeout, connect
 from dqlite_node import LocalCluster
 from tests.support.programs import run_program
 
+pytestmark = pytest.mark.slow
+
 COUNT = (
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)"
     " SELECT count(*) FROM n"

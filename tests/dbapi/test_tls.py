@@ -20,6 +20,8 @@ from tests.support.fakeserver import FakeServer, hang_up
 from tests.support.flows import ScriptedCluster, refusals
 from tests.support.tlsproxy import Authority, TLSProxy
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def authority():

@@ -14,6 +14,8 @@ from dqlite_dbapi.pool import ConnectionPool
 from dqlite_dbapi.tls import TLS, PairFiles
 from tests.support.tlsproxy import Authority, TLSProxy
 
+pytestmark = pytest.mark.slow
+
 
 class Replaced:
     """Two fronts, each of an authority of its own, and the files that a client has for one."""

@@ -12,6 +12,8 @@ import sqlalchemy
 
 from dqlite_dbapi import Client, ClusterConflict
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def both(cluster, single):

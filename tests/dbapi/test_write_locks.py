@@ -16,6 +16,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 WRITE = "INSERT INTO t VALUES ('secret')"
 ENDLESS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) "
 

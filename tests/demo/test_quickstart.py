@@ -18,6 +18,8 @@ from dqlite_node.quickstart.errors import QuickstartError
 from dqlite_node.quickstart.zonetable import read_zone_table
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 COMMAND = [sys.executable, "-u", "-m", "dqlite_node", "demo"]
 
 

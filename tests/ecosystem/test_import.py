@@ -6,6 +6,10 @@ import statistics
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 ROUNDS = 10
 UNWANTED = {
     *("asyncio", "ssl", "_ssl", "sqlite3", "multiprocessing", "subprocess", "tempfile"),

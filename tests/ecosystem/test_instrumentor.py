@@ -18,6 +18,8 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 from tests.support.components import need
 
+pytestmark = pytest.mark.slow
+
 INSTALL = "'dqlite-python[otel]'"
 FAILOVER = {"dqlite.leader_change", "dqlite.reconnect"}
 

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.fuzz.store import game
+
+pytestmark = pytest.mark.slow
 
 
 def test_random_transactions_are_answered_as_by_sqlite():

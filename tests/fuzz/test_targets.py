@@ -14,6 +14,8 @@ from tests.fuzz.seeds import SEEDS
 from tests.fuzz.statements import Judge
 from tests.fuzz.targets import TARGETS
 
+pytestmark = pytest.mark.slow
+
 
 def test_every_target_can_be_run():
     assert TARGETS.keys() == NAMES.keys()

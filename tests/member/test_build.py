@@ -11,6 +11,8 @@ import pytest
 
 import dqlite_node._ffi
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 

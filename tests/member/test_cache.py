@@ -15,6 +15,8 @@ from dqlite_node.data.base import Base
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 ROWS = 6000  #: of 1 kB
 FILL = (

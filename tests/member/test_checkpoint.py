@@ -10,6 +10,8 @@ from dqlite_dbapi import CommitUnknown, connect, run_transaction
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
 
+pytestmark = pytest.mark.slow
+
 FILL = "INSERT INTO {} SELECT value, randomblob(1000) FROM json_each(?)"
 NUMBERS = (str(list(range(6000))),)
 

@@ -126,6 +126,7 @@ def scene(patient_cluster, database):
         yield Scene(patient_cluster, database, stack)
 
 
+@pytest.mark.slow
 def test_readers_neither_see_nor_wait_for_commits_under_way(scene):
     first, second, reader = scene.open(), scene.open(), scene.open(staleness=60)
     index = one(reader, "SELECT dqlite_index()")
@@ -211,6 +212,7 @@ def test_a_leader_stops_while_answers_and_a_part_of_a_result_wait(scene):
     assert isinstance(part.exception(), OperationalError)
 
 
+@pytest.mark.slow
 def test_a_large_delete_among_small_commits_has_a_time_of_its_own(tmp_path):
     with LocalCluster(3, network_latency_ms=LATENCY) as cluster, ExitStack() as stack:
         scene = Scene(cluster, "app", stack)
@@ -230,6 +232,7 @@ def test_a_large_delete_among_small_commits_has_a_time_of_its_own(tmp_path):
             assert rows >= {row for row, at in acknowledged if at < moment / 1e6}
 
 
+@pytest.mark.slow
 def test_members_of_another_program_follow_shared_entries_and_lead():
     cluster = LocalCluster(3, network_latency_ms=LATENCY)
     other = cluster.members[2]

@@ -13,6 +13,8 @@ from tests.faults.lost_entries import DATABASE, FAULTS, Trial
 from tests.faults.replicas import different_files
 from tests.faults.small import SMALL
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
 
 

@@ -16,6 +16,8 @@ from tests.support.pools import wait_until
 from tests.support.processes import answers_during
 from tests.support.raw import FOREVER, RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 FEW = 8
 ENDED, TOO_LONG = 265, 521
 #: SQLite compares each name with all before it: these take tenths of a second, and many minutes.

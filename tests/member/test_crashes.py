@@ -13,6 +13,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 FUNCTIONS = """
 #include <stdlib.h>
 static int descend(volatile char *above)

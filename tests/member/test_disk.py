@@ -5,9 +5,13 @@ from __future__ import annotations
 import os
 from contextlib import closing
 
+import pytest
+
 from dqlite_dbapi import connect
 from dqlite_node import Node
 from dqlite_node.local_cluster import reserve_port
+
+pytestmark = pytest.mark.slow
 
 CHECK = "SELECT count(*), sum(length(pad)), max(substr(hex(pad), 1, 40)) FROM t"
 

@@ -21,6 +21,8 @@ from dqlite_node.data.log import closed_segments
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 ROWS, ROW = 48, 1_000_000
 SUM = "SELECT count(*), sum(length(b)) FROM t"
 

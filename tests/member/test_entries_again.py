@@ -18,6 +18,8 @@ from dqlite_node.local_cluster import reserve_port
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 CONNECT, APPEND_ENTRIES = 11, 1  # a request of members, and a message of Raft
 BARRIER = 2  # a type of entry
 TERM = 1000  # later than that of the member, which leads

@@ -14,6 +14,8 @@ from dqlite_node.data.base import Base
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 CANTOPEN, IOERR, TOO_MANY_FILES = 14, 10, 14 | 17 << 8
 ENDED = (Refused, ConnectionLost, ConnectionError)
 ROWS = 5000  #: of 1 kB, which is more than SQLite keeps in memory

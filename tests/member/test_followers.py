@@ -5,10 +5,14 @@ from __future__ import annotations
 import logging
 from contextlib import closing
 
+import pytest
+
 from dqlite_dbapi import Client, connect
 from dqlite_dbapi.protocol.membership import HOLD
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_log_is_kept_for_a_member_whose_place_has_changed(database, caplog):

@@ -19,6 +19,8 @@ from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.data.log_reader import ALL, LocalFiles, LogReader
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 KEPT = 1 << 20  #: so that segments have 256 kB, and soon go to the history
 FILL = (
     "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)"

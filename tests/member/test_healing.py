@@ -21,6 +21,8 @@ from tests.support.hosts import Hosts
 from tests.support.plain import beside_plain
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = {"kept_log": 1 << 20, "cache_size": 1 << 20, "min_free": 0}
 
 

@@ -12,6 +12,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 DAMAGE = """
 #define DQLITE_MEMBER_BINDING_H /* which needs the headers of libdqlite */
 #include "store/inside.h"

@@ -27,6 +27,8 @@ from tests.support.logs import write_segment
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 KEPT = MIB  #: so that segments have 256 kB
 ROWS = 400

@@ -14,6 +14,8 @@ from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from tests.support.disks import fail, repair
 
+pytestmark = pytest.mark.slow
+
 WRITERS = 8
 #: In seconds. An election takes up to half of it.
 FREEZE = 1.0

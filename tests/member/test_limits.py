@@ -19,6 +19,8 @@ from tests.support.pools import wait_until
 from tests.support.processes import wait_until_idle
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {})"
 #: An SQL function that makes a file, and returns when that is gone.
 HELD_UP = """

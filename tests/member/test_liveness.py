@@ -19,6 +19,8 @@ from tests.support.pools import wait_until
 from tests.support.rotation import Rotation
 from tests.support.twins import LoopThread
 
+pytestmark = pytest.mark.slow
+
 SILENCE = 4.0  # seconds of `peer_timeout`
 ROWS = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT zeroblob(999) FROM c"
 MANY = 30000  # rows that do not fit into the buffers of the sockets

@@ -15,6 +15,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.raw import FOREVER, RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 RELEASE, ACQUIRE, QUEUE = LockOperation
 DEPOSED = (NOT_LEADER, LEADERSHIP_LOST, 12)
 

@@ -17,6 +17,8 @@ from tests.support.pools import wait_until
 from tests.support.processes import peak_memory
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def member():

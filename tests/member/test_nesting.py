@@ -13,6 +13,8 @@ from tests.support.large_sql import EXPRESSIONS, SCHEMAS, SELECTS, TABLES, each
 from tests.support.processes import peak_memory
 from tests.support.raw import Refused
 
+pytestmark = pytest.mark.slow
+
 TOO_DEEP = "nested too deeply.*2 MiB of stack"
 TOO_LONG = 521
 TRIGGER = "CREATE TRIGGER g AFTER UPDATE ON t BEGIN SELECT CASE WHEN 1 THEN 1 END; {}; END"

@@ -5,9 +5,13 @@ from __future__ import annotations
 import random
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from dqlite_dbapi import Client
 from dqlite_node import LocalCluster
 from tests.support.raw import RawClient
+
+pytestmark = pytest.mark.slow
 
 CLIENTS = 4
 DATABASES = 150  #: of each client

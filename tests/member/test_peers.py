@@ -16,6 +16,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 FEW = ["prlimit", "--nofile=256"]
 #: As in limits.md for 256 descriptors, without and with TLS.
 CONNECTIONS = {False: 136, True: 42}

@@ -17,6 +17,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 ERROR, NOT_OPEN, NOT_ALLOWED, NO_DATABASE = 1, 12, 23, 1002
 STEPS = ("BEGIN IMMEDIATE", "PRAGMA delete_database", "COMMIT")
 REMOVE = "; ".join(STEPS)

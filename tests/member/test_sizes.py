@@ -18,6 +18,8 @@ from tests.support.plain import plain
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 FILL = "INSERT INTO t SELECT zeroblob(1000000) FROM json_each(?)"
 ENDLESS = (
     "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT zeroblob(9999) FROM n"

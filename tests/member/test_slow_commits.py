@@ -17,6 +17,8 @@ from dqlite_dbapi import connect
 from dqlite_node import LocalCluster
 from tests.support.migrations import run_revisions
 
+pytestmark = pytest.mark.slow
+
 FILL = "CREATE TABLE t AS SELECT zeroblob(1000000)"
 SHELL = [sys.executable, "-m", "dqlite_dbapi", "shell"]
 

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from contextlib import closing
 
+import pytest
+
 from dqlite_dbapi import connect
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
+
+pytestmark = pytest.mark.slow
 
 
 def test_two_of_three_go_on_after_the_leaders_disk_has_hung(interposer, database):

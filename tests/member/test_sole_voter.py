@@ -14,6 +14,8 @@ from tests.faults.replicas import replicas_agree
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 ROWS = "SELECT a FROM orders UNION ALL SELECT a FROM payments"
 
 

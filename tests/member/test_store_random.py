@@ -11,6 +11,8 @@ import pytest
 
 from tests.fuzz.store import fuzz
 
+pytestmark = pytest.mark.slow
+
 SECONDS = float(os.environ.get("MINUTES", "0.15")) * 60
 SEED = int(os.environ["SEED"]) if "SEED" in os.environ else None if "MINUTES" in os.environ else 2
 

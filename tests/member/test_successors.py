@@ -13,6 +13,8 @@ import pytest
 from dqlite_dbapi import Error, connect, run_transaction
 from dqlite_node import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 TRIALS = int(os.environ.get("DQLITE_SUCCESSORS", "15"))
 CLIENTS = 8
 PATIENCE = 10.0  #: seconds for a write

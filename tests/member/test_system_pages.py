@@ -15,6 +15,8 @@ from tests.support.large_pages import preload_for_pages
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 ROWS = 10_000  #: of a page each
 FILL = (

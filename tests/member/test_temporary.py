@@ -13,6 +13,8 @@ from dqlite_node import LocalCluster, NodeStartError
 from tests.support.disks import tmpfs
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 MIB = 2**20
 ROWS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n LIMIT {})"
 #: Of so many rows with 1 kB.

@@ -13,6 +13,8 @@ from dqlite_dbapi.wire.constants import Request
 from tests.support.processes import answers_during, wait_until_idle
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x <= ?)"
 FEW = 8
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support.raw import RawClient
+
+pytestmark = pytest.mark.slow
 
 FILL = """INSERT INTO t(a)
 WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 5000)

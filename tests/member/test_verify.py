@@ -17,6 +17,8 @@ from tests.support.plain import beside_plain
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 SMALL = {"kept_log": 1 << 20, "cache_size": 1 << 20, "min_free": 0}
 
 

@@ -10,6 +10,8 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 SEARCH = "SELECT id FROM places WHERE west > 1"
 
 

@@ -13,6 +13,8 @@ from tests.support.netns import Network
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.root
 @pytest.mark.parametrize("restarts", [True, False])

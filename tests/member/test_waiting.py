@@ -9,6 +9,8 @@ import pytest
 from dqlite_dbapi.wire.constants import Request
 from tests.support.raw import Refused
 
+pytestmark = pytest.mark.slow
+
 BUSY, ENDED = 5, 265
 INSERT = (Request.EXEC_SQL, 0, "INSERT INTO t(a) VALUES ('y')", ())
 RETURNING = (Request.QUERY_SQL, 0, "INSERT INTO t(a) VALUES ('y') RETURNING a;\n", ())

@@ -23,6 +23,8 @@ from dqlite_node import (
 )
 from tests.support.hosts import read, write
 
+pytestmark = pytest.mark.slow
+
 VOTER, STANDBY, SPARE = Role
 
 

@@ -13,6 +13,8 @@ from dqlite_node import App, LocalCluster
 from dqlite_node.local import LocalCluster as EarlierLocalCluster
 from dqlite_node.tls import TLSFiles
 
+pytestmark = pytest.mark.slow
+
 
 def test_modules():
     assert EarlierLocalCluster is LocalCluster

@@ -27,6 +27,8 @@ from dqlite_node.exceptions import (
 )
 from tests.support.machines import Machines
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):

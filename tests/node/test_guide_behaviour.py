@@ -16,6 +16,8 @@ from dqlite_node.exceptions import (
     NoLeaderError,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("count", "quorum"), [(2, 2), (3, 2), (5, 3)])
 def test_a_lost_quorum_is_told_in_time(machines, database, count, quorum):

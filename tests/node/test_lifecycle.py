@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.lifecycle import Lifecycle
+
+pytestmark = pytest.mark.slow
 
 SHORT = settings(
     max_examples=3, stateful_step_count=12,

@@ -9,6 +9,8 @@ import pytest
 import dqlite_dbapi
 from dqlite_node import Client, LocalCluster, NodeError, NodeNotRunningError, NodeStartError
 
+pytestmark = pytest.mark.slow
+
 
 def roles(cluster):
     with Client(cluster.addresses, timeout=10) as client:

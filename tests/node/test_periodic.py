@@ -11,6 +11,8 @@ from dqlite_node import NodeError, periodic
 from dqlite_node.periodic import PeriodicTask
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 LONG = 3600.0
 
 

@@ -22,6 +22,8 @@ from dqlite_dbapi import connect
 from dqlite_node.cli.commands import notify
 from tests.support.netns import Network
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "how-to" / "services.md"
 CONTAINERS = ROOT / "examples" / "containers"

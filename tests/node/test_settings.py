@@ -13,6 +13,8 @@ import pytest
 from dqlite_node import App, Node, NodeError
 from dqlite_node.settings import NodeOptions, RoleOptions, Settings, layout_warnings
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_name_that_is_a_loopback_address_here(monkeypatch):
     """As Debian's installer writes it to /etc/hosts."""

@@ -9,6 +9,8 @@ import pytest
 from tests.soak import run
 from tests.soak.figures import WARM_UP, Meter, Minute, Sample, growth, sample
 
+pytestmark = pytest.mark.slow
+
 
 def minutes(**last):
     """Minutes to warm up, then eight of the same figures, of which some differ in the last two."""

@@ -12,6 +12,8 @@ from alembic.migration import MigrationContext
 
 from tests.support.migrations import Migrations
 
+pytestmark = pytest.mark.slow
+
 #: Bodies of upgrade() and downgrade().
 HISTORY = [
     (

@@ -17,6 +17,8 @@ import dqlite_dbapi
 from tests.support.migrations import run_revisions
 from tests.support.recipes import begin_by_oneself, enforce_foreign_keys
 
+pytestmark = pytest.mark.slow
+
 ACTIONS = ["CASCADE", "SET NULL", "RESTRICT", "NO ACTION"]
 
 

@@ -19,6 +19,8 @@ from sqlalchemy_dqlite.migration_run import lock
 from tests.support.migrations import run_revisions
 from tests.support.plain import plain
 
+pytestmark = pytest.mark.slow
+
 LOCK = "dqlite_migration_lock"
 WAYS = [{}, {"transaction_per_migration": True}]
 

@@ -18,6 +18,8 @@ from sqlalchemy_dqlite import run_transaction
 from tests.support.migrations import Migrations, run_revisions
 from tests.support.recipes import begin_by_oneself
 
+pytestmark = pytest.mark.slow
+
 OF_TOOLS = {"alembic_version", "dqlite_transactions"}
 WAYS = [{}, {"transaction_per_migration": True}, {"transactional_ddl": False}]
 ways = pytest.mark.parametrize("options", WAYS, ids=["one", "each", "no ddl"])

@@ -108,6 +108,7 @@ def test_savepoints_are_lost_with_their_transaction(make_items, kill_leader):
     assert stored(engine) == [4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_a_savepoint_cannot_outlive_its_transaction(make_items, kill_leader, end):
     engine = make_items()

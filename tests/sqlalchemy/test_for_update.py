@@ -21,6 +21,8 @@ from sqlalchemy.orm import (
 import dqlite_dbapi
 from dqlite_dbapi import Busy, BusySnapshot
 
+pytestmark = pytest.mark.slow
+
 #: A statement that waited for the lock would outlast its test.
 PATIENT = "?busy_timeout=1000&timeout=2000"
 

@@ -14,6 +14,8 @@ from sqlalchemy.orm import Session, sessionmaker
 from dqlite_dbapi import LockLost, LockTimeout, ProgrammingError
 from sqlalchemy_dqlite import acquire_lock, lock, release_lock, run_transaction, try_lock
 
+pytestmark = pytest.mark.slow
+
 SELECT = sa.text("SELECT 1")
 
 

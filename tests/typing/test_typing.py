@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 FOLDER = Path(__file__).parent / "snippets"
 ROOT = FOLDER.parents[2]
 SNIPPETS = sorted(path.name for path in FOLDER.glob("*.py"))

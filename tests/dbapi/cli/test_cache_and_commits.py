@@ -17,6 +17,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.status_site import ask, served
 
+pytestmark = pytest.mark.slow
+
 MIB = 2**20
 
 

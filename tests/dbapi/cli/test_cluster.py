@@ -18,6 +18,8 @@ from dqlite_node.local_cluster import reserve_port
 from tests.support.netns import Network
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def url(dqlite_url):

@@ -20,6 +20,8 @@ from dqlite_dbapi.cli.progress import progress
 from dqlite_dbapi.util.escaping import printable
 from tests.support.texts import odd_texts
 
+pytestmark = pytest.mark.slow
+
 TEXTS = odd_texts(2000)
 FORMULAS = ["=1+1", "+49 30 1234", "-2+3", "@SUM(A1)", "\t=A1", " =A1", "\uff1dA1"]
 HARMLESS = [-5, -0.02, "-1,234.56", "-1e-07", "-", "a=b", None]

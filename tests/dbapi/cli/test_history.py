@@ -16,6 +16,8 @@ import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node.cli.moment import read_moment, show_moment
 
+pytestmark = pytest.mark.slow
+
 
 def execute(url, *statements):
     with closing(dqlite_dbapi.connect(url, autocommit=True)) as connection:

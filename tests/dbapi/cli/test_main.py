@@ -16,6 +16,8 @@ from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.arguments import UrlCommand
 from tests.support import commandpage
 
+pytestmark = pytest.mark.slow
+
 GUIDES = commandpage.PAGE.parents[1] / "how-to"
 TEXT = "".join(
     (GUIDES / f"{name}.md").read_text(encoding="utf-8") for name in ("operate", "backup")

@@ -17,6 +17,8 @@ from dqlite_dbapi.cli.exit_status import DONE, FAILED, USAGE
 from dqlite_dbapi.drop_in.links import read_link
 from dqlite_dbapi.snapshot import restore
 
+pytestmark = pytest.mark.slow
+
 
 def make(file):
     with closing(sqlite3.connect(file)) as old:

@@ -18,6 +18,8 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.status_site import ask, served, until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def site(cluster):

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from dqlite_node import LocalCluster
+
+pytestmark = pytest.mark.slow
 
 
 def test_equal_copies(run, books, cluster):

@@ -30,6 +30,8 @@ from tests.support.locks import claims, wait_for_waiters
 from tests.support.plain import plain
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT max(n) FROM c"
 
 

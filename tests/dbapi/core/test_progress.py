@@ -15,6 +15,8 @@ from dqlite_dbapi.core.progress import RequestProgress
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, server, text
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 0.3  # seconds
 OURS, OTHER = 7, 8  # sessions
 DONE = message(6, struct.pack("<QQ", 1, 1))

@@ -11,6 +11,8 @@ import pytest
 
 from dqlite_dbapi import sqlite3
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def connection():

@@ -13,6 +13,8 @@ import pytest
 
 import dqlite_dbapi
 
+pytestmark = pytest.mark.slow
+
 WRITE = """
 import sqlite3
 connection = sqlite3.connect("app.db")

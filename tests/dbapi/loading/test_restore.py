@@ -25,6 +25,8 @@ from dqlite_dbapi.options import parse
 from tests.support.copies import asyncio_functions, blocking_functions
 from tests.support.everything import VALUES, content
 
+pytestmark = pytest.mark.slow
+
 
 def _content_of(target):
     with closing(dqlite_dbapi.connect(target)) as connection:

@@ -11,6 +11,8 @@ from dqlite_dbapi import ConnectionLost, accelerator, aio
 from dqlite_dbapi.network.async_streams import PlainWire
 from tests.support.flows import message
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 
 

@@ -20,6 +20,8 @@ from dqlite_dbapi import Timeout
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, text
 
+pytestmark = pytest.mark.slow
+
 ROW = struct.pack("<Q", 1) + text("a") + b"\1".ljust(8, b"\0") + struct.pack("<Q", 7) + b"\xff" * 8
 LIMIT = 1.0
 CLIENT = f"""

@@ -17,6 +17,8 @@ from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.protocol import health
 from tests.support.pools import sockets, wait_until
 
+pytestmark = pytest.mark.slow
+
 DOWN = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 

@@ -21,7 +21,10 @@ from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol.effects import Open
 from tests.support.fakeserver import FakeServer
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* use of fork:DeprecationWarning")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:This process .* use of fork:DeprecationWarning"),
+]
 
 
 @pytest.fixture

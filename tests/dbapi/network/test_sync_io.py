@@ -20,6 +20,8 @@ from dqlite_dbapi.wire.constants import LARGE_REQUEST
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, text
 
+pytestmark = pytest.mark.slow
+
 SOON = 5.0  # seconds; what is cancelled would last longer
 
 

@@ -17,6 +17,8 @@ from dqlite_dbapi.pool import ConnectionPool
 from tests.support.pools import sockets, wait_until
 from tests.support.programs import run_program
 
+pytestmark = pytest.mark.slow
+
 
 def drop(pools):
     """Lose the last reference to pools."""

@@ -16,6 +16,8 @@ from dqlite_dbapi.pool import ConnectionPool
 from dqlite_node import LocalCluster
 from tests.support.pools import sockets, wait_until
 
+pytestmark = pytest.mark.slow
+
 PSYCOPG_STATS = {
     *("pool_min", "pool_max", "pool_size", "pool_available", "requests_waiting"),
     *("usage_ms", "requests_num", "requests_queued", "requests_wait_ms", "requests_errors"),

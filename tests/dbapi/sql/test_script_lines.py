@@ -70,6 +70,7 @@ def test_a_long_insert_in_parts(tmp_path, head, last, is_split):
     assert loaded == whole
 
 
+@pytest.mark.slow
 def test_a_row_may_refer_to_a_later_one_of_its_statement(tmp_path):
     rows = ",".join(f"({number}, 9999)" for number in range(10_000))
     table = "CREATE TABLE t (id INTEGER PRIMARY KEY, boss REFERENCES t); CREATE INDEX i ON t (boss)"

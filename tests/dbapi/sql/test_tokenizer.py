@@ -33,6 +33,7 @@ def know_no_lists(monkeypatch):
     monkeypatch.setattr(tokenizer, "_TOKEN", re.compile(single, re.VERBOSE | re.DOTALL))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_lists_change_nothing(monkeypatch, seed):
     chance = random.Random(seed)

@@ -11,6 +11,7 @@ import unicodedata
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,6 +20,8 @@ from dqlite_dbapi.util.escaping import printable, shell_words
 from dqlite_node.data.directory import damage_hint
 from tests.support.texts import odd_texts
 from tests.test_architecture import ROOT
+
+pytestmark = pytest.mark.slow
 
 
 @settings(derandomize=True)

@@ -250,6 +250,7 @@ def test_an_answer_that_nobody_has_asked_for():
             _rows.ask(ours.fileno(), b"?")
 
 
+@pytest.mark.slow
 def test_nothing_leaks():
     def everything():
         with pair(timeout=0.1) as (ours, peer):

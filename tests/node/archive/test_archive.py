@@ -22,6 +22,8 @@ from dqlite_node.local_cluster import reserve_port
 from tests.node.data.test_history import rows, write_and_read
 from tests.support.processes import file_sizes
 
+pytestmark = pytest.mark.slow
+
 KEPT = 1 << 20
 SOON = 0.1  #: `archive_interval` of tests that only wait for the archive
 

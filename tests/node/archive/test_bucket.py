@@ -25,6 +25,8 @@ from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import begin, check_chain, insert, last_number, numbers
 from tests.support.components import need
 
+pytestmark = pytest.mark.slow
+
 KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "us-east-1"}
 
 

@@ -25,6 +25,8 @@ from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 
+pytestmark = pytest.mark.slow
+
 HOUR, DAY = 3600, 86400
 
 

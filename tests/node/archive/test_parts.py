@@ -37,6 +37,8 @@ from dqlite_node.errors import ArchiveError
 from tests.support.killed import killed_at
 from tests.support.logs import command, write_segment
 
+pytestmark = pytest.mark.slow
+
 FIRST_STAMP = 1_700_000_000_000_000
 
 

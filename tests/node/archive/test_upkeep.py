@@ -16,6 +16,8 @@ from dqlite_node.data.clock import MOST_JUMPS, Jump
 from dqlite_node.data.mark import Mark
 from dqlite_node.errors import ArchiveError
 
+pytestmark = pytest.mark.slow
+
 
 def test_few_names_are_listed_to_remove_older_parts(monkeypatch, tmp_path):
     """A week has some hundred thousand parts."""

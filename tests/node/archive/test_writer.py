@@ -19,6 +19,8 @@ from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import begin, insert, last_number
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     """One that was founded by mistake does not hide the end of the lost one."""

@@ -25,6 +25,8 @@ from tests.support import sqlfunctions
 from tests.support.pools import wait_until
 from tests.support.processes import answers_during
 
+pytestmark = pytest.mark.slow
+
 FUNCTIONS = [f"{sqlfunctions.__name__}:register"]
 LATENCY_MS = 60  # as in dqlite_node.pytest_plugin
 

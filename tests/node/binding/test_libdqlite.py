@@ -4,7 +4,11 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from dqlite_node import engine_version
+
+pytestmark = pytest.mark.slow
 
 WITHOUT_BINDING = """
 import sys

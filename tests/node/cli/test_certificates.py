@@ -14,6 +14,8 @@ from dqlite_node.cli.certificates import certs as command
 from dqlite_node.cli.certificates import issue, make_authority, pair_in
 from dqlite_node.gate.tls import Certificate, TLSFiles, load
 
+pytestmark = pytest.mark.slow
+
 
 def files(directory, name):
     pair = pair_in(directory, name)

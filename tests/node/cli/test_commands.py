@@ -15,6 +15,8 @@ from dqlite_node.cli.commands import run
 from dqlite_node.settings import NodeOptions
 from tests.support.manager import RUN
 
+pytestmark = pytest.mark.slow
+
 
 def leader(addresses):
     with Client(addresses, timeout=5) as client:

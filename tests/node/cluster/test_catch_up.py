@@ -18,6 +18,8 @@ from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.killed import killed_at
 
+pytestmark = pytest.mark.slow
+
 ROWS = 400
 
 

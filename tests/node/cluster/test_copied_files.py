@@ -24,6 +24,8 @@ from dqlite_node.data.mark import Mark
 from dqlite_node.settings import Settings
 from tests.faults.replicas import replicas_agree
 
+pytestmark = pytest.mark.slow
+
 KEPT = 1 << 20
 
 

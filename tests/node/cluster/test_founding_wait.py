@@ -16,6 +16,8 @@ from dqlite_node.process.waiting_room import WaitingRoom
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def start_nodes(addresses, tmp_path):

@@ -15,6 +15,8 @@ from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.raw import RawClient
 
+pytestmark = pytest.mark.slow
+
 #: A machine whose resolver does not know `localhost` yet.
 NO_NAMES = """
 import socket, time

@@ -14,6 +14,8 @@ from dqlite_node.data.salvage import restore_metadata
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 
+pytestmark = pytest.mark.slow
+
 MEMBER, GONE, STRANGER = 71, 72, 73
 
 

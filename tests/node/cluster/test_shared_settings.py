@@ -16,6 +16,8 @@ from dqlite_node.cli import doctor
 from dqlite_node.cluster.shared_settings import shared_settings, wanted_voters
 from dqlite_node.settings import RoleOptions, Settings
 
+pytestmark = pytest.mark.slow
+
 KEY = "5e" * 32
 
 

@@ -22,6 +22,8 @@ from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def has_all_addresses(app):
     with closing(app.connect(MEMBERS_DATABASE)) as connection:

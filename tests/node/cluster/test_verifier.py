@@ -21,6 +21,8 @@ from tests.support.forgery import forge
 from tests.support.hosts import Hosts
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = {"kept_log": 1 << 20, "min_free": 0}
 RIGHT, WRONG = b"pay 1000", b"pay 9000"
 

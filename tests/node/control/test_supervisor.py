@@ -20,6 +20,8 @@ import dqlite_dbapi
 import dqlite_node
 from dqlite_node import NodeCrashed, NodeStartError
 
+pytestmark = pytest.mark.slow
+
 OWNER = """
 import sys, time
 from dqlite_node import Node

@@ -20,6 +20,8 @@ from dqlite_node.data.salvage import drop_damaged
 from tests.support.killed import killed_at
 from tests.support.logs import MadeLog, command, page, random_log
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _without_syncs(monkeypatch):

@@ -19,6 +19,8 @@ from dqlite_node.data.snapshots import Snapshot
 from dqlite_node.local_cluster import reserve_port
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = {"kept_log": 1 << 20, "min_free": 0, "restart": 0}
 ROWS = 63
 

@@ -19,6 +19,8 @@ from dqlite_node.data.directory import (
     write_identity,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_format_is_that_of_go_dqlite(tmp_path):
     identity = Identity(2**64 - 1, "db1.example.org:9001", 2)

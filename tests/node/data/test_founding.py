@@ -8,6 +8,8 @@ from dqlite_node.data.directory import Identity, write_identity
 from dqlite_node.data.founding import found, undo_founding
 from tests.support.syncs import syncs
 
+pytestmark = pytest.mark.slow
+
 FIRST_TERM = struct.pack("<4Q", 1, 1, 1, 0)
 
 

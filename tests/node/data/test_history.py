@@ -30,6 +30,8 @@ from tests.support.killed import killed_at
 from tests.support.plain import plain
 from tests.support.processes import file_sizes
 
+pytestmark = pytest.mark.slow
+
 KEPT = 1 << 20  #: so that the log has many segments, of 256 kB, and is cut soon
 
 

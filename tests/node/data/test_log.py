@@ -17,6 +17,8 @@ from dqlite_node.data.log_repair import repair_log
 from tests.faults.replicas import content, replicas_agree
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 LOST = ("one", "two", "three")  #: databases with a transaction that only the leader has
 
 

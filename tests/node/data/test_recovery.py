@@ -20,6 +20,8 @@ from tests.support.killed import killed_at
 from tests.support.pools import wait_until
 from tests.support.syncs import syncs
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def recover():

@@ -26,6 +26,8 @@ from dqlite_node.errors import ArchiveError
 from tests.support.killed import killed_at
 from tests.support.plain import plain
 
+pytestmark = pytest.mark.slow
+
 KEPT = 1 << 20  #: so that the log has many segments, of 256 kB, and is cut soon
 
 

@@ -17,6 +17,8 @@ from dqlite_node import Client, LocalCluster, Node, NodeNotRunningError, NodeSta
 from dqlite_node.local_cluster import reserve_port
 from tests.node.gate.test_request_filter import HELLO, connect, header, message
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def secured(certificates):

@@ -13,6 +13,8 @@ from dqlite_node.cli.certificates import issue
 from dqlite_node.gate.tls import Keyring, TLSFiles, load
 from tests.support.certificates import HOSTS
 
+pytestmark = pytest.mark.slow
+
 ADDRESS = "127.0.0.1:9001"
 
 

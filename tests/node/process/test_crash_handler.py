@@ -7,6 +7,10 @@ import signal
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 #: In a thread that has never run a statement. The C library aborts while it holds the heap's lock.
 DOUBLE_FREE = """
 import ctypes, resource, threading

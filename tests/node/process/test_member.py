@@ -28,6 +28,8 @@ from dqlite_node.data.directory import (
     disk_space,
 )
 
+pytestmark = pytest.mark.slow
+
 # --- options --------------------------------------------------------------------------------------
 
 

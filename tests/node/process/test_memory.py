@@ -8,6 +8,8 @@ from dqlite_node import NodeError, NodeStartError
 from dqlite_node.process import memory
 from dqlite_node.process.memory import CACHE_VARIABLE, MIB, divide
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def no_variable(monkeypatch):

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import threading
 
+import pytest
+
 from dqlite_node.process.role_thread import RoleThread
+
+pytestmark = pytest.mark.slow
 
 
 def test_roles_are_managed_after_an_unexpected_error(hosts, eventually, monkeypatch):

@@ -11,6 +11,8 @@ import pytest
 from dqlite_dbapi import OperationalError, connect
 from dqlite_node import NodeCrashed
 
+pytestmark = pytest.mark.slow
+
 
 def test_clients_take_all_connections(make_node, eventually):
     with make_node(launcher=["prlimit", "--nofile=64"]) as node, ExitStack() as clients:

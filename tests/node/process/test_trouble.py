@@ -8,6 +8,8 @@ import sys
 import threading
 from contextlib import ExitStack, closing, suppress
 
+import pytest
+
 from dqlite_dbapi import Client, OperationalError, connect
 from dqlite_dbapi.cli.status import DEGRADED, HEALTHY, table_lines
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
@@ -16,6 +18,8 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.process.peer_watch import PeerWatch
 from dqlite_node.settings import Settings
 from tests.support.status_site import served, until
+
+pytestmark = pytest.mark.slow
 
 
 def command(*words):

@@ -18,6 +18,8 @@ import dqlite_dbapi
 from tests.support.migrations import run_revisions
 from tests.support.random_tables import VALUES, Changes, Schema, quote
 
+pytestmark = pytest.mark.slow
+
 FIRST = int(os.environ.get("FIRST_EXAMPLE", "0"))
 EXAMPLES = int(os.environ.get("EXAMPLES", "60"))
 KEYS = "WITH n(i) AS (VALUES (1) UNION SELECT i + 1 FROM n WHERE i < 30) SELECT i FROM n"

@@ -19,6 +19,8 @@ from dqlite_dbapi.cli.csv_load.reader import CsvFile
 from tests.dbapi.cli.csv_load.test_csv_import import read
 from tests.support.texts import odd_texts
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def load(run, url, tmp_path):

@@ -20,6 +20,8 @@ from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.repl.session import ShellSession
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b[()][A-Z0-9]|\x1b[=>]")
 WIDTH = 160
 
