@@ -59,7 +59,7 @@ check_functions() {
     missing=$(readelf --dyn-syms --wide "$source"/build/lib.*/*/*.so |
         awk '$7 == "UND" && $8 != "" && $8 !~ /@|^_?Py/ && $5 != "WEAK" { print $8 }')
     [ -z "$missing" ] || {
-        say "glibc 2.28 lacks these functions, see native/member/older_glibc.c: $missing"
+        say "glibc 2.28 lacks these functions, see native/member/common/older_glibc.c: $missing"
         exit 1
     }
 }

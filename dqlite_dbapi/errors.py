@@ -292,17 +292,17 @@ class ErrorAttributes:
 
 NOT_LEADER = 10250
 LEADERSHIP_LOST = 10506
-#: Our members send it for a statement that they have ended (native/member/member.h).
+#: Our members send it for a statement that they have ended (native/member/common/member.h).
 STATEMENT_ENDED = 265
-#: Our members send them for a READ that they do not answer (native/member/member.h).
+#: Our members send them for a READ that they do not answer (native/member/common/member.h).
 READ_TOO_LONG, READ_FOR_LEADER, COPY_TOO_OLD = 521, 274, 4101
 #: Our members send it in place of a page that does not fit its checksum (SQLITE_IOERR_DATA).
 DAMAGED_PAGE = 8202
-#: Our members send it for a LOCK request that would wait for ever (native/member/locks.c).
+#: Our members send it for a LOCK request that would wait for ever (native/member/server/locks.c).
 DEADLOCK = 4102
-#: Our leaders send them for a connection that is past a limit (native/member/peers.c).
+#: Our leaders send them for a connection that is past a limit (native/member/server/peers.c).
 TOO_MANY_DATABASES, TOO_MANY_CONNECTIONS = 4109, 4110
-#: The last answer of one of our members that a statement has crashed (native/member/member.h).
+#: The last answer of one of our members that a statement has crashed (native/member/common/member.h).
 MEMBER_CRASHED = 258
 
 _NAMES: dict[int, str] = {

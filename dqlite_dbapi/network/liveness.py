@@ -1,7 +1,7 @@
 """Notices a peer that has gone without closing its connection; for clients and members alike.
 
 On an idle connection the system does that, with keep-alive probes. It sends none while data waits,
-so the owner of such a socket asks `is_silent` once a second; `native/member/liveness.c` does the
+so the owner of such a socket asks `is_silent` once a second; `native/member/server/liveness.c` does the
 same for the sockets of libdqlite. The peer's system answers for it, so a process that is busy or
 stopped keeps its connections.
 

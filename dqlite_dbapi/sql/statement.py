@@ -72,11 +72,11 @@ class Statement(NamedTuple):
 
 
 #: If a query begins with this comment, our members tell the declared type of each column behind its
-#: name (native/member/types.c). Others ignore it.
+#: name (native/member/statements/types.c). Others ignore it.
 ASKS_TYPES = "/*types*/"
 _BEFORE_TYPE = "\x1f"
 #: This statement waits at most `BRIEFLY` seconds for another writer. Our members know it by its
-#: text (native/member/waiting.c).
+#: text (native/member/statements/waiting.c).
 BEGIN_BRIEFLY, BRIEFLY = "BEGIN /*briefly*/ IMMEDIATE", 0.1
 
 _READS = {"SELECT", "VALUES", "EXPLAIN"}

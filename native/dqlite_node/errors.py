@@ -85,7 +85,7 @@ class NodeCrashed(NodeError):
         how = signals.strsignal(signal) if signal else f"exit status {exitcode}"
         if returncode is None:
             how = "unknown exit status, since this program ignores SIGCHLD or waits for any process"
-        elif exitcode == os.EX_OSERR and last_lines:  # see native/member/shortage.c
+        elif exitcode == os.EX_OSERR and last_lines:  # see native/member/common/shortage.c
             how = last_lines[-1]
         elif signal == signals.SIGKILL:
             how = "Killed, by a user, or by the system for lack of memory (see the kernel's log)"

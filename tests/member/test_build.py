@@ -151,7 +151,7 @@ def test_the_compiler_refuses_a_replaced_function_of_another_type(copy):
 
     change(copy / "src/lib/buffer.h", "void buffer__reset(", "int buffer__reset(")
     places = [f"-I{folder}" for folder in native_engine.find_engine().include_dirs]
-    command = ["cc", "-fsyntax-only", "-Inative/member", *places, "native/member/mends/buffer.c"]
+    command = ["cc", "-fsyntax-only", "-Inative/member", *places, "native/member/statements/buffer.c"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode
     assert "__wrap_buffer__reset" in done.stderr

@@ -1,4 +1,4 @@
-"""LOCK requests, as any client may send them (native/member/locks.c)."""
+"""LOCK requests, as any client may send them (native/member/server/locks.c)."""
 
 from __future__ import annotations
 

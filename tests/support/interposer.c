@@ -102,7 +102,7 @@ void *realloc(void *memory, size_t size)
 	return __libc_realloc(memory, size);
 }
 
-/* A task for the member's pool of threads has this size (speed/threads.c, pool.c). */
+/* A task for the member's pool of threads has this size (statements/threads.c, common/pool.c). */
 void *malloc(size_t size)
 {
 	extern void *__libc_malloc(size_t size);

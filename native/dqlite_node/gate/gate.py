@@ -44,7 +44,7 @@ QUIET = 60.0  #: seconds in which the same line is logged once
 MAX_LINES = 1000  #: lines that are remembered for that
 DESCRIPTORS = 3  #: descriptors of this process for one connection
 #: Handshakes may take this part of the descriptors, and none of the last ones. The connections
-#: behind the gate are limited by native/member/peers.c.
+#: behind the gate are limited by native/member/server/peers.c.
 HANDSHAKE_PART, LAST_DESCRIPTORS = 32, 8
 NOT_AUTHORISED = 23  #: SQLITE_AUTH; clients do not retry after it
 
@@ -343,7 +343,7 @@ class Gate:
     ) -> socket.socket:
         """Connect to libdqlite; `most`: connections that the peer's host may have, 0 for any.
 
-        The name of the socket tells native/member/peers.c who the peer is.
+        The name of the socket tells native/member/server/peers.c who the peer is.
         """
         host, port, *_ = peer.getpeername()
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

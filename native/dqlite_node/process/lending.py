@@ -1,6 +1,6 @@
 """Gives other members the files of one that waits for good pages; they may be damaged, too.
 
-It answers the two statements that native/member/data/files.c answers while libdqlite runs.
+It answers the two statements that native/member/replication/files.c answers while libdqlite runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-/* Computes the checksum of a version, by which members compare their copies (reads/verify.c).
+/* Computes the checksum of a version, by which members compare their copies (replication/verify.c).
  *
  * It is a sum over all pages, of a hash of the page's number and its CRC. So it does not depend on which pages are in the base's
  * file, and needs none of their contents: the base has their CRCs beside it. The sum of each chunk of that file is kept until one

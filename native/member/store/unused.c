@@ -2,7 +2,7 @@
 #include "engine.h"
 #include "store.h"
 
-/* libdqlite asks after each statement for what it has to replicate. But commits/lines.c has taken that. */
+/* libdqlite asks after each statement for what it has to replicate. But replication/group_commit.c has taken that. */
 IN_PLACE_OF_VFS int VfsPoll(sqlite3 *db, struct vfsTransaction *transaction)
 {
 	(void)db;
@@ -29,7 +29,7 @@ IN_PLACE_OF_VFS uint64_t VfsDatabaseSizeLimit(sqlite3 *db)
 	return UINT64_MAX;
 }
 
-/* commits/entries.c applies the entries, and data/base.c takes no snapshots. */
+/* replication/entries.c applies the entries, and replication/base.c takes no snapshots. */
 IN_PLACE_OF_VFS int VfsApply(sqlite3 *db, const struct vfsTransaction *transaction)
 {
 	(void)db, (void)transaction;
@@ -48,7 +48,7 @@ IN_PLACE_OF_VFS void VfsDeleteHook(sqlite3_vfs *vfs, void (*hook)(void *, const 
 	(void)vfs, (void)hook, (void)argument;
 }
 
-/* reads/dump.c answers the one request that would need these. */
+/* server/dump.c answers the one request that would need these. */
 IN_PLACE_OF_VFS int VfsAcquireSnapshot(sqlite3 *db, struct vfsSnapshot *snapshot)
 {
 	(void)db, (void)snapshot;

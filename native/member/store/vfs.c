@@ -1,7 +1,7 @@
 /* Shows SQLite a store as an ordinary file with a rollback journal.
  *
  * A shared lock pins a version, and a higher one begins a draft, so readers and the writer never wait for each other. A commit
- * stays a draft until the event loop publishes it (commits/lines.c).
+ * stays a draft until the event loop publishes it (replication/group_commit.c).
  */
 #include "engine.h"
 #include "inside.h"
@@ -196,7 +196,7 @@ static int control_file(sqlite3_file *file, int what, void *argument)
 		return commit(f);
 	}
 	if (what == SQLITE_FCNTL_PRAGMA && sqlite3_stricmp(pragma[1], "journal_mode") == 0) {
-		pragma[0] = sqlite3_mprintf("wal"); /* for pragma_journal_mode: see guard/authorizer.c */
+		pragma[0] = sqlite3_mprintf("wal"); /* for pragma_journal_mode: see statements/authorizer.c */
 		return SQLITE_OK;
 	}
 	return SQLITE_NOTFOUND;

@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_members_know_the_tables_of_loads():
-    text = (ROOT / "native/member/guard/authorizer.c").read_text(encoding="utf-8")
+    text = (ROOT / "native/member/statements/authorizer.c").read_text(encoding="utf-8")
     (listed,) = re.findall(r"drivers_tables\[\] = \{(.*?)\}", text, re.DOTALL)
     assert set(re.findall(r'"(\w+)"', listed)) == PROGRESS_TABLES
 

@@ -15,7 +15,7 @@ ERRORS = [sign * size for sign in (1, -1) for size in (HOUR, 30 * 24 * HOUR, 50 
 
 
 class Log:
-    """Writes stamps as native/member/data/stamps.c does, and knows the true times."""
+    """Writes stamps as native/member/replication/stamps.c does, and knows the true times."""
 
     def __init__(self, seed):
         self.random, self.now = random.Random(seed), START

@@ -1,0 +1,97 @@
+/* What the files of this folder share. README.md has the rules. All of it belongs to the thread of the event loop. */
+#ifndef DQLITE_MEMBER_COMMITS_H
+#define DQLITE_MEMBER_COMMITS_H
+
+#include "engine.h"
+#include "store/store.h"
+
+enum { PARTS_AHEAD = 4 }; /* that not all members have yet */
+
+/* Commits that the log gets together. */
+struct batch {
+	struct batch *next;
+	struct version *version; /* of the last one; pinned */
+	uint64_t serial;         /* of that */
+	uint32_t pages;          /* at most */
+	uint32_t part;           /* pages in each of its entries; 0 if it has only one */
+	unsigned changed_by;     /* of all: ACTION_DELETE and so on */
+	sqlite3_int64 changed_rows; /* by the one that has changed most */
+};
+
+/* How far the first batch of a line is. */
+struct progress {
+	struct raft_buffer entry; /* the next one, if it is made */
+	struct filling *filling;  /* another thread reads its pages */
+	uint32_t last_page;       /* that was written */
+	uint32_t pages;           /* how many were */
+	unsigned entries;         /* the same */
+	uint64_t indexes[PARTS_AHEAD]; /* of the last ones */
+	long long begun_at;       /* ms; 0 before its turn to send parts */
+	uint64_t term;            /* of its entries */
+	bool is_written;          /* its last entry */
+	bool is_cancelled;        /* so that has no pages */
+};
+
+/* The commits of a database that are under way. */
+struct line {
+	struct line *next;
+	struct store *store;
+	struct batch *first, *last;
+	uint32_t pages;            /* of all */
+	struct progress progress;
+	struct line *next_sender;  /* of parts, in the order in which they have asked */
+	struct connection *keeper; /* of the write lock, until the last batch is confirmed */
+	struct connection *first_held, **end_of_held; /* whose answers wait */
+};
+
+/* An entry that changes pages. */
+struct frames_entry {
+	const char *name;
+	unsigned place; /* in a large transaction, from 1 on; 0 in others */
+	bool commits;
+	uint32_t count;
+	char *numbers, *pages;
+};
+
+/* entries.c */
+/* Make an entry with the numbers of its pages, but not yet their contents. `base` is NULL without memory. */
+struct raft_buffer make_entry(const char *name, unsigned place, bool commits, const uint32_t *numbers, uint32_t count);
+bool read_entry(const struct raft_buffer *content, struct frames_entry *entry);
+/* Whether an entry is a part of a large transaction, or its end. */
+bool is_of_large(const struct raft_buffer *content);
+uint32_t number_in(const struct frames_entry *entry, uint32_t i);
+/* Whether some parts of this member's own transaction in a store have been applied. From now on they count as any leader's. */
+bool disown_parts(struct store *s);
+/* Drop what an earlier leader has left incomplete; return its store, which the caller releases, or NULL. */
+struct store *take_abandoned(void);
+/* Confirm as confirm() does, and tell those who need to know. */
+void confirm_version(struct store *s, struct version *version, uint64_t index);
+
+/* group_commit.c */
+/* The last entry of the line's first batch is being applied. */
+void confirm_first(struct line *line, uint64_t index);
+/* Go on after that. */
+void finish_first(struct line *line);
+struct line *first_line(void);
+
+/* sending.c */
+/* Whether this member leads, and has applied all of other leaders that will ever be committed. */
+bool leads_fully(void);
+/* The pages in a part of a transaction with so many; 0 if it goes as one entry. */
+uint32_t size_of_parts(uint32_t pages);
+/* Write the next entries of the line's first batch, as far as that is possible now. */
+void send_first(struct line *line);
+/* Nothing more is to be written for an abandoned transaction, since this member no longer leads. */
+void forget_abandoned(void);
+/* The first batch is done with. */
+void forget_progress(struct line *line);
+
+/* held_responses.c */
+/* Whether the connection's statement began when this member led in an earlier term. libdqlite closes it right after that. */
+bool is_deposed(const struct connection *c);
+/* The next answer has to wait for all that the connection has seen. */
+void owe_all(struct connection *c);
+/* Send the answers that need not wait any more. */
+void release_answers(struct line *line);
+
+#endif

@@ -1,0 +1,112 @@
+/* What a leader knows about the other members, beyond libdqlite's own records; all in the thread of its event loop.
+ *
+ * libdqlite names members by their places in its list, which change when one is removed. Here they are kept by their ids.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+#include <limits.h>
+
+enum {
+	MOST_FOLLOWERS = 64,
+	SILENT_MS = 1000,  /* after which a member may be gone */
+	SLOWEST_MS = 3000, /* in which a member has to store some of the entries that it lacks */
+	HELD_MS = 30 * 60000,  /* for which the log is kept: the member ends its copy, compares it with its checksums, and starts */
+	SHORT_HELD_MS = 120000 /* the same for one that has caught up, and where the log has to stay in memory */
+};
+
+static _Thread_local struct follower followers[MOST_FOLLOWERS];
+
+static bool is_listed(unsigned long long id)
+{
+	const struct raft_configuration *members = listed_members();
+	for (unsigned i = 0; i < members->n; i++) {
+		if (members->servers[i].id == id) {
+			return true;
+		}
+	}
+	return false;
+}
+
+static bool holds(const struct follower *follower)
+{
+	return follower->held_until != 0 && now_ms() < follower->held_until;
+}
+
+struct follower *follower_of(unsigned long long id)
+{
+	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
+		if (followers[i].id == id) {
+			return &followers[i];
+		}
+	}
+	/* If there is no room, they take turns in the last place, and each begins there as one that is not known. */
+	unsigned i = 0;
+	while (i < MOST_FOLLOWERS - 1 && (is_listed(followers[i].id) || holds(&followers[i]))) {
+		i++;
+	}
+	followers[i] = (struct follower){ .id = id };
+	return &followers[i];
+}
+
+struct follower *follower_at(unsigned place)
+{
+	const struct raft_configuration *members = listed_members();
+	return follower_of(place < members->n ? members->servers[place].id : 0);
+}
+
+void forget_followers(void)
+{
+	memset(followers, 0, sizeof followers);
+}
+
+void hold_log(struct follower *follower, bool anew)
+{
+	if (anew || !holds(follower)) {
+		follower->needed = raft_last_applied(member_raft());
+	}
+	follower->held_until = now_ms() + (follower->is_foreign ? SHORT_HELD_MS : HELD_MS);
+}
+
+unsigned long long stored_by_all(long long since)
+{
+	unsigned long long stored = raft_last_applied(member_raft());
+	long long now = now_ms();
+	stored = stored < first_unwritten() ? stored : first_unwritten() - 1;
+	for (const struct follower *f = followers; f < followers + MOST_FOLLOWERS; f++) {
+		unsigned long long counted = f->stored > f->granted ? f->stored : f->granted;
+		bool takes_part = f->heard_at != 0 && now - f->heard_at < SILENT_MS && !f->has_gap;
+		if (takes_part && now - (f->stored_at > since ? f->stored_at : since) < SLOWEST_MS && counted < stored) {
+			stored = counted;
+		}
+	}
+	return stored;
+}
+
+void shorten_hold(struct follower *follower)
+{
+	if (follower->held_until != 0 && follower->held_until > now_ms() + SHORT_HELD_MS) {
+		follower->held_until = now_ms() + SHORT_HELD_MS;
+	}
+}
+
+unsigned long long first_held(bool in_memory)
+{
+	unsigned long long first = ULLONG_MAX;
+	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
+		if (holds(&followers[i]) && followers[i].needed < first && (followers[i].is_foreign || !in_memory)) {
+			first = followers[i].needed;
+		}
+	}
+	return first;
+}
+
+bool has_foreign_follower(void)
+{
+	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
+		if (followers[i].is_foreign && is_listed(followers[i].id)) {
+			return true;
+		}
+	}
+	return false;
+}

@@ -1,0 +1,197 @@
+/* Takes the commits of clients, and lines them up for the log.
+ *
+ * A commit becomes an unconfirmed version, on which the next writer begins at once. libdqlite never learns of it, and takes the
+ * statement for done; held_responses.c keeps its answer back. One batch of each database is in the log at a time, and the commits that
+ * come meanwhile make up the next one.
+ */
+#include "commits.h"
+
+#include <stdlib.h>
+
+enum {
+	MOST_IN_BATCH = 1024,    /* pages */
+	MOST_UNCONFIRMED = 2048, /* pages, from which on the next writer waits */
+	MANY_ROWS = 20           /* make a transaction a landmark (dqlite_node/data/part.py), which needs a time of its own */
+};
+
+static struct line *lines;
+
+struct line *first_line(void)
+{
+	return lines;
+}
+
+static struct line *line_of(struct store *s)
+{
+	if (s->line == NULL && (s->line = malloc(sizeof *s->line)) != NULL) {
+		*s->line = (struct line){ .next = lines, .store = keep_store(s), .end_of_held = &s->line->first_held };
+		lines = s->line;
+	}
+	return s->line;
+}
+
+static void free_if_empty(struct line *line)
+{
+	if (line->first == NULL) {
+		struct line **place = &lines;
+		while (*place != line) {
+			place = &(*place)->next;
+		}
+		*place = line->next;
+		line->store->line = NULL;
+		release_store(line->store);
+		free(line);
+	}
+}
+
+static bool is_landmark(unsigned changed_by, sqlite3_int64 changed_rows)
+{
+	return (changed_by & ACTION_DROP) != 0 || changed_rows >= MANY_ROWS;
+}
+
+/* The batch that takes a commit; NULL without memory. */
+static struct batch *batch_for(struct line *line, struct connection *c, const struct commit *commit, uint32_t part)
+{
+	struct batch *last = line->first == NULL ? NULL : line->last;
+	if (last != line->first && last->pages + commit->pages <= MOST_IN_BATCH && part == 0 && !commit->changes_header &&
+	    !is_landmark(last->changed_by, last->changed_rows) && !is_landmark(c->changed_by, c->changed_rows)) {
+		return last;
+	}
+	struct batch *batch = calloc(1, sizeof *batch);
+	if (batch != NULL) {
+		batch->part = part;
+		*(last == NULL ? &line->first : &last->next) = line->last = batch;
+	}
+	return batch;
+}
+
+/* Return the line that has the commit now; NULL if it cannot be replicated. Only this thread drops a committed draft. */
+static struct line *line_up(struct connection *c, const struct commit *commit)
+{
+	struct store *s = c->view->store;
+	bool is_new = s->line == NULL, may_write = leads_fully() && !is_deposed(c);
+	uint32_t part = may_write ? size_of_parts(commit->pages) : 0;
+	struct line *line = may_write && (part != 0 || commit->pages <= largest_entry()) ? line_of(s) : NULL;
+	struct batch *batch = line == NULL ? NULL : batch_for(line, c, commit, part);
+	if (batch == NULL) {
+		if (line != NULL && is_new) {
+			free_if_empty(line);
+		}
+		return NULL;
+	}
+	struct version *before = batch->version;
+	batch->version = publish(c->view, &batch->serial);
+	require(s, batch->version != NULL, "commits 2, a committed draft is not dropped while the member leads");
+	if (before != NULL) {
+		unpin_version(line->store, before);
+	}
+	batch->pages += commit->pages;
+	line->pages += commit->pages;
+	batch->changed_by |= c->changed_by;
+	batch->changed_rows = c->changed_rows > batch->changed_rows ? c->changed_rows : batch->changed_rows;
+	c->answer.first_commit = c->answer.first_commit != 0 ? c->answer.first_commit : batch->serial;
+	return line;
+}
+
+void take_commit(struct connection *c, bool has_failed)
+{
+	struct commit commit;
+	bool is_committed = has_commit(c->view, &commit);
+	struct line *line = is_committed && !has_failed ? line_up(c, &commit) : NULL;
+	if (is_committed && line == NULL) { /* SQLite takes it for committed, and may have a schema that nobody else has */
+		lose_view(c->view);
+	}
+	owe_all(c);
+	if (line == NULL) {
+		end_statement(c);
+		return;
+	}
+	/* Nobody begins on a version with another schema, since SQLite would keep that. */
+	bool keeps_lock = commit.changes_header || line->last->part != 0 || line->pages > MOST_UNCONFIRMED;
+	line->keeper = keeps_lock ? c : NULL;
+	/* The next writer goes first, so that its client works while the entry is written and sent. */
+	struct store *s = keep_store(line->store);
+	if (!keeps_lock) {
+		end_statement(c);
+	}
+	if (s->line != NULL) {
+		send_first(s->line);
+	}
+	release_store(s);
+}
+
+void confirm_first(struct line *line, uint64_t index)
+{
+	const struct progress *progress = &line->progress;
+	require(line->store, progress->is_written && index == progress->indexes[(progress->entries - 1) % PARTS_AHEAD],
+		"commits 1, the entry that confirms a batch is the one that was written for it");
+	confirm_version(line->store, line->first->version, index);
+}
+
+static void forget_first(struct line *line)
+{
+	struct batch *batch = line->first;
+	forget_progress(line);
+	line->first = batch->next;
+	line->pages -= batch->pages;
+	unpin_version(line->store, batch->version);
+	free(batch);
+}
+
+/* The keeper's statement ends, and the next writer goes on. That may add to the line. */
+static void let_go(struct line *line)
+{
+	struct connection *keeper = line->first == NULL ? line->keeper : NULL;
+	release_answers(line);
+	if (keeper != NULL) {
+		line->keeper = NULL;
+	}
+	free_if_empty(line);
+	if (keeper != NULL) {
+		end_statement(keeper);
+	}
+}
+
+void finish_first(struct line *line)
+{
+	if (line->progress.is_cancelled) {
+		require(line->store, line->first->next == NULL, "commits 2, no commit is dropped with a cancelled transaction");
+		drop_unconfirmed(line->store, NULL);
+	} else {
+		require(line->store, confirmed_serial(line->store) == line->first->serial, "commits 2, a batch ends only when it is confirmed");
+	}
+	forget_first(line);
+	send_first(line);
+	let_go(line);
+}
+
+/* The next leader may commit a large transaction of which this one has applied some parts. So its pages are kept. */
+void end_commits(void)
+{
+	for (struct line *line = lines; line != NULL; line = line->next) {
+		drop_unconfirmed(line->store, disown_parts(line->store) ? line->first->version : NULL);
+		while (line->first != NULL) {
+			forget_first(line);
+		}
+	}
+	while (lines != NULL) {
+		let_go(lines);
+	}
+	forget_abandoned();
+}
+
+void list_commits(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count, (void)values;
+	sqlite3_str *out = sqlite3_str_new(NULL);
+	sqlite3_str_appendchar(out, 1, '[');
+	for (struct line *line = lines; line != NULL; line = line->next) {
+		if (line->keeper != NULL && line->last->part != 0) {
+			sqlite3_str_appendf(out, ",[%lld,", line->keeper->session);
+			append_json(out, line->store->name);
+			sqlite3_str_appendf(out, ",%lld,%lld]", line->first == line->last ? (long long)line->progress.pages * PAGE : 0,
+					    (long long)line->last->pages * PAGE);
+		}
+	}
+	return_array(context, out);
+}

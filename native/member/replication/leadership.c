@@ -1,0 +1,168 @@
+/* Keeps a member's state whole while it loses its leadership, and ends the process when its Raft has given up.
+ *
+ * When a leader steps down, libdqlite first frees what a leader needs and lets the open COMMITs fail, and only then stops to be
+ * the leader. Each failed COMMIT lets the next writer go on, who may ask for an entry of the log. With that, the member would
+ * write as a second leader, or use freed memory.
+ *
+ * After some errors of the disk, libdqlite never takes part again, but still answers clients. After others it goes on with files
+ * that the next start refuses, because an earlier one was not closed or cut. So the process ends at once. Whoever has started
+ * it starts it again, and libdqlite reads what the disk has.
+ *
+ * This can go when libdqlite steps down before it frees what a leader needs, and ends when its Raft cannot go on:
+ * tests/member/test_leadership.py passes without it.
+ */
+#include "engine.h"
+#include "common/member.h"
+#include "store/store.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sysexits.h>
+#include <unistd.h>
+
+static _Thread_local bool is_changing; /* its state in Raft */
+static _Thread_local bool is_stopping;
+static atomic_bool has_started; /* Raft; before that, an error is that of the start */
+
+int end_on_error(int error, const char *reason)
+{
+	if (error != 0 && atomic_load(&has_started)) {
+		const char *lack = shortage(error == RAFT_NOMEM);
+		fprintf(stderr, "<3>Raft has ended: %s\n", lack != NULL ? lack : reason);
+		_exit(lack != NULL ? EX_OSERR : EX_IOERR);
+	}
+	return error;
+}
+
+bool can_write_log(void)
+{
+	return !is_changing && !is_stopping;
+}
+
+bool is_member_stopping(void)
+{
+	return is_stopping;
+}
+
+bool is_stepping_down(void)
+{
+	return is_changing && !is_stopping;
+}
+
+void __wrap_convertToFollower(struct raft *r)
+{
+	is_changing = true;
+	note_leadership(false);
+	end_commits();
+	convertToFollower(r);
+	forget_followers();
+	is_changing = false;
+}
+
+void __wrap_convertToUnavailable(struct raft *r)
+{
+	if (!is_stopping) {
+		end_on_error(RAFT_ERROR, "the disk returned an error, or another member's log contradicts this one's; if the disk"
+					 " works, start the member with an empty directory");
+	}
+	is_changing = true;
+	end_commits();
+	convertToUnavailable(r);
+	is_changing = false;
+}
+
+/* A member answers on a connection of its own, which it has to make again when the other one was away. libdqlite waits for
+ * up to a second before it tries. That is longer than an election takes, so a new leader might not hear from enough members.
+ */
+enum { RECONNECT_MS = 50 };
+
+int __wrap_raft_start(struct raft *r)
+{
+	note_election_timeout(r->election_timeout);
+	raft_uv_set_connect_retry_delay(r->io, RECONNECT_MS);
+	raft_set_snapshot_threshold(r, 1); /* so that it asks base.c each time it has applied something */
+	int rc = raft_start(r);
+	if (rc == 0) {
+		atomic_store(&has_started, true);
+		note_event_loop();
+	}
+	return rc;
+}
+
+void __wrap_raft_close(struct raft *r, void (*done)(struct raft *r))
+{
+	is_stopping = true;
+	raft_close(r, done);
+}
+
+int __wrap_raft_barrier(struct raft *r, struct raft_barrier *request, raft_barrier_cb done)
+{
+	return can_write_log() ? raft_barrier(r, request, done) : RAFT_NOTLEADER;
+}
+
+/* If entries of the log cannot be written, libdqlite drops them and goes on. But the others may have written them meanwhile:
+ * then they are committed, and it aborts. Or it has already numbered the next file, and the next start refuses that.
+ */
+static _Thread_local struct append {
+	struct append *next;
+	struct raft_io_append *request;
+	raft_io_append_cb done;
+	unsigned long long first; /* entry */
+} *appends, *last_append; /* those under way, in the order in which they end */
+
+unsigned long long first_unwritten(void)
+{
+	return appends == NULL ? ULLONG_MAX : appends->first;
+}
+
+static void finish_append(struct raft_io_append *request, int status)
+{
+	if (!is_stopping) {
+		end_on_error(status, "the disk returned an error for a write to the log");
+	}
+	struct append **place = &appends, *before = NULL;
+	while ((*place)->request != request) { /* a stop cancels later ones first */
+		before = *place;
+		place = &before->next;
+	}
+	struct append *append = *place;
+	raft_io_append_cb done = append->done;
+	*place = append->next;
+	if (append == last_append) {
+		last_append = before;
+	}
+	free(append);
+	done(request, status);
+	send_parts();
+}
+
+int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const struct raft_entry *entries, unsigned count,
+		    raft_io_append_cb done)
+{
+	struct append *append = malloc(sizeof *append);
+	if (append == NULL) {
+		return end_on_error(RAFT_NOMEM, "memory is short");
+	}
+	int rc = UvAppend(io, request, entries, count, finish_append);
+	if (rc != 0) {
+		free(append);
+		return end_on_error(rc, "the disk returned an error for a write to the log");
+	}
+	*append = (struct append){ NULL, request, done, raft_last_index(member_raft()) - count + 1 };
+	*(last_append == NULL ? &appends : &last_append->next) = append;
+	last_append = append;
+	return 0;
+}
+
+/* The following run in threads of the pool, and libdqlite ignores their errors. */
+
+int __wrap_UvFsTruncateAndRenameFile(const char *folder, size_t size, const char *name, const char *new_name, char *reason)
+{
+	return end_on_error(UvFsTruncateAndRenameFile(folder, size, name, new_name, reason), reason);
+}
+
+int __wrap_uvSegmentTruncate(struct uv *uv, struct uvSegmentInfo *segment, raft_index index)
+{
+	return end_on_error(uvSegmentTruncate(uv, segment, index), "the log cannot be cut");
+}

@@ -1,0 +1,128 @@
+/* Keeps the leader while a large message is on its way.
+ *
+ * Until a message has arrived, members do not hear from each other: libdqlite would elect another leader, and the client would
+ * not know whether its COMMIT was applied. So members are patient for as long as it may take. Messages have up to 8 MB; more
+ * only with a snapshot, or while the cluster has a member that takes no transactions in parts.
+ *
+ * This can go when libdqlite has heartbeats beside its other messages: tests/member/test_replication.py passes without it.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+#include <uv.h>
+
+enum {
+	BYTES_PER_MS = 20000, /* of the slowest network, with the work of both members: 20 MB/s */
+	PAGES_PER_MS = 73,    /* of the election timeout: with the shortest one, 225 ms, 64 MB */
+	MOST_PAGES = 65536,   /* with any: 256 MB; members cannot receive messages of 500 MB */
+	MIB = 1 << 20
+};
+
+/* Each member's Raft has a thread of its own. Times are in ms. */
+static _Thread_local long long receives_until;
+static _Thread_local size_t sent; /* bytes of the last message */
+static _Thread_local bool is_heartbeat_due;
+
+static bool is_sending(unsigned i)
+{
+	return now_ms() < follower_at(i)->sends_until;
+}
+
+int __wrap_uvEncodeMessage(const struct raft_message *message, struct uv_buf_t **parts, unsigned *count)
+{
+	if (message->type != RAFT_IO_APPEND_ENTRIES && message->type != RAFT_IO_APPEND_ENTRIES_RESULT) {
+		sent = 0;
+		return uvEncodeMessage(message, parts, count);
+	}
+	struct raft_message limited = *message;
+	limit_message(&limited);
+	int rc = uvEncodeMessage(&limited, parts, count);
+	if (rc == 0) {
+		mark_message(&limited, (*parts)[0].base, (*parts)[0].len);
+		add_room(&limited, &(*parts)[0]);
+	}
+	sent = 0;
+	for (unsigned i = 0; rc == 0 && i < *count; i++) {
+		sent += (*parts)[i].len;
+	}
+	return rc;
+}
+
+/* libdqlite calls this right after it has sent entries of the log, or a heartbeat, to member `i`. */
+void __wrap_progressUpdateLastSend(struct raft *r, unsigned i)
+{
+	progressUpdateLastSend(r, i);
+	note_heartbeat();
+	note_sent(r, i, (long long)(sent / BYTES_PER_MS));
+	long long until = now_ms() + (long long)(sent / BYTES_PER_MS);
+	struct follower *follower = follower_at(i);
+	if (until > follower->sends_until) {
+		follower->sends_until = until;
+	}
+}
+
+/* Whether the leader has heard from member `i` lately. It steps down when it has not heard from most. It asks so in each
+ * election timeout, also when nobody writes.
+ */
+bool __wrap_progressResetRecentRecv(struct raft *r, unsigned i)
+{
+	note_progress();
+	bool is_heard = progressResetRecentRecv(r, i);
+	if (!is_heard && is_sending(i)) {
+		note_silence();
+		return true;
+	}
+	return is_heard;
+}
+
+bool __wrap_progressShouldReplicate(struct raft *r, unsigned i)
+{
+	return is_heartbeat_due || progressShouldReplicate(r, i);
+}
+
+/* libdqlite calls this when a message could not be sent, among others. It would then take a member that has not
+ * answered this leader yet for empty, and send it a snapshot of everything when it is back.
+ */
+void __wrap_progressToProbe(struct raft *r, unsigned i)
+{
+	follower_at(i)->sends_until = 0;
+	forget_sent(i);
+	if (progressState(r, i) != PROGRESS__PROBE || progressMatchIndex(r, i) > 0) {
+		progressToProbe(r, i);
+	}
+}
+
+/* libdqlite calls this when it knows how long the rest of the message is. */
+int __wrap_uvDecodeMessage(uint16_t type, const struct uv_buf_t *header, struct raft_message *message, size_t *rest)
+{
+	struct uv_buf_t usual = *header;
+	take_room(type, &usual);
+	int rc = uvDecodeMessage(type, &usual, message, rest);
+	if (rc == 0) {
+		read_mark(message, usual.base, usual.len);
+	}
+	if (rc == 0 && *rest > 0) {
+		receives_until = now_ms() + (long long)(*rest / BYTES_PER_MS);
+	}
+	return rc;
+}
+
+bool __wrap_electionTimerExpired(struct raft *r)
+{
+	return now_ms() >= receives_until && electionTimerExpired(r);
+}
+
+unsigned largest_entry(void)
+{
+	unsigned ms = member_raft()->election_timeout;
+	return ms < MOST_PAGES / PAGES_PER_MS ? ms * PAGES_PER_MS : MOST_PAGES;
+}
+
+void before_entry(size_t size)
+{
+	if (size > 4 * MIB) { /* this takes a while */
+		is_heartbeat_due = true;
+		replicationHeartbeat(member_raft());
+		is_heartbeat_due = false;
+	}
+}

@@ -1,0 +1,265 @@
+/* What a member tells about itself: a database without a name, for READ requests (protocol.md, 2.5).
+ *
+ * Its SQL functions look at what only the thread of the event loop may touch, so no other connection has them.
+ */
+#include "engine.h"
+#include "common/member.h"
+#include "store/store.h"
+
+#include <limits.h>
+
+enum { MOST_NAMES = 1 << 20, PART = 32 << 10 }; /* bytes, of a list of all databases, and of one of some */
+
+static sqlite3 *about, *for_files;
+static struct raft *raft;
+static unsigned long long own_id;
+
+int __wrap_raft_init(struct raft *r, struct raft_io *io, struct raft_fsm *fsm, raft_id id,
+		     const char *address)
+{
+	raft = r;
+	own_id = id;
+	note_restores(fsm); /* first: it is for a leader's snapshots only, and would remove what a start adds from the log */
+	use_base(io, fsm);
+	note_io(io);
+	return raft_init(r, io, fsm, id, address);
+}
+
+/* dqlite_age(): for how many ms the copies here may lack what the leader has; NULL if that is not known. */
+static void age(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count, (void)values;
+	long long found = copy_age(raft);
+	if (found != LLONG_MAX) {
+		sqlite3_result_int64(context, found);
+	}
+}
+
+/* dqlite_id(): of this member, as the list of members has it. */
+static void id(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count, (void)values;
+	sqlite3_result_int64(context, (sqlite3_int64)own_id);
+}
+
+/* Bytes of the character in UTF-8 at `c`; 0 if there is none. */
+static int character_size(const unsigned char *c)
+{
+	static const unsigned least[] = { 0, 0, 0x80, 0x800, 0x10000 };
+	if (c[0] < 0x80) {
+		return 1;
+	}
+	int size = c[0] < 0xc0 || c[0] >= 0xf8 ? 0 : c[0] < 0xe0 ? 2 : c[0] < 0xf0 ? 3 : 4;
+	unsigned value = c[0] & (0x7fU >> size);
+	for (int i = 1; i < size; i++) {
+		if ((c[i] & 0xc0) != 0x80) {
+			return 0;
+		}
+		value = value << 6 | (c[i] & 0x3f);
+	}
+	bool is_surrogate = value >= 0xd800 && value < 0xe000;
+	return value < least[size] || value > 0x10ffff || is_surrogate ? 0 : size;
+}
+
+/* Clients may send names and statements that are not UTF-8. */
+void append_json(sqlite3_str *out, const char *text)
+{
+	sqlite3_str_appendchar(out, 1, '"');
+	for (const unsigned char *c = (const unsigned char *)text; *c != '\0';) {
+		int size = character_size(c);
+		if (size == 0 || *c == '"' || *c == '\\' || *c < ' ') {
+			sqlite3_str_appendf(out, "\\u%04x", *c);
+			size = 1;
+		} else {
+			sqlite3_str_append(out, (const char *)c, size);
+		}
+		c += size;
+	}
+	sqlite3_str_appendchar(out, 1, '"');
+}
+
+void return_array(sqlite3_context *context, sqlite3_str *out)
+{
+	sqlite3_str_appendchar(out, 1, ']');
+	char *text = sqlite3_str_finish(out);
+	if (text != NULL && text[1] == ',') {
+		text[1] = ' ';
+	}
+	sqlite3_result_text(context, text, -1, sqlite3_free);
+}
+
+static bool append_name(const char *name, long long number, void *out)
+{
+	(void)number;
+	sqlite3_str_appendchar(out, 1, ',');
+	append_json(out, name);
+	return false;
+}
+
+/* dqlite_databases(): a JSON array of the names. */
+static void list_databases(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count, (void)values;
+	sqlite3_str *out = sqlite3_str_new(NULL);
+	sqlite3_str_appendchar(out, 1, '[');
+	each_database(0, append_name, out);
+	return_array(context, out);
+}
+
+static bool append_size(const char *name, long long number, void *out)
+{
+	sqlite3_str_appendf(out, ",[%lld,%lld,", number, database_size(name));
+	append_json(out, name);
+	sqlite3_str_appendchar(out, 1, ']');
+	return sqlite3_str_length(out) > PART;
+}
+
+/* dqlite_sizes(number): a JSON array of [number, bytes, name] for some of the databases behind that one; empty at the end. */
+static void list_sizes(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count;
+	sqlite3_str *out = sqlite3_str_new(NULL);
+	sqlite3_str_appendchar(out, 1, '[');
+	each_database(sqlite3_value_int64(values[0]), append_size, out);
+	return_array(context, out);
+}
+
+static bool append_statement(struct connection *c, void *out)
+{
+	if (c->shown[0] != '\0') {
+		sqlite3_str_appendf(out, ",[%lld,%lld,", c->session, now_ms() - c->begun_at);
+		append_json(out, c->shown);
+		sqlite3_str_appendchar(out, 1, ']');
+	}
+	return false;
+}
+
+/* dqlite_statements(): what clients run here for more than 0.1 s; a JSON array of [number of the connection, ms since it
+ * began, SQL].
+ */
+static void list_statements(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count, (void)values;
+	sqlite3_str *out = sqlite3_str_new(NULL);
+	sqlite3_str_appendchar(out, 1, '[');
+	each_connection(append_statement, out);
+	return_array(context, out);
+}
+
+static bool cancel_if(struct connection *c, void *session)
+{
+	if (c->session != *(sqlite3_int64 *)session) {
+		return false;
+	}
+	atomic_store(&c->ends, CANCELLED);
+	return true;
+}
+
+/* dqlite_cancel(number of a connection): end the statement that it runs. */
+static void cancel(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)context, (void)count;
+	sqlite3_int64 session = sqlite3_value_int64(values[0]);
+	each_connection(cancel_if, &session);
+	cancel_wait(session);
+}
+
+/* dqlite_disconnect(database): close the sockets of all clients that have it open. */
+static void disconnect(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)context, (void)count;
+	const char *name = (const char *)sqlite3_value_text(values[0]);
+	if (name != NULL) {
+		disconnect_clients(name);
+	}
+}
+
+/* dqlite_size(database): in bytes; NULL if it is empty or unknown. */
+static void size(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count;
+	const char *name = (const char *)sqlite3_value_text(values[0]);
+	sqlite3_int64 found = name == NULL ? 0 : database_size(name);
+	if (found > 0) {
+		sqlite3_result_int64(context, found);
+	}
+}
+
+static const struct {
+	const char *name;
+	int arguments;
+	void (*run)(sqlite3_context *context, int count, sqlite3_value **values);
+} functions[] = {
+	{ "dqlite_age", 0, age },
+	{ "dqlite_archive", 0, archive_age },
+	{ "dqlite_cache", 0, describe_cache },
+	{ "dqlite_cancel", 1, cancel },
+	{ "dqlite_checksum", 1, show_checksum },
+	{ "dqlite_checksums", 2, list_checksums },
+	{ "dqlite_commits", 0, list_commits },
+	{ "dqlite_databases", 0, list_databases },
+	{ "dqlite_disconnect", 1, disconnect },
+	{ "dqlite_files", 0, list_files },
+	{ "dqlite_id", 0, id },
+	{ "dqlite_part", 2, read_part },
+	{ "dqlite_profile", 0, show_profile },
+	{ "dqlite_size", 1, size },
+	{ "dqlite_sizes", 1, list_sizes },
+	{ "dqlite_statements", 0, list_statements },
+	{ "dqlite_terminate", 1, terminate_session },
+	{ "dqlite_usage", 0, tell_usage },
+	{ "dqlite_verify", 3, request_checksum },
+	{ "dqlite_writers", 0, list_writers },
+	{ "dqlite_writers", 1, list_writers },
+};
+
+struct raft *member_raft(void)
+{
+	return raft;
+}
+
+struct registry *member_registry(void)
+{
+	return &((struct dqlite_node *)((char *)raft - offsetof(struct dqlite_node, raft)))->registry;
+}
+
+static sqlite3 *open_with(sqlite3 **db, bool has_only_files)
+{
+	if (*db == NULL) {
+		int rc = open_reader(":memory:", db, NULL);
+		for (size_t i = 0; rc == SQLITE_OK && i < sizeof functions / sizeof functions[0]; i++) {
+			bool reads_files = functions[i].run == list_files || functions[i].run == read_part || functions[i].run == show_checksum;
+			if (!has_only_files || reads_files) {
+				rc = sqlite3_create_function(*db, functions[i].name, functions[i].arguments,
+							     SQLITE_UTF8 | SQLITE_DIRECTONLY, NULL, functions[i].run, NULL, NULL);
+			}
+		}
+		if (rc != SQLITE_OK) {
+			sqlite3_close(*db);
+			return *db = NULL;
+		}
+		sqlite3_limit(*db, SQLITE_LIMIT_LENGTH, MOST_NAMES);
+	}
+	return *db;
+}
+
+sqlite3 *open_about(void)
+{
+	return open_with(&about, false);
+}
+
+sqlite3 *open_for_files(void)
+{
+	return open_with(&for_files, true);
+}
+
+void forget_about(void)
+{
+	if (about != NULL) {
+		__wrap_sqlite3_close_v2(about);
+	}
+	if (for_files != NULL) {
+		__wrap_sqlite3_close_v2(for_files);
+	}
+	about = for_files = NULL;
+}

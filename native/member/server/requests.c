@@ -1,0 +1,84 @@
+/* Refuses requests with which a client could end the member or stop the cluster.
+ *
+ * libdqlite closes the connection of a client whose request cannot be decoded.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+#include <errno.h>
+#include <stdbool.h>
+#include <string.h>
+
+enum { MOST_NAME = 255 }; /* bytes */
+
+static bool ends_with(const char *name, const char *end)
+{
+	size_t size = strlen(name);
+	return size >= strlen(end) && strcmp(name + size - strlen(end), end) == 0;
+}
+
+/* SQLite gives other names a meaning of their own. */
+bool is_database_name(const char *name)
+{
+	return name[0] != '\0' && strlen(name) <= MOST_NAME && strcmp(name, ":memory:") != 0 &&
+	       strncmp(name, "file:", 5) != 0 && !ends_with(name, "-wal") && !ends_with(name, "-journal");
+}
+
+int __wrap_request_open__decode(struct cursor *cursor, struct request_open *request)
+{
+	int rc = request_open__decode(cursor, request);
+	note_patience(rc == 0 ? request->flags : 0);
+	note_zone(rc == 0 ? request->vfs : NULL);
+	return rc != 0 || is_database_name(request->filename) ? rc : EINVAL;
+}
+
+int __wrap_request_describe__decode(struct cursor *cursor, struct request_describe *request)
+{
+	int rc = request_describe__decode(cursor, request);
+	return rc != 0 || request->format == 0 ? rc : EINVAL;
+}
+
+const struct raft_configuration *listed_members(void)
+{
+	return &member_raft()->configuration;
+}
+
+bool has_no_peers(void)
+{
+	return listed_members()->n == 1;
+}
+
+/* Without a voter nothing can be changed any more, not even that. */
+static bool is_last_voter(unsigned long long id)
+{
+	const struct raft_configuration *members = listed_members();
+	unsigned others = 0;
+	bool is_voter = false;
+	for (unsigned i = 0; i < members->n; i++) {
+		if (members->servers[i].role == RAFT_VOTER) {
+			is_voter |= members->servers[i].id == id;
+			others += members->servers[i].id != id;
+		}
+	}
+	return is_voter && others == 0;
+}
+
+int __wrap_raft_add(struct raft *r, struct raft_change *change, raft_id id, const char *address,
+		    raft_change_cb cb)
+{
+	return id == 0 || address[0] == '\0' ? RAFT_BADID : raft_add(r, change, id, address, cb);
+}
+
+int __wrap_raft_assign(struct raft *r, struct raft_change *change, raft_id id, int role,
+		       raft_change_cb cb)
+{
+	if (id == 0) {
+		return RAFT_BADID;
+	}
+	return role != RAFT_VOTER && is_last_voter(id) ? RAFT_BADROLE : raft_assign(r, change, id, role, cb);
+}
+
+int __wrap_raft_remove(struct raft *r, struct raft_change *change, raft_id id, raft_change_cb cb)
+{
+	return id == 0 || is_last_voter(id) ? RAFT_BADID : raft_remove(r, change, id, cb);
+}

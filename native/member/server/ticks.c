@@ -1,0 +1,20 @@
+/* What a member does regularly in the thread of the event loop, between libdqlite's own work. */
+#include "engine.h"
+#include "common/member.h"
+
+/* libdqlite calls this several times in an election timeout. */
+void __wrap_tickCb(struct raft_io *io)
+{
+	struct raft *r = member_raft();
+	tickCb(io);
+	note_progress(); /* libdqlite tells of neither a snapshot that it has loaded, nor of a write that has ended */
+	note_lag(r);
+	send_commits();
+	note_older_members();
+	review_members();
+	end_silent_peers();
+	free_databases();
+	drop_checksums(false);
+	log_long_writers();
+	close_segment_if_wanted(r);
+}

@@ -1,0 +1,169 @@
+/* Tells who holds the write lock of each database, and lets operators end that connection (protocol.md, 2.5).
+ *
+ * All of this but note_answer() happens in the thread of the event loop.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+#include <poll.h>
+#include <stdio.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+enum {
+	MOST_LISTED = 100, /* locks, the oldest ones: 8 KB each at most */
+	LONG_MS = 5000,    /* after which other writers give up by default */
+	LOOK_MS = 1000
+};
+
+static bool holds_lock(const struct connection *c)
+{
+	return c->leader != NULL && c->leader->db->active_leader == c->leader;
+}
+
+void note_turn(struct connection *c)
+{
+	c->writing.since = now_ms();
+	c->writing.is_logged = false;
+}
+
+void note_statement(struct connection *c, sqlite3_stmt *statement, bool is_read)
+{
+	if (!holds_lock(c)) {
+		if (is_read) {
+			return;
+		}
+		note_turn(c);
+	}
+	const char *sql = statement_text(c, statement);
+	size_t size = sql == NULL ? 0 : strnlen(sql, sizeof c->writing.last - 1);
+	while (size > 0 && (sql[size] & 0xc0) == 0x80) { /* cut it between two characters */
+		size--;
+	}
+	memcpy(c->writing.last, size == 0 ? "" : sql, size);
+	c->writing.last[size] = '\0';
+}
+
+void note_answer(struct connection *c)
+{
+	atomic_store(&c->writing.answered_at, now_ms());
+}
+
+/* The event loop must not wait for a parent that does not read the log. */
+static bool can_log(void)
+{
+	return poll(&(struct pollfd){ .fd = STDERR_FILENO, .events = POLLOUT }, 1, 0) > 0;
+}
+
+static bool log_if_long(struct connection *c, void *unused)
+{
+	(void)unused;
+	if (holds_lock(c) && !c->writing.is_logged && now_ms() - c->writing.since > LONG_MS && can_log()) {
+		c->writing.is_logged = true;
+		sqlite3_str *name = sqlite3_str_new(NULL);
+		append_json(name, c->leader->db->filename);
+		char *quoted = sqlite3_str_finish(name);
+		fprintf(stderr, "<30>%s (session %lld) has held the write lock of %s for more than %d s\n", peer_address(c->socket),
+			c->session, quoted == NULL ? "a database" : quoted, LONG_MS / 1000);
+		sqlite3_free(quoted);
+	}
+	return false;
+}
+
+void log_long_writers(void)
+{
+	static long long looked_at;
+	if (now_ms() - looked_at >= LOOK_MS) {
+		looked_at = now_ms();
+		each_connection(log_if_long, NULL);
+	}
+}
+
+struct listing {
+	const char *database; /* NULL: all */
+	struct connection *oldest[MOST_LISTED + 1];
+	int count;
+};
+
+static bool list_if_holder(struct connection *c, void *listing)
+{
+	struct listing *l = listing;
+	if (holds_lock(c) && (l->database == NULL || strcmp(c->leader->db->filename, l->database) == 0)) {
+		int i = l->count;
+		for (; i > 0 && l->oldest[i - 1]->writing.since > c->writing.since; i--) {
+			l->oldest[i] = l->oldest[i - 1];
+		}
+		l->oldest[i] = c;
+		l->count += l->count < MOST_LISTED;
+	}
+	return false;
+}
+
+static int count_waiting(const struct db *db)
+{
+	int count = 0;
+	for (const queue *link = db->pending_queue.next; link != &db->pending_queue; link = link->next) {
+		count++;
+	}
+	return count;
+}
+
+static void append_holder(sqlite3_str *out, const struct connection *c)
+{
+	long long now = now_ms();
+	sqlite3_str_appendall(out, ",{\"database\":");
+	append_json(out, c->leader->db->filename);
+	sqlite3_str_appendall(out, ",\"address\":");
+	append_json(out, peer_address(c->socket));
+	sqlite3_str_appendall(out, ",\"sql\":");
+	append_json(out, c->writing.last);
+	sqlite3_str_appendf(out, ",\"session\":%lld,\"ms\":%lld,\"waiting\":%d,\"idle_ms\":", c->session, now - c->writing.since,
+			    count_waiting(c->leader->db));
+	if (c->leader->pending > 0 && !atomic_load(&c->waits)) {
+		sqlite3_str_appendall(out, "null}");
+	} else {
+		sqlite3_str_appendf(out, "%lld}", now - atomic_load(&c->writing.answered_at));
+	}
+}
+
+void list_writers(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	struct listing listing = { .database = count == 0 ? NULL : (const char *)sqlite3_value_text(values[0]) };
+	sqlite3_str *out = sqlite3_str_new(NULL);
+	each_connection(list_if_holder, &listing);
+	sqlite3_str_appendchar(out, 1, '[');
+	for (int i = 0; i < listing.count; i++) {
+		append_holder(out, listing.oldest[i]);
+	}
+	return_array(context, out);
+}
+
+struct search {
+	sqlite3_int64 session;
+	bool is_found;
+};
+
+static bool terminate_if(struct connection *c, void *search)
+{
+	struct search *s = search;
+	s->is_found = c->session == s->session && c->socket >= 0;
+	if (s->is_found) {
+		atomic_store(&c->ends, CANCELLED);
+		shutdown(c->socket, SHUT_RDWR);
+	}
+	return s->is_found;
+}
+
+void terminate_session(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count;
+	if (!is_operator(client_socket())) {
+		sqlite3_result_error(context, "ending a session is not allowed for this certificate: it needs the role operator", -1);
+		sqlite3_result_error_code(context, SQLITE_AUTH);
+		return;
+	}
+	struct search search = { sqlite3_value_int64(values[0]), false };
+	each_connection(terminate_if, &search);
+	cancel_wait(search.session);
+	sqlite3_result_int(context, search.is_found);
+}

@@ -1,0 +1,147 @@
+/* Compiles clients' statements in the threads of the pool.
+ *
+ * libdqlite compiles them in the thread of the event loop, which answers nobody meanwhile. That can take any time, whatever the
+ * length of the text: SQLite may have to read the schema, or expand views.
+ *
+ * So unless a statement was kept (statements.c), libdqlite gets a placeholder that only reads. It waits for Raft as it does for
+ * any read, and gives the placeholder to the pool, where the text is compiled. A statement that needs no turn as the writer runs
+ * at once. Any other is given to libdqlite again. Either way, libdqlite takes the compiling for a statement that runs, and knows
+ * what to do if the member stops or loses its leadership.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+struct connection *connection_for(struct exec *exec)
+{
+	struct gateway *g = exec->data;
+	return connection_of(g->leader->conn);
+}
+
+const char *statement_text(struct connection *c, sqlite3_stmt *statement)
+{
+	return statement == NULL || statement == c->placeholder ? c->compiling.sql : sqlite3_sql(statement);
+}
+
+/* --- in a thread of the pool ---------------------------------------------------------------------- */
+
+static bool may_run_at_once(struct connection *c, struct exec *exec)
+{
+	bool has_turn = c->compiling.is_writer || sqlite3_stmt_readonly(exec->stmt);
+	/* libdqlite refuses a query that something follows. */
+	return c->compiling.work != NULL && has_turn && (!c->is_query || exec->tail == NULL);
+}
+
+bool compile_first(struct connection *c, struct exec *exec)
+{
+	sqlite3_stmt *statement = NULL;
+	if (exec->stmt != c->placeholder) {
+		return true;
+	}
+	c->resumed_at = now_ms();
+	if (has_to_end(c) || compile_statement(c, c->compiling.sql, &statement, &exec->tail) != SQLITE_OK) {
+		leader_exec_result(exec, RAFT_ERROR);
+	} else if (statement != NULL) {
+		exec->stmt = statement;
+		if (may_run_at_once(c, exec)) {
+			return true;
+		}
+		c->compiling.goes_on = c->compiling.work != NULL;
+		c->has_nothing_to_write = c->compiling.goes_on && has_nothing_to_write(c, statement);
+	}
+	statement_rests(c, false);
+	return false;
+}
+
+/* Freeing a statement of 100 MB takes as long as an election. */
+void finalize_if_large(struct connection *c, struct exec *exec)
+{
+	if (c->compiling.sql != NULL && is_large(c, exec->stmt)) {
+		__wrap_sqlite3_finalize(exec->stmt);
+		exec->stmt = c->placeholder;
+	}
+}
+
+/* --- in the thread of the event loop -------------------------------------------------------------- */
+
+/* The work for a PREPARE request. */
+static void only_compile(struct exec *exec)
+{
+	if (give_to_pool(exec, NULL) != 0) {
+		leader_exec_result(exec, RAFT_NOMEM);
+		leader_exec_resume(exec);
+	}
+}
+
+/* Called by libdqlite when it is done with the placeholder, or with the statement that has taken its place. */
+static void finish(struct exec *exec)
+{
+	struct connection *c = connection_for(exec);
+	if (c->compiling.goes_on) {
+		c->leader->pending++; /* keeps the connection open until resume_compiled() */
+		return;
+	}
+	exec->sql = c->compiling.sql;
+	exec->stmt = exec->stmt == c->placeholder ? NULL : exec->stmt;
+	c->compiling.sql = NULL;
+	c->has_nothing_to_write = false;
+	c->compiling.done(exec);
+}
+
+void resume_compiled(struct connection *c, struct exec *exec)
+{
+	if (c->compiling.goes_on && has_to_end(c)) {
+		c->compiling.goes_on = false;
+		leader_exec_result(exec, RAFT_ERROR);
+	}
+	bool goes_on = c->compiling.goes_on;
+	leader_exec_resume(exec); /* frees `c` if libdqlite waits to close it */
+	if (goes_on) {
+		/* Not in finish(), where libdqlite would let the statement wait for other writers without a limit. */
+		c->compiling.goes_on = false;
+		c->leader->pending--;
+		leader_exec(c->leader, exec, c->compiling.work, finish);
+	}
+}
+
+void __wrap_leader_exec(struct leader *l, struct exec *exec, exec_work_cb work, exec_done_cb done)
+{
+	struct connection *c = connection_of(l->conn);
+	if (exec->sql != NULL && work != NULL) {
+		exec->stmt = kept_statement(c, exec->sql, &exec->tail);
+	}
+	if (exec->stmt == NULL && c->placeholder == NULL) {
+		sqlite3_prepare_v2(c->db, "BEGIN", -1, &c->placeholder, NULL); /* a SELECT would read the schema */
+	}
+	if (exec->stmt != NULL) {
+		exec->sql = NULL;
+	} else if (c->placeholder != NULL) { /* else memory is short, and the request fails */
+		c->compiling = (struct compiling){ .sql = exec->sql, .work = work, .done = done };
+		exec->sql = NULL;
+		exec->stmt = c->placeholder;
+		work = work == NULL ? only_compile : work;
+		done = finish;
+	}
+	leader_exec(l, exec, work, done);
+}
+
+/* Return the text behind blanks, comments and semicolons. */
+static const char *skip_blanks(const char *sql)
+{
+	for (;;) {
+		sql += strspn(sql, " \t\r\n\f;");
+		const char *ending = strncmp(sql, "--", 2) == 0 ? "\n" : strncmp(sql, "/*", 2) == 0 ? "*/" : NULL;
+		if (ending == NULL) {
+			return sql;
+		}
+		const char *end = strstr(sql + 2, ending);
+		sql = end == NULL ? "" : end + strlen(ending);
+	}
+}
+
+/* libdqlite calls this only to see whether a second statement follows the first. */
+int __wrap_sqlite3_prepare_v2(sqlite3 *db, const char *sql, int size, sqlite3_stmt **out, const char **tail)
+{
+	(void)db, (void)size, (void)tail;
+	*out = NULL;
+	return *skip_blanks(sql) == '\0' ? SQLITE_OK : SQLITE_ERROR;
+}

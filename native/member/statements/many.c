@@ -1,0 +1,154 @@
+/* Answers EXEC_MANY requests: one statement for many rows of values, or many statements (protocol.md, 2.6).
+ *
+ * libdqlite takes such a request for an EXEC_SQL with the first statement, and replicates what there is when that is done. Until
+ * then, the others run here. So none runs after the end of a transaction, which would be replicated too late.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+enum {
+	RESULT = 6,    /* a type of responses */
+	MOST_MS = 250, /* after which no row or statement begins; the client sends the others again */
+	WORD = 8
+};
+
+bool begin_many(struct gateway *g, struct handle *request)
+{
+	struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
+	if (c == NULL || request->cursor.cap < WORD) {
+		return false; /* libdqlite refuses the request */
+	}
+	c->many = (struct many){ .is_running = true, .client = request->data };
+	memcpy(&c->many.rows, request->cursor.p, WORD);
+	memset((char *)request->cursor.p, 0, WORD); /* where EXEC_SQL has the id of the database */
+	request->data = c;
+	return true;
+}
+
+void end_many(struct handle *request, int type)
+{
+	struct connection *c = request->data;
+	request->data = c->many.client;
+	c->many.is_running = false;
+	/* What libdqlite has refused, or could not replicate, has changed nothing. */
+	if (type == RESULT || c->many.has_failed) {
+		memcpy(buffer__advance(request->buffer, WORD), &c->many.done, WORD);
+		memcpy(buffer__advance(request->buffer, WORD), &c->many.changed, WORD);
+	}
+}
+
+const char *rest_of_text(struct connection *c, const char *rest)
+{
+	c->many.rest = rest;
+	/* If a query with a tail, even an empty one, may not write now, libdqlite says "nonempty statement tail". */
+	if (c->is_query && rest[strspn(rest, " \t\r\n\f;")] == '\0') {
+		return NULL;
+	}
+	return c->many.is_running ? "" : rest;
+}
+
+void note_values(struct connection *c, unsigned long wanted, struct tuple_decoder *values)
+{
+	struct many *many = &c->many;
+	if (!many->is_running || many->rows == 0) {
+		return;
+	}
+	if (many->rest[0] != '\0') {
+		refuse(c, SQLITE_MISUSE, "only a single statement can run for many rows");
+	} else if (wanted > 0 && tuple_decoder__remaining(values) / wanted < many->rows) {
+		refuse(c, SQLITE_RANGE, "there are fewer values than %llu rows need", many->rows);
+	}
+	many->values = values;
+}
+
+/* Prepare the statement for the next row. */
+static sqlite3_stmt *bind_next(struct connection *c, sqlite3_stmt *statement)
+{
+	sqlite3_reset(statement);
+	if (bind__params(statement, c->many.values) != 0) {
+		refuse(c, SQLITE_RANGE, "the values of row %llu cannot be read", c->many.done + 1);
+	}
+	return statement;
+}
+
+/* Compile the next statement of the text; NULL at its end, or after an error. */
+static sqlite3_stmt *compile_next(struct connection *c)
+{
+	sqlite3_stmt *next = NULL;
+	const char *rest;
+	if (compile_statement(c, c->many.rest, &next, &rest) != SQLITE_OK) {
+		keep_error(c);
+	} else if (next != NULL && sqlite3_bind_parameter_count(next) > 0) {
+		refuse(c, SQLITE_RANGE, "a statement that follows others cannot have parameters");
+	}
+	return next;
+}
+
+/* Outside of a client's transaction, each row would be committed by itself, and would then break a deferred foreign key. */
+static bool breaks_keys(struct connection *c)
+{
+	int count = 0, highest;
+	return c->has_own_transaction &&
+	       sqlite3_db_status(c->db, SQLITE_DBSTATUS_DEFERRED_FKS, &count, &highest, 0) == SQLITE_OK && count > 0;
+}
+
+static int run_next(struct connection *c, sqlite3_stmt *statement)
+{
+	c->handle = statement;
+	c->has_begun = false;
+	c->worked = c->taken = 0;
+	int rc = run_to_end(c, statement);
+	if (rc == SQLITE_DONE && breaks_keys(c)) {
+		refuse(c, SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed");
+		rc = SQLITE_ERROR;
+	}
+	if (rc == SQLITE_DONE) {
+		c->many.done++;
+		bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
+		c->many.changed += changes_rows ? (unsigned long long)sqlite3_changes64(c->db) : 0;
+	} else { /* libdqlite asks for the error when other functions of SQLite have succeeded */
+		keep_error(c);
+	}
+	return rc;
+}
+
+static int run_all(struct connection *c, sqlite3_stmt *first)
+{
+	struct many *many = &c->many;
+	long long until = now_ms() + MOST_MS;
+	/* libdqlite lets one connection write at a time, and has looked at the first statement only. */
+	bool is_alone = c->is_out_of_turn || sqlite3_stmt_readonly(first);
+	int rc = run_next(c, first);
+	while (rc == SQLITE_DONE && !is_alone && !sqlite3_get_autocommit(c->db) && now_ms() <= until) {
+		if (many->rows > 0 && many->done >= many->rows) {
+			break;
+		}
+		sqlite3_stmt *next = many->rows > 0 ? bind_next(c, first) : compile_next(c);
+		if (next == NULL) {
+			rc = c->code == 0 ? rc : SQLITE_ERROR;
+			break;
+		}
+		rc = run_next(c, next);
+		if (next != first) {
+			__wrap_sqlite3_finalize(next);
+		}
+	}
+	return rc;
+}
+
+int run_many(struct connection *c, sqlite3_stmt *first)
+{
+	/* Locked to the end of the transaction, as a single statement is: see limits.c. */
+	sqlite3_mutex *lock = sqlite3_db_mutex(c->db);
+	sqlite3_mutex_enter(lock);
+	int rc = run_all(c, first);
+	c->many.has_failed = rc != SQLITE_DONE;
+	if (rc != SQLITE_DONE && atomic_load(&c->ends) != GOES_ON && sqlite3_get_autocommit(c->db)) {
+		c->many.done = 0; /* who cancels a request does not want its first part, either */
+	}
+	rc = end_own_transaction(c, rc);
+	c->handle = first;
+	note_schema_change(c, first);
+	sqlite3_mutex_leave(lock);
+	return rc;
+}

@@ -1,0 +1,112 @@
+/* Carries out PRAGMA delete_database.
+ *
+ * The PRAGMA only takes note. The COMMIT is turned into a rollback, so that the transaction has nothing else, and a tombstone is
+ * committed in its place: see databases.c.
+ */
+#include "engine.h"
+#include "common/member.h"
+#include "store/store.h"
+
+#include <pthread.h>
+#include <stdio.h>
+
+/* The address of a member that runs a release which cannot remove databases; empty if the leader knows none.
+ *
+ * Such a member keeps a connection for READ requests, with the schema. It would take the tables of a new database for those of
+ * a removed one with the same name.
+ */
+static char older[256];
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+
+void note_older_members(void)
+{
+	const struct raft_configuration *members = raft_state(member_raft()) == RAFT_LEADER ? listed_members() : NULL;
+	const char *found = "";
+	for (unsigned i = 0; members != NULL && i < members->n; i++) {
+		if (members->servers[i].role != RAFT_SPARE && is_older_member(members->servers[i].id)) {
+			found = members->servers[i].address;
+		}
+	}
+	pthread_mutex_lock(&lock);
+	snprintf(older, sizeof older, "%s", found);
+	pthread_mutex_unlock(&lock);
+}
+
+/* SQLite calls this before it commits, and rolls back if the result is not 0. */
+static int remove_at_commit(void *connection)
+{
+	struct connection *c = connection;
+	int rc = note_commit(c);
+	if (c->removal != IS_ASKED) {
+		return rc;
+	}
+	c->removal = IS_COMMITTED;
+	return 1;
+}
+
+static void ask_for_removal(struct connection *c)
+{
+	if (c->has_own_transaction || sqlite3_txn_state(c->db, "main") != SQLITE_TXN_WRITE) {
+		refuse(c, SQLITE_ERROR, "PRAGMA delete_database has to stand between BEGIN IMMEDIATE and COMMIT");
+	} else if (strcmp(c->leader->db->filename, MEMBERS_DATABASE) == 0) {
+		refuse(c, SQLITE_AUTH, "the database %s cannot be removed: the members need it", MEMBERS_DATABASE);
+	}
+	pthread_mutex_lock(&lock);
+	if (older[0] != '\0') {
+		refuse(c, SQLITE_AUTH,
+		       "no database can be removed while member %s runs an older version of dqlite-python: upgrade or remove it",
+		       older);
+	}
+	pthread_mutex_unlock(&lock);
+	if (c->code == 0) {
+		c->removal = IS_ASKED;
+		sqlite3_commit_hook(c->db, remove_at_commit, c);
+	}
+}
+
+bool allows_statement(struct connection *c, sqlite3_stmt *statement)
+{
+	unsigned actions = statement_actions(c, statement);
+	if (sqlite3_get_autocommit(c->db)) {
+		c->removal = IS_NOT_ASKED;
+	}
+	if (atomic_load(&c->is_removed)) {
+		refuse(c, SQLITE_NOTFOUND, "the database %s was removed", c->leader->db->filename);
+	} else if (sqlite3_stmt_isexplain(statement)) {
+		return true;
+	} else if ((actions & ACTION_REMOVE) != 0) {
+		ask_for_removal(c);
+	} else if (c->removal == IS_ASKED && (actions & ACTION_TRANSACTION) == 0) {
+		refuse(c, SQLITE_ERROR, "only COMMIT or ROLLBACK can follow PRAGMA delete_database");
+	}
+	return c->code == 0;
+}
+
+/* The connection still has its turn as the writer. */
+static int commit_tombstone(struct view *v)
+{
+	bool pins = v->version == NULL;
+	int rc = pins ? begin_view(v) : SQLITE_OK;
+	rc = rc != SQLITE_OK ? rc : begin_draft(v->store, v);
+	rc = rc != SQLITE_OK ? rc : write_tombstone(v->store, v);
+	rc = rc != SQLITE_OK ? rc : commit_draft(v);
+	end_draft(v->store, v);
+	if (pins) {
+		end_view(v);
+	}
+	return rc;
+}
+
+int result_of_step(struct connection *c, int rc)
+{
+	if (c->removal != IS_COMMITTED) {
+		return rc;
+	}
+	c->removal = IS_NOT_ASKED;
+	c->view->looks_ahead = true;
+	rc = commit_tombstone(c->view);
+	if (rc != SQLITE_OK) {
+		refuse(c, rc, "the database cannot be removed: %s", sqlite3_errstr(rc));
+	}
+	return rc == SQLITE_OK ? SQLITE_DONE : rc;
+}

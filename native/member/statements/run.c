@@ -1,0 +1,290 @@
+/* Runs clients' statements. */
+#include "engine.h"
+#include "common/member.h"
+#include "store/store.h"
+
+#include <sys/socket.h>
+
+/* Whose statement runs in this thread. */
+static __thread struct connection *running;
+
+struct connection *running_connection(void)
+{
+	return metered_connection() != NULL ? metered_connection() : running;
+}
+
+static struct connection *resume(sqlite3_stmt *statement)
+{
+	running = connection_of(sqlite3_db_handle(statement));
+	if (running != NULL) {
+		atomic_store(&running->idle_since, 0);
+		atomic_store(&running->waits, false);
+		running->handle = statement;
+		running->resumed_at = now_ms();
+	}
+	return running;
+}
+
+/* Called before the first step of a statement. */
+static void begin(struct connection *c, sqlite3_stmt *statement)
+{
+	c->has_begun = true;
+	if (sqlite3_get_autocommit(c->db)) {
+		forget_rows(c);
+	}
+	/* An EXPLAIN reads names from the schema that it was compiled for, without a look at whether that is still
+	 * there. A new authorizer makes SQLite compile it again.
+	 */
+	if (sqlite3_stmt_isexplain(statement)) {
+		sqlite3_set_authorizer(c->db, authorize, c);
+	}
+	c->may_write = (!sqlite3_stmt_readonly(statement) && !c->is_out_of_turn) ||
+		       sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE;
+	c->had_written = sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE;
+	if (c->view != NULL) {
+		c->view->looks_ahead = c->may_write;
+	}
+	/* A statement that fails may keep the rows that it has changed before, as INSERT OR FAIL does. libdqlite
+	 * would not replicate them, and the database would stay locked. So nothing is kept.
+	 */
+	c->has_own_transaction |= (statement_actions(c, statement) & ACTION_WRITE) != 0 &&
+				  !sqlite3_stmt_isexplain(statement) && sqlite3_get_autocommit(c->db) &&
+				  sqlite3_exec(c->db, "BEGIN", NULL, NULL, NULL) == SQLITE_OK;
+}
+
+void keep_error(struct connection *c)
+{
+	if (sqlite3_errcode(c->db) == SQLITE_TOOBIG) {
+		refuse(c, SQLITE_TOOBIG, "%s: a statement, a value or a row may have %d bytes; divide it", sqlite3_errmsg(c->db),
+		       sqlite3_limit(c->db, SQLITE_LIMIT_LENGTH, -1));
+	}
+	refuse(c, sqlite3_extended_errcode(c->db), "%s", __wrap_sqlite3_errmsg(c->db));
+}
+
+void end_by_rollback(struct connection *c)
+{
+	c->taken = c->held = 0; /* or memory.c may refuse this, too, and the transaction would stay open */
+	sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
+	if (!sqlite3_get_autocommit(c->db)) { /* the system has no memory: later writes must not join that transaction */
+		shutdown(c->socket, SHUT_RDWR);
+	}
+}
+
+/* Keep SQLite's error, roll back, and return `rc`. */
+static int roll_back(struct connection *c, int rc)
+{
+	keep_error(c);
+	end_by_rollback(c);
+	c->many.changed = 0;
+	return rc;
+}
+
+int end_own_transaction(struct connection *c, int rc)
+{
+	if (!c->has_own_transaction) {
+		return rc;
+	}
+	c->has_own_transaction = false;
+	/* A COMMIT among the statements of an EXEC_MANY request may have ended it. */
+	if (rc == SQLITE_DONE && !sqlite3_get_autocommit(c->db) &&
+	    sqlite3_exec(c->db, "COMMIT", NULL, NULL, NULL) != SQLITE_OK) {
+		rc = SQLITE_ERROR;
+	}
+	return rc == SQLITE_DONE ? rc : roll_back(c, rc);
+}
+
+/* Called when a statement is done or has failed. */
+static int finish(struct connection *c, int rc)
+{
+	if (rc == SQLITE_DONE) {
+		note_rows(c, c->handle);
+		note_result(c, c->handle);
+	} else if (rc == SQLITE_TOOBIG && !was_too_long_here(rc)) {
+		keep_error(c);
+	}
+	if (rc != SQLITE_DONE || !c->many.is_running) { /* else many.c ends it */
+		rc = end_own_transaction(c, rc);
+	}
+	if (c->view != NULL) {
+		c->view->looks_ahead = false;
+	}
+	note_schema_change(c, c->handle);
+	note_duration(c, c->handle);
+	/* The store refuses such writes, but knows neither temporary nor attached databases. */
+	if (!c->may_write && !c->had_written && sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE) {
+		refuse_write(c);
+		return roll_back(c, SQLITE_ERROR);
+	}
+	shrink_temporary(c);
+	shrink_cache(c);
+	return rc;
+}
+
+static bool may_begin(struct connection *c, sqlite3_stmt *statement)
+{
+	bool writes = (statement_actions(c, statement) & ACTION_WRITE) != 0;
+	c->held = 0;
+	return allows_statement(c, statement) && (!writes || may_hold_more(c));
+}
+
+/* SQLite also calls SAVEPOINT, RELEASE and COMMIT read-only, at which virtual tables write. */
+bool only_reads(sqlite3_stmt *statement)
+{
+	return sqlite3_stmt_readonly(statement) && sqlite3_column_count(statement) > 0;
+}
+
+/* A statement that cannot break a constraint has no journal of its own. SQLite makes up for that by a rollback after all codes with
+ * which our files can fail midway (IOERR, FULL, NOMEM, INTERRUPT), but not after CANTOPEN: the statement would stay half done.
+ * The client gets IOERR, after which it expects a rollback.
+ */
+static int roll_back_for_file(struct connection *c)
+{
+	char reason[sizeof c->text];
+	sqlite3_snprintf(sizeof reason, reason, "%s", __wrap_sqlite3_errmsg(c->db));
+	c->code = 0;
+	refuse(c, SQLITE_IOERR, "%s; the transaction was rolled back", reason);
+	if (!sqlite3_get_autocommit(c->db)) { /* a COMMIT that fails has ended it */
+		end_by_rollback(c);
+	}
+	c->many.changed = 0;
+	return SQLITE_IOERR;
+}
+
+static int step(struct connection *c, sqlite3_stmt *statement)
+{
+	if (c->code == 0 && !c->has_begun && may_begin(c, statement) && !has_to_end(c)) {
+		begin(c, statement); /* its BEGIN may lack memory */
+	}
+	if (c->code != 0 || has_to_end(c)) {
+		return end_own_transaction(c, SQLITE_ERROR);
+	}
+	bool is_in_clients_transaction = !sqlite3_get_autocommit(c->db) && !c->has_own_transaction;
+	c->is_stepping = true;
+	int rc = result_of_step(c, step_for_program(c, statement));
+	c->is_stepping = false;
+	/* A function that was refused memory may have returned NULL instead of an error. */
+	bool has_written = (rc == SQLITE_DONE || rc == SQLITE_ROW) && c->code == SQLITE_NOMEM && !sqlite3_stmt_readonly(statement);
+	if (has_written && !sqlite3_get_autocommit(c->db)) {
+		sqlite3_reset(statement);
+		rc = roll_back(c, SQLITE_NOMEM);
+	}
+	if ((rc & 0xff) == SQLITE_CANTOPEN && is_in_clients_transaction && !only_reads(statement)) {
+		rc = roll_back_for_file(c);
+	}
+	return rc == SQLITE_ROW ? rc : finish(c, rc);
+}
+
+/* Run the statement up to its next row or its end. The connection stays locked meanwhile: see limits.c. */
+static int advance(struct connection *c, sqlite3_stmt *statement)
+{
+	sqlite3_mutex *lock = sqlite3_db_mutex(c->db);
+	sqlite3_mutex_enter(lock);
+	int rc = step(c, statement);
+	sqlite3_mutex_leave(lock);
+	return rc;
+}
+
+/* libdqlite calls this before it runs a statement. */
+int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder)
+{
+	struct connection *c = resume(statement);
+	if (c == NULL) {
+		return bind__params(statement, decoder);
+	}
+	if (c->is_bound) { /* before it came to this thread */
+		c->is_bound = false;
+		return 0;
+	}
+	unsigned long wanted = (unsigned long)sqlite3_bind_parameter_count(statement);
+	unsigned long given = tuple_decoder__remaining(decoder);
+	if (given < wanted) {
+		refuse(c, SQLITE_RANGE, "the statement has %lu parameters, but %lu values were sent", wanted,
+		       given);
+	}
+	note_values(c, wanted, decoder);
+	int rc = bind__params(statement, decoder);
+	if (rc != 0 && (sqlite3_errcode(c->db) == SQLITE_TOOBIG || c->code == SQLITE_NOMEM)) { /* libdqlite would blame the format */
+		keep_error(c);
+		decoder->i = decoder->n;
+		return 0;
+	}
+	return rc;
+}
+
+int run_to_end(struct connection *c, sqlite3_stmt *statement)
+{
+	int rc;
+	do {
+		rc = advance(c, statement);
+	} while (rc == SQLITE_ROW);
+	return rc;
+}
+
+/* Run a statement whose rows the client does not want. It has to end all the same. */
+static int execute(struct connection *c, sqlite3_stmt *statement)
+{
+	if (belongs_elsewhere(c, statement, false)) {
+		c->is_bound = true;
+		return SQLITE_DONE;
+	}
+	int rc = c->many.is_running ? run_many(c, statement) : run_to_end(c, statement);
+	statement_rests(c, false);
+	return rc;
+}
+
+int __wrap_sqlite3_step(sqlite3_stmt *statement)
+{
+	struct connection *c = running;
+	if (c == NULL) {
+		return sqlite3_step(statement);
+	}
+	if (c->is_ahead) {
+		c->is_ahead = false;
+		return c->ahead;
+	}
+	return c->returns_rows ? advance(c, statement) : execute(c, statement);
+}
+
+/* libdqlite calls this for each part of a result: it writes the names of the columns, and some rows. */
+int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer)
+{
+	struct connection *c = resume(statement);
+	if (c == NULL) {
+		return query__batch(statement, buffer);
+	}
+	size_t start = buffer__offset(buffer);
+	c->returns_rows = true;
+	if (!c->has_begun && belongs_elsewhere(c, statement, only_reads(statement))) {
+		return SQLITE_DONE;
+	}
+	if (c->has_begun && is_interrupted(c)) {
+		refuse(c, MEMBER_ENDED, CANCELLED_TEXT);
+	}
+	/* The first step may find that the schema has changed, and compile the statement again. So it has to come
+	 * before libdqlite asks for the columns.
+	 */
+	if (!c->is_ahead) {
+		c->ahead = advance(c, statement);
+		c->is_ahead = true;
+		if (c->ahead == SQLITE_ROW && has_long_names(c, statement)) {
+			c->ahead = SQLITE_ERROR;
+		}
+	}
+	int rc = c->ahead == SQLITE_ROW || c->ahead == SQLITE_DONE ? write_rows(c, statement, buffer) : c->ahead;
+	if (rc == SQLITE_ROW && c->code == SQLITE_NOMEM) { /* the last row may lack a value */
+		rc = SQLITE_NOMEM;
+	}
+	if (rc != SQLITE_ROW && rc != SQLITE_DONE) {
+		rc = end_own_transaction(c, rc);
+		/* The error's message has to begin where these rows do. */
+		c->is_ahead = false;
+		buffer__reset(buffer);
+		buffer__advance(buffer, start);
+		if (was_too_long_here(rc)) {
+			c->has_begun = false;
+			sqlite3_reset(statement);
+		}
+	}
+	statement_rests(c, rc == SQLITE_ROW);
+	return rc;
+}

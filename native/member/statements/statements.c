@@ -1,0 +1,333 @@
+/* Keeps the compiled statements of a connection, because programs send the same texts again and again.
+ *
+ * libdqlite compiles each text anew. Compiling takes longer than running for most statements of an ORM.
+ * SQLite compiles a kept statement again by itself if the schema has changed.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+#include <stdlib.h>
+
+enum {
+	MOST_KEPT = 64,          /* statements of one connection */
+	MOST_SIZE = 2 << 20,     /* bytes of these, compiled: those of INSERTs with many rows have 500 KB each */
+	MOST_KEPT_BY_ALL = 128 << 20, /* bytes, of the whole member */
+	MOST_LENGTH = 16384,     /* bytes of a text */
+	WORTH_MEASURING = 5,     /* uses */
+	MOST_QUICK_MS = 2,       /* of compiling: SQLite may compile a statement again whenever it runs */
+	MOST_PREPARED = 10000,   /* statements of a connection that PREPARE requests have made */
+	MOST_NAMES = 30000,      /* bytes; see PART in buffer.c */
+	MOST_SHORT_MS = 8,       /* of a write: one that takes longer, as on large rows, has to prove itself again */
+};
+
+/* A statement that libdqlite uses, or that is kept. The newest is the first of a connection's list. */
+struct statement {
+	struct statement *next;
+	sqlite3_stmt *handle;
+	size_t length; /* of its text; 0 if it is not to be kept */
+	int size;      /* bytes, compiled */
+	bool is_heavy; /* it was slow to compile, or has a long text */
+	unsigned actions;
+	unsigned work;
+	enum pace pace;
+	int schema; /* for which `pace` was measured; 0: it was not */
+	bool is_kept;
+	bool is_prepared; /* by a PREPARE request */
+	int uses;
+};
+
+static atomic_int kept;
+static atomic_int schema = 1;
+
+static void finalize(struct statement *s)
+{
+	sqlite3_finalize(s->handle);
+	free(s);
+}
+
+/* Remove the statement after `*place` from the list. */
+static struct statement *take(struct statement **place)
+{
+	struct statement *s = *place;
+	*place = s->next;
+	if (s->is_kept) {
+		s->is_kept = false;
+		atomic_fetch_sub(&kept, s->size);
+	}
+	return s;
+}
+
+static void put_first(struct connection *c, struct statement *s)
+{
+	s->next = c->statements;
+	c->statements = s;
+}
+
+static struct statement **find(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement **place = &c->statements;
+	while (*place != NULL && (*place)->handle != handle) {
+		place = &(*place)->next;
+	}
+	return place;
+}
+
+static sqlite3_stmt *reuse(struct connection *c, const char *sql, size_t length)
+{
+	for (struct statement **place = &c->statements; *place != NULL; place = &(*place)->next) {
+		struct statement *s = *place;
+		if (s->is_kept && s->length == length && memcmp(sqlite3_sql(s->handle), sql, length) == 0) {
+			put_first(c, take(place));
+			s->uses++;
+			return s->handle;
+		}
+	}
+	return NULL;
+}
+
+unsigned statement_actions(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	return s == NULL ? ACTION_OTHER : s->actions;
+}
+
+void note_duration(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = c->may_write && now_ms() - c->resumed_at > MOST_SHORT_MS ? *find(c, handle) : NULL;
+	if (s != NULL) {
+		s->uses = 0;
+	}
+}
+
+void forget_paces(struct connection *c)
+{
+	for (struct statement *s = c->statements; s != NULL; s = s->next) {
+		s->schema = 0;
+	}
+}
+
+bool is_large(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	return s != NULL && s->size > MOST_SIZE;
+}
+
+bool ends_transaction(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	return s != NULL && s->work == WORK_TRANSACTION;
+}
+
+void note_schema_change(struct connection *c, sqlite3_stmt *handle)
+{
+	bool changes = (statement_actions(c, handle) & ACTION_OTHER) != 0 && !sqlite3_stmt_readonly(handle);
+	if (changes || c->has_changed_schema) { /* after a rollback, SQLite reads the schema again */
+		forget_paces(c);
+	}
+	c->has_changed_schema = (c->has_changed_schema || changes) && !sqlite3_get_autocommit(c->db);
+}
+
+void note_new_schema(void)
+{
+	atomic_fetch_add(&schema, 1);
+}
+
+/* The measuring connection does not see what this one has added for itself. */
+static bool is_measurable(struct connection *c, struct statement *s)
+{
+	return s != NULL && !s->is_heavy && s->uses >= WORTH_MEASURING && !c->has_temporary && !c->has_changed_schema;
+}
+
+enum pace statement_pace(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	int now = atomic_load(&schema);
+	if (s != NULL && !s->is_heavy && !c->has_changed_schema) {
+		if (s->work == WORK_TRANSACTION) {
+			return ENDS_TRANSACTION;
+		}
+		if (s->work == WORK_CONSTANTS) { /* it can make a large value of small ones */
+			return LOOPS;
+		}
+	}
+	if (!is_measurable(c, s)) {
+		return LONG;
+	}
+	if (s->schema != now) {
+		prepare_to_measure(c);
+	}
+	/* If the schema has changed, SQLite reads it again for the next statement. */
+	return s->schema == now && c->schema == now ? s->pace : LONG;
+}
+
+void measure_statement(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	if (sqlite3_txn_state(c->db, "main") != SQLITE_TXN_READ) { /* else it sees the schema of its first read */
+		c->schema = atomic_load(&schema);
+	}
+	if (is_measurable(c, s) && s->schema != c->schema) {
+		enum pace pace = measure_pace(c, handle);
+		if (pace != UNKNOWN) {
+			s->pace = pace;
+			s->schema = c->schema;
+		}
+	}
+}
+
+void finalize_statements(struct connection *c)
+{
+	sqlite3_finalize(c->placeholder);
+	c->placeholder = NULL;
+	for (struct statement **place = &c->statements; *place != NULL;) {
+		if ((*place)->is_kept) {
+			finalize(take(place));
+		} else {
+			place = &(*place)->next;
+		}
+	}
+}
+
+/* libdqlite sends the names of the columns with each part of a result. Longer ones would leave no space for rows. */
+bool has_long_names(struct connection *c, sqlite3_stmt *handle)
+{
+	size_t size = 0;
+	for (int i = 0; i < sqlite3_column_count(handle); i++) {
+		size += strlen(__wrap_sqlite3_column_name(handle, i)) + 8;
+	}
+	if (size > MOST_NAMES) {
+		refuse(c, SQLITE_TOOBIG, "the column names of the result have more than %d bytes in total", MOST_NAMES);
+	}
+	return size > MOST_NAMES;
+}
+
+/* Forget the statements that libdqlite still uses. It ends them after the connection. */
+void free_statements(struct connection *c)
+{
+	while (c->statements != NULL) {
+		free(take(&c->statements));
+	}
+}
+
+sqlite3_stmt *kept_statement(struct connection *c, const char *sql, const char **tail)
+{
+	size_t length = strnlen(sql, MOST_LENGTH + 1);
+	sqlite3_stmt *handle = c->has_settings ? reuse(c, sql, length) : NULL;
+	if (handle != NULL) {
+		*tail = rest_of_text(c, sql + length);
+	}
+	return handle;
+}
+
+static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, const char **end)
+{
+	if (is_too_deep(c, sql)) {
+		return SQLITE_ERROR;
+	}
+	c->actions = c->work = 0;
+	c->searches = 0;
+	c->instead[0] = '\0';
+	int rc = sqlite3_prepare_v2(c->db, sql, -1, out, end);
+	if (rc == SQLITE_OK && c->instead[0] != '\0') {
+		sqlite3_finalize(*out);
+		rc = sqlite3_prepare_v2(c->db, c->instead, -1, out, NULL);
+	}
+	if (rc == SQLITE_TOOBIG) {
+		keep_error(c);
+	}
+	/* SQLite goes on without some of the memory that it asks for. */
+	if (rc == SQLITE_OK && (c->code != 0 || has_long_names(c, *out))) {
+		sqlite3_finalize(*out);
+		*out = NULL;
+		rc = SQLITE_ERROR;
+	}
+	return rc;
+}
+
+static bool may_prepare(struct connection *c)
+{
+	if (c->prepared_count >= MOST_PREPARED) {
+		refuse(c, SQLITE_NOMEM, "the connection has %d prepared statements, which is the limit: finalize some", MOST_PREPARED);
+	}
+	return c->code == 0 && may_hold_more(c);
+}
+
+/* `change`: 1 or -1. */
+static void count_prepared(struct connection *c, struct statement *s, int change)
+{
+	s->is_prepared = change > 0;
+	c->prepared_count += change;
+	c->prepared += change * s->size;
+}
+
+int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out, const char **tail)
+{
+	bool is_prepared = c->compiling.sql != NULL && c->compiling.work == NULL;
+	*out = is_prepared ? NULL : kept_statement(c, sql, tail);
+	if (*out != NULL) {
+		return SQLITE_OK;
+	}
+	const char *end = "";
+	c->is_compiling = true;
+	int rc = is_prepared && !may_prepare(c) ? SQLITE_NOMEM : set_up(c);
+	long long begun = worked_ms();
+	rc = rc != SQLITE_OK ? rc : compile(c, sql, out, &end);
+	c->is_compiling = false;
+	*tail = rest_of_text(c, rc == SQLITE_OK ? end : "");
+	struct statement *s = rc == SQLITE_OK && *out != NULL ? calloc(1, sizeof *s) : NULL;
+	if (s != NULL) {
+		size_t length = (size_t)(end - sql);
+		s->handle = *out;
+		/* A virtual table that has connected meanwhile may have compiled writes of its own. */
+		s->actions = only_reads(*out) ? c->actions & ~ACTIONS_ON_ROWS : c->actions;
+		s->work = c->work;
+		s->size = sqlite3_stmt_status(*out, SQLITE_STMTSTATUS_MEMUSED, 0);
+		s->is_heavy = length > MOST_LENGTH || worked_ms() - begun > MOST_QUICK_MS;
+		/* SQLite asks the authorizer nothing about DROP TRIGGER IF EXISTS without that trigger. What it compiles
+		 * then only reads, so it must not be used when there is one.
+		 */
+		bool is_known = (c->actions | c->work) != 0;
+		s->length = is_known && *end == '\0' && length <= MOST_LENGTH && s->size <= MOST_SIZE ? length : 0;
+		put_first(c, s);
+	}
+	if (s != NULL && is_prepared) {
+		count_prepared(c, s, 1);
+	}
+	return rc;
+}
+
+int __wrap_sqlite3_finalize(sqlite3_stmt *handle)
+{
+	struct connection *c = handle == NULL ? NULL : connection_of(sqlite3_db_handle(handle));
+	struct statement **place = c == NULL ? NULL : find(c, handle);
+	if (c != NULL) {
+		c->handle = NULL; /* SQLite may call check_progress() while it compiles the next one */
+	}
+	if (place == NULL || *place == NULL) {
+		return sqlite3_finalize(handle);
+	}
+	struct statement *s = take(place);
+	if (s->is_prepared) {
+		count_prepared(c, s, -1);
+	}
+	if (s->length == 0 || s->actions & ACTION_OTHER || atomic_load(&kept) >= MOST_KEPT_BY_ALL) {
+		finalize(s);
+		return SQLITE_OK;
+	}
+	sqlite3_reset(handle);
+	sqlite3_clear_bindings(handle);
+	s->is_kept = true;
+	atomic_fetch_add(&kept, s->size);
+	put_first(c, s);
+	int count = 0, size = 0;
+	for (place = &c->statements; *place != NULL;) {
+		s = *place;
+		if (s->is_kept && (++count > MOST_KEPT || s->size > MOST_SIZE - size)) {
+			finalize(take(place));
+		} else {
+			size += s->size;
+			place = &s->next;
+		}
+	}
+	return SQLITE_OK;
+}

@@ -1,0 +1,126 @@
+/* Lets a statement wait for another writer for as long as its client wants to, instead of asking again and again.
+ *
+ * libdqlite has a queue for that, with one time limit for all clients. A client names its own when it opens a database
+ * (protocol.md, 2.3). All of this happens in the thread of the event loop.
+ */
+#include "engine.h"
+#include "common/member.h"
+
+/* For NOWAIT and SKIP LOCKED: this statement waits only for as long as a short write takes. */
+#define BEGIN_BRIEFLY "BEGIN /*briefly*/ IMMEDIATE"
+#define BRIEF_MS 100
+
+static _Thread_local unsigned asked_ms; /* by the request to open a database */
+static _Thread_local sqlite3_stmt *next;
+static _Thread_local struct connection *first; /* in the list of those that wait */
+static _Thread_local bool is_cancelling;
+
+void note_patience(unsigned long long ms)
+{
+	asked_ms = ms <= INT32_MAX ? (unsigned)ms : 0;
+}
+
+unsigned asked_patience(void)
+{
+	return asked_ms;
+}
+
+/* Whether a statement that SQLite does not call read-only has nothing to write all the same, such as CREATE TABLE IF NOT
+ * EXISTS for a table that exists, or PRAGMA journal_mode. Many programs begin with these, and SQLite does not let them
+ * wait. Its operations tell, but those of INSERT, UPDATE and DELETE are not looked at: that would change what changes()
+ * returns.
+ *
+ * In a client's transaction, such a statement waits all the same: what comes next could not write any more if the
+ * transaction had read before the other one ends.
+ *
+ * Another client may have changed the schema. SQLite notices that when it reads something.
+ */
+bool has_nothing_to_write(struct connection *c, sqlite3_stmt *statement)
+{
+	bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
+	bool begins = ends_transaction(c, statement); /* BEGIN IMMEDIATE is as short as COMMIT */
+	if (changes_rows || begins || !sqlite3_get_autocommit(c->db) || sqlite3_stmt_isexplain(statement) ||
+	    sqlite3_exec(c->db, "SELECT 1 FROM sqlite_schema LIMIT 0", NULL, NULL, NULL) != SQLITE_OK) {
+		return false;
+	}
+	sqlite3_stmt *operations = NULL;
+	char *sql = sqlite3_mprintf("EXPLAIN %s", sqlite3_sql(statement));
+	c->is_compiling = true;
+	int rc = sql == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(c->db, sql, -1, &operations, NULL);
+	c->is_compiling = false;
+	bool writes = rc != SQLITE_OK;
+	while (!writes && (rc = sqlite3_step(operations)) == SQLITE_ROW) {
+		const char *name = (const char *)sqlite3_column_text(operations, 1);
+		writes = name == NULL || strcmp(name, "Vacuum") == 0 ||
+			 (strcmp(name, "Transaction") == 0 && sqlite3_column_int(operations, 3) != 0);
+	}
+	sqlite3_finalize(operations);
+	sqlite3_free(sql);
+	return !writes && rc == SQLITE_DONE;
+}
+
+/* libdqlite calls this right before it lets a statement run or wait. */
+int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
+{
+	next = statement;
+	bool is_read = sqlite3_stmt_readonly(statement);
+	struct connection *c = connection_of(sqlite3_db_handle(statement));
+	if (c != NULL) {
+		struct leader *writer = c->leader->db->active_leader;
+		c->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && c->has_nothing_to_write;
+		is_read |= c->is_out_of_turn;
+		note_statement(c, statement, is_read);
+	}
+	return is_read;
+}
+
+int __wrap_raft_timer_start(struct raft *r, struct raft_timer *timer, uint64_t ms, uint64_t repeat_ms, raft_timer_cb done)
+{
+	if (!can_write_log()) {
+		return RAFT_NOTLEADER;
+	}
+	struct connection *c = connection_of(sqlite3_db_handle(next));
+	uint64_t patience = c != NULL && c->patience != 0 ? c->patience : ms;
+	if (c != NULL && patience > BRIEF_MS && strcmp(sqlite3_sql(next), BEGIN_BRIEFLY) == 0) {
+		patience = BRIEF_MS;
+	}
+	int rc = raft_timer_start(r, timer, patience, repeat_ms, done);
+	if (rc == 0 && c != NULL) {
+		c->wait = (struct wait){ .timer = timer, .end = done, .next = first };
+		first = c;
+	}
+	return rc;
+}
+
+/* libdqlite calls this for each statement, whether it had to wait or not. */
+int __wrap_raft_timer_stop(struct raft *r, struct raft_timer *timer)
+{
+	for (struct connection **place = &first; *place != NULL; place = &(*place)->wait.next) {
+		if ((*place)->wait.timer == timer) {
+			note_turn(*place);
+			*place = (*place)->wait.next;
+			break;
+		}
+	}
+	return raft_timer_stop(r, timer);
+}
+
+void cancel_wait(sqlite3_int64 session)
+{
+	struct connection *c = first;
+	while (c != NULL && c->session != session) {
+		c = c->wait.next;
+	}
+	if (c != NULL) {
+		is_cancelling = true;
+		c->wait.end(c->wait.timer);
+		is_cancelling = false;
+	} else {
+		cancel_lock_wait(session);
+	}
+}
+
+bool is_cancelled_wait(int status)
+{
+	return is_cancelling && status == SQLITE_BUSY;
+}
