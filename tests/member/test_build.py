@@ -151,7 +151,13 @@ def test_the_compiler_refuses_a_replaced_function_of_another_type(copy):
 
     change(copy / "src/lib/buffer.h", "void buffer__reset(", "int buffer__reset(")
     places = [f"-I{folder}" for folder in native_engine.find_engine().include_dirs]
-    command = ["cc", "-fsyntax-only", "-Inative/member", *places, "native/member/statements/buffer.c"]
+    command = [
+        "cc",
+        "-fsyntax-only",
+        "-Inative/member",
+        *places,
+        "native/member/statements/buffer.c",
+    ]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode
     assert "__wrap_buffer__reset" in done.stderr
@@ -172,7 +178,7 @@ def test_functions_for_an_older_c_library_do_not_call_themselves(tmp_path):
     """From glibc 2.38 on, <stdlib.h> makes strtol() another name of __isoc23_strtol()."""
     header = "#include_next <stdlib.h>\n#define strtol __isoc23_strtol\n"
     (tmp_path / "stdlib.h").write_text(header)
-    source, target = ROOT / "native" / "member" / "older_glibc.c", tmp_path / "older_glibc.o"
+    source, target = ROOT / "native/member/common/older_glibc.c", tmp_path / "older_glibc.o"
     subprocess.run(["cc", "-O2", f"-I{tmp_path}", "-c", source, "-o", target], check=True)
     names = subprocess.run(["nm", "-u", target], check=True, capture_output=True, text=True).stdout
     assert "strtol" in names.split()

@@ -15,7 +15,7 @@ from tests.support.raw import RawClient, Refused
 pytestmark = pytest.mark.slow
 
 DAMAGE = """
-#define DQLITE_MEMBER_BINDING_H /* which needs the headers of libdqlite */
+#include "replication/replication.h"
 #include "store/inside.h"
 static void damage(sqlite3_context *context, int count, sqlite3_value **values)
 {
@@ -30,7 +30,7 @@ BREAKS = {
     "store 3": "s->draft->size += 5",
     "store 4": "s->draft->older = NULL",
     "store 5": "s->last_counter += 8; s->newest->counter = s->last_counter + 1",
-    "commits 2": "f->connection->answer.owed = s->last_serial + 1",
+    "commits 2": "f->connection->commit->answer.owed = s->last_serial + 1",
 }
 
 

@@ -4,6 +4,7 @@
  * the other members began to elect a new one. Each page that comes from the disk has one, too.
  */
 #include "engine.h"
+#include "member.h"
 
 #ifdef __x86_64__
 #include <tmmintrin.h>
@@ -77,4 +78,9 @@ unsigned __wrap_byteCrc32(const void *data, size_t size, unsigned sum)
 		sum = sum << 8 ^ parts[0][sum >> 24 ^ *at];
 	}
 	return sum;
+}
+
+unsigned member_checksum(const char *data, size_t size)
+{
+	return __wrap_byteCrc32(data, size, 0);
 }

@@ -1,5 +1,5 @@
 /* Has the C library give freed memory back to the system, without keeping the event loop waiting for that. */
-#include "binding.h"
+#include "member.h"
 
 #include <malloc.h>
 #include <stdlib.h>

@@ -1,5 +1,5 @@
 /* Ends a member in which an invariant of the store or of the commit path is broken, before that reaches the log or the base. */
-#include "common/member.h"
+#include "member.h"
 
 #include <stdio.h>
 #include <stdlib.h>

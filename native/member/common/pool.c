@@ -1,6 +1,6 @@
 /* Gives clients' statements to the threads of libuv's pool, but never to all of them: Raft needs some for the disk. */
-#include "binding.h"
 #include "engine.h"
+#include "member.h"
 
 #include <stdlib.h>
 

@@ -1,5 +1,5 @@
 /* Tells whether the process lacks file descriptors or memory. libdqlite reports both as errors of the disk, or as each other. */
-#include "common/member.h"
+#include "member.h"
 
 #include <errno.h>
 #include <fcntl.h>

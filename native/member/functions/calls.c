@@ -8,7 +8,7 @@
  * functions.
  */
 #define _GNU_SOURCE /* POLLRDHUP */
-#include "binding.h"
+#include "functions.h"
 
 #include <errno.h>
 #include <poll.h>
@@ -353,7 +353,7 @@ static void final(sqlite3_context *context)
 		return; /* no rows: NULL */
 	}
 	/* If the statement is given up, nobody wants the result, and this may be the thread of the event loop. */
-	if (c == NULL || !c->is_stepping || c->code != 0) {
+	if (c == NULL || !c->run->is_stepping || c->code != 0) {
 		end_worker(*w);
 	} else if (request(c, *w, f, FINAL, message_of(0, NULL)) && receive_result(context, c, *w)) {
 		give_back(*w);

@@ -4,7 +4,7 @@
  * that one. So the client says which it is, and its connection gets a stand-in that fails the statements which need it: also in
  * a view, a trigger, an index or a default value.
  */
-#include "common/member.h"
+#include "functions.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -159,7 +159,7 @@ int step_for_program(struct connection *c, sqlite3_stmt *statement)
 	use_zone_of(c);
 	int rc = sqlite3_step(statement);
 	use_zone_of(NULL);
-	if (!has_wrong_order || c->is_committed || (rc != SQLITE_ROW && rc != SQLITE_DONE)) {
+	if (!has_wrong_order || c->run->is_committed || (rc != SQLITE_ROW && rc != SQLITE_DONE)) {
 		return rc;
 	}
 	/* What the statement has written can only be taken back with its transaction, as after sqlite3_interrupt(). */
@@ -176,7 +176,7 @@ static bool add_stand_in(struct connection *c, const char *text)
 {
 	char kind[MOST_NAME + 1], name[MOST_NAME + 1];
 	int parameters, size = 0;
-	if (sscanf(text, "%63s %63s %4d%n", kind, name, &parameters, &size) != 3 || ++c->stand_ins > MOST_STAND_INS) {
+	if (sscanf(text, "%63s %63s %4d%n", kind, name, &parameters, &size) != 3 || ++c->program->stand_ins > MOST_STAND_INS) {
 		return false;
 	}
 	if (strcmp(kind, "collation") == 0) {

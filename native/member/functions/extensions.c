@@ -1,5 +1,5 @@
 /* SQLite's loadable extensions. SQLite's own function for that does not work with libdqlite's file system. */
-#include "binding.h"
+#include "functions.h"
 
 #include <ctype.h>
 #include <dlfcn.h>

@@ -1,5 +1,5 @@
 /* Writes a regular expression of Python's module re so that it means the same to PCRE2. */
-#include "common/member.h"
+#include "functions.h"
 
 #define WORD "\\p{L}\\p{N}_"
 /* PCRE2's \w also has combining marks and connecting punctuation, and its \s lacks four separators. */

@@ -1,5 +1,5 @@
 /* The operator REGEXP, for which SQLite has the syntax but no function. Patterns are those of Python; see pattern.c. */
-#include "common/member.h"
+#include "functions.h"
 
 #define PCRE2_CODE_UNIT_WIDTH 8
 #include <pcre2.h>

@@ -4,7 +4,7 @@
  * answers. Clients that tell none get the zone of this process.
  */
 #define _DEFAULT_SOURCE /* gmtime_r */
-#include "common/member.h"
+#include "functions.h"
 
 #include <pthread.h>
 #include <stdlib.h>

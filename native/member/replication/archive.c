@@ -2,7 +2,7 @@
  *
  * The leader writes the archive, in a thread that it never waits for.
  */
-#include "binding.h"
+#include "inside.h"
 
 static atomic_bool leads;
 static atomic_ullong archived; /* the last entry that the archive has */

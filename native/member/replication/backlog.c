@@ -4,9 +4,8 @@
  * entry is gone, another thread reads the closed segment that has it. The member gets one message at a time, and the next one
  * is read when it has answered. If no segment has the entry, the member has to copy files (parts.c).
  */
-#include "binding.h"
 #include "engine.h"
-#include "common/member.h"
+#include "inside.h"
 
 #include <stdlib.h>
 

@@ -4,10 +4,8 @@
  * libdqlite finds a snapshot whose content names these files. While the member runs, libdqlite forgets the older entries
  * of the log as if it had taken a snapshot.
  */
-#include "binding.h"
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "inside.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -27,6 +25,7 @@ enum {
 
 static struct raft_fsm engine; /* libdqlite's own functions */
 static atomic_ullong committed, stored_entry, held_entry, kept = KEPT;
+static atomic_ullong applied_at_request;
 static size_t uncut; /* bytes that were applied since the log was cut */
 static unsigned long long cut_at; /* the last entry that was applied then; 0 before the first one */
 static size_t left;  /* bytes that it had then */
@@ -44,6 +43,16 @@ unsigned long long member_stored(void)
 unsigned long long member_held(void)
 {
 	return atomic_load(&held_entry);
+}
+
+void note_request(void)
+{
+	atomic_store(&applied_at_request, raft_last_applied(member_raft()));
+}
+
+unsigned long long applied_index(void)
+{
+	return atomic_load(&applied_at_request);
 }
 
 void member_keep_log(unsigned long long bytes)
@@ -301,7 +310,6 @@ static void limit_segments(struct raft_io *io)
 
 void use_base(struct raft_io *io, struct raft_fsm *fsm)
 {
-	note_folder(((struct uv *)io->impl)->dir);
 	limit_segments(io);
 	io->snapshot_put = put_snapshot;
 	atomic_store(&held_entry, ULLONG_MAX);
@@ -314,18 +322,6 @@ void use_base(struct raft_io *io, struct raft_fsm *fsm)
 	fsm->snapshot = begin_snapshot;
 	fsm->snapshot_finalize = end_snapshot;
 	fsm->restore = restore;
-}
-
-unsigned member_checksum(const char *data, size_t size)
-{
-	return __wrap_byteCrc32(data, size, 0);
-}
-
-void member_sum_pages(const char *pages, unsigned count, unsigned *sums)
-{
-	for (unsigned i = 0; i < count; i++) {
-		sums[i] = __wrap_byteCrc32(pages + (size_t)i * PAGE, PAGE, 0);
-	}
 }
 
 int member_unpack(const char *folder, const char *name, int file)

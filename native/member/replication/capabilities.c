@@ -1,22 +1,31 @@
-/* Knows which members take transactions in parts, and keeps parts from the others, whose libdqlite would stop at the first one.
+/* Knows what the other members can do, and keeps transactions in parts from those whose libdqlite would stop at the first one.
  *
- * Members tell it with their messages. What is known of spares and of those that are away comes from
+ * Members tell their features with their messages (freshness.c). What is known of spares and of those that are away comes from
  * dqlite_node/process/peer_watch.py. One that is added when the log has parts begins behind them, from a snapshot or a copy.
  */
-#include "binding.h"
 #include "commits.h"
 
 #include <pthread.h>
+#include <stdio.h>
 
 enum { MOST_KNOWN = 256 };
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static struct member_taker known[MOST_KNOWN];
+static struct known {
+	unsigned long long id;
+	unsigned features;
+} known[MOST_KNOWN];
 static unsigned noted; /* members so far; from MOST_KNOWN on, each takes the place of the oldest */
-
 static atomic_ullong in_base; /* the last entry that the base has */
 
-static struct member_taker *find(unsigned long long id)
+/* The address of a member that runs a release which cannot remove databases; empty if the leader knows none.
+ *
+ * Such a member keeps a connection for READ requests, with the schema. It would take the tables of a new database for those of
+ * a removed one with the same name.
+ */
+static char older[256];
+
+static struct known *find(unsigned long long id)
 {
 	for (unsigned i = 0; i < noted && i < MOST_KNOWN; i++) {
 		if (known[i].id == id) {
@@ -26,31 +35,83 @@ static struct member_taker *find(unsigned long long id)
 	return NULL;
 }
 
-void member_note_taker(unsigned long long id, int takes)
+/* The features that are not among `told` stay as they were. */
+static void update_features(unsigned long long id, unsigned told, unsigned features)
 {
 	pthread_mutex_lock(&lock);
-	struct member_taker *found = find(id);
-	*(found != NULL ? found : &known[noted++ % MOST_KNOWN]) = (struct member_taker){ id, takes };
+	struct known *found = find(id);
+	if (found == NULL) {
+		found = &known[noted++ % MOST_KNOWN];
+		*found = (struct known){ id, FEATURES_KNOWN };
+	}
+	found->features = (found->features & ~told) | features;
 	pthread_mutex_unlock(&lock);
+}
+
+static bool is_older(unsigned features)
+{
+	return (features & (FEATURE_MARKS | FEATURE_REMOVAL)) == FEATURE_MARKS;
+}
+
+void note_features(unsigned long long id, unsigned features)
+{
+	update_features(id, ~FEATURES_KNOWN, features);
+	if (is_older(features)) {
+		note_older_members();
+	}
+}
+
+void member_note_taker(unsigned long long id, int takes_parts)
+{
+	update_features(id, FEATURE_PARTS, takes_parts ? FEATURE_PARTS : 0);
 }
 
 unsigned member_takers(struct member_taker *out, unsigned most)
 {
 	pthread_mutex_lock(&lock);
-	unsigned count = noted < MOST_KNOWN ? noted : MOST_KNOWN;
-	count = count < most ? count : most;
-	memcpy(out, known, count * sizeof *out);
+	unsigned count = 0;
+	for (; count < most && count < noted && count < MOST_KNOWN; count++) {
+		out[count] = (struct member_taker){ known[count].id, (known[count].features & FEATURE_PARTS) != 0 };
+	}
 	pthread_mutex_unlock(&lock);
 	return count;
 }
 
-enum taking taking_of(unsigned long long id)
+static unsigned features_of(unsigned long long id)
 {
 	pthread_mutex_lock(&lock);
-	const struct member_taker *found = find(id);
-	enum taking taking = found == NULL ? HAS_NOT_TOLD : found->takes_parts ? TAKES_PARTS : TAKES_NO_PARTS;
+	const struct known *found = find(id);
+	unsigned features = found == NULL ? 0 : found->features;
 	pthread_mutex_unlock(&lock);
-	return taking;
+	return features;
+}
+
+bool has_feature(unsigned long long id, unsigned feature)
+{
+	return (features_of(id) & feature) != 0;
+}
+
+void note_older_members(void)
+{
+	const struct raft_configuration *members = raft_state(member_raft()) == RAFT_LEADER ? listed_members() : NULL;
+	const char *found = "";
+	for (unsigned i = 0; members != NULL && i < members->n; i++) {
+		if (members->servers[i].role != RAFT_SPARE && is_older(features_of(members->servers[i].id))) {
+			found = members->servers[i].address;
+		}
+	}
+	pthread_mutex_lock(&lock);
+	snprintf(older, sizeof older, "%s", found);
+	pthread_mutex_unlock(&lock);
+}
+
+const char *older_member(void)
+{
+	static _Thread_local char address[sizeof older];
+	pthread_mutex_lock(&lock);
+	memcpy(address, older, sizeof address);
+	pthread_mutex_unlock(&lock);
+	return address;
 }
 
 void member_note_base(unsigned long long entry)
@@ -86,7 +147,7 @@ unsigned long long last_part(const struct raft *r)
 
 bool has_parts_ahead(const struct raft *r, unsigned place)
 {
-	return taking_of(r->configuration.servers[place].id) != TAKES_PARTS && progressNextIndex((struct raft *)r, place) <= last_part(r);
+	return !has_feature(r->configuration.servers[place].id, FEATURE_PARTS) && progressNextIndex((struct raft *)r, place) <= last_part(r);
 }
 
 bool is_base_behind_parts(const struct raft *r)

@@ -1,5 +1,5 @@
 /* Checks a database file with the members' SQLite. That of Python may be too old to parse the file's definitions. */
-#include "binding.h"
+#include "inside.h"
 
 #include <sqlite3.h>
 #include <stdio.h>

@@ -1,9 +1,9 @@
-/* What the files of this folder share. README.md has the rules. All of it belongs to the thread of the event loop. */
+/* What the files of the commit path share. README.md has the rules. All of it belongs to the thread of the event loop. */
 #ifndef DQLITE_MEMBER_COMMITS_H
 #define DQLITE_MEMBER_COMMITS_H
 
 #include "engine.h"
-#include "store/store.h"
+#include "inside.h"
 
 enum { PARTS_AHEAD = 4 }; /* that not all members have yet */
 

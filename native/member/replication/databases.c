@@ -6,8 +6,7 @@
  * All of this but open_store() happens in the thread of the event loop.
  */
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "inside.h"
 
 #include <pthread.h>
 #include <stdlib.h>
@@ -39,6 +38,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER; /* for changes of those
 static struct database *unsettled; /* those that do not exist, or were replaced: free_databases() looks at no others */
 static long held, existing;
 static long long last_number;
+static atomic_int schema = 1;
 static int (*restore)(struct raft_fsm *fsm, struct raft_buffer *content);
 
 /* Return where a name's bucket has it, or the bucket's end. */
@@ -191,13 +191,8 @@ void each_database(long long after, bool (*visit)(const char *name, long long nu
 	}
 }
 
-/* libdqlite calls this when the member has stopped, and has freed its own records. */
-IN_PLACE_OF_VFS void VfsClose(sqlite3_vfs *vfs)
+void forget_databases(void)
 {
-	(void)vfs;
-	forget_about();
-	forget_measuring();
-	forget_copies();
 	forget_age();
 	drop_checksums(true);
 	end_incomplete();
@@ -223,7 +218,7 @@ static bool is_client_of(const struct connection *c, const char *name)
 
 static bool end_if(struct connection *c, void *name)
 {
-	if (is_client_of(c, name) && !atomic_exchange(&c->is_removed, true)) {
+	if (is_client_of(c, name) && !atomic_exchange(&c->commit->is_removed, true)) {
 		atomic_store(&c->ends, ENDED_BY_ENGINE);
 	}
 	return false;
@@ -236,7 +231,7 @@ static void note_replaced(struct database *d)
 {
 	d->is_replaced = true;
 	unsettle(d);
-	forget_copy(d->name);
+	replication_callbacks.forget_copy(d->name);
 }
 
 void note_header(const char *name, const uint8_t *header)
@@ -249,6 +244,16 @@ void note_header(const char *name, const uint8_t *header)
 	}
 	d->pages = get_number(header + PAGE_COUNT);
 	set_exists(d, has_content(header));
+}
+
+void note_new_schema(void)
+{
+	atomic_fetch_add(&schema, 1);
+}
+
+int schema_number(void)
+{
+	return atomic_load(&schema);
 }
 
 void note_restored(const char *name)
@@ -285,7 +290,7 @@ void note_restores(struct raft_fsm *fsm)
 
 static bool find_idle(struct connection *c, void *found)
 {
-	if (!atomic_load(&c->is_removed) || c->is_closing || c->answer.is_held) {
+	if (!atomic_load(&c->commit->is_removed) || c->commit->is_closing || c->commit->answer.is_held) {
 		return false;
 	}
 	if (c->leader->pending > 0) {
@@ -307,7 +312,7 @@ static void close_clients(void)
 		if (c == NULL) {
 			return;
 		}
-		c->is_closing = true;
+		c->commit->is_closing = true;
 		gateway__close_leader(c->leader->data);
 	}
 }
@@ -315,10 +320,10 @@ static void close_clients(void)
 /* Free libdqlite's record of a database that does not exist, unless it is in use; return whether it is gone. */
 static bool free_unused(struct database *d)
 {
-	if ((d->db != NULL && d->db->leaders > 0) || has_changes(d->store) || !stop_measuring(d->name)) {
+	if ((d->db != NULL && d->db->leaders > 0) || has_changes(d->store) || !replication_callbacks.stop_measuring(d->name)) {
 		return false;
 	}
-	forget_copy(d->name);
+	replication_callbacks.forget_copy(d->name);
 	if (d->db != NULL) {
 		queue_remove(&d->db->queue);
 		member_registry()->size--;
@@ -333,7 +338,7 @@ void free_databases(void)
 	int count = 0;
 	close_clients();
 	for (struct database **place = &unsettled, *d; count < MOST_AT_ONCE && (d = *place) != NULL;) {
-		d->is_replaced = d->is_replaced && !stop_measuring(d->name);
+		d->is_replaced = d->is_replaced && !replication_callbacks.stop_measuring(d->name);
 		if (d->exists ? d->is_replaced : !free_unused(d)) {
 			place = &d->next_unsettled;
 			continue;

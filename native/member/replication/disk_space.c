@@ -3,8 +3,8 @@
  * They add a word to an answer now and then. libdqlite refuses such an answer, so only a leader gets it that has asked for it in
  * the same term (freshness.c). All but what concerns the member's own disk belongs to the thread of the event loop.
  */
-#include "binding.h"
 #include "engine.h"
+#include "inside.h"
 
 #include <limits.h>
 #include <sys/statvfs.h>
@@ -12,7 +12,6 @@
 enum {
 	TELL_MS = 100,   /* between two answers with that word */
 	VALID_MS = 3000, /* for which it counts: a member that is away gets no log */
-	WORD = 8,
 	PREAMBLE = 2 * WORD, /* the type of a message, and the size of its header */
 	RESULT = 4 * WORD
 };

@@ -4,13 +4,12 @@
  * At most one transaction is incomplete. It is abandoned at the beginning of another large one, at an ordinary entry of its
  * database, and at an entry of a later term. So that depends on the log alone, and is the same for all members.
  */
-#include "binding.h"
 #include "commits.h"
 
 #include <stdio.h>
 
 /* Offsets in an entry; and behind the name of its database, which is padded to whole words. */
-enum { TYPE = 1, NAME = 8, WORD = 8 };
+enum { TYPE = 1, NAME = 8 };
 enum { STAMP = 0, COMMITS = 12, COUNT = 16, PAGE_SIZE_AT = 20, PLACE = 22, NUMBERS = 24 };
 
 static struct {

@@ -3,10 +3,8 @@
  * These are SQL functions of the database without a name (about.c). Whatever needs the disk runs outside of the event loop, one
  * request at a time. Pages of databases are compared with their checksums first, so damage spreads to no copy.
  */
-#include "binding.h"
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "inside.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -24,20 +22,8 @@ enum {
 	LONGEST_PAUSE = 2000 /* ms, between two requests that wait for the same page */
 };
 
-static char *folder;
 static atomic_llong lent_at;
 static atomic_llong suspect; /* the place of a database, shifted by 32 bits, and a page in it; 0: none */
-
-void note_folder(const char *path)
-{
-	free(folder);
-	folder = strdup(path);
-}
-
-const char *member_folder(void)
-{
-	return folder;
-}
 
 long long member_lent_ms(void)
 {
@@ -67,7 +53,7 @@ static bool is_database(const char *name)
 static void list(sqlite3_str *out, const char *prefix)
 {
 	char path[MOST_PATH], name[MOST_PATH];
-	snprintf(path, sizeof path, "%s/%s", folder, prefix);
+	snprintf(path, sizeof path, "%s/%s", member_folder(), prefix);
 	DIR *entries = opendir(path);
 	for (struct dirent *entry; entries != NULL && (entry = readdir(entries)) != NULL;) {
 		struct stat found;
@@ -98,7 +84,7 @@ void list_files(sqlite3_context *context, int count, sqlite3_value **values)
 	}
 	sqlite3_str *out = sqlite3_str_new(NULL);
 	sqlite3_str_appendall(out, "[[\"\",0]");
-	if (folder != NULL) {
+	if (member_folder() != NULL) {
 		list(out, "base/");
 		list(out, "history/");
 		list(out, "");
@@ -113,7 +99,7 @@ void list_files(sqlite3_context *context, int count, sqlite3_value **values)
 static ssize_t read_from(sqlite3_context *context, const char *name, const char *suffix, void *out, size_t size, off_t offset)
 {
 	char path[MOST_PATH], text[MOST_PATH + 256];
-	snprintf(path, sizeof path, "%s/%s%s", folder, name, suffix);
+	snprintf(path, sizeof path, "%s/%s%s", member_folder(), name, suffix);
 	int file = open(path, O_RDONLY | O_CLOEXEC);
 	ssize_t done = file < 0 ? -1 : 0;
 	for (ssize_t more = 1; done >= 0 && more != 0 && (size_t)done < size;) {
@@ -184,7 +170,7 @@ void read_part(sqlite3_context *context, int count, sqlite3_value **values)
 	(void)count;
 	const char *name = (const char *)sqlite3_value_text(values[0]);
 	off_t offset = (off_t)sqlite3_value_int64(values[1]);
-	if (folder == NULL || name == NULL || !is_lent(name)) {
+	if (member_folder() == NULL || name == NULL || !is_lent(name)) {
 		if (name != NULL && name[0] == '\0') { /* the copy is complete */
 			atomic_store(&lent_at, 0);
 		} else if (name != NULL && strcmp(name, "hold") == 0 && is_event_loop() && raft_state(member_raft()) == RAFT_LEADER) {

@@ -3,7 +3,7 @@
  * libdqlite names members by their places in its list, which change when one is removed. Here they are kept by their ids.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "inside.h"
 
 #include <limits.h>
 
@@ -26,6 +26,12 @@ static bool is_listed(unsigned long long id)
 		}
 	}
 	return false;
+}
+
+/* Whether it has answered, and takes no parts: it gets entries from memory only. */
+static bool is_foreign(const struct follower *follower)
+{
+	return follower->heard_at != 0 && !has_feature(follower->id, FEATURE_PARTS);
 }
 
 static bool holds(const struct follower *follower)
@@ -65,7 +71,7 @@ void hold_log(struct follower *follower, bool anew)
 	if (anew || !holds(follower)) {
 		follower->needed = raft_last_applied(member_raft());
 	}
-	follower->held_until = now_ms() + (follower->is_foreign ? SHORT_HELD_MS : HELD_MS);
+	follower->held_until = now_ms() + (is_foreign(follower) ? SHORT_HELD_MS : HELD_MS);
 }
 
 unsigned long long stored_by_all(long long since)
@@ -94,7 +100,7 @@ unsigned long long first_held(bool in_memory)
 {
 	unsigned long long first = ULLONG_MAX;
 	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
-		if (holds(&followers[i]) && followers[i].needed < first && (followers[i].is_foreign || !in_memory)) {
+		if (holds(&followers[i]) && followers[i].needed < first && (is_foreign(&followers[i]) || !in_memory)) {
 			first = followers[i].needed;
 		}
 	}
@@ -104,7 +110,7 @@ unsigned long long first_held(bool in_memory)
 bool has_foreign_follower(void)
 {
 	for (unsigned i = 0; i < MOST_FOLLOWERS; i++) {
-		if (followers[i].is_foreign && is_listed(followers[i].id)) {
+		if (is_foreign(&followers[i]) && is_listed(followers[i].id)) {
 			return true;
 		}
 	}

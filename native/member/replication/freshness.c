@@ -12,8 +12,8 @@
  * may have a successor, and needs as long to notice it. One that still sends a large transaction does not wait for answers. Leaders that other programs host return no marks, and then the
  * age is not known.
  */
-#include "binding.h"
 #include "engine.h"
+#include "inside.h"
 
 #include <limits.h>
 #include <time.h>
@@ -32,7 +32,6 @@ enum {
 	FEATURES = 8,          /* bits of the word that libdqlite may use */
 	MOST_MEMBERS = 64,
 	OLDEST = 24 * 3600000, /* ms; a mark with another time is none of ours */
-	WORD = 8,
 	PREAMBLE = 2,          /* words before each header */
 	APPEND_WORDS = 6,      /* of a header; two more for each entry of the log */
 	RESULT_WORDS = 4
@@ -45,8 +44,6 @@ static long long secret;
 static struct {
 	unsigned long long member;
 	uint64_t mark;
-	bool copies;
-	bool is_older; /* it runs a release of ours that does not remove databases */
 } marks[MOST_MEMBERS];
 
 /* The time, in ms, of which this copy has everything; and a later one that waits until `index` is applied. 0: none. */
@@ -152,37 +149,12 @@ int __wrap_recvAppendEntriesResult(struct raft *r, raft_id id, const char *addre
 	}
 	marks[i].member = id;
 	marks[i].mark = (result->features & ~(COPIES | REMOVES | KNOWS_PARTS)) >> FEATURES << FEATURES;
-	marks[i].copies = (result->features & COPIES) != 0;
-	member_note_taker(id, (result->features & KNOWS_PARTS) != 0);
+	note_features(id, (marks[i].mark != 0 ? FEATURE_MARKS : 0) | (result->features & COPIES ? FEATURE_COPIES : 0) |
+				  (result->features & REMOVES ? FEATURE_REMOVAL : 0) | (result->features & KNOWS_PARTS ? FEATURE_PARTS : 0));
 	note_room_of(id);
-	marks[i].is_older = marks[i].mark != 0 && (result->features & REMOVES) == 0;
-	if (marks[i].is_older) {
-		note_older_members();
-	}
-	note_answerer(marks[i].copies);
 	int rc = recvAppendEntriesResult(r, id, address, result);
 	send_parts();
 	return rc;
-}
-
-bool copies_files(unsigned long long member)
-{
-	for (int i = 0; i < MOST_MEMBERS && marks[i].member != 0; i++) {
-		if (marks[i].member == member) {
-			return marks[i].copies;
-		}
-	}
-	return false;
-}
-
-bool is_older_member(unsigned long long member)
-{
-	for (int i = 0; i < MOST_MEMBERS && marks[i].member != 0; i++) {
-		if (marks[i].member == member) {
-			return marks[i].is_older;
-		}
-	}
-	return false;
 }
 
 static void look(struct raft *r)

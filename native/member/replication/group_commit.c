@@ -14,6 +14,8 @@ enum {
 	MANY_ROWS = 20           /* make a transaction a landmark (dqlite_node/data/part.py), which needs a time of its own */
 };
 
+struct replication_callbacks replication_callbacks;
+
 static struct line *lines;
 
 struct line *first_line(void)
@@ -54,7 +56,7 @@ static struct batch *batch_for(struct line *line, struct connection *c, const st
 {
 	struct batch *last = line->first == NULL ? NULL : line->last;
 	if (last != line->first && last->pages + commit->pages <= MOST_IN_BATCH && part == 0 && !commit->changes_header &&
-	    !is_landmark(last->changed_by, last->changed_rows) && !is_landmark(c->changed_by, c->changed_rows)) {
+	    !is_landmark(last->changed_by, last->changed_rows) && !is_landmark(c->commit->changed_by, c->commit->changed_rows)) {
 		return last;
 	}
 	struct batch *batch = calloc(1, sizeof *batch);
@@ -87,9 +89,9 @@ static struct line *line_up(struct connection *c, const struct commit *commit)
 	}
 	batch->pages += commit->pages;
 	line->pages += commit->pages;
-	batch->changed_by |= c->changed_by;
-	batch->changed_rows = c->changed_rows > batch->changed_rows ? c->changed_rows : batch->changed_rows;
-	c->answer.first_commit = c->answer.first_commit != 0 ? c->answer.first_commit : batch->serial;
+	batch->changed_by |= c->commit->changed_by;
+	batch->changed_rows = c->commit->changed_rows > batch->changed_rows ? c->commit->changed_rows : batch->changed_rows;
+	c->commit->answer.first_commit = c->commit->answer.first_commit != 0 ? c->commit->answer.first_commit : batch->serial;
 	return line;
 }
 
@@ -103,7 +105,7 @@ void take_commit(struct connection *c, bool has_failed)
 	}
 	owe_all(c);
 	if (line == NULL) {
-		end_statement(c);
+		replication_callbacks.end_statement(c);
 		return;
 	}
 	/* Nobody begins on a version with another schema, since SQLite would keep that. */
@@ -112,7 +114,7 @@ void take_commit(struct connection *c, bool has_failed)
 	/* The next writer goes first, so that its client works while the entry is written and sent. */
 	struct store *s = keep_store(line->store);
 	if (!keeps_lock) {
-		end_statement(c);
+		replication_callbacks.end_statement(c);
 	}
 	if (s->line != NULL) {
 		send_first(s->line);
@@ -148,7 +150,7 @@ static void let_go(struct line *line)
 	}
 	free_if_empty(line);
 	if (keeper != NULL) {
-		end_statement(keeper);
+		replication_callbacks.end_statement(keeper);
 	}
 }
 

@@ -5,10 +5,9 @@
  * has changed rows does not wait at all, since it counts for nothing without the COMMIT.
  */
 #include "commits.h"
+#include "common/wire.h"
 
 #include <sys/socket.h>
-
-enum { FAILURE = 0, ROWS = 7, WORD = 8 }; /* types of responses, and the size of their header */
 
 bool is_deposed(const struct connection *c)
 {
@@ -22,7 +21,7 @@ static bool is_writing(struct connection *c)
 
 static void owe(struct connection *c, uint64_t serial)
 {
-	c->answer.owed = serial > c->answer.owed ? serial : c->answer.owed;
+	c->commit->answer.owed = serial > c->commit->answer.owed ? serial : c->commit->answer.owed;
 }
 
 /* The same request may begin another transaction. */
@@ -34,20 +33,10 @@ void owe_all(struct connection *c)
 	}
 }
 
-/* That no row was written is news of the database, as the values are that UPDATE and DELETE return. */
-void note_result(struct connection *c, sqlite3_stmt *statement)
-{
-	unsigned actions = statement_actions(c, statement);
-	bool has_written = (actions & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE && sqlite3_changes64(c->db) > 0;
-	bool returns_old = sqlite3_column_count(statement) > 0 && (actions & (ACTION_UPDATE | ACTION_DELETE)) != 0;
-	bool is_silent = !sqlite3_stmt_isexplain(statement) && (has_written ? !returns_old : ends_transaction(c, statement));
-	c->answer.tells = is_silent ? TELLS_NOTHING : (actions & ACTION_OTHER) != 0 ? TELLS_ALL : TELLS_PAGES;
-}
-
 /* Put an error in the place of the answer. libdqlite does the same when it loses its leadership. */
 static void replace_by_error(struct connection *c)
 {
-	struct answer *a = &c->answer;
+	struct answer *a = &c->commit->answer;
 	bool is_unknown = a->first_commit != 0 && a->first_commit <= c->view->store->sent;
 	a->status = is_unknown ? SQLITE_IOERR_LEADERSHIP_LOST : SQLITE_IOERR_NOT_LEADER;
 	a->schema = 0;
@@ -65,9 +54,9 @@ static void send_now(struct connection *c, bool is_lost)
 	if (is_lost) {
 		replace_by_error(c);
 	}
-	struct answer a = c->answer;
+	struct answer a = c->commit->answer;
 	struct gateway *g = c->leader->data;
-	c->answer = (struct answer){ 0 };
+	c->commit->answer = (struct answer){ 0 };
 	if (is_lost) {
 		gateway__close_leader(g);
 	}
@@ -84,17 +73,17 @@ static void hold(struct connection *c)
 {
 	struct line *line = c->view->store->line;
 	require(c->view->store, line != NULL, "commits 2, an answer waits only for a commit that is under way");
-	c->answer.is_held = true;
-	c->answer.next = NULL;
+	c->commit->answer.is_held = true;
+	c->commit->answer.next = NULL;
 	*line->end_of_held = c;
-	line->end_of_held = &c->answer.next;
+	line->end_of_held = &c->commit->answer.next;
 }
 
 static void send_or_hold(struct connection *c)
 {
 	uint64_t seen, read;
 	bool is_lost = !find_unconfirmed(c->view, &seen, &read);
-	bool waits = !is_lost && c->answer.owed > confirmed_serial(c->view->store);
+	bool waits = !is_lost && c->commit->answer.owed > confirmed_serial(c->view->store);
 	if (!waits || is_deposed(c)) {
 		send_now(c, is_lost || waits);
 	} else {
@@ -104,7 +93,7 @@ static void send_or_hold(struct connection *c)
 
 void answer_in_time(struct connection *c, struct handle *request, int status, uint8_t type, uint8_t schema, handle_cb to)
 {
-	struct answer *a = &c->answer;
+	struct answer *a = &c->commit->answer;
 	uint64_t seen, read;
 	find_unconfirmed(c->view, &seen, &read);
 	if (seen != 0) {
@@ -126,7 +115,7 @@ void release_answers(struct line *line)
 	line->first_held = NULL;
 	line->end_of_held = &line->first_held;
 	for (struct connection *next; c != NULL; c = next) {
-		next = c->answer.next;
+		next = c->commit->answer.next;
 		send_or_hold(c);
 	}
 }
@@ -135,9 +124,9 @@ void release_answers(struct line *line)
 bool closes_later(struct gateway *g, void (*close)(struct gateway *g))
 {
 	for (struct line *line = first_line(); line != NULL; line = line->next) {
-		for (struct connection *c = line->first_held; c != NULL; c = c->answer.next) {
+		for (struct connection *c = line->first_held; c != NULL; c = c->commit->answer.next) {
 			if (c->leader->data == g) {
-				c->answer.close = close;
+				c->commit->answer.close = close;
 				return true;
 			}
 		}

@@ -12,8 +12,7 @@
  * tests/member/test_leadership.py passes without it.
  */
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "inside.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -22,7 +21,6 @@
 #include <unistd.h>
 
 static _Thread_local bool is_changing; /* its state in Raft */
-static _Thread_local bool is_stopping;
 static atomic_bool has_started; /* Raft; before that, an error is that of the start */
 
 int end_on_error(int error, const char *reason)
@@ -37,17 +35,12 @@ int end_on_error(int error, const char *reason)
 
 bool can_write_log(void)
 {
-	return !is_changing && !is_stopping;
-}
-
-bool is_member_stopping(void)
-{
-	return is_stopping;
+	return !is_changing && !is_member_stopping();
 }
 
 bool is_stepping_down(void)
 {
-	return is_changing && !is_stopping;
+	return is_changing && !is_member_stopping();
 }
 
 void __wrap_convertToFollower(struct raft *r)
@@ -62,7 +55,7 @@ void __wrap_convertToFollower(struct raft *r)
 
 void __wrap_convertToUnavailable(struct raft *r)
 {
-	if (!is_stopping) {
+	if (!is_member_stopping()) {
 		end_on_error(RAFT_ERROR, "the disk returned an error, or another member's log contradicts this one's; if the disk"
 					 " works, start the member with an empty directory");
 	}
@@ -92,7 +85,7 @@ int __wrap_raft_start(struct raft *r)
 
 void __wrap_raft_close(struct raft *r, void (*done)(struct raft *r))
 {
-	is_stopping = true;
+	note_stopping();
 	raft_close(r, done);
 }
 
@@ -118,7 +111,7 @@ unsigned long long first_unwritten(void)
 
 static void finish_append(struct raft_io_append *request, int status)
 {
-	if (!is_stopping) {
+	if (!is_member_stopping()) {
 		end_on_error(status, "the disk returned an error for a write to the log");
 	}
 	struct append **place = &appends, *before = NULL;

@@ -1,6 +1,6 @@
 /* Reads closed segments of the log one at a time, and keeps libdqlite from loading all of them into memory at a start. */
 #include "engine.h"
-#include "common/member.h"
+#include "inside.h"
 
 #include <src/raft/entry.h>
 #include <stdio.h>

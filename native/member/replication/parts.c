@@ -12,9 +12,8 @@
  *
  * Members of other programs, and of older versions, get a snapshot that is written when one of them needs it.
  */
-#include "binding.h"
 #include "engine.h"
-#include "common/member.h"
+#include "inside.h"
 
 #include <pthread.h>
 #include <stdio.h>
@@ -28,7 +27,6 @@ enum {
 
 /* Of the member that leads. */
 static _Thread_local bool asks; /* the next message has no entries, but asks for the answer to those before */
-static _Thread_local bool answerer_copies;
 static _Thread_local bool tells;
 static _Thread_local unsigned long long last_sent; /* entry of the last message */
 static _Thread_local unsigned sent;                /* number of its entries */
@@ -101,7 +99,7 @@ void limit_message(struct raft_message *message)
 	unsigned count = append->n_entries;
 	if (asks) {
 		count = 0;
-	} else if (copies_files(message->server_id)) {
+	} else if (has_feature(message->server_id, FEATURE_COPIES)) {
 		for (count = 0; count < append->n_entries; count++) {
 			size += append->entries[count].buf.len;
 			if (count == MOST_ENTRIES || (count > 0 && size > MOST_SENT)) {
@@ -166,6 +164,13 @@ int __wrap_recvAppendEntries(struct raft *r, raft_id id, const char *address,
 	return rc;
 }
 
+/* Only an answer to this leader counts: another program may host the member by now. */
+static bool copies_files(unsigned i)
+{
+	const struct follower *follower = follower_at(i);
+	return follower->heard_at != 0 && has_feature(follower->id, FEATURE_COPIES);
+}
+
 bool is_awaited(struct raft *r, unsigned i)
 {
 	return progressState(r, i) == PROGRESS__PROBE && now_ms() < follower_at(i)->awaited_until;
@@ -201,7 +206,7 @@ raft_index __wrap_progressNextIndex(struct raft *r, unsigned i)
 		return index_of_gap(r);
 	}
 	bool waits = is_awaited(r, i);
-	asks = waits && follower_at(i)->copies && follower_at(i)->awaited <= raft_last_index(r);
+	asks = waits && copies_files(i) && follower_at(i)->awaited <= raft_last_index(r);
 	if (asks) {
 		return follower_at(i)->awaited + 1;
 	}
@@ -213,22 +218,15 @@ void forget_sent(unsigned i)
 	follower_at(i)->awaited_until = 0;
 }
 
-void note_answerer(bool copies)
-{
-	answerer_copies = copies;
-}
-
 void __wrap_progressMarkRecentRecv(struct raft *r, unsigned i)
 {
-	follower_at(i)->copies = answerer_copies;
 	follower_at(i)->heard_at = now_ms();
-	follower_at(i)->is_foreign = taking_of(follower_at(i)->id) != TAKES_PARTS;
 	progressMarkRecentRecv(r, i);
 }
 
 bool __wrap_progressMaybeUpdate(struct raft *r, unsigned i, raft_index last)
 {
-	if (is_awaited(r, i) && follower_at(i)->copies && last < follower_at(i)->awaited) {
+	if (is_awaited(r, i) && copies_files(i) && last < follower_at(i)->awaited) {
 		return false; /* it has yet to write them */
 	}
 	forget_sent(i);
@@ -264,7 +262,7 @@ bool __wrap_progressMaybeDecrement(struct raft *r, unsigned i, raft_index reject
 bool __wrap_progressGetRecentRecv(const struct raft *r, unsigned i)
 {
 	bool is_heard = progressGetRecentRecv(r, i);
-	bool takes_parts = taking_of(follower_at(i)->id) == TAKES_PARTS;
+	bool takes_parts = has_feature(follower_at(i)->id, FEATURE_PARTS);
 	if (is_heard && takes_parts && send_backlog((struct raft *)r, i)) {
 		return false;
 	}
@@ -276,7 +274,7 @@ bool __wrap_progressGetRecentRecv(const struct raft *r, unsigned i)
 		return false;
 	}
 	/* An empty member of an earlier release knows nobody to copy from. */
-	if (is_heard && follower_at(i)->copies && (takes_parts || progressNextIndex((struct raft *)r, i) > 1)) {
+	if (is_heard && copies_files(i) && (takes_parts || progressNextIndex((struct raft *)r, i) > 1)) {
 		follower_at(i)->has_gap = tells = true;
 		return false;
 	}

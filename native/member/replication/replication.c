@@ -7,7 +7,7 @@
  * This can go when libdqlite has heartbeats beside its other messages: tests/member/test_replication.py passes without it.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "inside.h"
 
 #include <uv.h>
 

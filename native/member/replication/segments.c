@@ -3,9 +3,8 @@
  * The base follows closed segments only (dqlite_node/data/base.py). Without this, a cluster with few writes would keep the
  * file of a removed database for months.
  */
-#include "binding.h"
 #include "engine.h"
-#include "common/member.h"
+#include "inside.h"
 
 static atomic_ullong removed; /* pages */
 static atomic_bool is_wanted;

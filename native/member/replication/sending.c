@@ -6,7 +6,6 @@
  *
  * What Raft does not take now, as during a transfer of the leadership, waits for the next tick.
  */
-#include "binding.h"
 #include "commits.h"
 
 #include <stdlib.h>

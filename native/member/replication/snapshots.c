@@ -11,7 +11,7 @@ IN_PLACE_OF_VFS int VfsRestore(sqlite3 *db, const struct vfsSnapshot *snapshot)
 {
 	struct store *s = view_of(db)->store;
 	int rc = snapshot->page_count == 0 || snapshot->page_size != PAGE ? SQLITE_CORRUPT : begin_draft(s, NULL);
-	rc = rc != SQLITE_OK ? rc : resize(s, NULL, 0);
+	rc = rc != SQLITE_OK ? rc : resize_draft(s, NULL, 0);
 	for (uint32_t i = 0, changed; rc == SQLITE_OK && i < snapshot->page_count; i++) {
 		rc = write_page(s, NULL, i + 1, snapshot->pages[i], &changed);
 	}

@@ -7,7 +7,7 @@
  * offset of the clock from the stamp, so that readers see each jump (dqlite_node/data/clock.py).
  */
 #include "engine.h"
-#include "common/member.h"
+#include "inside.h"
 
 #include <stdlib.h>
 #include <time.h>
@@ -41,25 +41,24 @@ char *time_of(const struct raft_buffer *entry)
 	return NAME + size + AFTER_NAME > entry->len ? NULL : content + NAME + size;
 }
 
-void note_rows(struct connection *c, sqlite3_stmt *statement)
+void note_rows(struct connection *c, unsigned actions)
 {
-	unsigned actions = statement_actions(c, statement);
 	if ((actions & (ACTIONS | ACTION_INSERT)) == 0) {
 		return;
 	}
 	if ((actions & ACTION_DROP) != 0) {
-		c->changed_by |= ACTION_DROP;
+		c->commit->changed_by |= ACTION_DROP;
 	} else if ((actions & (ACTION_INSERT | ACTION_OTHER)) == 0) {
 		sqlite3_int64 count = sqlite3_changes64(c->db);
-		c->changed_by |= count > 0 ? actions & ACTIONS : 0;
-		c->changed_rows += count;
+		c->commit->changed_by |= count > 0 ? actions & ACTIONS : 0;
+		c->commit->changed_rows += count;
 	}
 }
 
 void forget_rows(struct connection *c)
 {
-	c->changed_by = 0;
-	c->changed_rows = 0;
+	c->commit->changed_by = 0;
+	c->commit->changed_rows = 0;
 }
 
 static int64_t read_clock(clockid_t clock)

@@ -3,9 +3,8 @@
  * The event loop sums up what it knows of the members, and the threads of statements compare with that. So a statement that runs
  * for minutes hears of a disk that fills, or of a member that is added.
  */
-#include "binding.h"
 #include "engine.h"
-#include "store/store.h"
+#include "inside.h"
 
 #include <limits.h>
 #include <pthread.h>
@@ -60,9 +59,11 @@ void review_members(void)
 		if (member->id == r->id) {
 			continue;
 		}
-		enum taking taking = taking_of(member->id);
-		without_parts = taking == TAKES_NO_PARTS ? member->address : without_parts;
-		stranger = taking == HAS_NOT_TOLD ? member->address : stranger;
+		if (!has_feature(member->id, FEATURES_KNOWN)) {
+			stranger = member->address;
+		} else if (!has_feature(member->id, FEATURE_PARTS)) {
+			without_parts = member->address;
+		}
 		long long room = member->role == RAFT_SPARE && member->id != r->leader_state.promotee_id ? LLONG_MAX : room_of(member->id);
 		if (room < least) {
 			least = room;

@@ -5,9 +5,8 @@
  *
  * A member whose copy differs withholds it from readers, backups and other members.
  */
-#include "binding.h"
 #include "engine.h"
-#include "store/store.h"
+#include "inside.h"
 
 #include <errno.h>
 #include <pthread.h>

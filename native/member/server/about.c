@@ -3,33 +3,19 @@
  * Its SQL functions look at what only the thread of the event loop may touch, so no other connection has them.
  */
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "server.h"
 
 #include <limits.h>
 
 enum { MOST_NAMES = 1 << 20, PART = 32 << 10 }; /* bytes, of a list of all databases, and of one of some */
 
 static sqlite3 *about, *for_files;
-static struct raft *raft;
-static unsigned long long own_id;
-
-int __wrap_raft_init(struct raft *r, struct raft_io *io, struct raft_fsm *fsm, raft_id id,
-		     const char *address)
-{
-	raft = r;
-	own_id = id;
-	note_restores(fsm); /* first: it is for a leader's snapshots only, and would remove what a start adds from the log */
-	use_base(io, fsm);
-	note_io(io);
-	return raft_init(r, io, fsm, id, address);
-}
 
 /* dqlite_age(): for how many ms the copies here may lack what the leader has; NULL if that is not known. */
 static void age(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
-	long long found = copy_age(raft);
+	long long found = copy_age(member_raft());
 	if (found != LLONG_MAX) {
 		sqlite3_result_int64(context, found);
 	}
@@ -39,53 +25,7 @@ static void age(sqlite3_context *context, int count, sqlite3_value **values)
 static void id(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
-	sqlite3_result_int64(context, (sqlite3_int64)own_id);
-}
-
-/* Bytes of the character in UTF-8 at `c`; 0 if there is none. */
-static int character_size(const unsigned char *c)
-{
-	static const unsigned least[] = { 0, 0, 0x80, 0x800, 0x10000 };
-	if (c[0] < 0x80) {
-		return 1;
-	}
-	int size = c[0] < 0xc0 || c[0] >= 0xf8 ? 0 : c[0] < 0xe0 ? 2 : c[0] < 0xf0 ? 3 : 4;
-	unsigned value = c[0] & (0x7fU >> size);
-	for (int i = 1; i < size; i++) {
-		if ((c[i] & 0xc0) != 0x80) {
-			return 0;
-		}
-		value = value << 6 | (c[i] & 0x3f);
-	}
-	bool is_surrogate = value >= 0xd800 && value < 0xe000;
-	return value < least[size] || value > 0x10ffff || is_surrogate ? 0 : size;
-}
-
-/* Clients may send names and statements that are not UTF-8. */
-void append_json(sqlite3_str *out, const char *text)
-{
-	sqlite3_str_appendchar(out, 1, '"');
-	for (const unsigned char *c = (const unsigned char *)text; *c != '\0';) {
-		int size = character_size(c);
-		if (size == 0 || *c == '"' || *c == '\\' || *c < ' ') {
-			sqlite3_str_appendf(out, "\\u%04x", *c);
-			size = 1;
-		} else {
-			sqlite3_str_append(out, (const char *)c, size);
-		}
-		c += size;
-	}
-	sqlite3_str_appendchar(out, 1, '"');
-}
-
-void return_array(sqlite3_context *context, sqlite3_str *out)
-{
-	sqlite3_str_appendchar(out, 1, ']');
-	char *text = sqlite3_str_finish(out);
-	if (text != NULL && text[1] == ',') {
-		text[1] = ' ';
-	}
-	sqlite3_result_text(context, text, -1, sqlite3_free);
+	sqlite3_result_int64(context, (sqlite3_int64)member_raft()->id);
 }
 
 static bool append_name(const char *name, long long number, void *out)
@@ -126,9 +66,9 @@ static void list_sizes(sqlite3_context *context, int count, sqlite3_value **valu
 
 static bool append_statement(struct connection *c, void *out)
 {
-	if (c->shown[0] != '\0') {
-		sqlite3_str_appendf(out, ",[%lld,%lld,", c->session, now_ms() - c->begun_at);
-		append_json(out, c->shown);
+	if (c->run->shown[0] != '\0') {
+		sqlite3_str_appendf(out, ",[%lld,%lld,", c->session, now_ms() - c->run->begun_at);
+		append_json(out, c->run->shown);
 		sqlite3_str_appendchar(out, 1, ']');
 	}
 	return false;
@@ -161,7 +101,7 @@ static void cancel(sqlite3_context *context, int count, sqlite3_value **values)
 	(void)context, (void)count;
 	sqlite3_int64 session = sqlite3_value_int64(values[0]);
 	each_connection(cancel_if, &session);
-	cancel_wait(session);
+	cancel_waits(session);
 }
 
 /* dqlite_disconnect(database): close the sockets of all clients that have it open. */
@@ -212,16 +152,6 @@ static const struct {
 	{ "dqlite_writers", 0, list_writers },
 	{ "dqlite_writers", 1, list_writers },
 };
-
-struct raft *member_raft(void)
-{
-	return raft;
-}
-
-struct registry *member_registry(void)
-{
-	return &((struct dqlite_node *)((char *)raft - offsetof(struct dqlite_node, raft)))->registry;
-}
 
 static sqlite3 *open_with(sqlite3 **db, bool has_only_files)
 {

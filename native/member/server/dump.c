@@ -3,18 +3,15 @@
  * The event loop fills a piece with what memory has, a thread of the pool with what the disk has, and libuv sends it. So a client
  * that does not read keeps one piece and its version, but no thread.
  */
+#include "common/wire.h"
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "server.h"
 
 #include <stdlib.h>
 #include <sys/socket.h>
 
 enum {
-	FILES = 9,              /* the type of the response */
-	NOT_FOUND = 1002,
 	PIECE = 32,             /* pages */
-	WORD = 8
 };
 
 static const char WAL[] = "-wal";

@@ -1,5 +1,5 @@
 /* SQL functions that members add to SQLite's. */
-#include "binding.h"
+#include "server.h"
 
 #include <sqlite3.h>
 

@@ -5,7 +5,7 @@
  * sockets that Python owns.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "server.h"
 
 #include <netinet/in.h>
 #include <netinet/tcp.h>

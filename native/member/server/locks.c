@@ -10,8 +10,9 @@
  * A request that waits takes no thread: it is answered by a timer. Everything runs in the thread of the event loop, unless its
  * comment says otherwise.
  */
+#include "common/wire.h"
 #include "engine.h"
-#include "common/member.h"
+#include "server.h"
 
 #include <limits.h>
 #include <pthread.h>
@@ -20,7 +21,6 @@
 enum operation { RELEASE, ACQUIRE, ACQUIRE_OR_QUEUE };
 
 enum {
-	FAILURE = 0, RESULT = 6, /* types of responses */
 	NOT_LEADER = SQLITE_IOERR | 40 << 8,
 	DEADLOCK = SQLITE_LOCKED | 16 << 8,
 	MOST_TEXT = 255,         /* bytes, of a lock's name and of a client's */
@@ -28,7 +28,6 @@ enum {
 	MOST_WAIT_MS = 10000,    /* of one request: meanwhile libdqlite does not notice that the client has gone */
 	GRACE_MS = 5000,         /* for which a client keeps its place in a queue without a request */
 	BUCKETS = 4096,
-	WORD = 8
 };
 
 struct claim {

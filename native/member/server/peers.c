@@ -7,24 +7,21 @@
  * becomes a client when it opens or reads a database, if there is room. Some room is for visitors only. When that is used up
  * too, an idle visitor gives way to the new one.
  *
- * All of this but has_descriptors_left(), member_clients() and member_set_founding() happens in the thread of the event loop.
+ * All of this but member_clients() and member_set_founding() happens in the thread of the event loop.
  */
-#include "binding.h"
+#include "common/wire.h"
 #include "engine.h"
-#include "store/store.h"
+#include "server.h"
 
 #include <arpa/inet.h>
-#include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/syscall.h>
 #include <sys/un.h>
 #include <unistd.h>
 #include <uv.h>
 
 enum {
-	OPEN = 3, READ = 200, LONG_READ = 202, /* types of requests */
 	OWN = 64, OWN_PART = 16, /* descriptors of the member itself: so many, and this part of all */
 	FOR_VISITORS = 32,       /* connections */
 	MOST_VISITORS = 4096,
@@ -55,8 +52,8 @@ static struct {
 static struct peer **by_socket;
 static size_t sockets; /* places there */
 
-/* Set before a node starts. Descriptors: of the process, and the lowest number that is in reserve. */
-static long granted = INT_MAX, reserve_begins = INT_MAX;
+/* Set before a node starts. The descriptors of the process: */
+static long granted = INT_MAX;
 static long most_clients = INT_MAX, for_visitors = FOR_VISITORS; /* connections */
 static long most_databases = MOST_DATABASES;
 
@@ -76,20 +73,10 @@ void member_share_descriptors(long count, long per_connection)
 	granted = count;
 	for_visitors = least(FOR_VISITORS, connections / 4);
 	most_clients = connections - for_visitors;
-	reserve_begins = count - own / 4 - 2 * pairs - for_visitors * per_connection;
+	reserve_descriptors(count - own / 4 - 2 * pairs - for_visitors * per_connection);
 
 	const char *fewer = getenv("DQLITE_MOST_DATABASES"); /* for tests */
 	most_databases = fewer != NULL ? least(atol(fewer), MOST_DATABASES) : MOST_DATABASES;
-}
-
-/* The system gives out the lowest number that is free. So this counts whatever takes descriptors. */
-bool has_descriptors_left(void)
-{
-	int next = fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 0);
-	if (next >= 0) {
-		syscall(SYS_close, next); /* not close(): the thread sanitizer has not seen it being opened */
-	}
-	return next >= 0 && next < reserve_begins;
 }
 
 /* --- the lists ------------------------------------------------------------------------------------ */
@@ -219,7 +206,7 @@ int __wrap_conn__start(struct conn *conn, struct config *config, struct uv_loop_
 	if (p == NULL) {
 		return RAFT_NOMEM;
 	}
-	make_room(socket >= reserve_begins);
+	make_room(is_reserved(socket));
 	p->conn = conn;
 	p->stream = stream;
 	p->socket = socket;
@@ -296,7 +283,7 @@ static int check_room(const struct peer *p, const char *name, bool creates, char
 	if (p->standing == CLIENT) {
 		return 0;
 	}
-	if (clients >= most_clients || (clients > 0 && p->socket >= reserve_begins && !has_descriptors_left())) {
+	if (clients >= most_clients || (clients > 0 && is_reserved(p->socket) && !has_descriptors_left())) {
 		snprintf(text, size, "too many connections: the member takes %ld with its limit of %ld file descriptors; close unused"
 			 " connections, make pools smaller, or raise that limit (LimitNOFILE, ulimit -Hn)", clients, granted);
 		return MEMBER_TOO_MANY_CLIENTS;

@@ -1,5 +1,5 @@
 /* Keeps what a member tells others about its settings and its cluster's origin (dqlite_node/process/peer_watch.py). */
-#include "binding.h"
+#include "server.h"
 
 #include <pthread.h>
 #include <stdlib.h>

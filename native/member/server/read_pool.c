@@ -1,6 +1,6 @@
 /* Keeps connections for READ requests, in the thread of the event loop. As any other, they see the confirmed version. */
 #include "engine.h"
-#include "store/store.h"
+#include "server.h"
 
 enum { MOST_KEPT = 16 };
 

@@ -3,22 +3,16 @@
  * A READ runs in the thread of the event loop, to its end, so it has to be short. If it needs a page from the disk, it begins again
  * in a thread of libuv's pool, with the same limits. A LONG_READ runs there from the start, with a connection of its own.
  */
-#include "binding.h"
+#include "common/wire.h"
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "server.h"
 
 #include <stdlib.h>
 #include <sys/socket.h>
 
 enum {
-	EXEC_SQL = 8, QUERY_SQL = 9, DUMP = 15, /* types of requests */
-	READ = 200, EXEC_MANY = 201, LONG_READ = 202, LOCK = 203, /* ours; libdqlite has fewer than 32 */
-	FAILURE = 0, ROWS = 7,  /* types of responses */
 	ELSEWHERE = -1,         /* in place of one: another thread answers */
-	NOT_FOUND = 1002,       /* there is no such database */
 	MOST_MS = 25,           /* elections begin after 225 ms without a message */
-	WORD = 8
 };
 
 struct read {
@@ -29,56 +23,11 @@ struct read {
 	struct tuple_decoder values;
 };
 
-/* How much of the log was applied when the present request came. */
-static atomic_ullong applied;
-
-bool take_number(struct cursor *cursor, unsigned long long *number)
-{
-	if (cursor->cap < WORD) {
-		return false;
-	}
-	memcpy(number, cursor->p, WORD);
-	cursor->p += WORD;
-	cursor->cap -= WORD;
-	return true;
-}
-
-bool take_text(struct cursor *cursor, const char **text)
-{
-	size_t length = strnlen(cursor->p, cursor->cap);
-	size_t size = (length / WORD + 1) * WORD;
-	if (size > cursor->cap) {
-		return false;
-	}
-	*text = cursor->p;
-	cursor->p += size;
-	cursor->cap -= size;
-	return true;
-}
-
 static bool decode(struct cursor *cursor, int schema, struct read *read)
 {
 	return schema <= 1 && take_number(cursor, &read->most_age) && take_number(cursor, &read->least_index) &&
 	       take_text(cursor, &read->database) && take_text(cursor, &read->sql) &&
 	       tuple_decoder__init(&read->values, 0, schema == 0 ? TUPLE__PARAMS : TUPLE__PARAMS32, cursor) == 0;
-}
-
-static int fail(struct buffer *out, unsigned long long code, const char *text)
-{
-	size_t size = (strlen(text) / WORD + 1) * WORD;
-	char *body = buffer__advance(out, WORD + size);
-	if (body == NULL) { /* a short text fits into any buffer */
-		return fail(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
-	}
-	memcpy(body, &code, WORD);
-	memset(body + WORD, 0, size);
-	memcpy(body + WORD, text, strlen(text));
-	return FAILURE;
-}
-
-int write_failure(struct buffer *out, unsigned long long code, const char *text)
-{
-	return fail(out, code, text);
 }
 
 static bool is_plain_select(struct connection *c, sqlite3_stmt *statement, const char *tail)
@@ -104,8 +53,8 @@ static int run(sqlite3 *db, struct read *read, struct buffer *out, int most_ms)
 	const char *tail = "";
 	size_t start = buffer__offset(out);
 	__wrap_sqlite3_progress_handler(db, 0, NULL, NULL); /* a new statement begins */
-	c->until = most_ms == 0 ? 0 : worked_ms() + most_ms;
-	c->resumed_at = now_ms();
+	c->run->until = most_ms == 0 ? 0 : worked_ms() + most_ms;
+	c->run->resumed_at = now_ms();
 	meter(c);
 	int rc = compile_statement(c, read->sql, &statement, &tail);
 	if (rc == SQLITE_OK && !is_plain_select(c, statement, tail)) {
@@ -128,7 +77,7 @@ static int run(sqlite3 *db, struct read *read, struct buffer *out, int most_ms)
 	} else {
 		buffer__reset(out);
 		buffer__advance(out, start);
-		type = fail(out, (unsigned)code_of(db), __wrap_sqlite3_errmsg(db));
+		type = write_failure(out, (unsigned)code_of(db), __wrap_sqlite3_errmsg(db));
 	}
 	__wrap_sqlite3_finalize(statement);
 	return type;
@@ -138,14 +87,14 @@ static int run(sqlite3 *db, struct read *read, struct buffer *out, int most_ms)
 static bool is_answerable(struct gateway *g, struct read *read, struct buffer *out, bool is_long)
 {
 	long long age = copy_age(g->raft);
-	if ((unsigned long long)age > read->most_age || atomic_load(&applied) < read->least_index) {
-		fail(out, MEMBER_TOO_OLD, "this member's copy may be too old");
+	if ((unsigned long long)age > read->most_age || applied_index() < read->least_index) {
+		write_failure(out, MEMBER_TOO_OLD, "this member's copy may be too old");
 	} else if (read->database[0] != '\0' && is_copy_withheld()) {
-		fail(out, MEMBER_TOO_OLD, WITHHELD_TEXT);
+		write_failure(out, MEMBER_TOO_OLD, WITHHELD_TEXT);
 	} else if (enlarge(out, is_long) != SQLITE_OK) {
-		fail(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
+		write_failure(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
 	} else if (read->database[0] != '\0' && find_database(read->database) == NULL) {
-		fail(out, NOT_FOUND, "there is no such database");
+		write_failure(out, NOT_FOUND, "there is no such database");
 	} else {
 		return true;
 	}
@@ -167,18 +116,7 @@ struct long_read {
 	int type;               /* of the response */
 };
 
-static struct raft_io *io;
 static struct long_read *long_reads;
-
-void note_io(struct raft_io *members)
-{
-	io = members;
-}
-
-struct raft_io *member_io(void)
-{
-	return io;
-}
 
 static int run_long_read(struct raft_io_async_work *work)
 {
@@ -190,7 +128,7 @@ static int run_long_read(struct raft_io_async_work *work)
 		return 0;
 	}
 	int rc = open_long_reader(r->read.database, &db, member_vfs(), r->socket);
-	r->type = rc == SQLITE_OK ? run(db, &r->read, out, 0) : fail(out, MEMBER_FOR_LEADER, sqlite3_errstr(rc));
+	r->type = rc == SQLITE_OK ? run(db, &r->read, out, 0) : write_failure(out, MEMBER_FOR_LEADER, sqlite3_errstr(rc));
 	if (db != NULL) {
 		__wrap_sqlite3_close_v2(db);
 	}
@@ -227,7 +165,7 @@ static bool begin_elsewhere(struct gateway *g, struct handle *request, struct re
 	}
 	if (r == NULL || (read->database[0] == '\0' ? run_for_files : run_in_pool)(&r->work, end_long_read) != 0) {
 		free(r);
-		fail(request->buffer, MEMBER_FOR_LEADER, "this member has no thread for the statement");
+		write_failure(request->buffer, MEMBER_FOR_LEADER, "this member has no thread for the statement");
 		return false;
 	}
 	long_reads = r;
@@ -247,11 +185,11 @@ static int answer(struct gateway *g, struct handle *request, struct read *read, 
 	}
 	bool is_about = read->database[0] == '\0';
 	if (is_about && (copy.db = open_about()) == NULL) {
-		return fail(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
+		return write_failure(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
 	}
 	int rc = is_about ? SQLITE_OK : take_copy(read->database, &copy);
 	if (rc != SQLITE_OK) {
-		return fail(out, MEMBER_FOR_LEADER, sqlite3_errstr(rc));
+		return write_failure(out, MEMBER_FOR_LEADER, sqlite3_errstr(rc));
 	}
 	struct read unread = *read;
 	struct cursor values = request->cursor;
@@ -262,7 +200,7 @@ static int answer(struct gateway *g, struct handle *request, struct read *read, 
 		buffer__reset(out);
 		buffer__advance(out, start);
 		if (is_about && (copy.db = open_for_files()) == NULL) {
-			return fail(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
+			return write_failure(out, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
 		}
 		type = begin_elsewhere(g, request, &unread, copy, respond) ? ELSEWHERE : FAILURE;
 	}
@@ -272,98 +210,29 @@ static int answer(struct gateway *g, struct handle *request, struct read *read, 
 	return type;
 }
 
-/* libdqlite frees the connection after this. */
-void __wrap_gateway__close(struct gateway *g, gateway_close_cb cb)
+int handle_read(struct gateway *g, struct handle *request, bool is_long, int schema, struct buffer *out, handle_cb respond)
 {
-	for (struct long_read *r = long_reads; r != NULL; r = r->next) {
-		if (r->gateway == g) {
-			shutdown(r->socket, SHUT_RDWR);
-			r->close = cb;
-			return;
-		}
-	}
-	if (!closes_after_dump(g, cb) && !closes_later(g, cb)) {
-		gateway__close(g, cb);
-	}
-}
-
-/* --- requests ------------------------------------------------------------------------------------- */
-
-static handle_cb send_answer;
-
-static void pass_on(struct handle *request, int status, uint8_t type, uint8_t schema)
-{
-	finish_releases(request);
-	send_answer(request, status, type, schema);
-}
-
-/* libdqlite calls this when the answer to a request is in its buffer. */
-static void respond(struct handle *request, int status, uint8_t type, uint8_t schema)
-{
-	if (is_cancelled_wait(status)) {
-		buffer__reset(request->buffer);
-		buffer__advance(request->buffer, WORD); /* the header */
-		fail(request->buffer, MEMBER_ENDED, CANCELLED_TEXT);
-	}
-	struct leader *leader = ((struct conn *)request->data)->gateway.leader;
-	if (leader == NULL) {
-		pass_on(request, status, type, schema);
-	} else {
-		answer_in_time(connection_of(leader->conn), request, status, type, schema, pass_on);
-	}
-}
-
-static void respond_to_many(struct handle *request, int status, uint8_t type, uint8_t schema)
-{
-	end_many(request, type);
-	respond(request, status, type, schema);
-}
-
-int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,
-			   handle_cb cb)
-{
-	atomic_store(&applied, raft_last_applied(g->raft));
-	if (!admits(g, request, type, buffer)) {
-		request->schema = schema;
-		cb(request, 0, FAILURE, 0);
-		return 0;
-	}
-	if (type == LOCK) {
-		return schema == 0 ? handle_lock(g, request, buffer, cb) : SQLITE_ERROR;
-	}
-	if (type == DUMP && schema == 0) { /* libdqlite refuses other schemas */
-		return handle_dump(request, buffer, cb);
-	}
-	if (type != READ && type != LONG_READ) {
-		struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
-		if (c != NULL) {
-			c->is_query = type == QUERY_SQL;
-		}
-		if (c != NULL && c->locker != NULL) {
-			before_locked_request(c);
-		}
-		send_answer = cb; /* always the same function */
-		bool is_many = type == EXEC_MANY && begin_many(g, request);
-		handles_request(c, request->cursor.cap);
-		int rc = gateway__handle(g, request, type == EXEC_MANY ? EXEC_SQL : type, schema, buffer,
-					 is_many ? respond_to_many : respond);
-		handles_request(NULL, 0);
-		return rc;
-	}
 	struct read read;
 	if (!decode(&request->cursor, schema, &read)) {
 		return SQLITE_ERROR; /* libdqlite closes the connection */
 	}
 	request->schema = schema;
-	request->buffer = buffer;
-	int answered = answer(g, request, &read, type == LONG_READ && read.database[0] != '\0', cb);
+	request->buffer = out;
+	int answered = answer(g, request, &read, is_long && read.database[0] != '\0', respond);
 	if (answered != ELSEWHERE) {
-		cb(request, 0, (uint8_t)answered, 0);
+		respond(request, 0, (uint8_t)answered, 0);
 	}
 	return 0;
 }
 
-unsigned long long applied_index(void)
+bool closes_after_read(struct gateway *g, gateway_close_cb close)
 {
-	return atomic_load(&applied);
+	for (struct long_read *r = long_reads; r != NULL; r = r->next) {
+		if (r->gateway == g) {
+			shutdown(r->socket, SHUT_RDWR);
+			r->close = close;
+			return true;
+		}
+	}
+	return false;
 }

@@ -3,7 +3,7 @@
  * libdqlite closes the connection of a client whose request cannot be decoded.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "server.h"
 
 #include <errno.h>
 #include <stdbool.h>
@@ -36,16 +36,6 @@ int __wrap_request_describe__decode(struct cursor *cursor, struct request_descri
 {
 	int rc = request_describe__decode(cursor, request);
 	return rc != 0 || request->format == 0 ? rc : EINVAL;
-}
-
-const struct raft_configuration *listed_members(void)
-{
-	return &member_raft()->configuration;
-}
-
-bool has_no_peers(void)
-{
-	return listed_members()->n == 1;
 }
 
 /* Without a voter nothing can be changed any more, not even that. */

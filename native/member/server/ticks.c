@@ -1,6 +1,6 @@
 /* What a member does regularly in the thread of the event loop, between libdqlite's own work. */
 #include "engine.h"
-#include "common/member.h"
+#include "server.h"
 
 /* libdqlite calls this several times in an election timeout. */
 void __wrap_tickCb(struct raft_io *io)

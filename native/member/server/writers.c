@@ -1,9 +1,9 @@
 /* Tells who holds the write lock of each database, and lets operators end that connection (protocol.md, 2.5).
  *
- * All of this but note_answer() happens in the thread of the event loop.
+ * All of this happens in the thread of the event loop.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "server.h"
 
 #include <poll.h>
 #include <stdio.h>
@@ -16,39 +16,6 @@ enum {
 	LOOK_MS = 1000
 };
 
-static bool holds_lock(const struct connection *c)
-{
-	return c->leader != NULL && c->leader->db->active_leader == c->leader;
-}
-
-void note_turn(struct connection *c)
-{
-	c->writing.since = now_ms();
-	c->writing.is_logged = false;
-}
-
-void note_statement(struct connection *c, sqlite3_stmt *statement, bool is_read)
-{
-	if (!holds_lock(c)) {
-		if (is_read) {
-			return;
-		}
-		note_turn(c);
-	}
-	const char *sql = statement_text(c, statement);
-	size_t size = sql == NULL ? 0 : strnlen(sql, sizeof c->writing.last - 1);
-	while (size > 0 && (sql[size] & 0xc0) == 0x80) { /* cut it between two characters */
-		size--;
-	}
-	memcpy(c->writing.last, size == 0 ? "" : sql, size);
-	c->writing.last[size] = '\0';
-}
-
-void note_answer(struct connection *c)
-{
-	atomic_store(&c->writing.answered_at, now_ms());
-}
-
 /* The event loop must not wait for a parent that does not read the log. */
 static bool can_log(void)
 {
@@ -58,8 +25,8 @@ static bool can_log(void)
 static bool log_if_long(struct connection *c, void *unused)
 {
 	(void)unused;
-	if (holds_lock(c) && !c->writing.is_logged && now_ms() - c->writing.since > LONG_MS && can_log()) {
-		c->writing.is_logged = true;
+	if (holds_lock(c) && !c->run->writing.is_logged && now_ms() - c->run->writing.since > LONG_MS && can_log()) {
+		c->run->writing.is_logged = true;
 		sqlite3_str *name = sqlite3_str_new(NULL);
 		append_json(name, c->leader->db->filename);
 		char *quoted = sqlite3_str_finish(name);
@@ -90,7 +57,7 @@ static bool list_if_holder(struct connection *c, void *listing)
 	struct listing *l = listing;
 	if (holds_lock(c) && (l->database == NULL || strcmp(c->leader->db->filename, l->database) == 0)) {
 		int i = l->count;
-		for (; i > 0 && l->oldest[i - 1]->writing.since > c->writing.since; i--) {
+		for (; i > 0 && l->oldest[i - 1]->run->writing.since > c->run->writing.since; i--) {
 			l->oldest[i] = l->oldest[i - 1];
 		}
 		l->oldest[i] = c;
@@ -116,13 +83,13 @@ static void append_holder(sqlite3_str *out, const struct connection *c)
 	sqlite3_str_appendall(out, ",\"address\":");
 	append_json(out, peer_address(c->socket));
 	sqlite3_str_appendall(out, ",\"sql\":");
-	append_json(out, c->writing.last);
-	sqlite3_str_appendf(out, ",\"session\":%lld,\"ms\":%lld,\"waiting\":%d,\"idle_ms\":", c->session, now - c->writing.since,
+	append_json(out, c->run->writing.last);
+	sqlite3_str_appendf(out, ",\"session\":%lld,\"ms\":%lld,\"waiting\":%d,\"idle_ms\":", c->session, now - c->run->writing.since,
 			    count_waiting(c->leader->db));
 	if (c->leader->pending > 0 && !atomic_load(&c->waits)) {
 		sqlite3_str_appendall(out, "null}");
 	} else {
-		sqlite3_str_appendf(out, "%lld}", now - atomic_load(&c->writing.answered_at));
+		sqlite3_str_appendf(out, "%lld}", now - atomic_load(&c->run->writing.answered_at));
 	}
 }
 
@@ -136,6 +103,13 @@ void list_writers(sqlite3_context *context, int count, sqlite3_value **values)
 		append_holder(out, listing.oldest[i]);
 	}
 	return_array(context, out);
+}
+
+void cancel_waits(sqlite3_int64 session)
+{
+	if (!cancel_wait(session)) {
+		cancel_lock_wait(session);
+	}
 }
 
 struct search {
@@ -164,6 +138,6 @@ void terminate_session(sqlite3_context *context, int count, sqlite3_value **valu
 	}
 	struct search search = { sqlite3_value_int64(values[0]), false };
 	each_connection(terminate_if, &search);
-	cancel_wait(search.session);
+	cancel_waits(search.session);
 	sqlite3_result_int(context, search.is_found);
 }

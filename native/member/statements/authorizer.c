@@ -1,5 +1,5 @@
 /* Decides which statements clients may run. SQLite asks while it compiles one. */
-#include "common/member.h"
+#include "statements.h"
 
 #include <stdio.h>
 
@@ -103,14 +103,14 @@ static int authorize_removal(struct connection *c, const char *value, const char
 		refuse(c, SQLITE_ERROR, "PRAGMA delete_database takes no value or schema: it removes the database that is open");
 		return SQLITE_DENY;
 	}
-	c->actions |= ACTION_REMOVE;
+	c->run->actions |= ACTION_REMOVE;
 	return SQLITE_IGNORE;
 }
 
 static int authorize_pragma(struct connection *c, const char *name, const char *value)
 {
 	if (sqlite3_stricmp(name, "dqlite_program") == 0) {
-		return authorize_program(c, value);
+		return statement_callbacks.authorize_program(c, value);
 	}
 	size_t i = 0;
 	while (i < sizeof pragmas / sizeof pragmas[0] && sqlite3_stricmp(name, pragmas[i].name) != 0) {
@@ -119,16 +119,16 @@ static int authorize_pragma(struct connection *c, const char *name, const char *
 	if (i == sizeof pragmas / sizeof pragmas[0] || pragmas[i].policy == NO_EFFECT) {
 		return SQLITE_IGNORE;
 	}
-	c->work |= WORK_ROWS;
-	if (sqlite3_stricmp(name, "journal_mode") == 0 && c->is_compiling) { /* what programs expect if readers never wait */
-		snprintf(c->instead, sizeof c->instead, "SELECT 'wal' AS journal_mode");
+	c->run->work |= WORK_ROWS;
+	if (sqlite3_stricmp(name, "journal_mode") == 0 && c->run->is_compiling) { /* what programs expect if readers never wait */
+		snprintf(c->run->instead, sizeof c->run->instead, "SELECT 'wal' AS journal_mode");
 		return SQLITE_IGNORE;
 	}
-	if (value == NULL || pragmas[i].policy == ALLOWED || c->is_set_up) {
+	if (value == NULL || pragmas[i].policy == ALLOWED || c->run->is_set_up) {
 		return SQLITE_OK;
 	}
 	if (pragmas[i].policy == KEPT) {
-		snprintf(c->instead, sizeof c->instead, "PRAGMA %s", name);
+		snprintf(c->run->instead, sizeof c->run->instead, "PRAGMA %s", name);
 		return SQLITE_IGNORE;
 	}
 	refuse(c, SQLITE_AUTH, "PRAGMA %s is not allowed: it would affect all clients of the member", name);
@@ -146,14 +146,14 @@ static bool is_one_of(const char *name, const char *const *names)
 static int authorize_function(struct connection *c, const char *name)
 {
 	static const char *const short_functions[] = { "dqlite_member", "dqlite_session", NULL };
-	c->work |= is_one_of(name, short_functions) ? 0 : WORK_ROWS;
+	c->run->work |= is_one_of(name, short_functions) ? 0 : WORK_ROWS;
 	if (is_one_of(name, refused_functions)) {
 		refuse(c, SQLITE_AUTH, "the function %s() is not allowed: it can damage the member", name);
 		return SQLITE_DENY;
 	}
 	bool is_search = sqlite3_stricmp(name, "like") == 0 || sqlite3_stricmp(name, "glob") == 0;
-	c->searches += is_search;
-	bool is_long = c->until != 0 && (is_one_of(name, long_functions) || c->searches > MOST_SEARCHES);
+	c->run->searches += is_search;
+	bool is_long = c->run->until != 0 && (is_one_of(name, long_functions) || c->run->searches > MOST_SEARCHES);
 	if (is_long || (c->leader == NULL && is_one_of(name, leaders_functions))) {
 		refuse(c, MEMBER_FOR_LEADER, "the function %s() is for the leader, not for a read of this member's copy", name);
 		return SQLITE_DENY;
@@ -209,10 +209,20 @@ void refuse_write(struct connection *c)
 	/* No SELECT, but such as DROP TRIGGER IF EXISTS: the schema has changed, so it may have something to write now.
 	 * The client has to send it again, to wait for other writers.
 	 */
-	if (sqlite3_column_count(c->handle) == 0) {
+	if (sqlite3_column_count(c->run->handle) == 0) {
 		refuse(c, SQLITE_BUSY, "database is locked");
 	}
 	refuse(c, SQLITE_AUTH, "a function in this SELECT writes, which is not allowed");
+}
+
+/* A statement that was taken for a read has not waited for its turn among the writers. */
+bool allows_write(struct connection *c)
+{
+	if (c->run->is_stepping && !c->run->may_write) {
+		refuse_write(c);
+		return false;
+	}
+	return true;
 }
 
 int authorize(void *connection, int action, const char *a, const char *b, const char *schema,
@@ -220,15 +230,15 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 {
 	struct connection *c = connection;
 	if (is_write(action) || changes_schema(action)) {
-		c->work |= WORK_ROWS;
-		c->actions |= is_write(action) ? ACTION_WRITE : ACTION_OTHER;
-		c->actions |= trigger == NULL ? action_on_rows(action, a) : 0;
-		c->has_temporary |= action >= SQLITE_CREATE_TEMP_INDEX && action <= SQLITE_CREATE_TEMP_VIEW;
+		c->run->work |= WORK_ROWS;
+		c->run->actions |= is_write(action) ? ACTION_WRITE : ACTION_OTHER;
+		c->run->actions |= trigger == NULL ? action_on_rows(action, a) : 0;
+		c->run->has_temporary |= action >= SQLITE_CREATE_TEMP_INDEX && action <= SQLITE_CREATE_TEMP_VIEW;
 		/* A function or a virtual table of a SELECT may run statements. libdqlite would not replicate what
 		 * they write, and the database would stay locked. Writes of rows are refused only when they run
 		 * (store/vfs.c), since a virtual table such as an R-tree compiles them whenever it connects.
 		 */
-		if (changes_schema(action) && c->is_stepping && !c->may_write && (schema == NULL || strcmp(schema, "temp") != 0)) {
+		if (changes_schema(action) && c->run->is_stepping && !c->run->may_write && (schema == NULL || strcmp(schema, "temp") != 0)) {
 			refuse_write(c);
 			return SQLITE_DENY;
 		}
@@ -237,28 +247,28 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	switch (action) {
 	case SQLITE_SAVEPOINT:
 	case SQLITE_TRANSACTION:
-		c->actions |= action == SQLITE_TRANSACTION ? ACTION_TRANSACTION : 0;
-		c->work |= WORK_TRANSACTION;
+		c->run->actions |= action == SQLITE_TRANSACTION ? ACTION_TRANSACTION : 0;
+		c->run->work |= WORK_TRANSACTION;
 		return SQLITE_OK;
 	case SQLITE_SELECT: /* a second one may be a table for the first */
-		c->work |= (c->work & WORK_CONSTANTS) != 0 ? WORK_ROWS : WORK_CONSTANTS;
+		c->run->work |= (c->run->work & WORK_CONSTANTS) != 0 ? WORK_ROWS : WORK_CONSTANTS;
 		return SQLITE_OK;
 	case SQLITE_PRAGMA:
-		c->actions |= ACTION_OTHER;
+		c->run->actions |= ACTION_OTHER;
 		return sqlite3_stricmp(a, "delete_database") == 0 ? authorize_removal(c, b, schema)
 								  : authorize_pragma(c, a, b);
 	case SQLITE_ATTACH:
-		c->actions |= ACTION_OTHER;
-		c->work |= WORK_ROWS;
+		c->run->actions |= ACTION_OTHER;
+		c->run->work |= WORK_ROWS;
 		return authorize_attach(c, a);
 	case SQLITE_DETACH:
-		c->actions |= ACTION_OTHER;
-		c->work |= WORK_ROWS;
+		c->run->actions |= ACTION_OTHER;
+		c->run->work |= WORK_ROWS;
 		return SQLITE_OK;
 	case SQLITE_FUNCTION:
 		return authorize_function(c, b);
 	default:
-		c->work |= WORK_ROWS;
+		c->run->work |= WORK_ROWS;
 		return SQLITE_OK;
 	}
 }

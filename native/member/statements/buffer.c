@@ -11,7 +11,7 @@
  * The rest can go when libdqlite sends rows of any width and size: tests/member/test_buffer.py passes without it.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "statements.h"
 
 #include <dqlite.h>
 #include <stdlib.h>

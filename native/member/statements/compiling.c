@@ -9,7 +9,7 @@
  * what to do if the member stops or loses its leadership.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "statements.h"
 
 struct connection *connection_for(struct exec *exec)
 {
@@ -19,34 +19,34 @@ struct connection *connection_for(struct exec *exec)
 
 const char *statement_text(struct connection *c, sqlite3_stmt *statement)
 {
-	return statement == NULL || statement == c->placeholder ? c->compiling.sql : sqlite3_sql(statement);
+	return statement == NULL || statement == c->run->placeholder ? c->run->compiling.sql : sqlite3_sql(statement);
 }
 
 /* --- in a thread of the pool ---------------------------------------------------------------------- */
 
 static bool may_run_at_once(struct connection *c, struct exec *exec)
 {
-	bool has_turn = c->compiling.is_writer || sqlite3_stmt_readonly(exec->stmt);
+	bool has_turn = c->run->compiling.is_writer || sqlite3_stmt_readonly(exec->stmt);
 	/* libdqlite refuses a query that something follows. */
-	return c->compiling.work != NULL && has_turn && (!c->is_query || exec->tail == NULL);
+	return c->run->compiling.work != NULL && has_turn && (!c->run->is_query || exec->tail == NULL);
 }
 
 bool compile_first(struct connection *c, struct exec *exec)
 {
 	sqlite3_stmt *statement = NULL;
-	if (exec->stmt != c->placeholder) {
+	if (exec->stmt != c->run->placeholder) {
 		return true;
 	}
-	c->resumed_at = now_ms();
-	if (has_to_end(c) || compile_statement(c, c->compiling.sql, &statement, &exec->tail) != SQLITE_OK) {
+	c->run->resumed_at = now_ms();
+	if (has_to_end(c) || compile_statement(c, c->run->compiling.sql, &statement, &exec->tail) != SQLITE_OK) {
 		leader_exec_result(exec, RAFT_ERROR);
 	} else if (statement != NULL) {
 		exec->stmt = statement;
 		if (may_run_at_once(c, exec)) {
 			return true;
 		}
-		c->compiling.goes_on = c->compiling.work != NULL;
-		c->has_nothing_to_write = c->compiling.goes_on && has_nothing_to_write(c, statement);
+		c->run->compiling.goes_on = c->run->compiling.work != NULL;
+		c->run->has_nothing_to_write = c->run->compiling.goes_on && has_nothing_to_write(c, statement);
 	}
 	statement_rests(c, false);
 	return false;
@@ -55,9 +55,9 @@ bool compile_first(struct connection *c, struct exec *exec)
 /* Freeing a statement of 100 MB takes as long as an election. */
 void finalize_if_large(struct connection *c, struct exec *exec)
 {
-	if (c->compiling.sql != NULL && is_large(c, exec->stmt)) {
+	if (c->run->compiling.sql != NULL && is_large(c, exec->stmt)) {
 		__wrap_sqlite3_finalize(exec->stmt);
-		exec->stmt = c->placeholder;
+		exec->stmt = c->run->placeholder;
 	}
 }
 
@@ -76,30 +76,30 @@ static void only_compile(struct exec *exec)
 static void finish(struct exec *exec)
 {
 	struct connection *c = connection_for(exec);
-	if (c->compiling.goes_on) {
+	if (c->run->compiling.goes_on) {
 		c->leader->pending++; /* keeps the connection open until resume_compiled() */
 		return;
 	}
-	exec->sql = c->compiling.sql;
-	exec->stmt = exec->stmt == c->placeholder ? NULL : exec->stmt;
-	c->compiling.sql = NULL;
-	c->has_nothing_to_write = false;
-	c->compiling.done(exec);
+	exec->sql = c->run->compiling.sql;
+	exec->stmt = exec->stmt == c->run->placeholder ? NULL : exec->stmt;
+	c->run->compiling.sql = NULL;
+	c->run->has_nothing_to_write = false;
+	c->run->compiling.done(exec);
 }
 
 void resume_compiled(struct connection *c, struct exec *exec)
 {
-	if (c->compiling.goes_on && has_to_end(c)) {
-		c->compiling.goes_on = false;
+	if (c->run->compiling.goes_on && has_to_end(c)) {
+		c->run->compiling.goes_on = false;
 		leader_exec_result(exec, RAFT_ERROR);
 	}
-	bool goes_on = c->compiling.goes_on;
+	bool goes_on = c->run->compiling.goes_on;
 	leader_exec_resume(exec); /* frees `c` if libdqlite waits to close it */
 	if (goes_on) {
 		/* Not in finish(), where libdqlite would let the statement wait for other writers without a limit. */
-		c->compiling.goes_on = false;
+		c->run->compiling.goes_on = false;
 		c->leader->pending--;
-		leader_exec(c->leader, exec, c->compiling.work, finish);
+		leader_exec(c->leader, exec, c->run->compiling.work, finish);
 	}
 }
 
@@ -109,15 +109,15 @@ void __wrap_leader_exec(struct leader *l, struct exec *exec, exec_work_cb work, 
 	if (exec->sql != NULL && work != NULL) {
 		exec->stmt = kept_statement(c, exec->sql, &exec->tail);
 	}
-	if (exec->stmt == NULL && c->placeholder == NULL) {
-		sqlite3_prepare_v2(c->db, "BEGIN", -1, &c->placeholder, NULL); /* a SELECT would read the schema */
+	if (exec->stmt == NULL && c->run->placeholder == NULL) {
+		sqlite3_prepare_v2(c->db, "BEGIN", -1, &c->run->placeholder, NULL); /* a SELECT would read the schema */
 	}
 	if (exec->stmt != NULL) {
 		exec->sql = NULL;
-	} else if (c->placeholder != NULL) { /* else memory is short, and the request fails */
-		c->compiling = (struct compiling){ .sql = exec->sql, .work = work, .done = done };
+	} else if (c->run->placeholder != NULL) { /* else memory is short, and the request fails */
+		c->run->compiling = (struct compiling){ .sql = exec->sql, .work = work, .done = done };
 		exec->sql = NULL;
-		exec->stmt = c->placeholder;
+		exec->stmt = c->run->placeholder;
 		work = work == NULL ? only_compile : work;
 		done = finish;
 	}

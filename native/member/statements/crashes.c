@@ -2,7 +2,7 @@
  *
  * A client that only loses its connection cannot tell that from any other failure, and sends its read to the next leader.
  */
-#include "binding.h"
+#include "statements.h"
 
 #include <poll.h>
 #include <pthread.h>
@@ -54,7 +54,7 @@ static void on_fault(int number, siginfo_t *about, void *context)
 	struct connection *c = pthread_getspecific(runs_statements) != NULL ? metered_connection() : NULL;
 	bool is_sent = about->si_code == SI_USER; /* by kill(), to any thread */
 	if (c != NULL && !is_sent) {
-		tell(c->until != 0 ? client_socket() : c->socket);
+		tell(c->run->until != 0 ? client_socket() : c->socket);
 	}
 	sigaction(number, &earlier[number], NULL);
 	if (about->si_code <= 0) { /* else the instruction faults again */

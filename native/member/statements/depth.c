@@ -4,7 +4,7 @@
  * tree of any depth in a loop, and walk through it without asking for memory, which memory.c would notice. This file estimates
  * the depth from the text: too high rather than too low, so its limit is far above SQLite's.
  */
-#include "common/member.h"
+#include "statements.h"
 
 #include <ctype.h>
 
@@ -120,11 +120,11 @@ static bool is_deeper(const char *sql, int most)
 
 bool is_too_deep(struct connection *c, const char *sql)
 {
-	int most = c->until != 0 ? MOST_DEPTH_OF_READ : MOST_DEPTH;
+	int most = c->run->until != 0 ? MOST_DEPTH_OF_READ : MOST_DEPTH;
 	if (strnlen(sql, (size_t)most) < (size_t)most || !is_deeper(sql, most)) {
 		return false;
 	}
-	if (c->until != 0) {
+	if (c->run->until != 0) {
 		refuse(c, MEMBER_TOO_LONG, "the statement is nested too deeply for a short read of this member's copy");
 	}
 	refuse(c, SQLITE_ERROR, "Expression tree is too large (maximum depth 1000): compute a part of it in a table of its own");

@@ -3,11 +3,10 @@
  * libdqlite does not read from a client's socket while a statement runs, so it does not notice that the client
  * has gone.
  */
-#define _GNU_SOURCE /* POLLRDHUP */
-#include "binding.h"
+#include "common/wire.h"
 #include "engine.h"
+#include "statements.h"
 
-#include <poll.h>
 #include <pthread.h>
 #include <sys/socket.h>
 #include <time.h>
@@ -15,32 +14,11 @@
 enum {
 	LOOK_MS = 100,       /* between two looks at the client's socket, or at idle transactions */
 	MOST_WORKED_MS = 50, /* that count between two calls of check_progress(); it is called often */
-	INTERRUPT = 10       /* the number of that request */
 };
 
 /* 0: no limit. Set before a node starts. */
 static unsigned statement_limit;
 static unsigned idle_limit;
-
-long long now_ms(void)
-{
-	struct timespec now;
-	clock_gettime(CLOCK_MONOTONIC_COARSE, &now);
-	return now.tv_sec * 1000LL + now.tv_nsec / 1000000;
-}
-
-long long worked_ms(void)
-{
-	struct timespec worked;
-	clock_gettime(CLOCK_THREAD_CPUTIME_ID, &worked);
-	return worked.tv_sec * 1000LL + worked.tv_nsec / 1000000;
-}
-
-bool is_gone(struct connection *c)
-{
-	struct pollfd state = { .fd = c->socket, .events = POLLRDHUP };
-	return poll(&state, 1, 0) > 0;
-}
 
 /* libdqlite reads the next request only when the whole result was sent. So INTERRUPT is looked for here. A statement that writes
  * goes on, because its transaction would be rolled back.
@@ -52,7 +30,7 @@ bool is_interrupted(struct connection *c)
 		uint8_t type, schema;
 		uint16_t unused;
 	} next; /* see protocol.md, 1.1 */
-	return sqlite3_stmt_readonly(c->handle) &&
+	return sqlite3_stmt_readonly(c->run->handle) &&
 	       recv(c->socket, &next, sizeof next, MSG_PEEK | MSG_DONTWAIT) == sizeof next && next.type == INTERRUPT;
 }
 
@@ -60,8 +38,17 @@ bool is_interrupted(struct connection *c)
 int note_commit(void *connection)
 {
 	struct connection *c = connection;
-	c->is_committed = true;
+	c->run->is_committed = true;
 	return 0;
+}
+
+/* Put the running statement on the list of those that run, or take it off. */
+static void show_statement(struct connection *c, bool is_running)
+{
+	lock_connections();
+	/* With `!`, SQLite counts characters, which have up to 4 bytes. */
+	sqlite3_snprintf(MOST_SHOWN, c->run->shown, "%!.*s", MOST_SHOWN / 4 - 1, is_running ? statement_text(c, c->run->handle) : "");
+	unlock_connections();
 }
 
 bool has_to_end(struct connection *c)
@@ -81,7 +68,7 @@ bool has_to_end(struct connection *c)
 int check_progress(void *connection)
 {
 	struct connection *c = connection;
-	if (c->is_committed) {
+	if (c->run->is_committed) {
 		return 0;
 	}
 	if (is_too_long_here()) {
@@ -89,38 +76,44 @@ int check_progress(void *connection)
 	}
 	long long now = now_ms();
 	/* An aggregate such as group_concat() would go on without its memory, and fail at the end. */
-	if (has_to_end(c) || (c->is_stepping && c->code == SQLITE_NOMEM)) {
+	if (has_to_end(c) || (c->run->is_stepping && c->code == SQLITE_NOMEM)) {
 		return 1;
 	}
-	if (c->until != 0 && worked_ms() > c->until) {
+	if (c->run->until != 0 && worked_ms() > c->run->until) {
 		refuse(c, MEMBER_TOO_LONG, "the statement takes too long for a read of this member's copy");
 		return 1;
 	}
-	if (now - c->looked_at >= LOOK_MS) {
+	if (now - c->run->looked_at >= LOOK_MS) {
 		if (is_gone(c)) {
 			refuse(c, MEMBER_ENDED, "the client has disconnected");
 			return 1;
 		}
-		if (c->returns_rows && is_interrupted(c)) {
+		if (c->run->returns_rows && is_interrupted(c)) {
 			refuse(c, MEMBER_ENDED, CANCELLED_TEXT);
 			return 1;
 		}
-		c->looked_at = now;
-		if (c->shown[0] == '\0') {
+		c->run->looked_at = now;
+		if (c->run->shown[0] == '\0') {
 			show_statement(c, true);
 		}
 	}
 	if (statement_limit != 0) {
-		long long worked = now - c->resumed_at;
-		c->worked += worked < MOST_WORKED_MS ? worked : MOST_WORKED_MS;
-		c->resumed_at = now;
-		if (c->worked > statement_limit) {
+		long long worked = now - c->run->resumed_at;
+		c->run->worked += worked < MOST_WORKED_MS ? worked : MOST_WORKED_MS;
+		c->run->resumed_at = now;
+		if (c->run->worked > statement_limit) {
 			refuse(c, MEMBER_ENDED, "the statement took longer than the member's limit of %u ms",
 			       statement_limit);
 			return 1;
 		}
 	}
 	return 0;
+}
+
+bool interrupts_read(struct connection *c)
+{
+	bool may_end = c->leader == NULL || (c->run->is_stepping && only_reads(c->run->handle));
+	return may_end && check_progress(c);
 }
 
 /* libdqlite goes on with a statement only when the client has read what was sent. If it has to end the statement, it would
@@ -138,11 +131,11 @@ void statement_rests(struct connection *c, bool waits)
 	note_answer(c);
 	atomic_store(&c->waits, waits);
 	drop_slow_reader(c);
-	if (c->shown[0] != '\0') {
+	if (c->run->shown[0] != '\0') {
 		show_statement(c, false);
 	}
 	if (idle_limit != 0 && !sqlite3_get_autocommit(c->db)) {
-		atomic_store(&c->idle_since, now_ms());
+		atomic_store(&c->run->idle_since, now_ms());
 	}
 }
 
@@ -183,9 +176,9 @@ void __wrap_sqlite3_progress_handler(sqlite3 *db, int steps, int (*handler)(void
 	} else {
 		atomic_store(&c->ends, GOES_ON);
 		c->code = 0;
-		c->is_bound = c->is_ahead = c->has_begun = c->is_committed = c->returns_rows = false;
-		c->worked = c->taken = c->held = 0;
-		c->begun_at = c->looked_at = now_ms();
+		c->run->is_bound = c->run->is_ahead = c->run->has_begun = c->run->is_committed = c->run->returns_rows = false;
+		c->run->worked = c->run->taken = c->run->held = 0;
+		c->run->begun_at = c->run->looked_at = now_ms();
 	}
 }
 
@@ -208,12 +201,12 @@ int __wrap_transport__write(struct transport *t, struct uv_buf_t *buf, transport
 
 static bool drop_if_idle(struct connection *c, void *time)
 {
-	long long now = *(long long *)time, since = atomic_load(&c->idle_since);
+	long long now = *(long long *)time, since = atomic_load(&c->run->idle_since);
 	if (since != 0 && c->leader->pending > 0 && !atomic_load(&c->waits)) {
 		/* Its next statement waits for another writer. */
-		atomic_compare_exchange_strong(&c->idle_since, &since, now);
+		atomic_compare_exchange_strong(&c->run->idle_since, &since, now);
 	} else if (since != 0 && now - since > idle_limit) {
-		atomic_store(&c->idle_since, 0);
+		atomic_store(&c->run->idle_since, 0);
 		shutdown(c->socket, SHUT_RDWR);
 	}
 	return false;

@@ -3,13 +3,12 @@
  * libdqlite takes such a request for an EXEC_SQL with the first statement, and replicates what there is when that is done. Until
  * then, the others run here. So none runs after the end of a transaction, which would be replicated too late.
  */
+#include "common/wire.h"
 #include "engine.h"
-#include "common/member.h"
+#include "statements.h"
 
 enum {
-	RESULT = 6,    /* a type of responses */
 	MOST_MS = 250, /* after which no row or statement begins; the client sends the others again */
-	WORD = 8
 };
 
 bool begin_many(struct gateway *g, struct handle *request)
@@ -18,8 +17,8 @@ bool begin_many(struct gateway *g, struct handle *request)
 	if (c == NULL || request->cursor.cap < WORD) {
 		return false; /* libdqlite refuses the request */
 	}
-	c->many = (struct many){ .is_running = true, .client = request->data };
-	memcpy(&c->many.rows, request->cursor.p, WORD);
+	c->run->many = (struct many){ .is_running = true, .client = request->data };
+	memcpy(&c->run->many.rows, request->cursor.p, WORD);
 	memset((char *)request->cursor.p, 0, WORD); /* where EXEC_SQL has the id of the database */
 	request->data = c;
 	return true;
@@ -28,28 +27,28 @@ bool begin_many(struct gateway *g, struct handle *request)
 void end_many(struct handle *request, int type)
 {
 	struct connection *c = request->data;
-	request->data = c->many.client;
-	c->many.is_running = false;
+	request->data = c->run->many.client;
+	c->run->many.is_running = false;
 	/* What libdqlite has refused, or could not replicate, has changed nothing. */
-	if (type == RESULT || c->many.has_failed) {
-		memcpy(buffer__advance(request->buffer, WORD), &c->many.done, WORD);
-		memcpy(buffer__advance(request->buffer, WORD), &c->many.changed, WORD);
+	if (type == RESULT || c->run->many.has_failed) {
+		memcpy(buffer__advance(request->buffer, WORD), &c->run->many.done, WORD);
+		memcpy(buffer__advance(request->buffer, WORD), &c->run->many.changed, WORD);
 	}
 }
 
 const char *rest_of_text(struct connection *c, const char *rest)
 {
-	c->many.rest = rest;
+	c->run->many.rest = rest;
 	/* If a query with a tail, even an empty one, may not write now, libdqlite says "nonempty statement tail". */
-	if (c->is_query && rest[strspn(rest, " \t\r\n\f;")] == '\0') {
+	if (c->run->is_query && rest[strspn(rest, " \t\r\n\f;")] == '\0') {
 		return NULL;
 	}
-	return c->many.is_running ? "" : rest;
+	return c->run->many.is_running ? "" : rest;
 }
 
 void note_values(struct connection *c, unsigned long wanted, struct tuple_decoder *values)
 {
-	struct many *many = &c->many;
+	struct many *many = &c->run->many;
 	if (!many->is_running || many->rows == 0) {
 		return;
 	}
@@ -65,8 +64,8 @@ void note_values(struct connection *c, unsigned long wanted, struct tuple_decode
 static sqlite3_stmt *bind_next(struct connection *c, sqlite3_stmt *statement)
 {
 	sqlite3_reset(statement);
-	if (bind__params(statement, c->many.values) != 0) {
-		refuse(c, SQLITE_RANGE, "the values of row %llu cannot be read", c->many.done + 1);
+	if (bind__params(statement, c->run->many.values) != 0) {
+		refuse(c, SQLITE_RANGE, "the values of row %llu cannot be read", c->run->many.done + 1);
 	}
 	return statement;
 }
@@ -76,7 +75,7 @@ static sqlite3_stmt *compile_next(struct connection *c)
 {
 	sqlite3_stmt *next = NULL;
 	const char *rest;
-	if (compile_statement(c, c->many.rest, &next, &rest) != SQLITE_OK) {
+	if (compile_statement(c, c->run->many.rest, &next, &rest) != SQLITE_OK) {
 		keep_error(c);
 	} else if (next != NULL && sqlite3_bind_parameter_count(next) > 0) {
 		refuse(c, SQLITE_RANGE, "a statement that follows others cannot have parameters");
@@ -88,24 +87,24 @@ static sqlite3_stmt *compile_next(struct connection *c)
 static bool breaks_keys(struct connection *c)
 {
 	int count = 0, highest;
-	return c->has_own_transaction &&
+	return c->run->has_own_transaction &&
 	       sqlite3_db_status(c->db, SQLITE_DBSTATUS_DEFERRED_FKS, &count, &highest, 0) == SQLITE_OK && count > 0;
 }
 
 static int run_next(struct connection *c, sqlite3_stmt *statement)
 {
-	c->handle = statement;
-	c->has_begun = false;
-	c->worked = c->taken = 0;
+	c->run->handle = statement;
+	c->run->has_begun = false;
+	c->run->worked = c->run->taken = 0;
 	int rc = run_to_end(c, statement);
 	if (rc == SQLITE_DONE && breaks_keys(c)) {
 		refuse(c, SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed");
 		rc = SQLITE_ERROR;
 	}
 	if (rc == SQLITE_DONE) {
-		c->many.done++;
+		c->run->many.done++;
 		bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
-		c->many.changed += changes_rows ? (unsigned long long)sqlite3_changes64(c->db) : 0;
+		c->run->many.changed += changes_rows ? (unsigned long long)sqlite3_changes64(c->db) : 0;
 	} else { /* libdqlite asks for the error when other functions of SQLite have succeeded */
 		keep_error(c);
 	}
@@ -114,10 +113,10 @@ static int run_next(struct connection *c, sqlite3_stmt *statement)
 
 static int run_all(struct connection *c, sqlite3_stmt *first)
 {
-	struct many *many = &c->many;
+	struct many *many = &c->run->many;
 	long long until = now_ms() + MOST_MS;
 	/* libdqlite lets one connection write at a time, and has looked at the first statement only. */
-	bool is_alone = c->is_out_of_turn || sqlite3_stmt_readonly(first);
+	bool is_alone = c->run->is_out_of_turn || sqlite3_stmt_readonly(first);
 	int rc = run_next(c, first);
 	while (rc == SQLITE_DONE && !is_alone && !sqlite3_get_autocommit(c->db) && now_ms() <= until) {
 		if (many->rows > 0 && many->done >= many->rows) {
@@ -142,12 +141,12 @@ int run_many(struct connection *c, sqlite3_stmt *first)
 	sqlite3_mutex *lock = sqlite3_db_mutex(c->db);
 	sqlite3_mutex_enter(lock);
 	int rc = run_all(c, first);
-	c->many.has_failed = rc != SQLITE_DONE;
+	c->run->many.has_failed = rc != SQLITE_DONE;
 	if (rc != SQLITE_DONE && atomic_load(&c->ends) != GOES_ON && sqlite3_get_autocommit(c->db)) {
-		c->many.done = 0; /* who cancels a request does not want its first part, either */
+		c->run->many.done = 0; /* who cancels a request does not want its first part, either */
 	}
 	rc = end_own_transaction(c, rc);
-	c->handle = first;
+	c->run->handle = first;
 	note_schema_change(c, first);
 	sqlite3_mutex_leave(lock);
 	return rc;

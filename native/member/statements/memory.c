@@ -6,7 +6,7 @@
  *
  * The pages of the databases are not counted here: they have the store's cache.
  */
-#include "binding.h"
+#include "statements.h"
 
 #include <limits.h>
 #include <malloc.h>
@@ -49,10 +49,10 @@ void meter(struct connection *c)
 {
 	prepare_for_crash();
 	/* Else the C library keeps it for this thread, and as much for each other one that has its turn. */
-	if (metered.took_much && metered.connection->until == 0) {
+	if (metered.took_much && metered.connection->run->until == 0) {
 		malloc_trim(0);
 	}
-	size_t stack = c != NULL && c->until != 0 ? MOST_STACK_OF_READ : MOST_STACK;
+	size_t stack = c != NULL && c->run->until != 0 ? MOST_STACK_OF_READ : MOST_STACK;
 	metered = (struct metered){ .connection = c, .stack_end = (uintptr_t)__builtin_frame_address(0) - stack };
 }
 
@@ -64,11 +64,11 @@ struct connection *metered_connection(void)
 /* Whether the connection may have `more` bytes. */
 static bool has_memory(struct connection *c, long long more)
 {
-	if (c->held + c->taken + more > statement_limit) {
+	if (c->run->held + c->run->taken + more > statement_limit) {
 		refuse(c, SQLITE_NOMEM,
 		       "the statement%s more than the %lld MiB of memory that a member grants: work on fewer rows or smaller"
 		       " values at a time, or raise the members' option statement_memory",
-		       c->held > GRANTED ? " and what its connection holds need" : " needs", statement_limit / MIB);
+		       c->run->held > GRANTED ? " and what its connection holds need" : " needs", statement_limit / MIB);
 		return false;
 	}
 	if (atomic_load_explicit(&used, memory_order_relaxed) + more > member_limit) {
@@ -84,11 +84,11 @@ static bool has_memory(struct connection *c, long long more)
 bool may_hold_more(struct connection *c)
 {
 	int cached = 0, highest;
-	if (!sqlite3_get_autocommit(c->db) || c->has_temporary) {
+	if (!sqlite3_get_autocommit(c->db) || c->run->has_temporary) {
 		sqlite3_db_status(c->db, SQLITE_DBSTATUS_CACHE_USED, &cached, &highest, 0);
 	}
-	c->held = (unsigned)cached + c->prepared;
-	return c->held <= GRANTED || has_memory(c, 0);
+	c->run->held = (unsigned)cached + c->run->prepared;
+	return c->run->held <= GRANTED || has_memory(c, 0);
 }
 
 /* SQLite keeps up to 2 MB of pages for each connection, or what PRAGMA cache_size says. They are copies of what the store has, so
@@ -118,7 +118,7 @@ void note_buffer(long long more)
 
 static void refuse_depth(struct connection *c)
 {
-	if (c->until != 0) {
+	if (c->run->until != 0) {
 		refuse(c, MEMBER_TOO_LONG, "the statement is nested too deeply for a short read of this member's copy");
 	}
 	refuse(c, SQLITE_NOMEM,
@@ -133,16 +133,16 @@ static void refuse_depth(struct connection *c)
 static bool has_ended(struct connection *c)
 {
 	bool is_about_member = c->vfs == NULL; /* the functions of about.c hold a lock that check_progress() needs */
-	if (!(c->is_compiling || (c->is_stepping && !is_about_member)) || !check_progress(c)) {
+	if (!(c->run->is_compiling || (c->run->is_stepping && !is_about_member)) || !check_progress(c)) {
 		return false;
 	}
 	metered.ends_at = metered.ends_at == 0 ? now_ms() + GRACE_MS : metered.ends_at;
-	return c->is_compiling || c->leader == NULL || now_ms() >= metered.ends_at;
+	return c->run->is_compiling || c->leader == NULL || now_ms() >= metered.ends_at;
 }
 
 static bool grants(struct connection *c, long long size)
 {
-	if (c->is_committed) { /* libdqlite copies the pages */
+	if (c->run->is_committed) { /* libdqlite copies the pages */
 		return true;
 	}
 	if ((uintptr_t)__builtin_frame_address(0) < metered.stack_end) {
@@ -152,15 +152,15 @@ static bool grants(struct connection *c, long long size)
 	if (++metered.requests % LOOK_EVERY == 0 && has_ended(c)) {
 		return false;
 	}
-	return size <= 0 || c->taken + size <= GRANTED || has_memory(c, size);
+	return size <= 0 || c->run->taken + size <= GRANTED || has_memory(c, size);
 }
 
 static void count(struct connection *c, long long size)
 {
 	atomic_fetch_add_explicit(&used, size, memory_order_relaxed);
 	if (c != NULL) {
-		c->taken += size;
-		metered.took_much |= size > 0 && c->taken > MUCH;
+		c->run->taken += size;
+		metered.took_much |= size > 0 && c->run->taken > MUCH;
 		metered.freed = metered.freed > size ? metered.freed - size : 0;
 	}
 }
@@ -194,7 +194,7 @@ static void give_back(void *memory)
 	long long size = plain.xSize(memory);
 	count(metered.connection, -size);
 	free_soon(memory, size, plain.xFree);
-	if (metered.freed > RETURNED_AT_ONCE && metered.connection->until == 0) {
+	if (metered.freed > RETURNED_AT_ONCE && metered.connection->run->until == 0) {
 		metered.freed = 0;
 		malloc_trim(0);
 	}

@@ -4,7 +4,7 @@
  * each database has another one for that. It stays open, because SQLite reads the whole schema for the first statement of a
  * connection: 10 ms for 1000 tables. For the same reason it is used in the threads of libuv's pool only.
  */
-#include "common/member.h"
+#include "statements.h"
 
 #include <pthread.h>
 
@@ -22,6 +22,13 @@ static sqlite3 *find(sqlite3 *db)
 		i++;
 	}
 	return i < MOST_KEPT ? kept[i] : NULL;
+}
+
+/* In the thread of the event loop, without a look at the schema. */
+static int open_measuring(const char *name, sqlite3 **db, const char *vfs)
+{
+	int rc = sqlite3_open_v2(name, db, SQLITE_OPEN_READWRITE, vfs);
+	return rc != SQLITE_OK ? rc : sqlite3_db_config(*db, SQLITE_DBCONFIG_ENABLE_FKEY, 1, NULL);
 }
 
 void prepare_to_measure(struct connection *c)

@@ -4,62 +4,35 @@
  * committed in its place: see databases.c.
  */
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
-
-#include <pthread.h>
-#include <stdio.h>
-
-/* The address of a member that runs a release which cannot remove databases; empty if the leader knows none.
- *
- * Such a member keeps a connection for READ requests, with the schema. It would take the tables of a new database for those of
- * a removed one with the same name.
- */
-static char older[256];
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-
-void note_older_members(void)
-{
-	const struct raft_configuration *members = raft_state(member_raft()) == RAFT_LEADER ? listed_members() : NULL;
-	const char *found = "";
-	for (unsigned i = 0; members != NULL && i < members->n; i++) {
-		if (members->servers[i].role != RAFT_SPARE && is_older_member(members->servers[i].id)) {
-			found = members->servers[i].address;
-		}
-	}
-	pthread_mutex_lock(&lock);
-	snprintf(older, sizeof older, "%s", found);
-	pthread_mutex_unlock(&lock);
-}
+#include "statements.h"
 
 /* SQLite calls this before it commits, and rolls back if the result is not 0. */
 static int remove_at_commit(void *connection)
 {
 	struct connection *c = connection;
 	int rc = note_commit(c);
-	if (c->removal != IS_ASKED) {
+	if (c->run->removal != IS_ASKED) {
 		return rc;
 	}
-	c->removal = IS_COMMITTED;
+	c->run->removal = IS_COMMITTED;
 	return 1;
 }
 
 static void ask_for_removal(struct connection *c)
 {
-	if (c->has_own_transaction || sqlite3_txn_state(c->db, "main") != SQLITE_TXN_WRITE) {
+	if (c->run->has_own_transaction || sqlite3_txn_state(c->db, "main") != SQLITE_TXN_WRITE) {
 		refuse(c, SQLITE_ERROR, "PRAGMA delete_database has to stand between BEGIN IMMEDIATE and COMMIT");
 	} else if (strcmp(c->leader->db->filename, MEMBERS_DATABASE) == 0) {
 		refuse(c, SQLITE_AUTH, "the database %s cannot be removed: the members need it", MEMBERS_DATABASE);
 	}
-	pthread_mutex_lock(&lock);
+	const char *older = older_member();
 	if (older[0] != '\0') {
 		refuse(c, SQLITE_AUTH,
 		       "no database can be removed while member %s runs an older version of dqlite-python: upgrade or remove it",
 		       older);
 	}
-	pthread_mutex_unlock(&lock);
 	if (c->code == 0) {
-		c->removal = IS_ASKED;
+		c->run->removal = IS_ASKED;
 		sqlite3_commit_hook(c->db, remove_at_commit, c);
 	}
 }
@@ -68,15 +41,15 @@ bool allows_statement(struct connection *c, sqlite3_stmt *statement)
 {
 	unsigned actions = statement_actions(c, statement);
 	if (sqlite3_get_autocommit(c->db)) {
-		c->removal = IS_NOT_ASKED;
+		c->run->removal = IS_NOT_ASKED;
 	}
-	if (atomic_load(&c->is_removed)) {
+	if (atomic_load(&c->commit->is_removed)) {
 		refuse(c, SQLITE_NOTFOUND, "the database %s was removed", c->leader->db->filename);
 	} else if (sqlite3_stmt_isexplain(statement)) {
 		return true;
 	} else if ((actions & ACTION_REMOVE) != 0) {
 		ask_for_removal(c);
-	} else if (c->removal == IS_ASKED && (actions & ACTION_TRANSACTION) == 0) {
+	} else if (c->run->removal == IS_ASKED && (actions & ACTION_TRANSACTION) == 0) {
 		refuse(c, SQLITE_ERROR, "only COMMIT or ROLLBACK can follow PRAGMA delete_database");
 	}
 	return c->code == 0;
@@ -99,10 +72,10 @@ static int commit_tombstone(struct view *v)
 
 int result_of_step(struct connection *c, int rc)
 {
-	if (c->removal != IS_COMMITTED) {
+	if (c->run->removal != IS_COMMITTED) {
 		return rc;
 	}
-	c->removal = IS_NOT_ASKED;
+	c->run->removal = IS_NOT_ASKED;
 	c->view->looks_ahead = true;
 	rc = commit_tombstone(c->view);
 	if (rc != SQLITE_OK) {

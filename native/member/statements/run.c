@@ -1,26 +1,22 @@
 /* Runs clients' statements. */
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "statements.h"
 
 #include <sys/socket.h>
 
+struct statement_callbacks statement_callbacks;
+
 /* Whose statement runs in this thread. */
 static __thread struct connection *running;
-
-struct connection *running_connection(void)
-{
-	return metered_connection() != NULL ? metered_connection() : running;
-}
 
 static struct connection *resume(sqlite3_stmt *statement)
 {
 	running = connection_of(sqlite3_db_handle(statement));
 	if (running != NULL) {
-		atomic_store(&running->idle_since, 0);
+		atomic_store(&running->run->idle_since, 0);
 		atomic_store(&running->waits, false);
-		running->handle = statement;
-		running->resumed_at = now_ms();
+		running->run->handle = statement;
+		running->run->resumed_at = now_ms();
 	}
 	return running;
 }
@@ -28,7 +24,7 @@ static struct connection *resume(sqlite3_stmt *statement)
 /* Called before the first step of a statement. */
 static void begin(struct connection *c, sqlite3_stmt *statement)
 {
-	c->has_begun = true;
+	c->run->has_begun = true;
 	if (sqlite3_get_autocommit(c->db)) {
 		forget_rows(c);
 	}
@@ -38,16 +34,16 @@ static void begin(struct connection *c, sqlite3_stmt *statement)
 	if (sqlite3_stmt_isexplain(statement)) {
 		sqlite3_set_authorizer(c->db, authorize, c);
 	}
-	c->may_write = (!sqlite3_stmt_readonly(statement) && !c->is_out_of_turn) ||
+	c->run->may_write = (!sqlite3_stmt_readonly(statement) && !c->run->is_out_of_turn) ||
 		       sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE;
-	c->had_written = sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE;
+	c->run->had_written = sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE;
 	if (c->view != NULL) {
-		c->view->looks_ahead = c->may_write;
+		c->view->looks_ahead = c->run->may_write;
 	}
 	/* A statement that fails may keep the rows that it has changed before, as INSERT OR FAIL does. libdqlite
 	 * would not replicate them, and the database would stay locked. So nothing is kept.
 	 */
-	c->has_own_transaction |= (statement_actions(c, statement) & ACTION_WRITE) != 0 &&
+	c->run->has_own_transaction |= (statement_actions(c, statement) & ACTION_WRITE) != 0 &&
 				  !sqlite3_stmt_isexplain(statement) && sqlite3_get_autocommit(c->db) &&
 				  sqlite3_exec(c->db, "BEGIN", NULL, NULL, NULL) == SQLITE_OK;
 }
@@ -63,7 +59,7 @@ void keep_error(struct connection *c)
 
 void end_by_rollback(struct connection *c)
 {
-	c->taken = c->held = 0; /* or memory.c may refuse this, too, and the transaction would stay open */
+	c->run->taken = c->run->held = 0; /* or memory.c may refuse this, too, and the transaction would stay open */
 	sqlite3_exec(c->db, "ROLLBACK", NULL, NULL, NULL);
 	if (!sqlite3_get_autocommit(c->db)) { /* the system has no memory: later writes must not join that transaction */
 		shutdown(c->socket, SHUT_RDWR);
@@ -75,16 +71,16 @@ static int roll_back(struct connection *c, int rc)
 {
 	keep_error(c);
 	end_by_rollback(c);
-	c->many.changed = 0;
+	c->run->many.changed = 0;
 	return rc;
 }
 
 int end_own_transaction(struct connection *c, int rc)
 {
-	if (!c->has_own_transaction) {
+	if (!c->run->has_own_transaction) {
 		return rc;
 	}
-	c->has_own_transaction = false;
+	c->run->has_own_transaction = false;
 	/* A COMMIT among the statements of an EXEC_MANY request may have ended it. */
 	if (rc == SQLITE_DONE && !sqlite3_get_autocommit(c->db) &&
 	    sqlite3_exec(c->db, "COMMIT", NULL, NULL, NULL) != SQLITE_OK) {
@@ -93,25 +89,43 @@ int end_own_transaction(struct connection *c, int rc)
 	return rc == SQLITE_DONE ? rc : roll_back(c, rc);
 }
 
+/* After a failed write, SQLite rolls a file back only when it next reads it. A connection in a pool may never do that. */
+static void shrink_temporary(struct connection *c)
+{
+	if (c->code == SQLITE_FULL && c->run->has_temporary) {
+		sqlite3_exec(c->db, "PRAGMA temp.schema_version", NULL, NULL, NULL);
+	}
+}
+
+/* That no row was written is news of the database, as the values are that UPDATE and DELETE return. */
+static void note_result(struct connection *c, sqlite3_stmt *statement)
+{
+	unsigned actions = statement_actions(c, statement);
+	bool has_written = (actions & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE && sqlite3_changes64(c->db) > 0;
+	bool returns_old = sqlite3_column_count(statement) > 0 && (actions & (ACTION_UPDATE | ACTION_DELETE)) != 0;
+	bool is_silent = !sqlite3_stmt_isexplain(statement) && (has_written ? !returns_old : ends_transaction(c, statement));
+	c->commit->answer.tells = is_silent ? TELLS_NOTHING : (actions & ACTION_OTHER) != 0 ? TELLS_ALL : TELLS_PAGES;
+}
+
 /* Called when a statement is done or has failed. */
 static int finish(struct connection *c, int rc)
 {
 	if (rc == SQLITE_DONE) {
-		note_rows(c, c->handle);
-		note_result(c, c->handle);
+		note_rows(c, statement_actions(c, c->run->handle));
+		note_result(c, c->run->handle);
 	} else if (rc == SQLITE_TOOBIG && !was_too_long_here(rc)) {
 		keep_error(c);
 	}
-	if (rc != SQLITE_DONE || !c->many.is_running) { /* else many.c ends it */
+	if (rc != SQLITE_DONE || !c->run->many.is_running) { /* else many.c ends it */
 		rc = end_own_transaction(c, rc);
 	}
 	if (c->view != NULL) {
 		c->view->looks_ahead = false;
 	}
-	note_schema_change(c, c->handle);
-	note_duration(c, c->handle);
+	note_schema_change(c, c->run->handle);
+	note_duration(c, c->run->handle);
 	/* The store refuses such writes, but knows neither temporary nor attached databases. */
-	if (!c->may_write && !c->had_written && sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE) {
+	if (!c->run->may_write && !c->run->had_written && sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE) {
 		refuse_write(c);
 		return roll_back(c, SQLITE_ERROR);
 	}
@@ -123,7 +137,7 @@ static int finish(struct connection *c, int rc)
 static bool may_begin(struct connection *c, sqlite3_stmt *statement)
 {
 	bool writes = (statement_actions(c, statement) & ACTION_WRITE) != 0;
-	c->held = 0;
+	c->run->held = 0;
 	return allows_statement(c, statement) && (!writes || may_hold_more(c));
 }
 
@@ -146,22 +160,22 @@ static int roll_back_for_file(struct connection *c)
 	if (!sqlite3_get_autocommit(c->db)) { /* a COMMIT that fails has ended it */
 		end_by_rollback(c);
 	}
-	c->many.changed = 0;
+	c->run->many.changed = 0;
 	return SQLITE_IOERR;
 }
 
 static int step(struct connection *c, sqlite3_stmt *statement)
 {
-	if (c->code == 0 && !c->has_begun && may_begin(c, statement) && !has_to_end(c)) {
+	if (c->code == 0 && !c->run->has_begun && may_begin(c, statement) && !has_to_end(c)) {
 		begin(c, statement); /* its BEGIN may lack memory */
 	}
 	if (c->code != 0 || has_to_end(c)) {
 		return end_own_transaction(c, SQLITE_ERROR);
 	}
-	bool is_in_clients_transaction = !sqlite3_get_autocommit(c->db) && !c->has_own_transaction;
-	c->is_stepping = true;
-	int rc = result_of_step(c, step_for_program(c, statement));
-	c->is_stepping = false;
+	bool is_in_clients_transaction = !sqlite3_get_autocommit(c->db) && !c->run->has_own_transaction;
+	c->run->is_stepping = true;
+	int rc = result_of_step(c, statement_callbacks.step(c, statement));
+	c->run->is_stepping = false;
 	/* A function that was refused memory may have returned NULL instead of an error. */
 	bool has_written = (rc == SQLITE_DONE || rc == SQLITE_ROW) && c->code == SQLITE_NOMEM && !sqlite3_stmt_readonly(statement);
 	if (has_written && !sqlite3_get_autocommit(c->db)) {
@@ -191,8 +205,8 @@ int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder)
 	if (c == NULL) {
 		return bind__params(statement, decoder);
 	}
-	if (c->is_bound) { /* before it came to this thread */
-		c->is_bound = false;
+	if (c->run->is_bound) { /* before it came to this thread */
+		c->run->is_bound = false;
 		return 0;
 	}
 	unsigned long wanted = (unsigned long)sqlite3_bind_parameter_count(statement);
@@ -224,10 +238,10 @@ int run_to_end(struct connection *c, sqlite3_stmt *statement)
 static int execute(struct connection *c, sqlite3_stmt *statement)
 {
 	if (belongs_elsewhere(c, statement, false)) {
-		c->is_bound = true;
+		c->run->is_bound = true;
 		return SQLITE_DONE;
 	}
-	int rc = c->many.is_running ? run_many(c, statement) : run_to_end(c, statement);
+	int rc = c->run->many.is_running ? run_many(c, statement) : run_to_end(c, statement);
 	statement_rests(c, false);
 	return rc;
 }
@@ -238,11 +252,11 @@ int __wrap_sqlite3_step(sqlite3_stmt *statement)
 	if (c == NULL) {
 		return sqlite3_step(statement);
 	}
-	if (c->is_ahead) {
-		c->is_ahead = false;
-		return c->ahead;
+	if (c->run->is_ahead) {
+		c->run->is_ahead = false;
+		return c->run->ahead;
 	}
-	return c->returns_rows ? advance(c, statement) : execute(c, statement);
+	return c->run->returns_rows ? advance(c, statement) : execute(c, statement);
 }
 
 /* libdqlite calls this for each part of a result: it writes the names of the columns, and some rows. */
@@ -253,35 +267,35 @@ int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer)
 		return query__batch(statement, buffer);
 	}
 	size_t start = buffer__offset(buffer);
-	c->returns_rows = true;
-	if (!c->has_begun && belongs_elsewhere(c, statement, only_reads(statement))) {
+	c->run->returns_rows = true;
+	if (!c->run->has_begun && belongs_elsewhere(c, statement, only_reads(statement))) {
 		return SQLITE_DONE;
 	}
-	if (c->has_begun && is_interrupted(c)) {
+	if (c->run->has_begun && is_interrupted(c)) {
 		refuse(c, MEMBER_ENDED, CANCELLED_TEXT);
 	}
 	/* The first step may find that the schema has changed, and compile the statement again. So it has to come
 	 * before libdqlite asks for the columns.
 	 */
-	if (!c->is_ahead) {
-		c->ahead = advance(c, statement);
-		c->is_ahead = true;
-		if (c->ahead == SQLITE_ROW && has_long_names(c, statement)) {
-			c->ahead = SQLITE_ERROR;
+	if (!c->run->is_ahead) {
+		c->run->ahead = advance(c, statement);
+		c->run->is_ahead = true;
+		if (c->run->ahead == SQLITE_ROW && has_long_names(c, statement)) {
+			c->run->ahead = SQLITE_ERROR;
 		}
 	}
-	int rc = c->ahead == SQLITE_ROW || c->ahead == SQLITE_DONE ? write_rows(c, statement, buffer) : c->ahead;
+	int rc = c->run->ahead == SQLITE_ROW || c->run->ahead == SQLITE_DONE ? write_rows(c, statement, buffer) : c->run->ahead;
 	if (rc == SQLITE_ROW && c->code == SQLITE_NOMEM) { /* the last row may lack a value */
 		rc = SQLITE_NOMEM;
 	}
 	if (rc != SQLITE_ROW && rc != SQLITE_DONE) {
 		rc = end_own_transaction(c, rc);
 		/* The error's message has to begin where these rows do. */
-		c->is_ahead = false;
+		c->run->is_ahead = false;
 		buffer__reset(buffer);
 		buffer__advance(buffer, start);
 		if (was_too_long_here(rc)) {
-			c->has_begun = false;
+			c->run->has_begun = false;
 			sqlite3_reset(statement);
 		}
 	}

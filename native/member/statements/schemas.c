@@ -3,7 +3,7 @@
  * SQLite reads the whole schema for the first statement of a connection: 10 ms for 1000 tables. When all clients come at once, as
  * to a new leader, dozens of threads would leave the event loop little of the processor.
  */
-#include "common/member.h"
+#include "statements.h"
 
 #include <pthread.h>
 #include <time.h>
@@ -30,9 +30,9 @@ static bool wait_for_room(void)
 	return ended != before;
 }
 
-void begin_first_read(struct connection *c)
+static void begin_first_read(struct connection *c)
 {
-	bool may_wait = c->until == 0; /* else this is the thread of the event loop */
+	bool may_wait = c->run->until == 0; /* else this is the thread of the event loop */
 	pthread_mutex_lock(&lock);
 	while (may_wait && reading >= MOST_AT_ONCE) {
 		may_wait = wait_for_room();
@@ -41,11 +41,30 @@ void begin_first_read(struct connection *c)
 	pthread_mutex_unlock(&lock);
 }
 
-void end_first_read(void)
+static void end_first_read(void)
 {
 	pthread_mutex_lock(&lock);
 	reading--;
 	ended++;
 	pthread_cond_signal(&has_room);
 	pthread_mutex_unlock(&lock);
+}
+
+/* Debian's SQLite overwrites the pages that DELETE and DROP TABLE leave empty. Then the whole table would be replicated.
+ *
+ * The PRAGMAs read the schema. If that fails, no statement can write, and the next one tries again.
+ */
+int set_up(struct connection *c)
+{
+	static const char settings[] = "PRAGMA synchronous = OFF; PRAGMA secure_delete = FAST";
+	if (c->run->has_settings) {
+		return SQLITE_OK;
+	}
+	c->run->is_set_up = true;
+	begin_first_read(c);
+	int rc = sqlite3_exec(c->db, settings, NULL, NULL, NULL);
+	end_first_read();
+	c->run->is_set_up = false;
+	c->run->has_settings = rc == SQLITE_OK;
+	return rc == SQLITE_BUSY ? rc : SQLITE_OK;
 }

@@ -4,7 +4,7 @@
  * SQLite compiles a kept statement again by itself if the schema has changed.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "statements.h"
 
 #include <stdlib.h>
 
@@ -37,7 +37,6 @@ struct statement {
 };
 
 static atomic_int kept;
-static atomic_int schema = 1;
 
 static void finalize(struct statement *s)
 {
@@ -59,13 +58,13 @@ static struct statement *take(struct statement **place)
 
 static void put_first(struct connection *c, struct statement *s)
 {
-	s->next = c->statements;
-	c->statements = s;
+	s->next = c->run->statements;
+	c->run->statements = s;
 }
 
 static struct statement **find(struct connection *c, sqlite3_stmt *handle)
 {
-	struct statement **place = &c->statements;
+	struct statement **place = &c->run->statements;
 	while (*place != NULL && (*place)->handle != handle) {
 		place = &(*place)->next;
 	}
@@ -74,7 +73,7 @@ static struct statement **find(struct connection *c, sqlite3_stmt *handle)
 
 static sqlite3_stmt *reuse(struct connection *c, const char *sql, size_t length)
 {
-	for (struct statement **place = &c->statements; *place != NULL; place = &(*place)->next) {
+	for (struct statement **place = &c->run->statements; *place != NULL; place = &(*place)->next) {
 		struct statement *s = *place;
 		if (s->is_kept && s->length == length && memcmp(sqlite3_sql(s->handle), sql, length) == 0) {
 			put_first(c, take(place));
@@ -93,7 +92,7 @@ unsigned statement_actions(struct connection *c, sqlite3_stmt *handle)
 
 void note_duration(struct connection *c, sqlite3_stmt *handle)
 {
-	struct statement *s = c->may_write && now_ms() - c->resumed_at > MOST_SHORT_MS ? *find(c, handle) : NULL;
+	struct statement *s = c->run->may_write && now_ms() - c->run->resumed_at > MOST_SHORT_MS ? *find(c, handle) : NULL;
 	if (s != NULL) {
 		s->uses = 0;
 	}
@@ -101,7 +100,7 @@ void note_duration(struct connection *c, sqlite3_stmt *handle)
 
 void forget_paces(struct connection *c)
 {
-	for (struct statement *s = c->statements; s != NULL; s = s->next) {
+	for (struct statement *s = c->run->statements; s != NULL; s = s->next) {
 		s->schema = 0;
 	}
 }
@@ -121,28 +120,23 @@ bool ends_transaction(struct connection *c, sqlite3_stmt *handle)
 void note_schema_change(struct connection *c, sqlite3_stmt *handle)
 {
 	bool changes = (statement_actions(c, handle) & ACTION_OTHER) != 0 && !sqlite3_stmt_readonly(handle);
-	if (changes || c->has_changed_schema) { /* after a rollback, SQLite reads the schema again */
+	if (changes || c->run->has_changed_schema) { /* after a rollback, SQLite reads the schema again */
 		forget_paces(c);
 	}
-	c->has_changed_schema = (c->has_changed_schema || changes) && !sqlite3_get_autocommit(c->db);
-}
-
-void note_new_schema(void)
-{
-	atomic_fetch_add(&schema, 1);
+	c->run->has_changed_schema = (c->run->has_changed_schema || changes) && !sqlite3_get_autocommit(c->db);
 }
 
 /* The measuring connection does not see what this one has added for itself. */
 static bool is_measurable(struct connection *c, struct statement *s)
 {
-	return s != NULL && !s->is_heavy && s->uses >= WORTH_MEASURING && !c->has_temporary && !c->has_changed_schema;
+	return s != NULL && !s->is_heavy && s->uses >= WORTH_MEASURING && !c->run->has_temporary && !c->run->has_changed_schema;
 }
 
 enum pace statement_pace(struct connection *c, sqlite3_stmt *handle)
 {
 	struct statement *s = *find(c, handle);
-	int now = atomic_load(&schema);
-	if (s != NULL && !s->is_heavy && !c->has_changed_schema) {
+	int now = schema_number();
+	if (s != NULL && !s->is_heavy && !c->run->has_changed_schema) {
 		if (s->work == WORK_TRANSACTION) {
 			return ENDS_TRANSACTION;
 		}
@@ -157,29 +151,29 @@ enum pace statement_pace(struct connection *c, sqlite3_stmt *handle)
 		prepare_to_measure(c);
 	}
 	/* If the schema has changed, SQLite reads it again for the next statement. */
-	return s->schema == now && c->schema == now ? s->pace : LONG;
+	return s->schema == now && c->run->schema == now ? s->pace : LONG;
 }
 
 void measure_statement(struct connection *c, sqlite3_stmt *handle)
 {
 	struct statement *s = *find(c, handle);
 	if (sqlite3_txn_state(c->db, "main") != SQLITE_TXN_READ) { /* else it sees the schema of its first read */
-		c->schema = atomic_load(&schema);
+		c->run->schema = schema_number();
 	}
-	if (is_measurable(c, s) && s->schema != c->schema) {
+	if (is_measurable(c, s) && s->schema != c->run->schema) {
 		enum pace pace = measure_pace(c, handle);
 		if (pace != UNKNOWN) {
 			s->pace = pace;
-			s->schema = c->schema;
+			s->schema = c->run->schema;
 		}
 	}
 }
 
 void finalize_statements(struct connection *c)
 {
-	sqlite3_finalize(c->placeholder);
-	c->placeholder = NULL;
-	for (struct statement **place = &c->statements; *place != NULL;) {
+	sqlite3_finalize(c->run->placeholder);
+	c->run->placeholder = NULL;
+	for (struct statement **place = &c->run->statements; *place != NULL;) {
 		if ((*place)->is_kept) {
 			finalize(take(place));
 		} else {
@@ -204,15 +198,15 @@ bool has_long_names(struct connection *c, sqlite3_stmt *handle)
 /* Forget the statements that libdqlite still uses. It ends them after the connection. */
 void free_statements(struct connection *c)
 {
-	while (c->statements != NULL) {
-		free(take(&c->statements));
+	while (c->run->statements != NULL) {
+		free(take(&c->run->statements));
 	}
 }
 
 sqlite3_stmt *kept_statement(struct connection *c, const char *sql, const char **tail)
 {
 	size_t length = strnlen(sql, MOST_LENGTH + 1);
-	sqlite3_stmt *handle = c->has_settings ? reuse(c, sql, length) : NULL;
+	sqlite3_stmt *handle = c->run->has_settings ? reuse(c, sql, length) : NULL;
 	if (handle != NULL) {
 		*tail = rest_of_text(c, sql + length);
 	}
@@ -224,13 +218,13 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 	if (is_too_deep(c, sql)) {
 		return SQLITE_ERROR;
 	}
-	c->actions = c->work = 0;
-	c->searches = 0;
-	c->instead[0] = '\0';
+	c->run->actions = c->run->work = 0;
+	c->run->searches = 0;
+	c->run->instead[0] = '\0';
 	int rc = sqlite3_prepare_v2(c->db, sql, -1, out, end);
-	if (rc == SQLITE_OK && c->instead[0] != '\0') {
+	if (rc == SQLITE_OK && c->run->instead[0] != '\0') {
 		sqlite3_finalize(*out);
-		rc = sqlite3_prepare_v2(c->db, c->instead, -1, out, NULL);
+		rc = sqlite3_prepare_v2(c->db, c->run->instead, -1, out, NULL);
 	}
 	if (rc == SQLITE_TOOBIG) {
 		keep_error(c);
@@ -246,7 +240,7 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 
 static bool may_prepare(struct connection *c)
 {
-	if (c->prepared_count >= MOST_PREPARED) {
+	if (c->run->prepared_count >= MOST_PREPARED) {
 		refuse(c, SQLITE_NOMEM, "the connection has %d prepared statements, which is the limit: finalize some", MOST_PREPARED);
 	}
 	return c->code == 0 && may_hold_more(c);
@@ -256,37 +250,37 @@ static bool may_prepare(struct connection *c)
 static void count_prepared(struct connection *c, struct statement *s, int change)
 {
 	s->is_prepared = change > 0;
-	c->prepared_count += change;
-	c->prepared += change * s->size;
+	c->run->prepared_count += change;
+	c->run->prepared += change * s->size;
 }
 
 int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out, const char **tail)
 {
-	bool is_prepared = c->compiling.sql != NULL && c->compiling.work == NULL;
+	bool is_prepared = c->run->compiling.sql != NULL && c->run->compiling.work == NULL;
 	*out = is_prepared ? NULL : kept_statement(c, sql, tail);
 	if (*out != NULL) {
 		return SQLITE_OK;
 	}
 	const char *end = "";
-	c->is_compiling = true;
+	c->run->is_compiling = true;
 	int rc = is_prepared && !may_prepare(c) ? SQLITE_NOMEM : set_up(c);
 	long long begun = worked_ms();
 	rc = rc != SQLITE_OK ? rc : compile(c, sql, out, &end);
-	c->is_compiling = false;
+	c->run->is_compiling = false;
 	*tail = rest_of_text(c, rc == SQLITE_OK ? end : "");
 	struct statement *s = rc == SQLITE_OK && *out != NULL ? calloc(1, sizeof *s) : NULL;
 	if (s != NULL) {
 		size_t length = (size_t)(end - sql);
 		s->handle = *out;
 		/* A virtual table that has connected meanwhile may have compiled writes of its own. */
-		s->actions = only_reads(*out) ? c->actions & ~ACTIONS_ON_ROWS : c->actions;
-		s->work = c->work;
+		s->actions = only_reads(*out) ? c->run->actions & ~ACTIONS_ON_ROWS : c->run->actions;
+		s->work = c->run->work;
 		s->size = sqlite3_stmt_status(*out, SQLITE_STMTSTATUS_MEMUSED, 0);
 		s->is_heavy = length > MOST_LENGTH || worked_ms() - begun > MOST_QUICK_MS;
 		/* SQLite asks the authorizer nothing about DROP TRIGGER IF EXISTS without that trigger. What it compiles
 		 * then only reads, so it must not be used when there is one.
 		 */
-		bool is_known = (c->actions | c->work) != 0;
+		bool is_known = (c->run->actions | c->run->work) != 0;
 		s->length = is_known && *end == '\0' && length <= MOST_LENGTH && s->size <= MOST_SIZE ? length : 0;
 		put_first(c, s);
 	}
@@ -301,7 +295,7 @@ int __wrap_sqlite3_finalize(sqlite3_stmt *handle)
 	struct connection *c = handle == NULL ? NULL : connection_of(sqlite3_db_handle(handle));
 	struct statement **place = c == NULL ? NULL : find(c, handle);
 	if (c != NULL) {
-		c->handle = NULL; /* SQLite may call check_progress() while it compiles the next one */
+		c->run->handle = NULL; /* SQLite may call check_progress() while it compiles the next one */
 	}
 	if (place == NULL || *place == NULL) {
 		return sqlite3_finalize(handle);
@@ -320,7 +314,7 @@ int __wrap_sqlite3_finalize(sqlite3_stmt *handle)
 	atomic_fetch_add(&kept, s->size);
 	put_first(c, s);
 	int count = 0, size = 0;
-	for (place = &c->statements; *place != NULL;) {
+	for (place = &c->run->statements; *place != NULL;) {
 		s = *place;
 		if (s->is_kept && (++count > MOST_KEPT || s->size > MOST_SIZE - size)) {
 			finalize(take(place));

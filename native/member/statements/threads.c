@@ -11,8 +11,7 @@
  * it is ended then, and begins again in the pool; nothing of it was sent yet. Others run here only if the cache has their database.
  */
 #include "engine.h"
-#include "common/member.h"
-#include "store/store.h"
+#include "statements.h"
 
 #include <stdlib.h>
 
@@ -51,14 +50,14 @@ void handles_request(struct connection *c, size_t size)
 {
 	here.asker = c;
 	if (c != NULL) {
-		c->may_run_here = size <= MOST_BYTES;
+		c->run->may_run_here = size <= MOST_BYTES;
 	}
 }
 
 void end_statement(struct connection *c)
 {
 	here.ending++;
-	c->work_done->cb(c->work_done, c->work_status);
+	c->run->work_done->cb(c->run->work_done, c->run->work_status);
 	here.ending--;
 }
 
@@ -66,8 +65,8 @@ void end_statement(struct connection *c)
 static void finish_work(struct connection *c, struct raft_io_async_work *request, int status)
 {
 	struct exec *exec = request->data;
-	c->work_done = request;
-	c->work_status = status;
+	c->run->work_done = request;
+	c->run->work_status = status;
 	take_commit(c, exec->status != 0 || (status != 0 && status != SQLITE_DONE));
 }
 
@@ -107,7 +106,7 @@ int give_to_pool(struct exec *exec, struct raft_io_async_work *request)
 		return RAFT_NOMEM;
 	}
 	*task = (struct task){ .work = { .data = task, .work = run_elsewhere }, .connection = c, .exec = exec, .request = request };
-	c->compiling.is_writer = c->leader->db->active_leader == c->leader;
+	c->run->compiling.is_writer = c->leader->db->active_leader == c->leader;
 	int rc = run_in_pool(&task->work, come_back);
 	if (rc != 0) {
 		free(task);
@@ -138,9 +137,9 @@ int __wrap_UvAsyncWork(struct raft_io *io, struct raft_io_async_work *request, r
 	struct exec *exec = request->data;
 	struct connection *c = connection_for(exec);
 	bool is_good_time = here.asker == c || (here.ending > 0 && here.ending < MOST_IN_A_ROW && can_write_log());
-	bool is_offered = c->may_run_here && is_good_time && exec->stmt != c->placeholder;
+	bool is_offered = c->run->may_run_here && is_good_time && exec->stmt != c->run->placeholder;
 	int status;
-	c->may_run_here = false;
+	c->run->may_run_here = false;
 	request->cb = done;
 	end_abandoned();
 	if (is_offered && run_here(c, request, &status)) {
@@ -149,7 +148,7 @@ int __wrap_UvAsyncWork(struct raft_io *io, struct raft_io_async_work *request, r
 	}
 	int rc = give_to_pool(exec, request);
 	/* Between two parts of its result, a write has made all its changes. It is about to fail, so nobody may commit them. */
-	if (rc != 0 && c->has_begun && !only_reads(exec->stmt)) {
+	if (rc != 0 && c->run->has_begun && !only_reads(exec->stmt)) {
 		lose_view(c->view);
 	}
 	return rc;
@@ -175,7 +174,7 @@ bool belongs_elsewhere(struct connection *c, sqlite3_stmt *statement, bool may_b
 	if (here.is_running) {
 		enum pace pace = statement_pace(c, statement);
 		here.may_move = may_begin_again;
-		bool has_many = c->many.is_running && (c->many.rows == 0 || c->many.rows > MOST_ROWS);
+		bool has_many = c->run->many.is_running && (c->run->many.rows == 0 || c->run->many.rows > MOST_ROWS);
 		here.moves = pace == LONG || has_many || (pace == LOOPS && !may_begin_again) ||
 			     (pace == ENDS_TRANSACTION && is_large_transaction(c)) ||
 			     (!may_begin_again && may_need_disk(c, statement, pace));

@@ -1,6 +1,6 @@
 /* Tells the declared types of a result's columns, which Python's sqlite3 needs for its converters, to clients that ask. */
 #include "engine.h"
-#include "common/member.h"
+#include "statements.h"
 
 /* A query that begins with this comment asks (dqlite_dbapi/sql/statement.py). So no copy of the schema can be out of date,
  * and members of other programs answer as always.

@@ -4,7 +4,7 @@
  * (protocol.md, 2.3). All of this happens in the thread of the event loop.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "statements.h"
 
 /* For NOWAIT and SKIP LOCKED: this statement waits only for as long as a short write takes. */
 #define BEGIN_BRIEFLY "BEGIN /*briefly*/ IMMEDIATE"
@@ -45,9 +45,9 @@ bool has_nothing_to_write(struct connection *c, sqlite3_stmt *statement)
 	}
 	sqlite3_stmt *operations = NULL;
 	char *sql = sqlite3_mprintf("EXPLAIN %s", sqlite3_sql(statement));
-	c->is_compiling = true;
+	c->run->is_compiling = true;
 	int rc = sql == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(c->db, sql, -1, &operations, NULL);
-	c->is_compiling = false;
+	c->run->is_compiling = false;
 	bool writes = rc != SQLITE_OK;
 	while (!writes && (rc = sqlite3_step(operations)) == SQLITE_ROW) {
 		const char *name = (const char *)sqlite3_column_text(operations, 1);
@@ -67,8 +67,8 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 	struct connection *c = connection_of(sqlite3_db_handle(statement));
 	if (c != NULL) {
 		struct leader *writer = c->leader->db->active_leader;
-		c->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && c->has_nothing_to_write;
-		is_read |= c->is_out_of_turn;
+		c->run->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && c->run->has_nothing_to_write;
+		is_read |= c->run->is_out_of_turn;
 		note_statement(c, statement, is_read);
 	}
 	return is_read;
@@ -80,13 +80,13 @@ int __wrap_raft_timer_start(struct raft *r, struct raft_timer *timer, uint64_t m
 		return RAFT_NOTLEADER;
 	}
 	struct connection *c = connection_of(sqlite3_db_handle(next));
-	uint64_t patience = c != NULL && c->patience != 0 ? c->patience : ms;
+	uint64_t patience = c != NULL && c->run->patience != 0 ? c->run->patience : ms;
 	if (c != NULL && patience > BRIEF_MS && strcmp(sqlite3_sql(next), BEGIN_BRIEFLY) == 0) {
 		patience = BRIEF_MS;
 	}
 	int rc = raft_timer_start(r, timer, patience, repeat_ms, done);
 	if (rc == 0 && c != NULL) {
-		c->wait = (struct wait){ .timer = timer, .end = done, .next = first };
+		c->run->wait = (struct wait){ .timer = timer, .end = done, .next = first };
 		first = c;
 	}
 	return rc;
@@ -95,29 +95,28 @@ int __wrap_raft_timer_start(struct raft *r, struct raft_timer *timer, uint64_t m
 /* libdqlite calls this for each statement, whether it had to wait or not. */
 int __wrap_raft_timer_stop(struct raft *r, struct raft_timer *timer)
 {
-	for (struct connection **place = &first; *place != NULL; place = &(*place)->wait.next) {
-		if ((*place)->wait.timer == timer) {
+	for (struct connection **place = &first; *place != NULL; place = &(*place)->run->wait.next) {
+		if ((*place)->run->wait.timer == timer) {
 			note_turn(*place);
-			*place = (*place)->wait.next;
+			*place = (*place)->run->wait.next;
 			break;
 		}
 	}
 	return raft_timer_stop(r, timer);
 }
 
-void cancel_wait(sqlite3_int64 session)
+bool cancel_wait(sqlite3_int64 session)
 {
 	struct connection *c = first;
 	while (c != NULL && c->session != session) {
-		c = c->wait.next;
+		c = c->run->wait.next;
 	}
 	if (c != NULL) {
 		is_cancelling = true;
-		c->wait.end(c->wait.timer);
+		c->run->wait.end(c->run->wait.timer);
 		is_cancelling = false;
-	} else {
-		cancel_lock_wait(session);
 	}
+	return c != NULL;
 }
 
 bool is_cancelled_wait(int status)

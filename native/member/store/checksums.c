@@ -124,3 +124,10 @@ int checksum_of_chunk(struct view *v, uint32_t chunk, bool rereads, uint64_t *su
 	unlock_store();
 	return error;
 }
+
+void member_sum_pages(const char *pages, unsigned count, unsigned *sums)
+{
+	for (unsigned i = 0; i < count; i++) {
+		sums[i] = member_checksum(pages + (size_t)i * PAGE, PAGE);
+	}
+}

@@ -146,7 +146,7 @@ bool revert_page(struct view *writer, uint32_t number)
 	return is_done;
 }
 
-int resize(struct store *s, struct view *writer, uint32_t size)
+int resize_draft(struct store *s, struct view *writer, uint32_t size)
 {
 	int rc = SQLITE_OK;
 	lock_store();
@@ -171,7 +171,7 @@ int resize_by_header(struct store *s)
 	lock_store();
 	uint32_t size = s->draft == NULL ? 0 : get_number(s->draft->header + PAGE_COUNT);
 	unlock_store();
-	return resize(s, NULL, size == 0 ? 1 : size);
+	return resize_draft(s, NULL, size == 0 ? 1 : size);
 }
 
 int write_tombstone(struct store *s, struct view *writer)
@@ -180,7 +180,7 @@ int write_tombstone(struct store *s, struct view *writer)
 	uint32_t changed;
 	make_first_page(first);
 	put_number(first + PAGE_COUNT, 0);
-	int rc = resize(s, writer, 1);
+	int rc = resize_draft(s, writer, 1);
 	return rc != SQLITE_OK ? rc : write_page(s, writer, 1, first, &changed);
 }
 

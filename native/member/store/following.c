@@ -100,7 +100,7 @@ static int hold(struct store *s, uint32_t number)
 
 int member_hold_pages(const char *name, const unsigned *numbers, unsigned count, unsigned size)
 {
-	struct store *s = open_store(name);
+	struct store *s = store_callbacks.open_store(name);
 	if (s == NULL) {
 		return 0;
 	}
@@ -168,7 +168,7 @@ int member_settle(const char *name, const char *path, unsigned long long entry)
 	if (own == NULL) {
 		return errno;
 	}
-	struct store *s = open_store(name);
+	struct store *s = store_callbacks.open_store(name);
 	if (s == NULL) {
 		free(own);
 		return 0;

@@ -2,7 +2,6 @@
 #ifndef DQLITE_MEMBER_STORE_INSIDE_H
 #define DQLITE_MEMBER_STORE_INSIDE_H
 
-#include "binding.h"
 #include "store.h"
 
 enum {

@@ -7,8 +7,7 @@
 #ifndef _GNU_SOURCE
 #define _GNU_SOURCE /* O_TMPFILE, mkostemp() */
 #endif
-#include "binding.h"
-#include "store/store.h"
+#include "store.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -67,7 +66,7 @@ void member_place_temporary(const char *path, long long reserve)
 /* Give the running statement an error that names the place; return `code`. */
 static int fail(int code, const char *reason)
 {
-	struct connection *c = metered_connection();
+	struct connection *c = store_callbacks.running_connection();
 	if (c != NULL) {
 		refuse(c, code,
 		       "%s: the statement needs a temporary file in %.600s on the member, %s; free space there or check the disk,"
@@ -260,12 +259,4 @@ int open_temporary(sqlite3_file *file, int flags, int *given)
 		*given = flags;
 	}
 	return SQLITE_OK;
-}
-
-/* After a failed write, SQLite rolls a file back only when it next reads it. A connection in a pool may never do that. */
-void shrink_temporary(struct connection *c)
-{
-	if (c->code == SQLITE_FULL && c->has_temporary) {
-		sqlite3_exec(c->db, "PRAGMA temp.schema_version", NULL, NULL, NULL);
-	}
 }

@@ -10,6 +10,8 @@
 
 enum { LOOK_EVERY = 16 }; /* pages: some steps of SQLite's machine, such as count(*), read a whole table */
 
+struct store_callbacks store_callbacks;
+
 static sqlite3_vfs *current;
 
 const char *member_vfs(void)
@@ -42,12 +44,9 @@ void unwatch_pages(struct connection *c)
 
 /* --- the database --------------------------------------------------------------------------------- */
 
-/* A statement that was taken for a read has not waited for its turn among the writers. */
 static int begin_writing(struct file *f)
 {
-	struct connection *c = f->connection;
-	if (c != NULL && c->is_stepping && !c->may_write) {
-		refuse_write(c);
+	if (f->connection != NULL && !store_callbacks.allows_write(f->connection)) {
 		return SQLITE_AUTH;
 	}
 	f->has_same_first = false;
@@ -87,7 +86,7 @@ static bool gives_up(struct connection *c)
 		refuse(c, WOULD_WAIT, "the statement would wait for the disk");
 		return true;
 	}
-	return leaves_loop();
+	return store_callbacks.leaves_loop();
 }
 
 int read_for_sqlite(struct file *f, uint32_t number, unsigned offset, unsigned count, void *out, int options)
@@ -112,8 +111,7 @@ static int read_file(sqlite3_file *file, void *out, int count, sqlite3_int64 off
 	if (offset % PAGE + count > PAGE) {
 		return SQLITE_IOERR_READ;
 	}
-	bool may_end = c != NULL && (c->leader == NULL || (c->is_stepping && only_reads(c->handle)));
-	if (may_end && count == PAGE && ++f->reads % LOOK_EVERY == 0 && check_progress(c)) {
+	if (c != NULL && count == PAGE && ++f->reads % LOOK_EVERY == 0 && store_callbacks.interrupts_read(c)) {
 		return SQLITE_INTERRUPT;
 	}
 	return read_for_sqlite(f, (uint32_t)(offset / PAGE + 1), offset % PAGE, (unsigned)count, out, FOR_SQLITE);
@@ -127,7 +125,7 @@ static int store_page(struct file *f, uint32_t number, const void *content)
 		refuse(f->connection, SQLITE_FULL, "the member cannot write the transaction's pages to %s: %s; make room there",
 		       member_folder(), strerror(errno));
 	}
-	return rc != SQLITE_OK || f->connection == NULL || allows_pages(f->connection, changed) ? rc : SQLITE_FULL;
+	return rc != SQLITE_OK || f->connection == NULL || store_callbacks.allows_pages(f->connection, changed) ? rc : SQLITE_FULL;
 }
 
 /* The log gets the page as a member with a write-ahead log would write it. */
@@ -168,7 +166,7 @@ static int write_file(sqlite3_file *file, const void *content, int count, sqlite
 static int cut_file(sqlite3_file *file, sqlite3_int64 size)
 {
 	struct file *f = (struct file *)file;
-	return resize(f->view.store, &f->view, (uint32_t)(size / PAGE));
+	return resize_draft(f->view.store, &f->view, (uint32_t)(size / PAGE));
 }
 
 static int get_size(sqlite3_file *file, sqlite3_int64 *size)
@@ -267,7 +265,7 @@ static int open_file(sqlite3_vfs *vfs, const char *name, sqlite3_file *file, int
 	}
 	if (flags & SQLITE_OPEN_MAIN_JOURNAL) {
 		open_journal((struct journal *)file, (struct file *)sqlite3_database_file_object(name));
-	} else if (flags & SQLITE_OPEN_MAIN_DB && (store = open_store(name)) != NULL) {
+	} else if (flags & SQLITE_OPEN_MAIN_DB && (store = store_callbacks.open_store(name)) != NULL) {
 		*(struct file *)file = (struct file){ .base = { &methods }, .view = { .store = store } };
 	}
 	if (given != NULL) {

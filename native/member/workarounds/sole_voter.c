@@ -6,7 +6,7 @@
  * This can go when libdqlite holds an election for one voter, too: tests/member/test_sole_voter.py passes without it.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "replication/replication.h"
 
 #include <stdlib.h>
 

@@ -7,7 +7,7 @@
  * This can go when libdqlite removes the newest segment first: tests/node/data/test_log.py passes without it.
  */
 #include "engine.h"
-#include "common/member.h"
+#include "replication/replication.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,0 +1,43 @@
+/* The SQL functions and collations that members add to SQLite's, for applications. */
+#ifndef DQLITE_MEMBER_FUNCTIONS_H
+#define DQLITE_MEMBER_FUNCTIONS_H
+
+#include "statements/statements.h"
+
+/* This layer's part of a connection. */
+struct program_state {
+	int stand_ins; /* how many client_functions.c has added */
+};
+
+/* calls.c */
+/* The functions of member_add_function(). */
+int add_calls(struct connection *c);
+
+/* client_functions.c */
+/* Carry out PRAGMA dqlite_program, and return the answer of the authorizer. */
+int authorize_program(struct connection *c, const char *value);
+/* As sqlite3_step(), with the client's time zone; it fails if a collation has called note_wrong_order(). */
+int step_for_program(struct connection *c, sqlite3_stmt *statement);
+void note_wrong_order(void);
+/* Let the running statement fail, because it needs a function or a collation that only the client's program has. */
+void refuse_missing(struct connection *c, const char *kind, const char *name);
+
+/* pattern.c */
+/* The caller frees the result by sqlite3_free(); NULL if memory is short. */
+char *translate_pattern(const char *pattern);
+
+/* regexp.c */
+int add_regexp(sqlite3 *db);
+/* Replace it by one that refuses texts of several lines. */
+int add_one_line_regexp(sqlite3 *db);
+
+/* zone.c */
+/* The client that opens a database has this time zone; add_zone() gives it to its connection. Other texts mean none. */
+void note_zone(const char *text);
+int add_zone(struct connection *c);
+/* False if `text` is no zone. */
+bool change_zone(struct connection *c, const char *text);
+/* Whose statement runs in this thread; NULL for none. */
+void use_zone_of(struct connection *c);
+
+#endif

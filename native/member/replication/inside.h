@@ -1,0 +1,199 @@
+/* What the files of this folder share. The commit path has more in commits.h. */
+#ifndef DQLITE_MEMBER_REPLICATION_INSIDE_H
+#define DQLITE_MEMBER_REPLICATION_INSIDE_H
+
+#include "replication.h"
+
+struct raft_buffer;
+struct raft_io_send;
+struct raft_message;
+struct uv_buf_t;
+
+/* archive.c */
+void note_leadership(bool is_leader);
+
+/* backlog.c */
+/* Member `place` needs an entry that is not in memory. Return whether it is going to get that from the disk. */
+bool send_backlog(struct raft *r, unsigned place);
+
+/* base.c */
+enum {
+	NAMED_FILES = 2,  /* the format of a snapshot that names files; libdqlite's own is 1 */
+	LEAST_ENTRY = 256 /* bytes of memory that an entry takes, even an empty one as for a named lock */
+};
+/* Bytes of the applied log that stay in memory. */
+size_t log_in_memory(void);
+
+/* capabilities.c */
+/* What another member can do. */
+enum {
+	FEATURES_KNOWN = 1,  /* it has told at least whether it takes parts */
+	FEATURE_MARKS = 2,   /* it marks its answers with the time, as all our releases do: see freshness.c */
+	FEATURE_COPIES = 4,  /* it takes the log in pieces, and copies the files of others when the log does not reach back */
+	FEATURE_REMOVAL = 8, /* it removes databases */
+	FEATURE_PARTS = 16   /* it takes transactions in parts */
+};
+/* A member has told all its features with an answer. */
+void note_features(unsigned long long id, unsigned features);
+/* In any thread. */
+bool has_feature(unsigned long long id, unsigned feature);
+/* These are for the leader's event loop. The last entry that belongs to a large transaction; 0 if none is known. */
+unsigned long long last_part(const struct raft *r);
+/* Whether a member, by its place, lacks such entries and must not get them; and whether the base has yet to pass them. */
+bool has_parts_ahead(const struct raft *r, unsigned place);
+bool is_base_behind_parts(const struct raft *r);
+/* An entry that libdqlite does not send, nor any after it. */
+unsigned long long index_of_gap(struct raft *r);
+
+/* databases.c */
+/* How many this member knows. */
+long held_databases(void);
+/* The store of a database, which is created if need be, for as long as the event loop does nothing else; NULL without memory. */
+struct store *store_for(const char *name);
+/* The first page of a database has another header now; a snapshot has replaced the database. */
+void note_header(const char *name, const uint8_t *header);
+void note_restored(const char *name);
+/* The confirmed version of a database has another schema. */
+void note_new_schema(void);
+
+/* disk_space.c */
+/* The leader of this term understands what add_room() adds to the encoded header of an answer. */
+void note_room_wanted(unsigned long long term);
+void add_room(const struct raft_message *message, struct uv_buf_t *header);
+/* Take that off before a header is decoded; then say whose answer it was. */
+void take_room(uint16_t type, struct uv_buf_t *header);
+void note_room_of(unsigned long long id);
+/* Bytes that may still be written to the disk of another member; LLONG_MAX if that is not known. */
+long long room_of(unsigned long long id);
+/* The same for this member. If the last figure is below `needed`, the disk is measured again. */
+long long own_room(long long needed);
+
+/* entries.c */
+/* Apply an entry of the log that changes pages. Return an error code of Raft. */
+int apply_entry(const struct raft_buffer *content, uint64_t index, uint64_t term);
+/* Drop the parts of a large transaction that have been applied so far. */
+void end_incomplete(void);
+
+/* files.c */
+/* Return whether this is the event loop; the statement then begins again in the thread for files (server/reads.c). */
+bool hands_over(sqlite3_context *context);
+
+/* followers.c */
+struct follower {
+	unsigned long long id;
+	long long sends_until;      /* ms, when the last message to it should have arrived */
+	long long awaited_until;    /* ms; 0 if no answer is awaited */
+	unsigned long long awaited; /* the last entry that was sent */
+	long long room, room_at;    /* bytes that its disk can take; ms, when it told that */
+	bool has_gap;               /* the log no longer has what it needs next */
+	long long held_until;       /* ms, for which the log is kept from `needed` on */
+	unsigned long long needed;  /* the last entry that it has: the next message names its term */
+	unsigned long long stored;  /* the last entry that it has said to have */
+	long long stored_at;        /* ms, when that became more */
+	long long heard_at;         /* ms, when it last answered */
+	/* While it gets entries from the disk: */
+	struct backlog *backlog;    /* the message that is being read or sent */
+	unsigned long long granted; /* counts as stored, for the pace of a large transaction */
+	size_t ungranted;           /* bytes that it was sent since that was raised */
+	unsigned long long known_entry, known_term; /* the last entry that was sent, and its term */
+	unsigned long long lost;    /* an entry that no segment has */
+};
+/* The record of a member, by its id, or by its place in libdqlite's list. */
+struct follower *follower_of(unsigned long long id);
+struct follower *follower_at(unsigned place);
+/* Forget what this member knew of the others when it led them. */
+void forget_followers(void);
+/* Keep all further entries for a member that copies files, until it has them. `anew`: its copy has those kept so far. */
+void hold_log(struct follower *follower, bool anew);
+/* The last committed entry that this member has stored, and all others that have made progress lately or since then, in ms. */
+unsigned long long stored_by_all(long long since);
+/* The member has caught up, so that what it needs is not kept for long. */
+void shorten_hold(struct follower *follower);
+/* The first entry that is kept so, on the disk or `in_memory`; ULLONG_MAX for none. */
+unsigned long long first_held(bool in_memory);
+bool has_foreign_follower(void);
+
+/* freshness.c */
+/* Whether this member follows, and had all that was committed so many ms ago. */
+bool is_level(struct raft *r, unsigned ms);
+void note_election_timeout(unsigned ms);
+void note_heartbeat(void);
+/* The leader goes on although it has not heard from a member. */
+void note_silence(void);
+void forget_age(void);
+/* Write to, and read from, the spare bits of a message that goes from member to member. */
+void mark_message(const struct raft_message *message, void *header, size_t size);
+void read_mark(struct raft_message *message, const void *header, size_t size);
+
+/* group_commit.c */
+/* This member stops to lead: let all commits fail that are under way. */
+void end_commits(void);
+
+/* leadership.c */
+/* The first entry whose write to this member's disk is under way; ULLONG_MAX if there is none. */
+unsigned long long first_unwritten(void);
+
+/* loading.c */
+struct closed_segment {
+	unsigned long long first; /* entry */
+	struct raft_entry *entries;
+	size_t count;
+};
+/* Read the segment with an entry; in any thread. Return an error code of Raft: RAFT_BUSY if it comes after all closed ones. */
+int read_closed_segment(uint64_t index, struct closed_segment *segment);
+void free_segment(struct closed_segment *segment);
+
+/* parts.c */
+/* Whether the message that is being made tells its receiver to copy files. */
+bool tells_to_copy(void);
+/* The leader has told this member to copy files, or has sent what was missing. */
+void note_gap(bool is_there);
+/* Leave out of a message what is too much for one, and of an answer what the message did not have. */
+void limit_message(struct raft_message *message);
+/* The last message was sent to member `i`, and may take so many ms; it could not be sent, or was answered. */
+void note_sent(struct raft *r, unsigned i, long long ms);
+void forget_sent(unsigned i);
+/* Whether member `i` has yet to answer the entries that it was sent last. */
+bool is_awaited(struct raft *r, unsigned i);
+/* Send member `i` a message that libdqlite has not made. Return an error code of Raft. */
+int send_entries(struct raft *r, unsigned i, struct raft_io_send *request, const struct raft_message *message,
+		 void (*done)(struct raft_io_send *request, int status));
+
+/* replication.c */
+/* How many pages one entry may have. Called in the thread of the event loop. */
+unsigned largest_entry(void);
+/* An entry of so many bytes is about to be written. */
+void before_entry(size_t size);
+
+/* segments.c */
+/* A database with so many pages was removed. */
+void note_removal(unsigned pages);
+
+/* sending.c */
+/* Write more parts, since a member has stored some. */
+void send_parts(void);
+
+/* snapshots.c */
+/* Remove a database that a leader's snapshot does not have. Return an error code of Raft. */
+int remove_obsolete(struct store *s);
+
+/* stamps.c */
+/* Where an entry has its stamp, behind the name of its database; NULL if it changes no pages. */
+char *time_of(const struct raft_buffer *entry);
+/* Mark an entry that this member, the leader, is about to write, with `changed_by` and `changed_rows` of its transaction; or take
+ * note of the time of one that is applied.
+ */
+void write_stamp(const struct raft_buffer *entry, unsigned kinds, sqlite3_int64 changed_rows);
+void read_stamp(const struct raft_buffer *entry);
+/* No later transaction gets an earlier time. */
+void note_time(uint64_t time);
+
+/* transaction_size.c */
+/* Whether all members take large transactions in parts. Called in the event loop. */
+bool may_send_parts(void);
+
+/* verify.c */
+/* Called before an entry is applied: pin the versions for those who have asked for an earlier one. */
+void pin_for_checksums(uint64_t next_entry);
+
+#endif

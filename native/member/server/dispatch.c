@@ -1,0 +1,80 @@
+/* Routes each request of a client to its handler, and the answer back. */
+#include "common/wire.h"
+#include "engine.h"
+#include "server.h"
+
+static handle_cb send_answer;
+
+static void pass_on(struct handle *request, int status, uint8_t type, uint8_t schema)
+{
+	finish_releases(request);
+	send_answer(request, status, type, schema);
+}
+
+/* libdqlite calls this when the answer to a request is in its buffer. */
+static void respond(struct handle *request, int status, uint8_t type, uint8_t schema)
+{
+	if (is_cancelled_wait(status)) {
+		buffer__reset(request->buffer);
+		buffer__advance(request->buffer, WORD); /* the header */
+		write_failure(request->buffer, MEMBER_ENDED, CANCELLED_TEXT);
+	}
+	struct leader *leader = ((struct conn *)request->data)->gateway.leader;
+	if (leader == NULL) {
+		pass_on(request, status, type, schema);
+	} else {
+		answer_in_time(connection_of(leader->conn), request, status, type, schema, pass_on);
+	}
+}
+
+static void respond_to_many(struct handle *request, int status, uint8_t type, uint8_t schema)
+{
+	end_many(request, type);
+	respond(request, status, type, schema);
+}
+
+/* libdqlite decodes the request, and has its statements run. */
+static int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
+{
+	struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
+	if (c != NULL) {
+		c->run->is_query = type == QUERY_SQL;
+	}
+	if (c != NULL && c->locker != NULL) {
+		before_locked_request(c);
+	}
+	send_answer = cb; /* always the same function */
+	bool is_many = type == EXEC_MANY && begin_many(g, request);
+	handles_request(c, request->cursor.cap);
+	int rc = gateway__handle(g, request, type == EXEC_MANY ? EXEC_SQL : type, schema, buffer, is_many ? respond_to_many : respond);
+	handles_request(NULL, 0);
+	return rc;
+}
+
+int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
+{
+	note_request();
+	if (!admits(g, request, type, buffer)) {
+		request->schema = schema;
+		cb(request, 0, FAILURE, 0);
+		return 0;
+	}
+	if (type == LOCK) {
+		return schema == 0 ? handle_lock(g, request, buffer, cb) : SQLITE_ERROR;
+	}
+	if (type == DUMP && schema == 0) { /* libdqlite refuses other schemas */
+		return handle_dump(request, buffer, cb);
+	}
+	if (type == READ || type == LONG_READ) {
+		return handle_read(g, request, type == LONG_READ, schema, buffer, cb);
+	}
+	return pass_to_libdqlite(g, request, type, schema, buffer, cb);
+}
+
+/* libdqlite frees the connection after this, so an answer that is under way has to end first. */
+void __wrap_gateway__close(struct gateway *g, gateway_close_cb cb)
+{
+	if (!closes_after_read(g, cb) && !closes_after_dump(g, cb) && !closes_later(g, cb)) {
+		gateway__close(g, cb);
+	}
+}

@@ -1,0 +1,94 @@
+/* Accepts clients, and answers their requests. No other layer uses this one. */
+#ifndef DQLITE_MEMBER_SERVER_H
+#define DQLITE_MEMBER_SERVER_H
+
+#include "functions/functions.h"
+
+/* about.c */
+/* The database without a name, or NULL. */
+sqlite3 *open_about(void);
+/* Another connection to it, which has only the functions that read files, for run_for_files(). */
+sqlite3 *open_for_files(void);
+void forget_about(void);
+
+/* connection.c */
+/* Open a connection for READ requests, which is watched as those of clients are. Return an error code of SQLite. */
+int open_reader(const char *name, sqlite3 **db, const char *vfs);
+/* The same for LONG_READ requests of the client with this socket, in any thread. */
+int open_long_reader(const char *name, sqlite3 **db, const char *vfs, int socket);
+
+/* dump.c */
+int handle_dump(struct handle *request, struct buffer *out, void (*respond)(struct handle *, int, uint8_t, uint8_t));
+/* Whether a DUMP is being answered on this connection. If so, it is ended, and the gateway is closed then. */
+bool closes_after_dump(struct gateway *g, void (*close)(struct gateway *g));
+
+/* functions.c */
+int add_functions(struct connection *c);
+
+/* liveness.c */
+/* End the connections whose peer's machine has gone. Call it often, in the thread of the event loop. */
+void end_silent_peers(void);
+
+/* locks.c */
+/* Answer a LOCK request, now or later. Return an error code if it cannot be decoded. */
+int handle_lock(struct gateway *g, struct handle *request, struct buffer *out,
+		void (*respond)(struct handle *request, int status, uint8_t type, uint8_t schema));
+/* Called before libdqlite handles a request of a connection that has a `locker`. */
+void before_locked_request(struct connection *c);
+/* A request is about to be answered. If it has ended a transaction, pass on the locks that were released in that. */
+void finish_releases(const struct handle *request);
+/* End the request of a connection, if it waits for a lock. */
+void cancel_lock_wait(sqlite3_int64 session);
+/* The connection is closed. */
+void end_locks(struct connection *c);
+/* dqlite_locks(): who holds the locks of this database and who waits, as a JSON array. */
+void list_locks(sqlite3_context *context, int count, sqlite3_value **values);
+
+/* peers.c */
+/* Whether there is room for a request; else the reason is in `out`. */
+bool admits(struct gateway *g, struct handle *request, int type, struct buffer *out);
+void note_heard(struct uv_stream_s *stream);
+/* Host and port of the client with this socket, also behind the TLS gate; and whether it may administer the cluster. */
+const char *peer_address(int socket);
+bool is_operator(int socket);
+/* dqlite_usage(): a JSON array of the number of clients, its limit, the number of databases, and its limit. */
+void tell_usage(sqlite3_context *context, int count, sqlite3_value **values);
+
+/* profile.c */
+/* dqlite_profile(), as JSON; NULL until it is set. */
+void show_profile(sqlite3_context *context, int count, sqlite3_value **values);
+
+/* read_pool.c */
+struct copy {
+	sqlite3 *db;
+	unsigned forgotten;
+};
+/* Lend a connection for a READ of the database `name`. Return an error code of SQLite. */
+int take_copy(const char *name, struct copy *copy);
+void return_copy(struct copy *copy);
+/* Close what is kept open for a database. */
+void forget_copy(const char *name);
+void forget_copies(void);
+
+/* reads.c */
+/* Answer a READ or LONG_READ request, now or later. Return an error code if it cannot be decoded. */
+int handle_read(struct gateway *g, struct handle *request, bool is_long, int schema, struct buffer *out,
+		void (*respond)(struct handle *, int, uint8_t, uint8_t));
+/* As closes_after_dump(), for a read that another thread answers. */
+bool closes_after_read(struct gateway *g, void (*close)(struct gateway *g));
+
+/* requests.c */
+/* Whether a client may give a database this name. */
+bool is_database_name(const char *name);
+
+/* writers.c */
+/* Write a line to the log for each lock that is held for long. Called between libdqlite's work. */
+void log_long_writers(void);
+/* dqlite_writers([database]): who holds write locks, as a JSON array. */
+void list_writers(sqlite3_context *context, int count, sqlite3_value **values);
+/* End the request of a connection, if it waits for the write lock or for a named lock. */
+void cancel_waits(sqlite3_int64 session);
+/* dqlite_terminate(number of a connection): close it; whether there was one. */
+void terminate_session(sqlite3_context *context, int count, sqlite3_value **values);
+
+#endif
