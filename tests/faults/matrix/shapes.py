@@ -6,7 +6,7 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import cycle
 from typing import ClassVar
 
@@ -14,6 +14,7 @@ from dqlite_dbapi import Error, Role
 from tests.faults.matrix.rig import PATIENCE, Host, NotWell, Rig
 from tests.faults.matrix.workloads import Workload
 from tests.faults.matrix.workloads.base import patiently
+from tests.support.pools import wait_until
 
 _KILLS = ("kill in commit", "kill on slow disk", "kill random")
 
@@ -153,7 +154,18 @@ class Resizing(Shape):
                     raise NotWell(f"{host.address} cannot be removed: {error!r}") from error
             # The fault may have kept it from handing over, so that the others still need its vote.
             host.start()
-            time.sleep(2.0)
+            self._await_handover(host, give_up)
+
+    def _await_handover(self, host: Host, give_up: float) -> None:
+        """Wait until `host` could hand over: there is a leader, and all members take part."""
+
+        def is_complete() -> bool:
+            with self.rig.client(2.0) as client:
+                return not host.trouble() and client.health(2.0).is_complete
+
+        # The others may still be down, or a member may be missing for good.
+        with suppress(AssertionError):
+            wait_until(is_complete, min(20.0, give_up - time.monotonic()), 0.1)
 
 
 SHAPES: dict[str, type[Shape]] = {
