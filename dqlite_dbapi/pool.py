@@ -17,8 +17,10 @@ from dqlite_dbapi.core.pool import (
     BasePool,
     baseline,
     is_final,
+    is_left_to_program,
     is_quiet,
     log,
+    note_late_commit,
     require_quiet,
     restore,
 )
@@ -37,9 +39,11 @@ def _commit_after_handler() -> Iterator[list[Connection[Any]]]:
     lent: list[Connection[Any]] = []
     yield lent
     for connection in lent:
+        if is_left_to_program(connection.executor.transaction):
+            continue
         was_open = connection.in_transaction
         _commit(connection)
-        # Another dependency may still send the COMMIT for its own BEGIN.
+        # Another dependency may still send a COMMIT.
         connection.executor.transaction.is_assumed |= was_open
 
 
@@ -154,6 +158,8 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
             lent.append(connection)
             try:
                 yield connection
+                if _lent is None:
+                    note_late_commit(connection.executor.transaction)
             finally:
                 # With scope="function" this generator ends first, and another request may follow.
                 lent.clear()

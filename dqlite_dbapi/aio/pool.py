@@ -15,8 +15,10 @@ from dqlite_dbapi.core.pool import (
     BasePool,
     baseline,
     is_final,
+    is_left_to_program,
     is_quiet,
     log,
+    note_late_commit,
     require_quiet,
     restore,
 )
@@ -35,9 +37,11 @@ async def _commit_after_handler() -> AsyncIterator[list[AsyncConnection[Any]]]:
     lent: list[AsyncConnection[Any]] = []
     yield lent
     for connection in lent:
+        if is_left_to_program(connection.executor.transaction):
+            continue
         was_open = connection.in_transaction
         await _commit(connection)
-        # Another dependency may still send the COMMIT for its own BEGIN.
+        # Another dependency may still send a COMMIT.
         connection.executor.transaction.is_assumed |= was_open
 
 
@@ -154,6 +158,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             lent.append(connection)
             try:
                 yield connection
+                if _lent is None:
+                    note_late_commit(connection.executor.transaction)
             finally:
                 # With scope="function" this generator ends first, and another request may follow.
                 lent.clear()

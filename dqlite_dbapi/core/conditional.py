@@ -18,19 +18,24 @@ from dqlite_dbapi.wire.values import encode_text
 
 #: A match in another place, such as the body of a trigger, only costs round trips.
 _EXISTS = re.compile(rb"\bexists\b", re.IGNORECASE)
+_IS_OFF = re.compile(rb"query_only\W+(0|off|no|false)\b", re.IGNORECASE)
 _SCHEMA_VERSION = encode_sql(int(Request.QUERY_SQL), encode_text("PRAGMA schema_version"), ())
 
 
 def is_conditional(leader: LeaderSession, statement: Statement) -> bool:
     """Whether `statement` may succeed without a change, and `schema_version` would show one.
 
-    It does not show changes of temporary tables. A read-only connection cannot take the lock.
+    It does not show changes of temporary or attached tables. A read-only connection cannot take
+    the lock.
     """
     return (
         statement.kind is Kind.SCHEMA
         and statement.verb.upper().startswith(("CREATE", "DROP"))
         and _EXISTS.search(statement.encoded) is not None
-        and not (leader.is_altered or is_temporary(statement) or "query_only" in leader.kept)
+        and not (leader.has_own_schema or is_temporary(statement))
+        and (
+            "query_only" not in leader.kept or _IS_OFF.search(leader.kept["query_only"]) is not None
+        )
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -9,6 +10,7 @@ from contextlib import closing
 import pytest
 
 import dqlite_dbapi
+import dqlite_dbapi.aio
 from dqlite_dbapi import Busy, BusySnapshot, IntegrityError, OperationalError
 
 SCHEMA = """
@@ -54,6 +56,31 @@ def test_a_schema_statement_that_changes_nothing(connection, other, sql):
     connection.execute(sql)
     assert not connection.in_transaction
     assert_follows(connection, other)
+
+
+@pytest.mark.parametrize("pragmas", [["secure_delete = 1"], ["query_only = 1", "query_only = OFF"]])
+def test_it_leaves_no_transaction_after_pragmas_either(connection, other, pragmas):
+    for pragma in pragmas:
+        connection.execute(f"PRAGMA {pragma}")
+    connection.execute(CREATE)
+    assert_follows(connection, other)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CREATE /* x */ TEMP TABLE IF NOT EXISTS s (a)",
+        "CREATE -- x\n TEMPORARY TABLE IF NOT EXISTS s (a)",
+        "CREATE TABLE IF NOT EXISTS temp/**/.s (a)",
+    ],
+)
+def test_a_temporary_table_is_kept_wherever_its_comments_are(connection, sql):
+    connection.execute(sql)
+    connection.commit()
+    assert rows(connection, "SELECT count(*) FROM s") == [0]
+    connection.execute("DROP TABLE IF EXISTS s")
+    connection.commit()
+    assert rows(connection, "SELECT name FROM sqlite_temp_master") == []
 
 
 def test_executemany_and_executescript_after_it(connection, other):
@@ -240,3 +267,31 @@ def test_an_open_savepoint_protects_its_reads_as_in_sqlite3(connection, other, t
             update_old_rows(reader, writer)
     with pytest.raises(BusySnapshot):
         update_old_rows(connection, other)
+
+
+def test_a_cancelled_linearizable_read_does_not_hide_the_loss_of_a_later_transaction(other):
+    async def cancel_read(connection, steps):
+        task = asyncio.ensure_future(connection.execute("SELECT 1", consistency="linearizable"))
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+    async def run(steps):
+        connection = await dqlite_dbapi.aio.connect(other.options, autocommit=False)
+        try:
+            connection.executor.session.drop()  # so that the read has to reconnect first
+            await cancel_read(connection, steps)
+            if connection.in_transaction:
+                await connection.rollback()
+            await connection.execute("INSERT INTO t VALUES ('debit')")
+            connection.executor.session.drop()  # as when a call is cancelled
+            connection.executor.transaction.lost()
+            with pytest.raises(dqlite_dbapi.errors.ConnectionLost):
+                await connection.execute("INSERT INTO t VALUES ('credit')")
+        finally:
+            await connection.close()
+
+    for steps in range(1, 6):
+        asyncio.run(run(steps))
+    assert rows(other) == []

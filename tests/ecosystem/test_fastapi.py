@@ -9,6 +9,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import ConnectionPool
 from dqlite_dbapi.aio import AsyncConnectionPool
+from dqlite_dbapi.core.pool import _warn_once
 from tests.support.components import need
 
 pytestmark = pytest.mark.programs
@@ -26,6 +27,7 @@ class Service:
         self.fastapi = need("fastapi", "fastapi")
         self.app, self.pool, self.other = self.fastapi.FastAPI(), pool, other
         self.db = self.fastapi.Depends(pool)
+        self.frees_lock = True  # before the response
         self.status, self.stored, self.body, self.error = None, None, b"", None
 
     def rows(self):
@@ -34,7 +36,8 @@ class Service:
     async def _send(self, message):
         if message["type"] == "http.response.start":
             self.status, self.stored = message["status"], self.rows()
-            self.other.executescript("BEGIN IMMEDIATE; COMMIT")  # the lock is free
+            if self.frees_lock:
+                self.other.executescript("BEGIN IMMEDIATE; COMMIT")
         self.body += message.get("body", b"")
 
     async def _request(self):
@@ -125,19 +128,53 @@ def test_a_streamed_response_still_has_the_connection(service):
     assert service.body == b"[(1,)]"
 
 
-def test_a_dependency_with_its_own_transaction(service):
+@pytest.mark.parametrize(
+    ("begin", "end", "scope", "at_response", "at_end"),
+    [
+        ("BEGIN IMMEDIATE", "COMMIT", "function", [1], [1]),
+        ("BEGIN", "COMMIT", "request", [], [1]),
+        ("BEGIN", "ROLLBACK", "request", [], []),
+        ("SAVEPOINT s", "RELEASE s", "request", [], [1]),
+        ("SAVEPOINT s", "ROLLBACK TO s", "request", [], []),
+    ],
+)
+def test_a_dependency_ends_its_own_transaction(service, begin, end, scope, at_response, at_end):
     async def transaction(db=service.db):
-        await done(db.execute("BEGIN IMMEDIATE"))
+        await done(db.execute(begin))
         yield db
-        await done(db.execute("COMMIT"))
+        await done(db.execute(end))
 
-    wrapped = service.fastapi.Depends(transaction)
+    wrapped = service.fastapi.Depends(transaction, scope=scope)
 
     async def handler(db=wrapped, same=service.db):
         assert db is same
         await insert(db, 1)
 
-    assert service.get(handler) == (200, [1], [1], None)
+    service.frees_lock = scope == "function"
+    assert service.get(handler) == (200, at_response, at_end, None)
+
+
+def test_a_dependency_on_the_pool_may_reject_the_request_at_its_end(service):
+    async def guard(_db=service.db):
+        yield
+        raise service.fastapi.HTTPException(409)
+
+    guarded = service.fastapi.Depends(guard, scope="function")
+
+    async def handler(_guard=guarded, db=service.db):
+        await insert(db, 1)
+
+    assert service.get(handler)[:3] == (409, [], [])
+
+
+def test_a_commit_that_may_come_after_the_response_is_logged_once(service, caplog):
+    _warn_once.cache_clear()
+    with ConnectionPool(service.other.options, min_size=0, max_size=1) as pool:
+        for value in (1, 2):
+            for db in pool():
+                db.execute("INSERT INTO t (a) VALUES (?)", (value,))
+    assert service.rows() == [1, 2]
+    assert caplog.text.count("pool() commits at its end") == 1
 
 
 def test_a_second_connection_of_a_request_is_committed_too(service):
