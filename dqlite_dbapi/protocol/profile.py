@@ -25,6 +25,8 @@ _TYPES = {
     "is_replacing": bool,
     "first_voters": int,
     "is_founding": bool,
+    "is_undecided": bool,
+    "abstains": bool,
 }
 
 
@@ -42,7 +44,9 @@ class Profile:
     `trouble`: everything that it knows to be wrong, as in `Node.trouble`; "" if nothing is.
     `is_replacing`: it has stopped to take a new copy of the data, or is about to. `first_voters`:
     how many voters it expects a new cluster to get. `is_founding`: it has founded its cluster, and
-    lets applications wait until the others have joined.
+    lets applications wait until the others have joined. `is_undecided`: it has found that
+    copies differ, and that no majority agrees. `abstains`: it took its copy at such a time, so that
+    copy does not count towards a majority.
     """
 
     leader: str = ""
@@ -57,6 +61,8 @@ class Profile:
     is_replacing: bool = False
     first_voters: int = 0
     is_founding: bool = False
+    is_undecided: bool = False
+    abstains: bool = False
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

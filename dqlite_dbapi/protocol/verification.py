@@ -9,7 +9,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from dqlite_dbapi.errors import Error, Interrupted, NotSupportedError, ProtocolViolation
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Flow, Open, Sleep, timed_out
 from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.session import Session
@@ -82,12 +82,18 @@ def name_databases(names: Iterable[str]) -> str:
 
 
 def judge(
-    entry: int, checksums: Checksums, voters: Sequence[str], skipped: Mapping[str, str]
+    entry: int,
+    checksums: Checksums,
+    voters: Sequence[str],
+    skipped: Mapping[str, str],
+    abstaining: Iterable[str] = (),
 ) -> Verification:
     """Find out, database by database, who differs from a majority of all `voters`.
 
-    A member that lacks a database differs from those that have it.
+    A member that lacks a database differs from those that have it. The `abstaining` members
+    are compared, but do not count towards a majority.
     """
+    counted = {*voters} - {*abstaining}
     majority = max(len(voters) // 2 + 1, 2)
     differing: dict[str, list[str]] = {}
     undecided = {}
@@ -97,7 +103,7 @@ def judge(
             groups.setdefault(each.get(name), []).append(address)
         if len(groups) == 1:
             continue
-        agreed = [each for each in groups.values() if len({*each} & {*voters}) >= majority]
+        agreed = [each for each in groups.values() if len({*each} & counted) >= majority]
         if not agreed:
             undecided[name] = tuple(map(tuple, groups.values()))
         for address in checksums:
@@ -164,8 +170,16 @@ class Comparison:
                 margin = 2 * (max([before, *applied.values()]) - before) if missed.is_passed else 0
                 self._check_time()
             else:
-                voters = [each.address for each in self._members if each.role == Role.VOTER]
-                return judge(entry, dict(sorted(checksums.items())), voters, self._skipped)
+                return (yield from self._judge(entry, checksums))
+
+    def _judge(self, entry: int, checksums: Checksums) -> Flow[Verification]:
+        abstaining: list[str] = []
+        if any(checksums.values()):  # they differ
+            profiles = yield from self._ask_each(checksums, profile.read)
+            abstaining = [address for address, each in profiles.items() if each.abstains]
+        compared = {each: checksums[each] for each in sorted(checksums.keys() - self._skipped)}
+        voters = [each.address for each in self._members if each.role == Role.VOTER]
+        return judge(entry, compared, voters, self._skipped, abstaining)
 
     def _collect(self, entry: int, applied: Mapping[str, int]) -> Flow[Checksums]:
         """Return the checksums at `entry`; those of single databases only if the totals differ."""

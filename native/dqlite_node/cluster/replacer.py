@@ -10,11 +10,14 @@ import math
 import random
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from dqlite_dbapi import Client, Profile, Role
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.succession import Answers
+from dqlite_node.data.base import Base
+from dqlite_node.data.directory import MIB, disk_space
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
 from dqlite_node.settings import Settings
 
@@ -74,7 +77,7 @@ class Replacer:
             return False
         self._announce(True)
         try:
-            self._obstacle = self._other_copy() or self._missing_quorum()
+            self._obstacle = self._missing_space() or self._other_copy() or self._missing_quorum()
             if not self._obstacle:
                 write_replacement(self._directory, wanted)
                 self.pending = wanted
@@ -89,6 +92,17 @@ class Replacer:
             self._announce(False)
         self.pending, self._obstacle = None, ""
         self._wanted_since = self._silent_since = math.inf
+
+    def _missing_space(self) -> str:
+        """Without room for the copy, the member would stay away and keep others from their turn."""
+        space = disk_space(self._directory, self._settings.min_free)
+        size = 0
+        for path in Base(self._directory).folder.glob("*"):
+            with suppress(FileNotFoundError):
+                size += path.stat().st_size
+        if space.free - space.limit >= size:
+            return ""
+        return f"the copy needs about {size / MIB:,.0f} MiB of free disk space above min_free"
 
     def _other_copy(self) -> str:
         listed = {each.address for each in self._members.members if each.role != Role.SPARE}

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import random
 import threading
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 from dqlite_dbapi import Client, Role, Verification
 from dqlite_dbapi.protocol.verification import name_databases
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.replacement import Replacement
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
@@ -22,19 +24,12 @@ FIRST_INTERVAL, INTERVAL = 3.0, 15.0  #: seconds before a comparison, on average
 LEADER_TIMEOUT = 2.0  #: seconds
 TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
 
+_SPARE = (
+    "its copy differed from others before it became a spare, and spares are not compared: stop"
+    " this member, move its directory away and start it again"
+)
+
 _log = get_logger("dqlite_node")
-
-
-class Finding(NamedTuple):
-    """What a member knows about its own copy.
-
-    `trouble`: a sentence, or "" if no copy is known to differ from it. `is_withheld`: nobody must
-    read or copy it, and the member must not lead. `replacement`: it has to be replaced.
-    """
-
-    trouble: str = ""
-    is_withheld: bool = False
-    replacement: Replacement | None = None
 
 
 def conclude(found: Verification, address: str, voters: set[str], before: Finding) -> Finding:
@@ -47,7 +42,8 @@ def conclude(found: Verification, address: str, voters: set[str], before: Findin
         # A new copy would be a second vote for whatever its source has in those databases.
         groups = (group for each in found.undecided.values() for group in each if address in group)
         is_outsider = any(map(voters.isdisjoint, groups))
-        return Finding(found.describe_undecided(), bool(reason) or is_outsider)
+        is_withheld = bool(reason) or is_outsider
+        return Finding(found.describe_undecided(), is_withheld, None, True, before.abstains)
     if reason:
         sources = tuple(each for each in found.compared if each not in found.differing)
         if sources:
@@ -58,7 +54,7 @@ def conclude(found: Verification, address: str, voters: set[str], before: Findin
             " docs/how-to/verify.md"
         )
     is_confirmed = len(voters.intersection(found.compared)) >= max(len(voters) // 2 + 1, 2)
-    return Finding() if is_confirmed or not found.skipped else before
+    return Finding() if (is_confirmed and not before.abstains) or not found.skipped else before
 
 
 class Verifier:
@@ -72,7 +68,8 @@ class Verifier:
         stopping: threading.Event,
     ) -> None:
         """`settings` and `members` are those of the member. `stopping` ends the thread."""
-        self.finding = Finding()
+        self._directory = Path(settings.data_dir)
+        self.finding = self._stored = read_finding(self._directory)
         self._settings = settings
         self._members = members
         self._is_running = is_running
@@ -91,11 +88,15 @@ class Verifier:
         """Begin to compare."""
         self._task.start(self._pause())
 
-    def forget(self) -> None:
-        """Note that the member has a new copy, of which a running comparison says nothing."""
+    @contextmanager
+    def changing_data(self) -> Iterator[None]:
+        """Let the block replace the member's data, of which a running comparison says nothing."""
         with self._lock:
-            self.finding = Finding()
-            self._copies += 1
+            try:
+                yield
+            finally:
+                self.finding = self._stored = read_finding(self._directory)
+                self._copies += 1
 
     def _step(self) -> float:
         if self._is_running():
@@ -109,9 +110,11 @@ class Verifier:
     def _compare(self) -> None:
         address, members, copies = self._settings.address, self._members, self._copies
         if not members.addresses:
-            self.finding = Finding()
+            self._keep(Finding(), copies)
             return
         if any(each.address == address and each.role == Role.SPARE for each in members.members):
+            if self.finding.trouble and self.finding.replacement is None:
+                self._keep(self.finding._replace(trouble=_SPARE), copies)
             return
         addresses = members.preferred(address, *members.addresses)
         with Client(addresses, timeout=LEADER_TIMEOUT, **self._settings.client_options) as client:
@@ -122,9 +125,15 @@ class Verifier:
                 return
         voters = {each.address for each in listed if each.role == Role.VOTER}
         finding = conclude(found, address, voters, self.finding)
+        if copies == self._copies and finding.trouble not in ("", self.finding.trouble):
+            _log.error("member %s, at entry %d: %s", address, found.entry, finding.trouble)
+        self._keep(finding, copies)
+
+    def _keep(self, finding: Finding, copies: int) -> None:
+        """Make `finding` the member's, unless it has taken another copy since it had `copies`."""
         with self._lock:
-            if copies != self._copies:
-                return
-            if finding.trouble and finding.trouble != self.finding.trouble:
-                _log.error("member %s, at entry %d: %s", address, found.entry, finding.trouble)
-            self.finding = finding
+            if copies == self._copies:
+                self.finding = finding
+                if finding != self._stored:
+                    write_finding(self._directory, finding)
+                    self._stored = finding

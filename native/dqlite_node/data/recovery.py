@@ -37,6 +37,7 @@ from dqlite_node.data.directory import (
     write_identity,
 )
 from dqlite_node.data.exchange import finish_exchange
+from dqlite_node.data.finding import Finding, write_finding
 from dqlite_node.data.history import History
 from dqlite_node.data.lineage import RECOVERED, Origin, read_origin, write_lineage
 from dqlite_node.data.log import closed_segments, read_segment
@@ -281,6 +282,7 @@ def make_alone(
     write_identity(directory, identity)
     end_join(directory)
     forget_replacement(directory)
+    write_finding(directory, Finding())
     write_cluster(directory, [NodeInfo(identity.id, identity.address, int(Role.VOTER), False)])
 
 

@@ -22,6 +22,7 @@ from dqlite_node.cluster.shared_settings import (
 from dqlite_node.cluster.succession import Answers, Succession
 from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB, DiskSpace
+from dqlite_node.data.finding import Finding
 from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
@@ -58,6 +59,7 @@ class PeerWatch:
         self._shared: dict[str, str] = {}
         self._foreign: set[str] = set()  # addresses at which another cluster has answered
         self._is_replacing = self._is_founding = False
+        self._finding = Finding()
         self.conflict = ""  #: which listed addresses serve another cluster, and what to do
         self._logged: dict[str, str] = {}
         self._trouble = ""
@@ -82,6 +84,8 @@ class PeerWatch:
             is_replacing=self._is_replacing,
             first_voters=first_voters(self._settings),
             is_founding=self._is_founding,
+            is_undecided=self._finding.is_undecided,
+            abstains=self._finding.abstains,
         )
 
     def show_trouble(self, trouble: str) -> None:
@@ -102,6 +106,13 @@ class PeerWatch:
         """Tell the peers whether this member takes a new copy."""
         self._is_replacing = is_replacing
         self.publish()
+
+    def show_finding(self, finding: Finding) -> None:
+        """Tell those who copy or compare what is known about this member's copy."""
+        if finding != self._finding:
+            self._finding = finding
+            if self._shared:
+                self.publish()
 
     def show_founding(self, is_founding: bool) -> None:
         """Let applications wait, or let them in; clients see that in the profile."""

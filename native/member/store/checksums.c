@@ -99,8 +99,11 @@ static int compute_chunk(struct store *s, const struct version *v, uint32_t chun
 	}
 	uint64_t moves = s->moves;
 	ssize_t filed = read_filed_crcs(s, first, count, crcs);
-	if (moves != s->moves || filed < 0) {
-		return moves != s->moves ? EAGAIN : errno;
+	if (moves != s->moves) {
+		return EAGAIN;
+	}
+	if (filed < 0) { /* the files of a removed database may be gone before the store hears of that */
+		return errno == ENOENT && is_tombstone(s->confirmed->header) ? ESTALE : errno;
 	}
 	*sum = 0;
 	for (uint32_t i = 0; i < count; i++) {

@@ -14,8 +14,9 @@ import pytest
 from dqlite_dbapi import Client, Error, Role, Verification, connect, run_transaction
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
-from dqlite_node.cluster.verifier import Finding, conclude
+from dqlite_node.cluster.verifier import conclude
 from dqlite_node.data.base import Base
+from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
 from tests.support.forgery import forge
 from tests.support.hosts import Hosts
@@ -148,6 +149,30 @@ def test_nothing_is_replaced_until_a_majority_agrees(three):
     assert payment_at(forged.address) == RIGHT
 
 
+def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothing(three):
+    cluster, client = three
+    at = cluster.leader_index()
+    leader, forged, away = (cluster.members[(at + each) % 3] for each in range(3))
+    away.kill()
+    forge(forged.data_dir, RIGHT, WRONG)
+    wait_until(lambda: all("the copies differ" in each.trouble for each in (forged, leader)), 90)
+    if client.leader() != leader.address:  # a busy machine
+        client.transfer(leader.id)
+    write_replacement(away.data_dir, Replacement("its files are damaged"))
+    away.start()
+    wait_until(lambda: len(client.verify().compared) == 3, 60)
+    assert payment_at(away.address) == RIGHT
+    assert read_finding(away.data_dir).abstains
+    found = client.verify()
+    assert (found.differing, list(found.undecided)) == ({}, ["app"])
+    write_replacement(forged.data_dir, Replacement("the operator has chosen the leader's copy"))
+    forged.kill()
+    forged.start()
+    wait_until(lambda: is_well(client), 120)
+    wait_until(lambda: {read_finding(each.data_dir) for each in cluster.members} == {Finding()}, 60)
+    assert [payment_at(each) for each in cluster.addresses] == [RIGHT] * 3
+
+
 def test_a_member_that_has_given_up_its_data_never_serves_it_again(three):
     """It was killed before it had the copy, and needs no leader to get that."""
     cluster, _ = three
@@ -187,6 +212,9 @@ def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
         assert payment_at(standby.address) is None
         with pytest.raises(Error, match="copy differs"):
             client.read_file(standby.address, "base/0", 0, 1, bytes)
+        standby.close()
+        hosts.start([1 - first])
+        assert payment_at(standby.address) is None  # at once: it has not forgotten
         voter.close()
         hosts.start([first])
         assert client.leader() == voter.address
@@ -234,8 +262,8 @@ def test_nothing_is_replaced_if_each_member_differs_somewhere():
 def test_nothing_is_replaced_while_another_database_is_undecided():
     groups = {"y": (("a",), ("b",), ("c",))}
     found = Verification(1, tuple("abc"), differing={"a": ("x",)}, undecided=groups)
-    assert conclude(found, "a", {*"abc"}, Finding())[1:] == (True, None)
-    assert conclude(found, "b", {*"abc"}, Finding())[1:] == (False, None)
+    assert conclude(found, "a", {*"abc"}, Finding())[1:3] == (True, None)
+    assert conclude(found, "b", {*"abc"}, Finding())[1:3] == (False, None)
 
 
 @pytest.mark.parametrize(
@@ -245,3 +273,19 @@ def test_nothing_is_replaced_while_another_database_is_undecided():
 def test_a_difference_is_not_forgotten_because_a_member_is_silent(compared, skipped, expected):
     found = Verification(1, tuple(compared), dict.fromkeys(skipped, "it is down"))
     assert conclude(found, "a", {*"abc"}, EARLIER) == expected
+
+
+@pytest.mark.parametrize(("skipped", "abstains"), [("c", True), ("", False)])
+def test_a_member_abstains_until_all_copies_are_equal(skipped, abstains):
+    compared = tuple(sorted({*"abc"} - {*skipped}))
+    found = Verification(1, compared, dict.fromkeys(skipped, "it is down"))
+    assert conclude(found, "a", {*"abc"}, Finding(abstains=True)).abstains is abstains
+
+
+def test_a_finding_is_stored_without_its_replacement(tmp_path):
+    write_finding(tmp_path, Finding("it differs", True, Replacement("it differs", ("b",))))
+    assert read_finding(tmp_path) == Finding("it differs", True)
+    (tmp_path / "base/finding").write_text("{")
+    assert "cannot be read" in read_finding(tmp_path).trouble
+    write_finding(tmp_path, Finding())
+    assert list((tmp_path / "base").iterdir()) == []

@@ -1,0 +1,55 @@
+"""The file `base/finding`: what comparisons with other members have shown about this copy.
+
+It outlasts a restart, and goes away with the base that it speaks of.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import NamedTuple
+
+from dqlite_dbapi.util.durable import clear_flag, write_file
+from dqlite_node.data.replacement import Replacement
+
+_FILE = "base/finding"
+_FLAGS = ("is_withheld", "is_undecided", "abstains")
+
+
+class Finding(NamedTuple):
+    """What a member knows about its own copy.
+
+    `trouble`: a sentence, or "" if no copy is known to differ from it. `is_withheld`: nobody must
+    read or copy it, and the member must not lead. `replacement`: it has to be replaced.
+    `is_undecided`: copies differ, and no majority agrees. `abstains`: the member took its copy at
+    such a time, so its agreement with the source proves nothing.
+    """
+
+    trouble: str = ""
+    is_withheld: bool = False
+    replacement: Replacement | None = None
+    is_undecided: bool = False
+    abstains: bool = False
+
+
+def read_finding(directory: Path) -> Finding:
+    """Return the stored finding, without `replacement`, which only a new comparison may ask for."""
+    try:
+        found = json.loads((directory / _FILE).read_bytes())
+        is_withheld, is_undecided, abstains = (bool(found[name]) for name in _FLAGS)
+        return Finding(str(found["trouble"]), is_withheld, None, is_undecided, abstains)
+    except FileNotFoundError:
+        return Finding()
+    except (OSError, ValueError, TypeError, KeyError):
+        return Finding(f"{directory / _FILE} cannot be read", abstains=True)
+
+
+def write_finding(directory: Path, finding: Finding) -> None:
+    """Write the file, or remove it if `finding` is empty; that is on disk when this returns."""
+    path = directory / _FILE
+    if finding != Finding():
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        fields = {name: getattr(finding, name) for name in ("trouble", *_FLAGS)}
+        write_file(path, json.dumps(fields).encode())
+    elif path.exists():
+        clear_flag(path)
