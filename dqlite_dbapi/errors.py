@@ -302,7 +302,7 @@ DAMAGED_PAGE = 8202
 DEADLOCK = 4102
 #: Our leaders send them for a connection that is past a limit (native/member/server/peers.c).
 TOO_MANY_DATABASES, TOO_MANY_CONNECTIONS = 4109, 4110
-#: The last answer of one of our members that a statement has crashed (native/member/common/member.h).
+#: The last answer of our member when a statement has crashed it (native/member/common/member.h).
 MEMBER_CRASHED = 258
 
 _NAMES: dict[int, str] = {

@@ -1,9 +1,9 @@
 """Notices a peer that has gone without closing its connection; for clients and members alike.
 
 On an idle connection the system does that, with keep-alive probes. It sends none while data waits,
-so the owner of such a socket asks `is_silent` once a second; `native/member/server/liveness.c` does the
-same for the sockets of libdqlite. The peer's system answers for it, so a process that is busy or
-stopped keeps its connections.
+so the owner of such a socket asks `is_silent` once a second; `native/member/server/liveness.c`
+does the same for the sockets of libdqlite. The peer's system answers for it, so a process that is
+busy or stopped keeps its connections.
 
 TCP_USER_TIMEOUT is not used. With it, Linux also closes the connection of a peer that answers every
 probe and merely does not read, such as a client that pauses in the middle of a large result.

@@ -12,8 +12,8 @@ CSV_LOAD_TABLE = "dqlite_csv_load"
 #: The lease of a run of migrations; see `sqlalchemy_dqlite.migration_run.lock`.
 MIGRATION_LOCK_TABLE = "dqlite_migration_lock"
 
-#: A load drops these when it ends. `native/member/statements/authorizer.c` names them too, so that the
-#: history does not show that as a DROP; a test compares the two lists.
+#: A load drops these when it ends. `native/member/statements/authorizer.c` names them too, so that
+#: the history does not show that as a DROP; a test compares the two lists.
 PROGRESS_TABLES = frozenset({LOAD_TABLE, CSV_LOAD_TABLE})
 #: All of them. Alembic's autogenerate ignores these.
 OWN_TABLES = PROGRESS_TABLES | {TOKEN_TABLE, MIGRATION_LOCK_TABLE}

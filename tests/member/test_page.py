@@ -26,8 +26,11 @@ def test_each_row_has_its_tests():
 
 def test_each_replaced_function_is_listed():
     page = (ROOT / "native" / "member" / "README.md").read_text(encoding="utf-8")
-    rows = re.findall(r"^\| `([\w/.]+\.c)` \| .* \| (.*) \|$", page, re.M)
-    listed = {file: set(re.findall(r"`(\w+)`", names)) for file, names in rows}
+    listed = {
+        f"{folder}/{file}": set(re.findall(r"`(\w+)`", names))
+        for folder, section in re.findall(r"^### ([a-z]+)\n(.*?)(?=^##)", page, re.M | re.S)
+        for file, names in re.findall(r"^\| `(\w+\.c)` \| .* \| (.*) \|$", section, re.M)
+    }
     sources = ROOT / "native" / "member"
     defined = {
         str(path.relative_to(sources)): set(
@@ -40,7 +43,10 @@ def test_each_replaced_function_is_listed():
 
 def test_each_mend_says_when_it_can_go():
     """By a test that is there."""
-    mends = (ROOT / "native" / "member" / "mends").glob("*.c")
+    sources = ROOT / "native" / "member"
+    others = ("replication/leadership.c", "replication/replication.c", "statements/buffer.c")
+    workarounds = [each for each in sources.glob("workarounds/*.c") if each.name != "disk.c"]
+    mends = [*workarounds, *(sources / each for each in others)]  # disk.c only saves time
     named = [re.findall(r"tests/[\w/]+/test_\w+\.py", path.read_text()) for path in mends]
     assert named
     assert all(tests and (ROOT / tests[0]).exists() for tests in named)

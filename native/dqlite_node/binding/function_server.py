@@ -1,8 +1,8 @@
 """The process that runs SQL functions written in Python, for one member; `functions` starts it.
 
 It imports the functions once. For each socket that the member sends, it forks a process, which
-answers the requests that come there (native/member/functions/calls.c has their form). When the member closes
-the socket, that process is killed, whatever it computes.
+answers the requests that come there (native/member/functions/calls.c has their form). When the
+member closes the socket, that process is killed, whatever it computes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Jumps of the leaders' clocks, and which transaction a time means in spite of them.
 
 Each transaction has a stamp, which never goes back and does not follow a jump of the clock, and
-the offset of the clock from the stamp (native/member/replication/stamps.c). Histories and archives are
-ordered by stamps. All numbers are microseconds. docs/explanation/archive.md has the rules.
+the offset of the clock from the stamp (native/member/replication/stamps.c). Histories and archives
+are ordered by stamps. All numbers are microseconds. docs/explanation/archive.md has the rules.
 """
 
 from __future__ import annotations
