@@ -77,7 +77,7 @@ unsigned member_takers(struct member_taker *out, unsigned most)
 	return count;
 }
 
-static unsigned features_of(unsigned long long id)
+unsigned features_of(unsigned long long id)
 {
 	pthread_mutex_lock(&lock);
 	const struct known *found = find(id);

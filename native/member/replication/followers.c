@@ -31,7 +31,7 @@ static bool is_listed(unsigned long long id)
 /* Whether it has answered, and takes no parts: it gets entries from memory only. */
 static bool is_foreign(const struct follower *follower)
 {
-	return follower->heard_at != 0 && !has_feature(follower->id, FEATURE_PARTS);
+	return (follower->features & (FEATURES_KNOWN | FEATURE_PARTS)) == FEATURES_KNOWN;
 }
 
 static bool holds(const struct follower *follower)

@@ -36,6 +36,7 @@ enum {
 /* A member has told all its features with an answer. */
 void note_features(unsigned long long id, unsigned features);
 /* In any thread. */
+unsigned features_of(unsigned long long id);
 bool has_feature(unsigned long long id, unsigned feature);
 /* These are for the leader's event loop. The last entry that belongs to a large transaction; 0 if none is known. */
 unsigned long long last_part(const struct raft *r);
@@ -91,6 +92,7 @@ struct follower {
 	unsigned long long stored;  /* the last entry that it has said to have */
 	long long stored_at;        /* ms, when that became more */
 	long long heard_at;         /* ms, when it last answered */
+	unsigned features;          /* as of then; 0 before that */
 	/* While it gets entries from the disk: */
 	struct backlog *backlog;    /* the message that is being read or sent */
 	unsigned long long granted; /* counts as stored, for the pace of a large transaction */

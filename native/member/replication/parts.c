@@ -167,8 +167,7 @@ int __wrap_recvAppendEntries(struct raft *r, raft_id id, const char *address,
 /* Only an answer to this leader counts: another program may host the member by now. */
 static bool copies_files(unsigned i)
 {
-	const struct follower *follower = follower_at(i);
-	return follower->heard_at != 0 && has_feature(follower->id, FEATURE_COPIES);
+	return (follower_at(i)->features & FEATURE_COPIES) != 0;
 }
 
 bool is_awaited(struct raft *r, unsigned i)
@@ -221,6 +220,7 @@ void forget_sent(unsigned i)
 void __wrap_progressMarkRecentRecv(struct raft *r, unsigned i)
 {
 	follower_at(i)->heard_at = now_ms();
+	follower_at(i)->features = features_of(follower_at(i)->id);
 	progressMarkRecentRecv(r, i);
 }
 
