@@ -25,8 +25,8 @@ LEADER_TIMEOUT = 2.0  #: seconds
 TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
 
 _SPARE = (
-    "its copy differed from others before it became a spare, and spares are not compared: stop"
-    " this member, move its directory away and start it again"
+    "its copy differed from others before it became a spare, and spares are not compared: make"
+    " it a standby to have it compared again (docs/how-to/verify.md)"
 )
 
 _log = get_logger("dqlite_node")
@@ -54,7 +54,11 @@ def conclude(found: Verification, address: str, voters: set[str], before: Findin
             " docs/how-to/verify.md"
         )
     is_confirmed = len(voters.intersection(found.compared)) >= max(len(voters) // 2 + 1, 2)
-    return Finding() if (is_confirmed and not before.abstains) or not found.skipped else before
+    if not found.skipped:
+        return Finding()
+    # The voter that differed may be the one that is away, and the one that agrees only a new copy.
+    is_open = before.is_undecided and not voters.isdisjoint(found.skipped)
+    return Finding(abstains=before.abstains) if is_confirmed and not is_open else before
 
 
 class Verifier:

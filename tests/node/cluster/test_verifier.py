@@ -289,3 +289,11 @@ def test_a_finding_is_stored_without_its_replacement(tmp_path):
     assert "cannot be read" in read_finding(tmp_path).trouble
     write_finding(tmp_path, Finding())
     assert list((tmp_path / "base").iterdir()) == []
+
+
+def test_a_difference_that_no_majority_decides_lasts_while_a_voter_is_away():
+    before = Finding("the copies differ", is_undecided=True, abstains=True)
+    without_voter = Verification(1, tuple("ab"), {"c": "it is down"})
+    assert conclude(without_voter, "a", {*"abc"}, before) == before
+    without_standby = Verification(1, tuple("abc"), {"s": "it runs an older version"})
+    assert conclude(without_standby, "a", {*"abc"}, before) == Finding(abstains=True)
