@@ -19,7 +19,7 @@ def reason_of(error: Exception) -> str:
     """Return the text of an error; that of an unexpected one has its class, too."""
     if isinstance(error, Error):
         return error.message
-    return str(error) if isinstance(error, OSError) else repr(error)
+    return str(error) if isinstance(error, OSError) and str(error) else repr(error)
 
 
 class PeriodicTask:
