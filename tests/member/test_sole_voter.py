@@ -65,3 +65,20 @@ def test_the_standby_is_up_to_date_again_without_a_write(pair):
                 return False
 
     wait_until(is_up_to_date)
+
+
+def test_a_leader_that_is_killed_while_it_demotes_the_other_voter_leads_again(pair, interposer):
+    """Had the other one stored that entry alone, it would neither vote nor stand for election."""
+    addresses = [each.address for each in pair]
+    with Client(addresses) as client:
+        client.assign(pair[1].id, Role.VOTER)
+        leader, other = sorted(pair, key=lambda each: each.address != client.leader())
+        with RawClient(leader.address) as raw, interposer("hanging log", leader.pid):
+            raw.send(Request.ASSIGN, other.id, int(Role.STANDBY))
+            wait_until(lambda: Role.STANDBY in [it.role for it in client.cluster(leader.address)])
+            client.health(1)  # some round trips, in which the other one would store the entry
+            leader.kill()
+    leader.start()
+    with closing(connect(addresses, "app", autocommit=True, timeout=20)) as db:
+        db.execute("INSERT INTO payments VALUES ('acknowledged')")
+        assert db.execute(ROWS).fetchall() == [("acknowledged",)]

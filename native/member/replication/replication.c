@@ -75,9 +75,28 @@ bool __wrap_progressResetRecentRecv(struct raft *r, unsigned i)
 	return is_heard;
 }
 
+/* Whether the leader is the only voter by an entry that its own disk does not have yet.
+ *
+ * If it sent that entry and were killed, it would need the vote of the member that it has demoted. That one has the longer log, so it
+ * refuses; and it takes itself for no voter, so it never stands. There would never be a leader again.
+ */
+static bool has_unwritten_demotion(struct raft *r)
+{
+	if (configurationVoterCount(&r->configuration) != 1) {
+		return false;
+	}
+	for (raft_index index = first_unwritten(); index <= raft_last_index(r); index++) {
+		const struct raft_entry *entry = logGet(r->log, index);
+		if (entry != NULL && entry->type == RAFT_CHANGE) {
+			return true;
+		}
+	}
+	return false;
+}
+
 bool __wrap_progressShouldReplicate(struct raft *r, unsigned i)
 {
-	return is_heartbeat_due || progressShouldReplicate(r, i);
+	return !has_unwritten_demotion(r) && (is_heartbeat_due || progressShouldReplicate(r, i));
 }
 
 /* libdqlite calls this when a message could not be sent, among others. It would then take a member that has not
