@@ -82,7 +82,8 @@ bool __wrap_progressResetRecentRecv(struct raft *r, unsigned i)
  */
 static bool has_unwritten_demotion(struct raft *r)
 {
-	if (configurationVoterCount(&r->configuration) != 1) {
+	const struct raft_server *own = configurationGet(&r->configuration, r->id);
+	if (configurationVoterCount(&r->configuration) != 1 || own == NULL || own->role != RAFT_VOTER) {
 		return false;
 	}
 	for (raft_index index = first_unwritten(); index <= raft_last_index(r); index++) {
