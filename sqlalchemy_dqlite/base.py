@@ -11,29 +11,25 @@ from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import event
-from sqlalchemy.dialects.sqlite.base import (
-    DATETIME,
-    SQLiteDialect,
-    SQLiteExecutionContext,
-)
-from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.engine import reflection
 from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
-from sqlalchemy.types import TIMESTAMP, DateTime
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.options import FROM_COPIES
 from dqlite_dbapi.sql import split
 
+from .column_types import COLSPECS, REFLECTED_TYPES
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
 from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
+from .old_uuids import refuse_lost_uuids
 from .reflection import InlineKeys
-from .url import connect_arguments
+from .url import connect_arguments, timezone_option
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL, Connection, Engine
@@ -45,27 +41,19 @@ _LEVELS: tuple[IsolationLevel, ...] = ("SERIALIZABLE", "READ UNCOMMITTED", "AUTO
 _WIDEST_KEY_RANGE = 2**32
 
 
-class _DateTime(DATETIME):
-    """Accepts a datetime of the driver, which `detect_types` makes in DATETIME columns too."""
-
-    def result_processor(self, dialect: Any, coltype: object) -> Any:
-        """Return the function that converts a stored text."""
-        parse: Any = super().result_processor(dialect, coltype)
-        if not dialect.native_datetime:
-            return parse
-        return lambda value: parse(value) if isinstance(value, str) else value
-
-
 class ExecutionContext(SQLiteExecutionContext):
-    """Checks that SQLite gave the rows of a multi-row INSERT growing keys, in the order of VALUES.
+    """Checks the values that a statement writes, and the keys that it returns."""
 
-    `DqliteDialectBase.insertmanyvalues_implicit_sentinel` tells SQLAlchemy to rely on that.
-    """
+    def pre_exec(self) -> None:
+        """Raise `DataError` for a UUID that its column would turn into a number."""
+        if self.isinsert or self.isupdate:
+            refuse_lost_uuids(self)
 
     def fetchall_for_returning(self, cursor: Any) -> list[Any]:
         """Fetch what a multi-row INSERT ... RETURNING gives; SQLAlchemy then sorts it by key.
 
-        Raises `InvalidRequestError` if the keys were not counted up. That happens in a table whose
+        `insertmanyvalues_implicit_sentinel` tells SQLAlchemy that keys grow in the order of VALUES.
+        Raises `InvalidRequestError` if they were not counted up. That happens in a table whose
         largest rowid is 2**63 - 1, where SQLite picks random keys.
         """
         rows: list[Any] = cursor.fetchall()
@@ -117,11 +105,12 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     inspector = DqliteInspector
     statement_compiler = DqliteCompiler
     ddl_compiler = DqliteDDLCompiler
-    colspecs = {**SQLiteDialect_pysqlite.colspecs, DateTime: _DateTime}  # noqa: RUF012
+    colspecs = COLSPECS
     type_compiler_cls = DqliteTypeCompiler
-    #: Earlier releases declared TIMESTAMP columns so.
-    ischema_names = {**SQLiteDialect.ischema_names, "TIMESTAMP_CHAR": TIMESTAMP}  # noqa: RUF012
+    ischema_names = REFLECTED_TYPES
     connection_characteristics = SQLiteDialect.connection_characteristics.union(CHARACTERISTICS)
+    #: The URL's option: `utc`, `naive`, or None if it has none.
+    timezone: str | None = None
 
     def __init__(self, **options: Any) -> None:
         self._settings: MutableMapping[Any, TransactionSettings] = WeakKeyDictionary()
@@ -129,6 +118,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     def create_connect_args(self, url: URL) -> ConnectArgsType:
         """Turn a URL into the driver's addresses, database and options; see `connect_arguments`."""
+        self.timezone = timezone_option(url)
         return [], {"foreign_keys": False, **connect_arguments(url)}
 
     @classmethod

@@ -10,6 +10,7 @@ from typing import Any
 from sqlalchemy import Column, DefaultClause, Table, TextClause
 from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteTypeCompiler
 from sqlalchemy.sql.base import DialectKWArgs
+from sqlalchemy.sql.expression import TypeClause
 
 _OWN, _INHERITED = "dqlite_", "sqlite_"
 _options_lock = threading.RLock()
@@ -17,7 +18,19 @@ _MISSING = object()
 
 
 class DqliteTypeCompiler(SQLiteTypeCompiler):
-    """Declares automatic keys as INTEGER, the only type for which SQLite assigns them."""
+    """Declares types so that SQLite assigns automatic keys, and turns no value into a number."""
+
+    def visit_UUID(self, type_: Any, **kw: Any) -> str:
+        """Return `CHAR(32)`, as for `Uuid`: the name UUID would give numeric affinity."""
+        return "CHAR(32)"
+
+    def visit_BINARY(self, type_: Any, **kw: Any) -> str:
+        """Return `BINARY`, or `BLOB` in a CAST, which would else make a number of the bytes."""
+        return "BLOB" if _is_cast(kw) else super().visit_BINARY(type_, **kw)
+
+    def visit_VARBINARY(self, type_: Any, **kw: Any) -> str:
+        """Return `VARBINARY`, or `BLOB` in a CAST."""
+        return "BLOB" if _is_cast(kw) else super().visit_VARBINARY(type_, **kw)
 
     def visit_BIGINT(self, type_: Any, type_expression: Any = None, **kw: Any) -> str:
         """Return `BIGINT`, or `INTEGER` for an automatic key; SQLite stores both in 64 bits."""
@@ -56,6 +69,10 @@ class DqliteDDLCompiler(SQLiteDDLCompiler):
         if isinstance(found, TextClause):
             return found.text
         return super().get_column_default_string(column)
+
+
+def _is_cast(options: dict[str, Any]) -> bool:
+    return isinstance(options.get("type_expression"), TypeClause)
 
 
 def _is_automatic_key(column: Any) -> bool:

@@ -1,6 +1,7 @@
-"""Reads stored definitions for reflection, and finds keys in them that SQLAlchemy's patterns miss.
+"""Reads stored definitions for reflection, and finds in them what SQLAlchemy's patterns miss.
 
-Those are declared within a column, the only form in which `ALTER TABLE ADD COLUMN` can add one.
+Those are the expressions of computed columns, and keys that are declared within a column: the only
+form in which `ALTER TABLE ADD COLUMN` can add one.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.engine import Connection, reflection
 
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
-from dqlite_dbapi.sql.names import fold
+from dqlite_dbapi.sql.names import fold, parentheses
 
 _MANY = 20  #: scans of sqlite_master, after which its rows are listed
 _KNOWN = "dqlite rows of sqlite_master"  #: key in `Connection.info`
@@ -32,6 +33,20 @@ class _Rows:
 
 class InlineKeys(SQLiteDialect):
     """Completes SQLAlchemy's reflection from the stored definition of a table."""
+
+    @reflection.cache
+    def get_columns(
+        self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
+    ) -> Any:
+        """List columns, each computed one with exactly its expression."""
+        columns = super().get_columns(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        computed = {each["name"]: each["computed"] for each in columns if "computed" in each}
+        stored = self._stored("AS", connection, table_name, schema, kw) if computed else []
+        for clause, column in stored:
+            if column is not None:
+                inner = next(parentheses(clause.body))
+                computed[column.name]["sqltext"] = clause.text[inner[0].start : inner[-1].end]
+        return columns
 
     @reflection.cache
     def get_foreign_keys(
@@ -93,7 +108,7 @@ class InlineKeys(SQLiteDialect):
     def _stored(
         self, kind: str, connection: Connection, table: str, schema: str | None, kw: dict[str, Any]
     ) -> list[tuple[Clause, Column | None]]:
-        """The constraints of one kind, each with the column in which it stands."""
+        """The clauses of one kind, each with the column in which it stands."""
         sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""
         word = "REFERENCES" if kind == "FOREIGN" else kind
         if not sql.startswith("CREATE TABLE") or word not in sql.upper():

@@ -17,12 +17,13 @@ def connect_arguments(url: URL) -> dict[str, Any]:
     """Return keyword arguments for the driver's `connect`, with checked and typed options.
 
     Accepts `dqlite://h1:p/db?host=h2:p`, `dqlite:///db` and `dqlite://[h1:p,h2:p]/db`. Every query
-    item except `host` is an option of the driver. Raises `ArgumentError` for an unknown option, a
-    bad value or address, and for a user or password, which dqlite does not have.
+    item except `host` and `timezone` is an option of the driver. Raises `ArgumentError` for an
+    unknown option, a bad value or address, and for a user or password, which dqlite does not have.
     """
     if url.username or url.password:
         raise ArgumentError("dqlite has no users or passwords; leave them out of the URL")
     given: dict[str, Any] = dict(url.query)
+    given.pop("timezone", None)
     addresses = _host_part(url)
     for item in _all(given.pop("host", ())):
         addresses.extend(part.strip() for part in item.split(",") if part.strip())
@@ -43,6 +44,16 @@ def connect_arguments(url: URL) -> dict[str, Any]:
     if database:
         options["database"] = database
     return options
+
+
+def timezone_option(url: URL) -> str | None:
+    """Return the URL's `timezone`: `utc`, `naive` or None. Raises `ArgumentError` for others."""
+    value = url.query.get("timezone")
+    if value is None:
+        return None
+    if not isinstance(value, str) or value.lower() not in ("utc", "naive"):
+        raise ArgumentError(f"in the URL: timezone must be utc or naive, not {value!r}")
+    return value.lower()
 
 
 def _host_part(url: URL) -> list[str]:

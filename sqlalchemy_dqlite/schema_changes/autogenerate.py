@@ -13,8 +13,8 @@ from alembic.ddl.sqlite import SQLiteImpl
 from alembic.operations.ops import CreateForeignKeyOp, CreateUniqueConstraintOp
 
 from dqlite_dbapi.sql import single_tokens
-from dqlite_dbapi.sql.ddl import columns_of
-from dqlite_dbapi.sql.names import fold, unquoted
+from dqlite_dbapi.sql.ddl import columns_of, parse_column
+from dqlite_dbapi.sql.names import fold, normalized, unquoted
 from dqlite_dbapi.sql.own_tables import OWN_TABLES
 
 from .catalog import Catalog
@@ -138,13 +138,20 @@ class AutogenerateImpl(SQLiteImpl):
         super().correct_for_autogen_constraints(conn_unique_constraints, *others)  # type: ignore[no-untyped-call]
 
     def compare_type(self, inspector_column: Column[Any], metadata_column: Column[Any]) -> bool:
-        """Return whether types differ; an automatic key is INTEGER, whatever the models say."""
-        if metadata_column.primary_key:
-            declared_as = self.dialect.type_compiler_instance.process
-            declared = declared_as(metadata_column.type, type_expression=metadata_column)
-            if declared == str(inspector_column.type):
-                return False
-        return super().compare_type(inspector_column, metadata_column)
+        """Return whether types differ. They do not if the column is declared as its model would be.
+
+        Reflection alone cannot tell: it gives TEXT for CLOB, and NUMERIC for any unknown name.
+        """
+        if not super().compare_type(inspector_column, metadata_column):
+            return False
+        table: Any = inspector_column.table
+        stored = None if table is None else self._catalog(table.schema).definition(table.name)
+        column = stored.column(inspector_column.name) if stored else None
+        if column is None:
+            return True
+        declared_as = self.dialect.type_compiler_instance.process
+        wanted = declared_as(metadata_column.type, type_expression=metadata_column)
+        return normalized(parse_column(f"c {wanted}").type) != normalized(column.type)
 
     def compare_server_default(
         self,

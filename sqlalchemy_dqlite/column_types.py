@@ -1,0 +1,159 @@
+"""How values are stored and read, where SQLAlchemy's SQLite dialect would change them."""
+
+from __future__ import annotations
+
+import re
+from collections import ChainMap
+from collections.abc import Callable
+from datetime import datetime, time, timezone
+from decimal import Decimal
+from typing import Any
+
+from sqlalchemy import types
+from sqlalchemy.dialects import sqlite
+from sqlalchemy.dialects.sqlite.base import SQLiteDialect
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+
+from .warn import warn_once
+
+_Processor = Callable[[Any], Any]
+_JSON_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][-+]?\d+)?")
+
+
+class _DateTime(sqlite.DATETIME):
+    """Stores UTC if the URL has `timezone=utc`; without that option, warns of a lost offset."""
+
+    def bind_processor(self, dialect: Any) -> Any:
+        """Return the function that converts a datetime for storing."""
+        store = self._formatter(dialect)
+        if dialect.timezone == "utc":
+            return lambda value: store(_naive_utc(value))
+        if dialect.timezone is None and self.timezone and store is not _unchanged:
+            remedy = (
+                "Add timezone=utc to the URL to store UTC and read aware values (stored times then"
+                " count as UTC), or timezone=naive to keep dropping offsets"
+            )
+            return _warning_of_offsets(dialect, store, "DateTime", remedy)
+        return store
+
+    def _formatter(self, dialect: Any) -> Any:
+        return super().bind_processor(dialect)
+
+    def result_processor(self, dialect: Any, coltype: object) -> Any:
+        """Return the function that converts a stored text."""
+        parse: Any = super().result_processor(dialect, coltype)
+
+        def parse_text(value: Any) -> Any:  # with `detect_types`, the driver has made a datetime
+            return parse(value) if isinstance(value, str) else value
+
+        read = parse_text if dialect.native_datetime else parse
+        if dialect.timezone == "utc" and self.timezone:
+            return lambda value: _aware_utc(read(value))
+        return read
+
+
+class _Timestamp(_DateTime):
+    """Leaves the format to the driver if the engine has `native_datetime`."""
+
+    def _formatter(self, dialect: Any) -> Any:
+        return _unchanged if dialect.native_datetime else super()._formatter(dialect)
+
+
+class _Time(sqlite.TIME):
+    """Warns of a lost offset."""
+
+    def bind_processor(self, dialect: Any) -> Any:
+        """Return the function that converts a time for storing."""
+        store: _Processor = super().bind_processor(dialect)  # type: ignore[no-untyped-call]
+        if not self.timezone or dialect.timezone == "naive":
+            return store
+        remedy = "Convert times to UTC yourself, or store the zone in a column of its own"
+        return _warning_of_offsets(dialect, store, "Time", remedy)
+
+
+class _Json(sqlite.JSON):
+    """Keeps the digits of a document that is just a number.
+
+    In a column declared JSON, SQLite turns such a text into an integer or a float.
+    """
+
+    def bind_processor(self, dialect: Any) -> Any:
+        """Return the function that serializes a document; a long number becomes a BLOB."""
+        serialize: Any = super().bind_processor(dialect)  # type: ignore[no-untyped-call]
+
+        def process(value: Any) -> Any:
+            text = serialize(value)
+            return text.encode() if isinstance(text, str) and _is_rounded(text) else text
+
+        return process
+
+    def result_processor(self, dialect: Any, coltype: Any) -> Any:
+        """Return the function that parses a stored document."""
+        parse: Any = super().result_processor(dialect, coltype)
+        return lambda value: value if isinstance(value, int | float) else parse(value)
+
+
+def stored_type(kind: types.TypeEngine[Any], dialect: Any) -> types.TypeEngine[Any]:
+    """Return the type that stores the values of `kind`: its variant, or what it decorates."""
+    found = kind.dialect_impl(dialect)
+    while isinstance(found, types.TypeDecorator):
+        found = found.impl_instance
+    return found
+
+
+def _is_rounded(document: str) -> bool:
+    """Whether a document is a number that neither 64 bits nor a float can hold."""
+    number = _JSON_NUMBER.fullmatch(document)
+    if number is None:
+        return False
+    if not any(number.groups()):
+        return not -(2**63) <= Decimal(document) < 2**63
+    return Decimal(repr(float(document))) != Decimal(document)
+
+
+def _unchanged(value: Any) -> Any:
+    return value
+
+
+def _naive_utc(value: Any) -> Any:
+    if isinstance(value, datetime) and value.utcoffset() is not None:
+        return value.astimezone(timezone.utc).replace(tzinfo=None)
+    return value
+
+
+def _aware_utc(value: Any) -> Any:
+    return _naive_utc(value).replace(tzinfo=timezone.utc) if isinstance(value, datetime) else value
+
+
+def _warning_of_offsets(dialect: Any, store: _Processor, kind: str, remedy: str) -> _Processor:
+    """Wrap a bind processor that drops offsets. An offset of zero changes no time."""
+
+    def process(value: Any) -> Any:
+        if isinstance(value, datetime | time) and value.utcoffset():
+            message = f"{kind}(timezone=True) drops the offset of {value} without converting it"
+            warn_once(dialect, f"{message}. {remedy}", topic="timezone", key=kind)
+        return store(value)
+
+    return process
+
+
+COLSPECS = {
+    **SQLiteDialect_pysqlite.colspecs,
+    types.DateTime: _DateTime,
+    types.TIMESTAMP: _Timestamp,
+    types.Time: _Time,
+    types.JSON: _Json,
+}
+
+#: The types of declared names. Programs add their own to SQLite's dialect at any time.
+REFLECTED_TYPES: Any = ChainMap(
+    {},
+    SQLiteDialect.ischema_names,
+    {
+        "BINARY": types.BINARY,
+        "VARBINARY": types.VARBINARY,
+        # Earlier releases declared columns so.
+        "UUID": types.UUID,
+        "TIMESTAMP_CHAR": types.TIMESTAMP,
+    },
+)

@@ -1,0 +1,23 @@
+"""Warnings of what SQLite accepts and does not do."""
+
+from __future__ import annotations
+
+from collections.abc import MutableMapping
+from weakref import WeakKeyDictionary
+
+from sqlalchemy.engine import Dialect
+
+from dqlite_dbapi.util.escaping import get_logger
+
+_given: MutableMapping[Dialect, set[str]] = WeakKeyDictionary()
+
+
+def warn_once(
+    dialect: Dialect, message: str, *, topic: str = "schema", key: str | None = None
+) -> None:
+    """Log a warning to `sqlalchemy_dqlite.TOPIC`, once for each engine and `key` or message."""
+    given = _given.setdefault(dialect, set())
+    if (key or message) not in given:
+        given.add(key or message)
+        # Not made at import: the `fileConfig` of Alembic's env.py disables the loggers that exist.
+        get_logger(f"sqlalchemy_dqlite.{topic}").warning("%s", message)
