@@ -42,6 +42,10 @@ _CATCH_UP, _GLANCE = 2.0, 0.02
 _AGAIN = 0.2  #: seconds until a member whose connection was lost is asked again
 _LONGEST_NAME = 4096
 _LONGEST_FAILURE = 1 << 16
+_HEADER_SIZE = 100  #: bytes of a database's header
+_PAGE_COUNT = slice(28, 32)
+#: Schema cookie, `user_version` and `application_id`, which are 0 in a new database.
+_MARKS = (slice(40, 44), slice(60, 64), slice(68, 72))
 
 
 class Sink(PagedSink, Protocol):
@@ -205,6 +209,12 @@ class Fetch:
         return (yield from self._file.run(session))
 
 
+def _has_content(header: bytes) -> bool:
+    """Whether a database with this header was ever written; members list databases by this rule."""
+    pages = int.from_bytes(header[_PAGE_COUNT], "big")
+    return pages > 1 or any(any(header[each]) for each in _MARKS)
+
+
 class _Download:
     """Reads one FILES message into the sink."""
 
@@ -233,18 +243,25 @@ class _Download:
         count = yield from self._word()
         if kind != Response.FILES or count != _FILES:
             raise ProtocolViolation(f"DUMP was answered by type {kind}", address=session.address)
-        sizes = []
-        for index in range(count):
-            yield from self._skip_name()
-            sizes.append((yield from self._word()))
-            if sizes[-1] > size:
-                reason = f"a file of {sizes[-1]} bytes exceeds its message"
-                raise ProtocolViolation(reason, address=session.address)
-            self._fetch.sink.begin(index)
-            yield from self._pour(sizes[-1])
+        header = yield from self._file(0, size)
+        log = yield from self._file(1, size)
         session.to(SessionState.READY)
-        if not any(sizes):
+        # A member sends an empty database for any name that a client has open, also a removed one.
+        if not log and not _has_content(header):
             raise membership.unknown(session, self._fetch.database)
+
+    def _file(self, index: int, max_size: int) -> Flow[bytes]:
+        """Read one file into the sink; return its first bytes, as many as a header has."""
+        yield from self._skip_name()
+        size = yield from self._word()
+        if size > max_size:
+            reason = f"a file of {size} bytes exceeds its message"
+            raise ProtocolViolation(reason, address=self._session.address)
+        self._fetch.sink.begin(index)
+        if start := (yield from self._exactly(min(size, _HEADER_SIZE))):
+            self._fetch.sink.write(start)
+        yield from self._pour(size - len(start))
+        return start
 
     def _chunk(self) -> Flow[bytes]:
         chunk: bytes = yield b""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 from contextlib import closing
 
 import pytest
@@ -16,7 +17,9 @@ from dqlite_dbapi import (
     OperationalError,
     connect,
 )
+from dqlite_dbapi import sqlite3 as drop_in
 from dqlite_dbapi.protocol import removal
+from dqlite_dbapi.snapshot import dump, snapshot
 from dqlite_node import LocalCluster
 from tests.dbapi.test_cluster import new_client  # noqa: F401 - a fixture
 from tests.support.plain import plain
@@ -55,6 +58,45 @@ def test_it_is_gone_from_all_members(cluster, client, tenant, database):
     create(tenant, "new")  # the name can be used again, also by a connection of before
     assert tenant.execute("SELECT * FROM t").fetchall() == [("new",)]
     assert client.databases()[database] == 8192
+
+
+@pytest.mark.parametrize("was_written", [True, False], ids=["removed", "never written"])
+def test_no_backup_is_replaced_by_a_name_that_is_only_open(
+    cluster, client, database, tmp_path, was_written
+):
+    backup = tmp_path / "backup.db"
+    with closing(sqlite3.connect(backup)) as file:
+        create(file, "good")
+    with closing(connect(cluster.addresses, database)) as application:
+        if was_written:
+            create(application, "old")
+            client.drop_database(database)
+        with pytest.raises(OperationalError, match="no such table"):
+            application.execute("SELECT * FROM t")
+        for make_backup in (
+            lambda: dump(application, backup, check=True),
+            lambda: dump(application, backup, address=client.leader()),
+            lambda: snapshot(application, path=backup),
+            lambda: client.dump(database),
+        ):
+            with pytest.raises(OperationalError, match=f"no database '{database}'"):
+                make_backup()
+        url = f"dqlite://{client.leader()}/{database}"
+        with closing(drop_in.connect(url)) as source:
+            with closing(sqlite3.connect(backup)) as file:
+                with pytest.raises(OperationalError, match=f"no database '{database}'"):
+                    source.backup(file)
+                assert file.execute("SELECT * FROM t").fetchall() == [("good",)]
+            with closing(sqlite3.connect(":memory:")) as empty:
+                source.backup(empty)  # as with sqlite3
+
+
+@pytest.mark.parametrize("mark", ["user_version", "application_id"])
+def test_a_database_without_tables_has_a_backup(cluster, database, mark):
+    with closing(connect(cluster.addresses, database, autocommit=True)) as application:
+        application.execute(f"PRAGMA {mark} = 7")
+        with snapshot(application) as copy:
+            assert copy.execute(f"PRAGMA {mark}").fetchall() == [(7,)]
 
 
 def test_a_missing_database(client, database):
