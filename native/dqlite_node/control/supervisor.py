@@ -80,6 +80,7 @@ class MemberProcess:
         self.phase: str = ""
         self.trouble = ""
         self.has_caught_up = False
+        self.wants_restart = False  #: it has stopped by itself, to join as a new member
         self._cluster = cluster
         self._has_role = False
         self._settings = settings
@@ -107,7 +108,8 @@ class MemberProcess:
     @property
     def has_crashed(self) -> bool:
         """Whether the process has ended although this side did not end it."""
-        return not self.is_alive and not self._end_expected.is_set() and not self.has_failed_disk
+        is_orderly = self._end_expected.is_set() or self.wants_restart
+        return not self.is_alive and not is_orderly and not self.has_failed_disk
 
     @property
     def has_failed_disk(self) -> bool:
@@ -282,6 +284,7 @@ class MemberProcess:
                         self._has_role = event["is_settled"]
                     else:
                         self._has_stopped = event["event"] == "stopped"
+                        self.wants_restart = event.get("wants_restart", False)
                         self._answers.put(event)
                     if self._has_role and self.has_caught_up:
                         self._cluster.has_had_role.set()
@@ -307,7 +310,9 @@ class MemberProcess:
         logger.join(LAST_WORDS)
         self._reader.join(LAST_WORDS)
         if not self._end_expected.is_set():
-            if self._has_stopped:
+            if self.wants_restart:
+                _log.info("member %s has stopped for a restart", self._settings.address)
+            elif self._has_stopped:
                 _log.warning("member %s has stopped, as on SIGTERM", self._settings.address)
             elif not self.has_failed_disk:  # the node logs that once
                 _log.error("%s", self._describe_end().message)

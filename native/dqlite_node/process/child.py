@@ -24,7 +24,7 @@ from dqlite_dbapi import NodeInfo
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.errors import NodeError, NodeStartError
-from dqlite_node.process.member import ALL, LEADERSHIP, HostedMember, disk_problem
+from dqlite_node.process.member import ALL, LEADERSHIP, NOTHING, HostedMember, disk_problem
 from dqlite_node.process.memory import DISK_THREADS, statement_threads
 from dqlite_node.settings import Settings
 
@@ -54,6 +54,7 @@ class Channel:
         self._orders: queue.SimpleQueue[str] = queue.SimpleQueue()
         self._sending = threading.Lock()
         self.is_cut = False  #: whether the parent's end is closed
+        self.wants_restart = False  #: whether the member has asked for a new process
         self.handover_timeout: float | None = None  #: seconds, if the parent has set some
 
     def settings(self) -> tuple[Settings, bool]:
@@ -80,6 +81,11 @@ class Channel:
         SIGTERM gives away leadership and role before the stop, as a service manager wants it.
         """
         self._orders.put(RELOAD if number == signal.SIGHUP else ALL)
+
+    def restart(self) -> None:
+        """Queue the order to stop, after which the parent starts a new process."""
+        self.wants_restart = True
+        self._orders.put(NOTHING)
 
     def next_order(self, parent: int) -> str:
         """Wait for an order, or until `parent` is no longer this process's parent.
@@ -139,7 +145,7 @@ def main(descriptor: int) -> int:
     signal.signal(signal.SIGHUP, channel.on_signal)
     settings, returns = channel.settings()
     set_pool_threads(statement_threads(settings))
-    member = HostedMember(settings, channel.send_phase, channel.send_roles)
+    member = HostedMember(settings, channel.send_phase, channel.send_roles, channel.restart)
     channel.listen()
     try:
         facts = member.start(returns=returns)
@@ -155,7 +161,7 @@ def main(descriptor: int) -> int:
         failure = NodeStartError(problem, address=settings.address, hint=hint)
         channel.send("failed", **describe(failure))
         return 1
-    channel.send("stopped")
+    channel.send("stopped", wants_restart=channel.wants_restart)
     return int(channel.is_cut)
 
 

@@ -205,3 +205,26 @@ def test_a_removed_member_says_so_and_joins_anew_when_it_is_restarted(number, ho
         eventually(lambda: three.roles() == [0, 0, 0])
         assert read(again) == ["kept"]
         assert client.health().is_healthy
+
+
+def test_a_removed_member_that_starts_without_a_leader_joins_once_there_is_one(
+    hosts, make_node, eventually
+):
+    two = hosts(2)
+    first = make_node(two.addresses[0], two.directories[0], None)
+    first.start()
+    second = make_node(two.addresses[1], two.directories[1], None, cluster=two.addresses, restart=0)
+    second.start()
+    eventually((second.data_dir / catch_up.TOKENS_FILE).exists)
+    before = second.id
+    with Client(first.address) as client:
+        client.remove(before)
+        second.stop()
+        first.stop()
+        second.start()
+        first.start()
+        eventually(lambda: len(client.cluster()) == 2)
+        second.wait_ready()
+        assert {each.id for each in client.cluster()} == {first.id, second.id}
+    assert second.id != before
+    assert second.crash is None
