@@ -28,6 +28,14 @@ from dqlite_dbapi.sql.names import (
     with_names,
 )
 
+#: SQLite's rules for the affinity of a declared type, in their order.
+_AFFINITIES = {
+    "INTEGER": "INT",
+    "TEXT": "CHAR|CLOB|TEXT",
+    "BLOB": "BLOB|^$|^ANY$",
+    "REAL": "REAL|FLOA|DOUB",
+    "NUMERIC": "",
+}
 ROWID_NAMES = ("rowid", "_rowid_", "oid")
 _OF_TABLE = frozenset({"CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN"})
 _OF_COLUMN = _OF_TABLE | {"NOT", "NULL", "DEFAULT", "COLLATE", "REFERENCES", "GENERATED", "AS"}
@@ -127,8 +135,6 @@ class Column:
     trail: str = ""
     #: The column of the existing table that has its values; None for a new column.
     source: str | None = None
-    #: SQL that converts these values, with `{}` for the value.
-    conversion: str = "{}"
 
     @property
     def name(self) -> str:
@@ -302,6 +308,11 @@ class Index:
     def renamed(self, names: Mapping[str, str]) -> Index:
         """Return the index with other names of columns; the keys are folded."""
         return Index(self.name, with_names(self.sql, self.references, names))
+
+
+def affinity(declared: str) -> str:
+    """Return what a type makes of values: INTEGER, TEXT, BLOB for nothing, REAL or NUMERIC."""
+    return next(name for name, rule in _AFFINITIES.items() if re.search(rule, declared.upper()))
 
 
 def columns_of(clause: Clause, column: Column | None) -> list[str]:

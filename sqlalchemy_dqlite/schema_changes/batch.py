@@ -85,7 +85,7 @@ class Batch:
             self._rename(stored or table, early)
             old = catalog.definition(self._name) or table.renamed(early)
             self._aside.users_of(self._name, [s.key for s in change.columns.slots if s.is_dropped])
-            if not self._try_in_place(old, change.target()):
+            if not self._try_in_place(old, change):
                 if self._impl.as_sql:
                     indexes = [i.renamed(early) for i in indexes if fold(i.name) not in dropped]
                 else:
@@ -146,12 +146,14 @@ class Batch:
         schema = f"{preparer.quote(self._catalog.schema)}." if self._catalog.schema else ""
         self._aside.alter(f"ALTER TABLE {schema}{preparer.quote(self._name)} {action}")
 
-    def _try_in_place(self, old: Definition, new: Definition) -> bool:
+    def _try_in_place(self, old: Definition, change: Change) -> bool:
         """Return False if the table has to be rebuilt; raise `CommandError` if it cannot be."""
         try:
             if self._recreate == "always":
                 raise NeedsRebuildError('follow recreate="always"')
-            self._change_in_place(old, new)
+            for column in filter(change.conversions.converts, change.table.columns):
+                raise NeedsRebuildError(f"change the type of {column.name}")
+            self._change_in_place(old, change.target())
         except NeedsRebuildError as reason:
             if self._recreate == "never" or self._is_assumed:
                 raise CommandError(
@@ -171,7 +173,10 @@ class Batch:
             self._impl.before_rebuild(old.name)
         if self._options and any(each.method == "drop_constraint" for each in self._operations):
             change.store_default_names()
-        rebuild(self._catalog, old, change.target(), indexes)
+        new = change.target()
+        columns = dict(zip(change.table.columns, new.columns, strict=True))
+        values = change.conversions.values(self._catalog, old, columns, change.renames[0])
+        rebuild(self._catalog, old, new, indexes, values)
 
     @property
     def _remedy(self) -> str:

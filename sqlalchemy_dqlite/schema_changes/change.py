@@ -19,11 +19,11 @@ from dqlite_dbapi.util.escaping import get_logger
 
 from . import compiled
 from .columns import Columns, Operation, Slot
+from .conversion import Conversions
 from .names import default_names, give_name, unique_only
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 _CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
-_DATES = (sa.Date, sa.DateTime, sa.Time, sa.Interval)
 
 
 class Change:
@@ -47,6 +47,7 @@ class Change:
         #: Each with whether it may be missing, or may exist already.
         self.dropped_indexes: list[tuple[str, bool]] = []
         self.new_indexes: list[tuple[Index, bool]] = []
+        self.conversions = Conversions(dialect)
         self._added: list[Clause] = []
         self._new_key: list[Column] = []
         self._order: list[tuple[Column, Column]] = []
@@ -157,6 +158,8 @@ class Change:
         column = self._columns[slot]
         if options.get("type_") is not None:
             self._set_type(column, to_instance(options["type_"]), options)
+        elif options.get("dqlite_using") is not None:
+            self.conversions.add(column, None, column.type, options)
         nullable = options.get("nullable")
         if nullable:
             column.put("NOT NULL", [])
@@ -183,10 +186,8 @@ class Change:
         is_changed = normalized(wanted.type) != normalized(column.type)
         if isinstance(kind, sa.Enum) or (is_changed and isinstance(before, sa.Boolean)):
             self._drop_checks_of_type(column, getattr(kind, "create_constraint", False))
+        self.conversions.add(column, kind, wanted.type, options)
         if is_changed:
-            column.conversion = _conversion(before, kind, wanted.type).replace(
-                "{}", column.conversion
-            )
             column.type = wanted.type
 
     def _drop_checks_of_type(self, column: Column, is_replaced: bool) -> None:
@@ -351,18 +352,3 @@ def _key_without(key: Clause, gone: dict[str, str]) -> list[Clause]:
     ]
     text = key.text[: listed[0][0].start] + ", ".join(kept) + key.text[listed[-1][-1].end :]
     return [replace(key, text=text)] if kept else []
-
-
-def _conversion(before: TypeEngine[Any], after: TypeEngine[Any], declared: str) -> str:
-    """SQL that converts the value `{}` to another type: a CAST, as in Alembic.
-
-    Dates, times and JSON are texts. A CAST to their types would make numbers of them.
-    """
-    old, new = before._type_affinity, after._type_affinity
-    if (old, new) == (sa.DateTime, sa.Date):
-        return "substr({}, 1, 10)"
-    if (old, new) == (sa.Date, sa.DateTime):
-        return "({} || ' 00:00:00.000000')"
-    if old is new or new in (*_DATES, sa.JSON) or not declared:
-        return "{}"
-    return f"CAST({{}} AS {declared})"

@@ -51,7 +51,7 @@ def plan(old: Definition, new: Definition, version: tuple[int, ...]) -> Plan:
         raise NeedsRebuildError("change STRICT or WITHOUT ROWID")
     drops, adds = _constraint_steps(old, None, old.constraints, new.constraints)
     for was, now in zip(before, kept, strict=True):
-        if normalized(was.type) != normalized(now.type) or now.conversion != "{}":
+        if normalized(was.type) != normalized(now.type):
             raise NeedsRebuildError(f"change the type of {now.name}")
         more_drops, more_adds = _constraint_steps(old, now, was.clauses, now.clauses)
         drops, adds = drops + more_drops, adds + more_adds

@@ -3,7 +3,7 @@
 # ruff: noqa: S608 - names are quoted
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import ROWID_NAMES, Definition, Index
@@ -12,8 +12,17 @@ from dqlite_dbapi.sql.names import literal
 from .catalog import Catalog
 
 
-def rebuild(catalog: Catalog, old: Definition, new: Definition, indexes: Sequence[Index]) -> None:
-    """Give a table the definition `new`, with these indexes and the triggers that it has."""
+def rebuild(
+    catalog: Catalog,
+    old: Definition,
+    new: Definition,
+    indexes: Sequence[Index],
+    computed: Mapping[str, str],
+) -> None:
+    """Give a table the definition `new`, with these indexes and the triggers that it has.
+
+    `computed` has SQL for the values of the columns that are not simply copied.
+    """
     name, temporary = old.name, f"_alembic_tmp_{old.name}"
     triggers = catalog.objects("trigger", table=name)
     has_statistics = _has_statistics(catalog, name)
@@ -24,11 +33,11 @@ def rebuild(catalog: Catalog, old: Definition, new: Definition, indexes: Sequenc
             f"INSERT INTO {counters} SELECT {literal(temporary)}, seq FROM {counters}"
             f" WHERE name = {literal(name)}"
         )
-    values = _values(old, new)
+    values = _values(old, new) | {quoted(column): sql for column, sql in computed.items()}
     # OR ABORT overrides a constraint's own ON CONFLICT, which would skip or replace rows.
     catalog.execute(
         f"INSERT OR ABORT INTO {catalog.qualified(temporary)} ({', '.join(values)})"
-        f" SELECT {', '.join(values.values())} FROM {catalog.qualified(name)} AS old"
+        f" SELECT {', '.join(values.values())} FROM {catalog.qualified(name)}"
     )
     catalog.drop("table", name)
     _rename(catalog, temporary, name)
@@ -40,9 +49,10 @@ def rebuild(catalog: Catalog, old: Definition, new: Definition, indexes: Sequenc
 
 def _values(old: Definition, new: Definition) -> dict[str, str]:
     """For each column that is copied, the SQL of its value."""
-    # With the table's alias, an unknown name is an error and not a string.
+    # With the table's name, an unknown name is an error and not a string.
+    table = quoted(old.name)
     values = {
-        quoted(column.name): column.conversion.replace("{}", f"old.{quoted(column.source)}")
+        quoted(column.name): f"{table}.{quoted(column.source)}"
         for column in new.columns
         if column.source is not None and not column.find("AS")
     }
@@ -51,7 +61,7 @@ def _values(old: Definition, new: Definition) -> dict[str, str]:
     if "WITHOUT ROWID" not in old.option_set | new.option_set and not (key and key.source):
         for name in ROWID_NAMES:
             if old.column(name) is None and new.column(name) is None:
-                return {name: f"old.{name}", **values}
+                return {name: f"{table}.{name}", **values}
     return values
 
 

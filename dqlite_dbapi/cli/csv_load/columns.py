@@ -8,17 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from dqlite_dbapi.cli.csv_load.inference import as_blob, as_number, with_point
+from dqlite_dbapi.sql.ddl import affinity
 
 #: Types that are meant for numbers. Others, such as DATE, take numbers and texts.
 _FOR_NUMBERS = re.compile("INT|REAL|FLOA|DOUB|NUM|DEC|MONEY", re.IGNORECASE)
-#: SQLite's rules for the affinity of a declared type, in their order.
-_AFFINITIES = {
-    "INTEGER": "INT",
-    "TEXT": "CHAR|CLOB|TEXT",
-    "BLOB": "BLOB|^$|^ANY$",
-    "REAL": "REAL|FLOA|DOUB",
-    "NUMERIC": "",
-}
 #: Signs that SQLite does not know, and exponents, in values that each end with a NUL.
 _UNUSUAL = ("(", "\N{MINUS SIGN}", "\N{EN DASH}", "-\0", "- ", "e", "E")
 _EXACT_DIGITS = 15
@@ -33,8 +26,7 @@ class Column(NamedTuple):
     @property
     def affinity(self) -> str:
         """What SQLite converts values to: INTEGER, TEXT, BLOB for nothing, REAL or NUMERIC."""
-        declared = self.declared.upper()
-        return next(name for name, rule in _AFFINITIES.items() if re.search(rule, declared))
+        return affinity(self.declared)
 
     @property
     def converts(self) -> bool:

@@ -1,0 +1,273 @@
+"""Converts the values of columns whose type changes, and refuses a value that would not survive."""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import sqlalchemy as sa
+from alembic.util import CommandError
+from sqlalchemy.engine import Dialect
+from sqlalchemy.types import TypeEngine, to_instance
+
+from dqlite_dbapi.sql import quoted, single_tokens
+from dqlite_dbapi.sql.ddl import ROWID_NAMES, Clause, Column, Definition
+from dqlite_dbapi.sql.names import fold, is_double_quoted, literal, normalized, replaced, unquoted
+from dqlite_dbapi.util.escaping import get_logger
+
+from . import compiled
+from . import conversion_sql as sql
+from .catalog import Catalog
+from .conversion_rules import ColumnType, Kind, by_affinity, rule
+
+_log = get_logger("alembic.runtime.migration.dqlite")
+_MAX_SHOWN = 80  # bytes of a value in a message
+_REMEDY = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
+_TYPE = (
+    r'(?:\w+ \. )?(?:\w+|"[^"]+")(?: varying| precision)?(?: \([\d, ]+\))?(?: with\w* time zone)?'
+)
+#: A `postgresql_using` that only casts the column `?`, with a space between its tokens.
+_CAST = re.compile(rf"(?:cast |\( )*\?(?: \)| (?:::|as) {_TYPE}| at time zone 'utc')*")
+
+
+class _Step(NamedTuple):
+    """One change of a column's type; `rule` is an expression of `conversion_sql`."""
+
+    before: ColumnType | None
+    after: ColumnType
+    rule: str
+    using: str | None = None
+    postgresql_using: str | None = None
+
+
+class Conversions:
+    """The changes of type in one batch."""
+
+    def __init__(self, dialect: Dialect) -> None:
+        self._dialect = dialect
+        self._steps: dict[Column, list[_Step]] = {}
+
+    def add(
+        self, column: Column, kind: TypeEngine[Any] | None, declared: str, options: dict[str, Any]
+    ) -> None:
+        """Note that `column` is about to get the type `declared`, by `alter_column`'s `options`."""
+        dialect, using = self._dialect, options.get("dqlite_using")
+        has_values = column.source is not None and not column.find("AS")
+        if using is not None and (not has_values or column in self._steps):
+            raise CommandError(
+                f"dqlite_using cannot convert {column.name}: the column is computed, or this batch"
+                " has added or converted it. Use a batch of its own"
+            )
+        before = ColumnType.of(dialect, column.type, compiled.reflected_type(dialect, column.type))
+        after = before if kind is None else ColumnType.of(dialect, declared, kind)
+        if options.get("existing_type") is not None:  # only that tells a UUID from a text
+            existing = ColumnType.of(dialect, column.type, to_instance(options["existing_type"]))
+            before = existing if existing.kind is Kind.UUID else before
+        if after.kind is Kind.BOOLEAN and before.kind is not Kind.BOOLEAN:
+            _convert_boolean_default(column)
+        foreign = options.get("postgresql_using")
+        if using is not None:
+            step = _Step(None, after, rule(None, after) or "v", using=_expression(dialect, using))
+        elif foreign is not None and not _is_cast(str(foreign), column):
+            step = _Step(before, after, "v", postgresql_using=str(foreign))
+        elif normalized(declared) == normalized(column.type) and after.kind is not Kind.UUID:
+            return
+        else:
+            step = _Step(before, after, rule(before, after) or "v")
+        is_enum = isinstance(after.stores, sa.Enum)
+        if has_values and (step.rule != "v" or step.using or step.postgresql_using or is_enum):
+            self._steps.setdefault(column, []).append(step)
+
+    def converts(self, column: Column) -> bool:
+        """Whether the values of a column have to be copied, even if its declaration stays."""
+        return column in self._steps
+
+    def values(
+        self,
+        catalog: Catalog,
+        old: Definition,
+        new: Mapping[Column, Column],
+        renames: Mapping[str, str],
+    ) -> dict[str, str]:
+        """Return the SQL of the value for each converted column; it selects from the table `old`.
+
+        `new` maps the columns that `add` got to those of the new table, and `renames` has the
+        columns of `old` that have just got another name. Raises `CommandError` if a value does not
+        survive. In an offline script, the SQL fails instead.
+        """
+        values = {}
+        for added, column in new.items():
+            source = old.column(column.source) if column.source is not None else None
+            if source is None or column.find("AS"):
+                continue
+            value = f"+{quoted(old.name)}.{quoted(source.name)}"
+            steps = self._steps.get(added) or self._implied(source, column)
+            for step in steps:
+                if step.using is not None:
+                    value = _in_row(step.using, old, renames)
+                value = _Check(catalog, old.name, added.name, step, value).converted()
+            if steps:
+                values[column.name] = value
+        return values
+
+    def _implied(self, source: Column, column: Column) -> list[_Step]:
+        """The step for a type that only an argument of the batch, such as `copy_from`, changes."""
+        found = by_affinity(source.type, column.type)
+        after = ColumnType(column.type, sa.types.NullType(), Kind.OTHER)
+        return [] if found is None else [_Step(None, after, found)]
+
+
+class _Check:
+    """Tries a step on each row of a table, where `value` is the SQL of what it converts."""
+
+    def __init__(self, catalog: Catalog, table: str, column: str, step: _Step, value: str) -> None:
+        self._catalog = catalog
+        self._table = catalog.qualified(table)
+        self._place = f"{table}.{column}"
+        self._step = step
+        self._value = value
+        self._kinds = step.before.kind if step.before else None, step.after.kind
+        if self._kinds[0] is Kind.JSON and self._kinds[1] not in (
+            Kind.JSON, Kind.TEXT, Kind.BINARY, Kind.OTHER,
+        ):  # fmt: skip
+            self._value = sql.given(sql.JSON_SCALAR, v=value)
+
+    def converted(self) -> str:
+        """Return the SQL of the new value, or raise `CommandError`."""
+        step = self._step
+        if step.postgresql_using is not None:
+            self._refuse_postgresql_using()
+        subject = "dqlite_using gives" if step.using else "it has"
+        failure = f"cannot convert {self._place} to {step.after.declared}: {subject} the value "
+        found = self._first(f"v IS NOT NULL AND {step.rule} IS NULL") or self._invalid_utf8()
+        if found is not None:
+            raise CommandError(f"{failure}{found}, which would not survive. {_REMEDY}")
+        self._warn()
+        # Only a trigger can RAISE, but the error of a bad JSON path quotes that path.
+        fail = f"json_extract('0', {literal(failure)} || quote(v))"
+        return sql.given(
+            f"CASE WHEN v IS NOT NULL THEN coalesce({step.rule}, {fail}) END", v=self._value
+        )
+
+    def _select(self, condition: str, result: str) -> str:
+        each = sql.given(f"CASE WHEN {condition} THEN {result} END", v=self._value)
+        return f"SELECT v FROM (SELECT {each} AS v FROM {self._table}) WHERE v IS NOT NULL"
+
+    def _first(self, condition: str) -> str | None:
+        """Show a value `v` of which `condition` is true, if there is one."""
+        shown = f"substr(CAST(quote(v) AS BLOB), 1, {_MAX_SHOWN + 1})"
+        for (found,) in self._catalog.rows(f"{self._select(condition, shown)} LIMIT 1"):
+            return _shown(found)
+        return None
+
+    def _invalid_utf8(self) -> str | None:
+        """Show a BLOB that is to become text, but that Python could not read then."""
+        connection = self._catalog.connection
+        if connection is None or self._step.after.kind not in (Kind.TEXT, Kind.JSON):
+            return None
+        if self._kinds[0] in (Kind.UUID, self._step.after.kind):
+            return None
+        query = self._select("typeof(v) = 'blob' AND CAST(v AS TEXT) GLOB '*[^ -~]*'", "v")
+        with connection.exec_driver_sql(query) as blobs:
+            for (blob,) in blobs:
+                try:
+                    blob.decode()
+                except UnicodeDecodeError:
+                    return _shown(f"X'{blob[:_MAX_SHOWN].hex().upper()}'".encode())
+        return None
+
+    def _refuse_postgresql_using(self) -> None:
+        """Raise unless the table is empty, as it is when an application is installed."""
+        problem = f"postgresql_using={self._step.postgresql_using!r} has no effect on dqlite"
+        remedy = "Add dqlite_using, with the same conversion in SQLite's SQL"
+        found = self._first("v IS NOT NULL") or self._first("1")
+        if found is not None or self._catalog.connection is None:
+            example = "" if found is None else f", which has the value {found}"
+            raise CommandError(f"cannot convert {self._place}{example}: {problem}. {remedy}")
+        _log.warning(
+            "%s: %s, so this fails if the table has rows. %s", self._place, problem, remedy
+        )
+
+    def _warn(self) -> None:
+        """Log what the new type is meant to do, or a later step may mend, with a value."""
+        stores = self._step.after.stores
+        if self._kinds == (Kind.DATETIME, Kind.DATE):
+            found = self._first(f"v IS NOT NULL AND {sql.DATE} IS NULL")
+            if found is not None:
+                _log.warning("%s keeps only the date of values such as %s", self._place, found)
+        elif isinstance(stores, sa.Enum):
+            found = self._first(
+                f"{self._step.rule} NOT IN ({', '.join(map(literal, stores.enums))})"
+            )
+            if found is not None:
+                _log.warning(
+                    "%s has values that its Enum cannot read, such as %s; update them",
+                    self._place,
+                    found,
+                )
+
+
+def _shown(value: bytes) -> str:
+    return value[:_MAX_SHOWN].decode(errors="replace") + ("..." if len(value) > _MAX_SHOWN else "")
+
+
+def _is_cast(using: str, column: Column) -> bool:
+    """Whether a `postgresql_using` only casts the column, which is what happens here anyway."""
+    tokens = single_tokens(using.replace("::", " ; "))
+    words = [fold(token.text).replace(";", "::") for token in tokens]
+    names = fold(column.name), fold(column.source or "")
+    for at, token in enumerate(tokens):
+        if fold(unquoted(token)) in names and token.kind != "string":
+            words[at] = "?"
+            break
+    return _CAST.fullmatch(" ".join(words)) is not None
+
+
+def _expression(dialect: Dialect, using: object) -> str:
+    """Return `dqlite_using` as one expression, in which a misspelled name is not taken for text."""
+    if isinstance(using, sa.ClauseElement):
+        using = str(using.compile(dialect=dialect, compile_kwargs={"literal_binds": True}))
+    tokens = single_tokens(using) if isinstance(using, str) else []
+    signs = [token.text for token in tokens]
+    is_list = any(token.text == "," and token.depth == 0 for token in tokens)
+    if (
+        not isinstance(using, str)
+        or not tokens
+        or ";" in signs
+        or is_list
+        or signs.count("(") != signs.count(")")
+    ):
+        raise CommandError(
+            f'dqlite_using must be one SQL expression, such as "price * 100", not {using!r}'
+        )
+    names = [
+        (token.start, token.end, "`" + unquoted(token).replace("`", "``") + "`")
+        for token in tokens
+        if is_double_quoted(token)
+    ]
+    return replaced(using[: tokens[-1].end], names)
+
+
+def _in_row(using: str, table: Definition, renames: Mapping[str, str]) -> str:
+    """Return `using` for each row of the table; it may also call a column by its old name.
+
+    The subquery makes SQLite evaluate it anew for each row, and GROUP BY refuses aggregates.
+    """
+    rowids = () if "WITHOUT ROWID" in table.option_set else ROWID_NAMES
+    names = {fold(name): name for name in (*rowids, *(column.name for column in table.columns))}
+    name = quoted(table.name)
+    row = ", ".join(
+        f"{name}.{quoted(now)} AS {quoted(as_)}" for as_, now in {**names, **renames}.items()
+    )
+    return f"(SELECT ({using}) FROM (SELECT {row}) AS {name} GROUP BY 1)"
+
+
+def _convert_boolean_default(column: Column) -> None:
+    """A default such as 'false' would be read as True."""
+    for clause in column.find("DEFAULT"):
+        word = "".join(unquoted(token) for token in clause.body[1:]).strip("()").lower()
+        is_text = any(token.kind == "string" for token in clause.body)
+        if is_text and word in sql.TRUE_WORDS + sql.FALSE_WORDS and not word.isdigit():
+            column.put("DEFAULT", [Clause(f"DEFAULT {int(word in sql.TRUE_WORDS)}")])

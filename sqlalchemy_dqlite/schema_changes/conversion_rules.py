@@ -1,0 +1,110 @@
+"""Chooses how the values of one type are converted to another."""
+
+from __future__ import annotations
+
+import datetime
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+import sqlalchemy as sa
+from sqlalchemy.engine import Dialect
+from sqlalchemy.types import TypeDecorator, TypeEngine
+
+from dqlite_dbapi.sql.ddl import affinity
+
+from . import conversion_sql as sql
+
+_UUID_LENGTH = 36  # with hyphens
+
+
+class Kind(Enum):
+    """Types that store their values in the same form."""
+
+    BOOLEAN = auto()
+    INTEGER = auto()
+    NUMBER = auto()
+    TEXT = auto()
+    BINARY = auto()
+    JSON = auto()
+    UUID = auto()
+    DATE = auto()
+    TIME = auto()
+    DATETIME = auto()
+    OTHER = auto()
+
+
+_KINDS: dict[type[TypeEngine[Any]], Kind] = {
+    sa.Boolean: Kind.BOOLEAN, sa.Integer: Kind.INTEGER, sa.Numeric: Kind.NUMBER,
+    sa.Float: Kind.NUMBER, sa.String: Kind.TEXT, sa.LargeBinary: Kind.BINARY,
+    sa.BINARY: Kind.BINARY, sa.VARBINARY: Kind.BINARY, sa.JSON: Kind.JSON, sa.Uuid: Kind.UUID,
+    sa.Date: Kind.DATE, sa.Time: Kind.TIME, sa.DateTime: Kind.DATETIME,
+}  # fmt: skip
+_MOMENT = datetime.datetime(2001, 2, 3, 4, 5, 6, 7)
+#: For each kind, a value that shows whether a type has a `storage_format` of its own.
+_SAMPLES = {Kind.DATE: _MOMENT.date(), Kind.TIME: _MOMENT.time(), Kind.DATETIME: _MOMENT}
+_TO = {
+    Kind.BOOLEAN: sql.BOOLEAN, Kind.INTEGER: sql.INTEGER, Kind.NUMBER: sql.FLOAT,
+    Kind.TEXT: sql.TEXT, Kind.BINARY: sql.BINARY, Kind.JSON: sql.JSON, Kind.UUID: sql.UUID,
+    Kind.DATE: sql.DATE, Kind.TIME: sql.TIME, Kind.DATETIME: sql.DATETIME,
+}  # fmt: skip
+_BETWEEN = {
+    (Kind.BOOLEAN, Kind.JSON): sql.JSON_OF_BOOLEAN,
+    (Kind.DATETIME, Kind.DATE): sql.DATE_OF_DATETIME,
+    (Kind.UUID, Kind.BINARY): sql.BINARY_OF_UUID,
+    # A UUID may happen to look like a number, but is none.
+    **{(Kind.UUID, kind): "NULL" for kind in (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.JSON)},
+}
+
+
+class ColumnType(NamedTuple):
+    """A type as it is `declared` in a table, and SQLAlchemy's type that `stores` its values."""
+
+    declared: str
+    stores: TypeEngine[Any]
+    kind: Kind
+
+    @classmethod
+    def of(cls, dialect: Dialect, declared: str, given: TypeEngine[Any]) -> ColumnType:
+        """Look through variants and decorators."""
+        stores = given.dialect_impl(dialect)
+        while isinstance(stores, TypeDecorator):
+            stores = stores.impl_instance.dialect_impl(dialect)
+        kind = next((k for base, k in _KINDS.items() if isinstance(stores, base)), Kind.OTHER)
+        if kind in _SAMPLES:
+            bind = stores.bind_processor(dialect)
+            if bind is not None and str(bind(_SAMPLES[kind])) != str(_SAMPLES[kind]):
+                kind = Kind.OTHER
+        return cls(declared, stores, kind)
+
+    @property
+    def scale(self) -> int | None:
+        """The number of decimal places that it is declared with, if it is a decimal."""
+        places = self.declared.partition(",")[2].strip(" )")
+        return int(places) if self.kind is Kind.NUMBER and places.isdigit() else None
+
+
+def rule(before: ColumnType | None, after: ColumnType) -> str | None:
+    """Return SQL as in `conversion_sql`; None if values stay as they are.
+
+    `before` is None for the result of an expression.
+    """
+    old, new = before.kind if before else None, after.kind
+    had = before.scale if before else None
+    if after.scale is not None and (had is None or had > after.scale) and old is not Kind.UUID:
+        return sql.decimal(after.scale)
+    if new in (old, Kind.OTHER):
+        return by_affinity(before.declared if before else None, after.declared)
+    found = _BETWEEN.get((old, new), _TO[new]) if old else _TO[new]
+    length = getattr(after.stores, "length", None) or _UUID_LENGTH
+    if (old, new) == (Kind.UUID, Kind.TEXT) and length >= _UUID_LENGTH:
+        found = sql.TEXT_OF_UUID
+    if new in (Kind.TEXT, Kind.JSON, Kind.UUID) and affinity(after.declared) != "TEXT":
+        return sql.given(sql.AFFINITY[affinity(after.declared)], v=found)
+    return found
+
+
+def by_affinity(before: str | None, after: str) -> str | None:
+    """Return the rule that only keeps SQLite from losing digits, for two declared types."""
+    if before is not None and affinity(before) == affinity(after):
+        return None
+    return sql.AFFINITY[affinity(after)]

@@ -1,0 +1,392 @@
+"""A value survives a change of type, or the revision fails and changes nothing."""
+
+from __future__ import annotations
+
+import math
+import random
+import struct
+import uuid
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+
+import pytest
+import sqlalchemy as sa
+from alembic.util import CommandError
+
+ID = uuid.UUID("9b2f6c1e-7a44-4d0b-8f31-5c2e9d7a1b60")
+NUMERAL_ID = uuid.UUID("12345678-9012-3456-7890-12345678e901")
+NOON, DAY = datetime(2024, 2, 29, 12, 30, 5, 250000), date(2024, 2, 29)
+MIDNIGHT = datetime(2024, 2, 29)
+TYPES = {
+    "text": sa.Text(), "integer": sa.BigInteger(), "float": sa.Float(),
+    "decimal": sa.Numeric(20, 2), "boolean": sa.Boolean(), "date": sa.Date(), "time": sa.Time(),
+    "datetime": sa.DateTime(), "uuid": sa.Uuid(), "json": sa.JSON(), "binary": sa.LargeBinary(),
+}  # fmt: skip
+
+
+def text(value):
+    return {"text": value, "binary": value.encode()}
+
+
+def number(value):
+    return {"float": float(value), "decimal": Decimal(str(value)), "json": value}
+
+
+def whole(value):
+    return {**number(value), "integer": value}
+
+
+#: For each type, values and what they become. Each other type refuses them.
+VALUES = {
+    "text": [
+        ("n/a", text("n/a")),
+        ("", text("")),
+        ("Äpfel", text("Äpfel")),
+        ("42", text("42") | whole(42)),
+        ("007", text("007") | {"integer": 7, "float": 7.0, "decimal": Decimal(7)}),
+        ("1e3", text("1e3") | whole(1000)),
+        ("12abc", text("12abc")),
+        ("19.99", text("19.99") | number(19.99)),
+        ("0.125", text("0.125") | {"float": 0.125, "json": 0.125}),
+        ("1", text("1") | whole(1) | {"boolean": True}),
+        ("true", text("true") | {"boolean": True, "json": True}),
+        (" No", text(" No") | {"boolean": False}),
+        (str(2**53 + 1), text(str(2**53 + 1)) | {"integer": 2**53 + 1, "json": 2**53 + 1}),
+        (str(ID).upper(), text(str(ID).upper()) | {"uuid": ID}),
+        ('{"a": [1, null]}', text('{"a": [1, null]}') | {"json": {"a": [1, None]}}),
+        ("2024-02-29", text("2024-02-29") | {"date": DAY, "datetime": MIDNIGHT}),
+        ("2023-02-29", text("2023-02-29")),
+        ("2024-02-29T12:30:05.25", text("2024-02-29T12:30:05.25") | {"datetime": NOON}),
+        ("2024-02-29 12:30:05.2500001", text("2024-02-29 12:30:05.2500001")),
+        (
+            "2024-02-29T00:00Z",
+            text("2024-02-29T00:00Z") | {"datetime": MIDNIGHT.replace(tzinfo=timezone.utc)},
+        ),
+        ("12:30", text("12:30") | {"time": time(12, 30)}),
+        ("24:00", text("24:00")),
+    ],
+    "integer": [
+        (0, text("0") | whole(0) | {"boolean": False}),
+        (2, text("2") | whole(2)),
+        (20240229, text("20240229") | whole(20240229)),
+        (2**63 - 1, text(str(2**63 - 1)) | {"json": 2**63 - 1}),
+    ],
+    "float": [
+        (19.99, text("19.99") | number(19.99)),
+        (1.0, text("1.0") | whole(1) | {"boolean": True}),
+        (1e-7, text("1.0e-07") | {"json": 1e-7}),
+        (2.0**63, text("9.223372036854776e+18") | number(2**63)),
+        (
+            0.1 + 0.2,
+            text("0.30000000000000004") | {"decimal": Decimal("0.30"), "json": 0.1 + 0.2},
+        ),
+        (math.inf, {}),
+    ],
+    "decimal": [
+        (Decimal("19.99"), text("19.99") | number(19.99)),
+        (Decimal("-5.00"), text("-5") | whole(-5)),
+    ],
+    "boolean": [(True, text("1") | whole(1) | {"json": True})],
+    "date": [(DAY, text("2024-02-29") | {"datetime": MIDNIGHT})],
+    "time": [(time(0, 0, 1), text("00:00:01.000000"))],
+    "datetime": [(NOON, text("2024-02-29 12:30:05.250000") | {"date": DAY})],
+    "uuid": [
+        (ID, {"text": str(ID), "binary": ID.bytes}),
+        (NUMERAL_ID, {"text": str(NUMERAL_ID), "binary": NUMERAL_ID.bytes}),
+        (uuid.UUID(int=16), {"text": str(uuid.UUID(int=16)), "binary": uuid.UUID(int=16).bytes}),
+    ],
+    "json": [
+        ({"a": 1}, text('{"a": 1}')),
+        (42, text("42") | whole(42)),
+        (False, text("false") | {"boolean": False}),
+        (str(ID), text(f'"{ID}"') | {"uuid": ID}),
+        ("2024-02-29", text('"2024-02-29"') | {"date": DAY, "datetime": MIDNIGHT}),
+        (sa.JSON.NULL, dict.fromkeys(TYPES) | text("null")),
+    ],
+    "binary": [
+        (b"42", text("42") | whole(42)),
+        ("Äpfel".encode(), text("Äpfel")),
+        (b'"\xff"', {}),
+        (b"4\x002", {}),
+        (ID.bytes, {"uuid": ID}),
+    ],
+}
+
+
+def table(kind):
+    return sa.Table("t", sa.MetaData(), sa.Column("c", kind))
+
+
+def fill(site, kind, *values):
+    site.script("DROP TABLE IF EXISTS t")
+    with site.engine.begin() as connection:
+        table(kind).create(connection)
+        connection.execute(table(kind).insert(), [{"c": value} for value in values])
+
+
+def read(site, kind, *conditions):
+    with site.engine.connect() as connection:
+        return connection.scalars(
+            sa.select(sa.column("c", kind)).select_from(sa.table("t")).where(*conditions)
+        ).all()
+
+
+def alter(site, kind=None, column="c", **options):
+    site.migrate(lambda op: op.alter_column("t", column, type_=kind, **options))
+
+
+@pytest.mark.parametrize("source", TYPES)
+def test_each_pair_of_types_converts_rightly_or_changes_nothing(site, source):
+    for value, results in VALUES[source]:
+        is_filled = False
+        for name, kind in TYPES.items():
+            if name == source:
+                continue
+            if not is_filled:
+                fill(site, TYPES[source], value)
+                site.script("INSERT INTO t VALUES (NULL)")
+            before = site.sql(), site.rows("SELECT quote(c) FROM t")
+            is_filled = name not in results
+            if name not in results:
+                with pytest.raises(CommandError, match=r"cannot convert t\.c to"):
+                    alter(site, kind, existing_type=TYPES[source])
+                assert (site.sql(), site.rows("SELECT quote(c) FROM t")) == before
+                continue
+            alter(site, kind, existing_type=TYPES[source])
+            assert read(site, kind) == [results[name], None], (value, name)
+            if name in ("uuid", "date", "time", "boolean", "text") and results[name] is not None:
+                assert read(site, kind, sa.column("c", kind) == results[name]), (value, name)
+
+
+def test_floats_survive_a_text_and_the_way_back(site):
+    bits = random.Random(1)
+    floats = [struct.unpack("d", bits.randbytes(8))[0] for _ in range(500)]
+    floats = [each for each in floats if math.isfinite(each)] + [bits.random() for _ in range(500)]
+    fill(site, sa.Float, *floats)
+    alter(site, sa.Text)
+    assert [float(each) for each in read(site, sa.Text)] == floats
+    alter(site, sa.Float)
+    assert read(site, sa.Float) == floats
+    fill(site, sa.Text, *map(repr, floats))
+    alter(site, sa.Float)
+    assert read(site, sa.Float) == floats
+
+
+@pytest.mark.parametrize("numeral", ["1e999", "1e-999", "9007199254740993.0", "1" * 30, "0x10"])
+def test_a_number_that_would_lose_digits_is_refused(site, numeral):
+    fill(site, sa.Text, numeral)
+    for kind in (sa.Integer, sa.Float, sa.Numeric):
+        with pytest.raises(CommandError, match=numeral):
+            alter(site, kind)
+
+
+def test_the_error_names_table_column_value_and_remedy(site):
+    fill(site, sa.Numeric(10, 2), 20, 19.99)
+    message = r"cannot convert t\.c to INTEGER: it has the value 19\.99, .* dqlite_using"
+    with pytest.raises(CommandError, match=message):
+        alter(site, sa.Integer)
+    fill(site, sa.Text, "é" * 10_000)
+    with pytest.raises(CommandError, match=r"'é{39}.\.\.\., which"):
+        alter(site, sa.Integer)
+
+
+def test_a_smaller_scale_must_fit_the_values(site):
+    fill(site, sa.Numeric(10, 3), Decimal("1.005"))
+    alter(site, sa.Numeric(12, 4))
+    with pytest.raises(CommandError, match=r"1\.005"):
+        alter(site, sa.Numeric(12, 2))
+
+
+def test_a_wider_type_leaves_stray_values_alone(site):
+    site.script("CREATE TABLE t (c SMALLINT); INSERT INTO t VALUES ('n/a'), (1.5)")
+    alter(site, sa.BigInteger)
+    assert site.rows("SELECT c FROM t") == [("n/a",), (1.5,)]
+
+
+def test_a_uuid_keeps_its_32_digits_in_a_short_text(site):
+    fill(site, sa.Uuid, ID)
+    alter(site, sa.String(32), existing_type=sa.Uuid)
+    assert site.rows("SELECT c FROM t") == [(ID.hex,)]
+
+
+def test_a_uuid_loses_its_hyphens_although_the_declaration_stays(site):
+    fill(site, sa.CHAR(32), str(ID))
+    alter(site, sa.Uuid)
+    assert site.rows("SELECT c FROM t") == [(ID.hex,)]
+
+
+def test_a_date_column_may_have_times_already(site):
+    site.script("CREATE TABLE t (c DATE); INSERT INTO t VALUES ('2024-02-29 12:30:05.25')")
+    alter(site, sa.DateTime)
+    assert read(site, sa.DateTime) == [NOON]
+
+
+def test_the_log_says_that_a_date_drops_the_time(site, caplog):
+    fill(site, sa.DateTime, MIDNIGHT, NOON)
+    alter(site, sa.Date)
+    assert "t.c keeps only the date of values such as '2024-02-29 12:30:05.250000'" in caplog.text
+
+
+def test_the_log_names_a_value_that_an_enum_lacks(site, caplog):
+    fill(site, sa.Text, "new", "old")
+    alter(site, sa.Enum("new", "done"))
+    assert "cannot read, such as 'old'" in caplog.text
+
+
+def test_a_default_becomes_a_boolean_too(site):
+    site.script("CREATE TABLE t (c TEXT DEFAULT 'false')")
+    alter(site, sa.Boolean)
+    site.script("INSERT INTO t DEFAULT VALUES")
+    assert read(site, sa.Boolean) == [False]
+
+
+class Stamp(sa.TypeDecorator):
+    impl = sa.DateTime
+    cache_ok = True
+
+
+class Money(sa.types.UserDefinedType):
+    cache_ok = True
+
+    def get_col_spec(self):
+        return "MONEY"
+
+
+@pytest.mark.parametrize("kind", [Stamp(), sa.Integer().with_variant(sa.DateTime, "dqlite")])
+def test_decorators_and_variants_count_as_the_type_that_stores_them(site, kind):
+    fill(site, sa.Text, NOON.isoformat())
+    alter(site, kind)
+    assert read(site, kind, sa.column("c", kind) == NOON) == [NOON]
+
+
+def test_an_interval_is_no_number_of_seconds(site):
+    fill(site, sa.Interval, timedelta(seconds=90))
+    with pytest.raises(CommandError, match="00:01:30"):
+        alter(site, sa.Integer)
+
+
+def test_an_unknown_type_gets_no_cast_and_loses_no_digits(site):
+    fill(site, sa.Text, "EUR 5", "5")
+    alter(site, Money())
+    assert site.rows("SELECT c FROM t") == [("EUR 5",), (5,)]
+    fill(site, sa.Text, "007")
+    with pytest.raises(CommandError, match="007"):
+        alter(site, Money())
+
+
+def test_a_type_that_only_copy_from_changes_is_checked(site):
+    fill(site, sa.Text, "1" * 30)
+    with pytest.raises(CommandError, match="1" * 30):
+        site.batch(copy_from=table(sa.Integer), recreate="always")
+
+
+def test_each_change_of_one_batch_is_checked(site):
+    fill(site, sa.Text, "1.5")
+    changes = [
+        lambda b, kind=kind: b.alter_column("c", type_=kind) for kind in (sa.Integer, sa.Text)
+    ]
+    with pytest.raises(CommandError, match=r"1\.5"):
+        site.batch(*changes)
+
+
+def test_an_offline_script_converts_or_fails(site):
+    def change(batch):
+        batch.alter_column("c", type_=sa.Integer)
+
+    fill(site, sa.Text, "1e3", "n/a")
+    with pytest.raises(sa.exc.DBAPIError, match=r"cannot convert t\.c to INTEGER.*n/a"):
+        site.offline(change, copy_from=table(sa.Text))
+    fill(site, sa.Text, "1e3")
+    site.offline(change, copy_from=table(sa.Text))
+    assert site.rows("SELECT c FROM t") == [(1000,)]
+
+
+PRICES = "CREATE TABLE t (c NUMERIC(10, 2), v INT); INSERT INTO t VALUES (19.99, 2), (NULL, 3)"
+
+
+@pytest.mark.parametrize(
+    ("using", "expected"),
+    [
+        ("round(c * 100) -- cents", [1999, None]),
+        ('round(coalesce("t"."c", 0) * v)', [40, 0]),
+        ("(SELECT count(*) FROM t AS other WHERE other.v <= t.v)", [1, 2]),
+        ("7", [7, 7]),
+        ("length('{} :a % ?')", [9, 9]),
+        (sa.func.round(sa.column("c") * 100), [1999, None]),
+    ],
+)
+def test_dqlite_using_says_how_to_convert(site, using, expected):
+    site.script(PRICES)
+    alter(site, sa.Integer, dqlite_using=using, postgresql_using="(c * 100)::integer")
+    assert read(site, sa.Integer) == expected
+
+
+def test_dqlite_using_runs_for_each_row_and_needs_no_new_type(site):
+    fill(site, sa.Uuid, ID, ID)
+    alter(site, dqlite_using="hex(randomblob(16))")
+    assert len({ID, *read(site, sa.Uuid)}) == 3
+
+
+@pytest.mark.parametrize("name", ["c", "cents"])
+def test_dqlite_using_knows_a_renamed_column_by_both_names(site, name):
+    site.script(PRICES)
+    alter(site, sa.Integer, new_column_name="cents", dqlite_using=f"round({name} * 100)")
+    assert site.rows("SELECT cents FROM t") == [(1999,), (None,)]
+
+
+@pytest.mark.parametrize(
+    ("using", "message"),
+    [
+        ("c * 10", "dqlite_using gives the value 199"),
+        ('"prise"', "no such column: prise"),
+        ("max(c)", "aggregate"),
+        ("max(v)", "aggregate"),
+        ("max(rowid)", "aggregate"),
+        ("row_number() OVER ()", "window"),
+        *((bad, "must be one SQL expression") for bad in ("", "c, v", "c; SELECT 1", "(c", 5)),
+    ],
+)
+def test_a_wrong_dqlite_using_changes_nothing(site, using, message):
+    site.script(PRICES)
+    with pytest.raises((CommandError, sa.exc.DBAPIError), match=message):
+        alter(site, sa.Integer, dqlite_using=using)
+    assert site.rows("SELECT * FROM t") == [(19.99, 2), (None, 3)]
+
+
+def test_dqlite_using_cannot_follow_another_change_of_its_column(site):
+    site.script(PRICES)
+    with pytest.raises(CommandError, match="batch of its own"):
+        site.batch(*[lambda batch: batch.alter_column("c", dqlite_using="c * 10")] * 2)
+
+
+@pytest.mark.parametrize(
+    "using",
+    [
+        "c",
+        "c::integer",
+        '"c"::text::public."Kind"',
+        "CAST(c AS numeric(10, 0))",
+        "(c)::double precision",
+        "c::timestamp with time zone AT TIME ZONE 'UTC'",
+    ],
+)
+def test_a_plain_cast_of_postgresql_is_accepted(site, using):
+    fill(site, sa.Text, "42")
+    alter(site, sa.Integer, postgresql_using=using)
+    assert site.rows("SELECT c FROM t") == [(42,)]
+
+
+@pytest.mark.parametrize(
+    "using", ["round(c * 100)", "c::integer * 100", "v::integer", "c::int IS NULL", "NULL", "'c'"]
+)
+def test_another_postgresql_using_is_refused(site, using):
+    site.script(PRICES)
+    with pytest.raises(CommandError, match=r"t\.c, which has the value 19\.99.*Add dqlite_using"):
+        alter(site, sa.Float, postgresql_using=using)
+
+
+def test_postgresql_using_only_warns_on_an_empty_table(site, caplog):
+    site.script("CREATE TABLE t (c TEXT)")
+    alter(site, sa.Boolean, postgresql_using="c = 'true'")
+    assert "fails if the table has rows" in caplog.text
+    assert "BOOLEAN" in site.sql()
