@@ -22,6 +22,7 @@ from dqlite_dbapi import CommitUnknown
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi.sql import Kind, classify
 
+from . import internals
 from .base import driver_connection
 
 _ORGANIZES = (Kind.BEGIN, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO, Kind.ROLLBACK)
@@ -95,10 +96,9 @@ class Attempt:
     def _intercept(self, _session: Session, transaction: SessionTransaction) -> None:
         # Each statement and each flush gets its connection from this method. SQLAlchemy's event
         # `after_begin` comes too late: the connection is chosen, and may wait for the lock.
-        method = partial(self._connection_for, transaction, transaction._connection_for_bind)
-        transaction._connection_for_bind = method  # type: ignore[method-assign]
+        internals.wrap_connection_for_bind(transaction, partial(self._connection_for, transaction))
         if transaction.parent is None:
-            self._known_to_session = transaction._connections
+            self._known_to_session = internals.connections_of(transaction)
 
     def _connection_for(
         self,

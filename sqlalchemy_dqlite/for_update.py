@@ -15,6 +15,8 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from dqlite_dbapi import Busy, BusySnapshot, OperationalError
 from dqlite_dbapi.sql import BEGIN_BRIEFLY, Kind, quoted
 
+from . import internals
+
 #: Stands in the LIMIT of each SELECT with SKIP LOCKED, and is replaced if all rows are locked.
 _LIMIT, _NO_ROWS = "LIMIT /* SKIP LOCKED */", "LIMIT 0 AND"
 _SQLITE_ERROR = 1
@@ -32,11 +34,11 @@ class DqliteCompiler(SQLiteCompiler):
     def for_update_clause(self, select: Any, **kw: Any) -> str:
         """Note the clause, which SQLite lacks."""
         if not self._skips(select):
-            self.if_locked |= {"fail" if select._for_update_arg.nowait else "wait"}
+            self.if_locked |= {"fail" if internals.for_update_of(select).nowait else "wait"}
             return ""
         self.if_locked |= {"skip"}
         self.skips_in += tuple(self.stack[-1]["asfrom_froms"])
-        return "" if select._has_row_limiting_clause else f"\n {_LIMIT} -1"
+        return "" if internals.has_limit(select) else f"\n {_LIMIT} -1"
 
     def limit_clause(self, select: Any, **kw: Any) -> str:
         """Compile LIMIT and OFFSET."""
@@ -45,7 +47,8 @@ class DqliteCompiler(SQLiteCompiler):
 
     def _skips(self, select: Any) -> bool:
         """Whether a SELECT has SKIP LOCKED, and may have a LIMIT: a part of a UNION may not."""
-        if select._for_update_arg is None or not select._for_update_arg.skip_locked:
+        wanted = internals.for_update_of(select)
+        if wanted is None or not wanted.skip_locked:
             return False
         return not any(isinstance(each["selectable"], CompoundSelect) for each in self.stack[-2:-1])
 
@@ -129,7 +132,7 @@ def _can_skip(context: Any) -> bool:
     """
     if not context.is_crud:
         return True
-    table = context.compiled.dml_compile_state.dml_table._deannotate()
+    table = internals.written_table(context.compiled)
     picks_rows = any(each.is_derived_from(table) for each in context.compiled.skips_in)
     return picks_rows and not context.isinsert
 
@@ -139,7 +142,7 @@ def _find_nothing(context: Any, execute: Execute, statement: str, parameters: An
     if not context.is_crud:
         execute(statement.replace(_LIMIT, _NO_ROWS), parameters)
         return
-    context._rowcount = 0
-    returned = [f"NULL AS {quoted(each.keyname)}" for each in context.compiled._result_columns]
+    internals.set_rowcount(context, 0)
+    returned = [f"NULL AS {quoted(name)}" for name in internals.result_names(context.compiled)]
     if returned:
         execute(f"SELECT {', '.join(returned)} LIMIT 0", ())

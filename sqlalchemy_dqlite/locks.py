@@ -23,12 +23,14 @@ from weakref import WeakKeyDictionary, ref
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.exc import ArgumentError, DBAPIError
-from sqlalchemy.orm.session import Session, _sessions
+from sqlalchemy.orm import Session
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.errors import lock_lost, lock_timeout
 from dqlite_dbapi.util.escaping import get_logger
+
+from . import internals
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
@@ -236,9 +238,7 @@ def _call(connection: Connection, method: Callable[..., Any], name: str, **optio
     try:
         result = method(name, **options)
         if connection.dialect.is_async:
-            from .aio import await_
-
-            return await_(result)
+            return internals.await_(result)
     except DriverError as error:
         raise _wrapped(error) from error
     return result
@@ -246,11 +246,12 @@ def _call(connection: Connection, method: Callable[..., Any], name: str, **optio
 
 def _session_of(connection: Connection) -> ref[Session] | None:
     """Find the session that closes `connection` when it commits; SQLAlchemy has no call for it."""
-    for reference in _sessions.valuerefs():
-        session = reference()
-        transaction = None if session is None else session.get_transaction()
-        if session is not None and transaction is not None:
-            *_, is_closed_by_session = transaction._connections.get(connection, (False,))
+    for session in internals.sessions():
+        transaction = session.get_transaction()
+        if transaction is not None:
+            *_, is_closed_by_session = internals.connections_of(transaction).get(
+                connection, (False,)
+            )
             if is_closed_by_session:
                 return ref(session)
     return None

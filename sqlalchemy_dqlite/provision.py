@@ -17,6 +17,8 @@ from sqlalchemy.engine import URL, Engine, make_url
 from sqlalchemy.exc import NoSuchModuleError
 from sqlalchemy.testing import provision
 
+from . import internals
+
 _OWN, _SHARED = "dqlite", "sqlite"
 _OBJECTS = (
     "SELECT name, type FROM sqlite_master WHERE type IN ('table', 'view')"
@@ -90,11 +92,7 @@ def post_configure_engine(url: Any, engine: Any, follower_ident: str | None) -> 
     On SQLite that schema is a file, which all connections share. So the pool is replaced by one
     that hands out the connection used last, which makes successive tests see the same schema.
     """
-    pool = engine.pool
-    engine.pool = type(pool)(
-        pool._creator, pool_size=pool.size(), max_overflow=pool._max_overflow,
-        timeout=pool.timeout(), use_lifo=True, _dispatch=pool.dispatch, dialect=pool._dialect,
-    )  # fmt: skip
+    engine.pool = internals.lifo_copy(engine.pool)
 
     @event.listens_for(engine, "connect")
     def attach(dbapi_connection: Any, record: Any) -> None:

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, overload
 from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
-from sqlalchemy.util import greenlet_spawn
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi.protocol.backoff import Retries, draw
 
 from .attempt import Attempt
+from .internals import greenlet_spawn
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import (

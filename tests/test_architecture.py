@@ -44,8 +44,7 @@ BACK_IMPORTS = {
     ("dqlite_dbapi.core.supervision", "dqlite_dbapi.core.executor"),
     ("dqlite_dbapi.core.transaction", "dqlite_dbapi.core.retry"),
     ("sqlalchemy_dqlite.schema_changes.batch", "sqlalchemy_dqlite.schema_changes.impl"),
-    # Support for asyncio and for Alembic is loaded only when it is used.
-    ("sqlalchemy_dqlite.locks", "sqlalchemy_dqlite.aio"),
+    # Support for Alembic is loaded only when it is used.
     ("sqlalchemy_dqlite.alembic_plugin", "sqlalchemy_dqlite.alembic"),
 }
 

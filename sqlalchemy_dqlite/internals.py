@@ -1,0 +1,324 @@
+"""What this package uses of SQLAlchemy and Alembic beyond their public APIs.
+
+Other modules reach a private name through a function of this one. Only a subclass may use or
+override what it inherits, and `NAMES` lists those names too. SQLAlchemy's names are checked when
+this module is imported, and Alembic's when a migration context is made for dqlite.
+"""
+
+from __future__ import annotations
+
+import re
+import traceback
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from sqlalchemy.engine import Connection
+    from sqlalchemy.orm import Session
+    from sqlalchemy.types import TypeEngine
+
+T = TypeVar("T")
+
+#: For each library: its name, the versions that are supported, and those that were tested.
+VERSIONS = {
+    "sqlalchemy": ("SQLAlchemy", ">=2.0.54,<2.2", "2.0.54 to 2.1.10"),
+    "alembic": ("Alembic", ">=1.18,<1.21", "1.18.0 to 1.20.1"),
+}
+#: The names that each module must have. What only instances have, and the keys of options, stand
+#: in parentheses: they are looked for in the module's source.
+NAMES = {
+    "sqlalchemy.sql.compiler": "InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT"
+    " SQLCompiler._insertmanyvalues (implicit_sentinel) (_result_columns) (dml_compile_state)"
+    " (asfrom_froms)",
+    "sqlalchemy.sql.schema": "(_type_bound) (_create_rule) (_column_flag)",
+    "sqlalchemy.sql.selectable": "Select._for_update_arg Select._has_row_limiting_clause"
+    " TableClause._deannotate",
+    "sqlalchemy.sql.type_api": "TypeEngine._type_affinity",
+    "sqlalchemy.connectors.asyncio": "AsyncAdapt_dbapi_module AsyncAdapt_dbapi_ss_cursor"
+    " AsyncAdapt_dbapi_connection._cursor_cls AsyncAdapt_dbapi_connection._ss_cursor_cls"
+    " (_adapt_connection) (_connection) (_cursor) (_execute_mutex) (_rows)",
+    "sqlalchemy.dialects.sqlite.base": "SQLiteDialect._get_table_sql"
+    " SQLiteDialect._resolve_type_affinity",
+    "sqlalchemy.engine.base": "Connection._autobegin Transaction.rollback",
+    "sqlalchemy.engine.default": "DefaultDialect._get_server_version_info (_dbapi_connection)"
+    " (_rowcount)",
+    "sqlalchemy.engine.reflection": "Inspector._operation_context",
+    "sqlalchemy.orm.session": "_sessions SessionTransaction._connection_for_bind (_connections)",
+    "sqlalchemy.pool.base": "Pool._creator Pool._dialect (_connection_record) (_dispatch)"
+    " (finalize_callback)",
+    "sqlalchemy.pool.impl": "(_max_overflow)",
+    "sqlalchemy.util": "await_only greenlet_spawn",
+    "sqlalchemy.util.topological": "sort",
+    "alembic.command": "(destination_rev) (dont_mutate) (revision_context)",
+    "alembic.ddl.base": "ColumnName RenameTable",
+    "alembic.ddl.impl": "DefaultImpl._exec DefaultImpl.get_by_dialect",
+    "alembic.ddl.sqlite": "SQLiteImpl visit_rename_table",
+    "alembic.operations.batch": "ApplyBatchImpl._transfer_elements_to_new_table"
+    " BatchOperationsImpl.flush (self.batch) (self.new_table)",
+    "alembic.operations.ops": "(self._reverse)",
+    "alembic.runtime.environment": "EnvironmentContext._remove_proxy",
+    "alembic.runtime.migration": "MigrationContext.autocommit_block"
+    " MigrationContext.begin_transaction MigrationContext.run_migrations"
+    " (self._in_external_transaction) (self._migrations_fn) (self._transaction) (self._version)"
+    " (self.on_version_apply_callbacks)",
+}
+
+
+def _has(module_name: str, name: str) -> bool:
+    try:
+        module = import_module(module_name)
+        if not name.startswith("("):
+            attrgetter(name)(module)
+            return True
+    except (ImportError, AttributeError):
+        return False
+    with suppress(OSError, UnicodeError):
+        source = Path(module.__file__ or "").with_suffix(".py").read_text(encoding="utf-8")
+        word = re.escape(name.strip("()"))
+        return re.search(rf"{word}\b(?<!\w{word})", source) is not None
+    return True  # installed without sources
+
+
+def _check(library: str, error: type[Exception]) -> None:
+    """Raise `error` if the installed version of a library lacks one of `NAMES`."""
+    for module, names in NAMES.items():
+        for name in names.split() if module.partition(".")[0] == library else ():
+            if not _has(module, name):
+                title, supported, tested = VERSIONS[library]
+                raise error(
+                    f"dqlite-python cannot use {title} {import_module(library).__version__}:"
+                    f" {module} has no {name.strip('()').removeprefix('self.')}. It was tested"
+                    f" with {title} {tested}; run pip install '{library}{supported}', or upgrade"
+                    " dqlite-python"
+                )
+
+
+@cache
+def check_alembic() -> None:
+    """Raise Alembic's `CommandError` if Alembic lacks a name that this package uses."""
+    from alembic.util import CommandError
+
+    _check("alembic", CommandError)
+
+
+_check("sqlalchemy", ImportError)
+
+# -- SQLAlchemy: types, schemas and statements
+
+#: Says that the keys of a multi-row INSERT grow in the order of its rows.
+ANY_AUTOINCREMENT: Any = import_module(
+    "sqlalchemy.sql.compiler"
+).InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
+
+
+def type_affinity(kind: Any) -> Any:
+    """Return the generic class of a type, such as `Integer` for `BIGINT`."""
+    return kind._type_affinity
+
+
+def resolve_type(dialect: Any, name: str) -> TypeEngine[Any]:
+    """Return the type that the dialect reflects for a declared one, given in upper case."""
+    found: TypeEngine[Any] = dialect._resolve_type_affinity(name)
+    return found
+
+
+def is_type_bound(constraint: Any) -> bool:
+    """Whether a type has made the constraint, as a Boolean or an Enum does."""
+    return bool(constraint._type_bound)
+
+
+def is_created(constraint: Any, compiler: Any) -> bool:
+    """Whether CREATE TABLE would write the constraint."""
+    return constraint._create_rule is None or bool(constraint._create_rule(compiler))
+
+
+def is_from_column_flag(item: Any) -> bool:
+    """Whether `index=True` or `unique=True` of a column has made the index or constraint."""
+    return bool(item._column_flag)
+
+
+def sort_topologically(pairs: Any, items: Iterable[T]) -> list[T]:
+    """Sort `items` so that the first of each pair precedes the second, as batch mode does."""
+    return list(import_module("sqlalchemy.util.topological").sort(pairs, items))
+
+
+def sorts_rows_by_key(compiled: Any) -> bool:
+    """Whether SQLAlchemy matches the results of a multi-row INSERT to its rows by their keys."""
+    many = compiled._insertmanyvalues
+    return many is not None and bool(many.implicit_sentinel)
+
+
+def for_update_of(select: Any) -> Any:
+    """Return the arguments of `with_for_update()`, or None."""
+    return select._for_update_arg
+
+
+def has_limit(select: Any) -> bool:
+    """Whether a SELECT has LIMIT, OFFSET or FETCH."""
+    return bool(select._has_row_limiting_clause)
+
+
+def written_table(compiled: Any) -> Any:
+    """Return the table of an INSERT, UPDATE or DELETE."""
+    return compiled.dml_compile_state.dml_table._deannotate()
+
+
+def result_names(compiled: Any) -> list[str]:
+    """Return the names of the columns that a statement returns."""
+    return [each.keyname for each in compiled._result_columns]
+
+
+def set_rowcount(context: Any, count: int) -> None:
+    """Set the `rowcount` of a statement's result."""
+    context._rowcount = count
+
+
+# -- SQLAlchemy: connections and sessions
+
+#: Waits for an awaitable in code that SQLAlchemy runs in a greenlet.
+await_: Callable[[Awaitable[Any]], Any] = import_module("sqlalchemy.util").await_only
+#: Runs a blocking function in such a greenlet.
+greenlet_spawn: Callable[..., Awaitable[Any]] = import_module("sqlalchemy.util").greenlet_spawn
+
+
+def execute_mutex(cursor: Any) -> Any:
+    """Return the asyncio lock that an adapted cursor holds while it runs a statement."""
+    return cursor._adapt_connection._execute_mutex
+
+
+def on_return_to_pool(connection: Connection, reset: Callable[[Any], None]) -> None:
+    """Call `reset` once, when the connection returns to its pool; a detached one never does."""
+    pooled: Any = connection.connection
+    if pooled._connection_record is not None:
+        pooled._connection_record.finalize_callback.append(reset)
+
+
+def is_in_autobegin() -> bool:
+    """In the event `begin`: whether SQLAlchemy begins the transaction without being asked to."""
+    return _is_called_by(import_module("sqlalchemy.engine").Connection._autobegin)
+
+
+def is_in_rollback() -> bool:
+    """In the event `rollback`: whether `rollback()` was called, and not `close()`."""
+    return _is_called_by(import_module("sqlalchemy.engine").Transaction.rollback)
+
+
+def _is_called_by(function: Any) -> bool:
+    return any(frame.f_code is function.__code__ for frame, _ in traceback.walk_stack(None))
+
+
+def lifo_copy(pool: Any) -> Any:
+    """Return a new queue pool like `pool`, which hands out the connection that was used last."""
+    return type(pool)(
+        pool._creator, pool_size=pool.size(), max_overflow=pool._max_overflow,
+        timeout=pool.timeout(), use_lifo=True, _dispatch=pool.dispatch, dialect=pool._dialect,
+    )  # fmt: skip
+
+
+def sessions() -> Iterator[Session]:
+    """Yield all sessions of the process."""
+    for reference in import_module("sqlalchemy.orm.session")._sessions.valuerefs():
+        if (session := reference()) is not None:
+            yield session
+
+
+def connections_of(transaction: Any) -> dict[Any, tuple[Any, ...]]:
+    """Return a session transaction's connections. Each entry ends with whether it closes that."""
+    found: dict[Any, tuple[Any, ...]] = transaction._connections
+    return found
+
+
+def wrap_connection_for_bind(transaction: Any, wrapper: Callable[..., Connection]) -> None:
+    """Have a session's transaction get its connections by `wrapper(original, bind, options)`."""
+    original = transaction._connection_for_bind
+    transaction._connection_for_bind = lambda *args, **kwargs: wrapper(original, *args, **kwargs)
+
+
+# -- Alembic
+
+
+def executor_of(impl: Any) -> Callable[..., Any]:
+    """Return the method that runs a statement, or writes it to an offline script."""
+    method: Callable[..., Any] = impl._exec
+    return method
+
+
+def copied_table(impl: Any, table: Any, more: Iterable[Any]) -> Any:
+    """Return batch mode's copy of a table, with `more` columns and constraints."""
+    from alembic.operations.batch import ApplyBatchImpl
+
+    batch = ApplyBatchImpl(impl, table, tuple(more), {}, reflected=False)
+    batch._transfer_elements_to_new_table()
+    return batch.new_table
+
+
+def reverse_of(operation: Any) -> Any:
+    """Return the operation that creates what `operation` drops, or None."""
+    return getattr(operation, "_reverse", None)
+
+
+def compile_renames_as_sqlite(dialect_name: str) -> None:
+    """Have a dialect write the renaming of tables and columns as SQLite does."""
+    from alembic.ddl import base, sqlite
+    from sqlalchemy.ext.compiler import compiles
+
+    compiles(base.RenameTable, dialect_name)(sqlite.visit_rename_table)
+    if hasattr(sqlite, "visit_column_name"):
+        compiles(base.ColumnName, dialect_name)(sqlite.visit_column_name)
+
+
+def is_reading_command(options: dict[str, Any]) -> bool:
+    """Whether a context's options are those of `current`, `check` or `revision`."""
+    return bool(options.get("dont_mutate") or "revision_context" in options)
+
+
+def has_destination(options: dict[str, Any]) -> bool:
+    """Whether a context's options are those of `upgrade`, `downgrade` or `stamp`."""
+    return "destination_rev" in options
+
+
+def version_table(context: Any) -> Any:
+    """Return the `Table` in which a migration context keeps its versions."""
+    return context._version
+
+
+def own_transaction(context: Any) -> Any:
+    """Return the transaction that `context.begin_transaction()` is going to end, or None."""
+    return context._transaction
+
+
+def is_in_external_transaction(context: Any) -> bool:
+    """Whether a migration context leaves the end of the transaction to its caller."""
+    return bool(context._in_external_transaction)
+
+
+def set_in_external_transaction(context: Any) -> None:
+    """Keep a migration context from beginning and ending transactions."""
+    context._in_external_transaction = True
+
+
+def hooks_of(context: Any) -> tuple[Any, Any]:
+    """Return the function that plans a run's steps (or None), and the callbacks after each."""
+    return context._migrations_fn, context.on_version_apply_callbacks
+
+
+def set_hooks(context: Any, plan: Any, callbacks: Any) -> None:
+    """Replace what `hooks_of` returns."""
+    context._migrations_fn, context.on_version_apply_callbacks = plan, callbacks
+
+
+def after_env_py(environment: Any, callback: Callable[[], None]) -> None:
+    """Call `callback` when env.py has ended, also by an error."""
+    # `__exit__` calls this method, and has itself been looked up by now.
+    leave = environment._remove_proxy
+
+    def leave_and_call(*args: Any, **kwargs: Any) -> None:
+        leave(*args, **kwargs)
+        callback()
+
+    environment._remove_proxy = leave_and_call
