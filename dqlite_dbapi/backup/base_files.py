@@ -8,12 +8,11 @@ read a second time once it is known to be committed, so that none has to be kept
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from dqlite_dbapi.backup.log_files import read_piece
-from dqlite_dbapi.errors import NotSupportedError, OperationalError
+from dqlite_dbapi.backup.log_files import Damaged, read_mark, read_piece
+from dqlite_dbapi.errors import DAMAGED_PAGE, NotSupportedError, OperationalError
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.protocol.session import Session
@@ -23,12 +22,12 @@ from dqlite_dbapi.wire.log import (
     Entry,
     Segments,
     Transaction,
-    read_entries,
     read_transaction,
 )
 
 _WHOLE = 1 << 62  #: an offset behind the end of each file
 _PAUSE = 0.05  #: seconds for an entry to be written to the member's disk
+_MAX_PAUSES = 200  #: for one entry, after which it counts as lost
 
 
 class PagedSink(Protocol):
@@ -74,11 +73,21 @@ class FileDownload:
         """Copy what is left; False if the member has no files of it, as those of older versions."""
         self._session, self._address = session, session.address
         try:
-            mark = yield from self.read(membership.MARK, 0, None)
+            return (yield from self._copy(session))
+        except Damaged as error:
+            raise OperationalError(
+                f"the member's file {error}",
+                code=DAMAGED_PAGE,
+                address=session.address,
+                hint="copy another member; `dqlite-py cluster status` shows whether this one heals",
+            ) from None
+
+    def _copy(self, session: Session) -> Flow[bool]:
+        try:
+            state = yield from read_mark(self)
             files = yield from membership.files(session)
         except NotSupportedError:
             return False
-        state = json.loads(mark) if mark else {}
         databases, index = state.get("databases", []), int(state.get("index", 0))
         closed = Segments.of(files).closed
         if self._database in databases:
@@ -141,7 +150,7 @@ class FileDownload:
 
     def _entries(self, first: int, last: int) -> Flow[list[Entry]]:
         """Return the entries from `first` on that one segment has, at least one, up to `last`."""
-        while True:
+        for _ in range(_MAX_PAUSES):
             piece = yield from read_piece(self, first)
             if piece is None:
                 raise OperationalError(
@@ -149,16 +158,16 @@ class FileDownload:
                     address=self._session.address,
                     hint="try again, while less is written",
                 )
-            entries = read_entries(piece.content, piece.first)
-            if found := [each for each in entries if first <= each.index <= last]:
+            found: list[Entry] = []
+            for place, entries in piece.batches():
+                found += [each for each in entries if first <= each.index <= last]
+                if place.entry > last:
+                    break
+            if found:
                 return found
-            if piece.last is not None:
-                raise OperationalError(
-                    f"the member's file {piece.name} is damaged",
-                    address=self._session.address,
-                    hint="copy another member, and start this one with an empty directory",
-                )
             yield Sleep(_PAUSE)
+        name = piece.name if piece else ""
+        raise Damaged(name or "open-*", f"it has no intact entry after {first - 1}")
 
     def _patch(self, transaction: Transaction) -> None:
         self._is_removed = transaction.removes

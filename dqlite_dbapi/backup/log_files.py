@@ -7,15 +7,23 @@ list of segments has to be the same after the reading as before.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import zip_longest
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from dqlite_dbapi.backup.mark_file import decode_mark
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.membership import MARK
 from dqlite_dbapi.wire import log
-from dqlite_dbapi.wire.log import VERSION_SIZE, Segment, Segments
+from dqlite_dbapi.wire.log import VERSION_SIZE, Entry, Segment, Segments
+
+
+class Damaged(ValueError):
+    """A member's file cannot be used: `file` is its name, and `how` says what is wrong with it."""
+
+    def __init__(self, file: str, how: str) -> None:
+        super().__init__(f"{file} is damaged: {how}")
+        self.file, self.how = file, how
 
 
 class LogFiles(Protocol):
@@ -47,6 +55,37 @@ class Piece(NamedTuple):
     place: Place
     content: bytes
 
+    def batches(self, checksum: log.Checksum = log.checksum) -> Iterator[tuple[Place, list[Entry]]]:
+        """Yield the intact batches, each with the place behind it.
+
+        Then raises `Damaged` if a closed segment lacks entries. The end of an open one may be a
+        write that is under way, so only those who know how far the log goes can judge it.
+        """
+        place, start = self.place, self.place.offset - VERSION_SIZE
+        for end, entries in log.read_batches(self.content, place.entry, checksum):
+            place = Place(start + end, entries[-1].index + 1)
+            yield place, entries
+        if self.last not in (None, place.entry - 1):
+            raise self.damaged(place.entry - 1)
+
+    def damaged(self, last: int) -> Damaged:
+        """Return the error for a segment whose intact entries end too early, with `last`."""
+        return Damaged(self.name, f"it has no intact entry after {last}")
+
+
+def read_mark(files: LogFiles) -> Flow[dict[str, Any]]:
+    """Return the values of the base's mark, none if there is no base yet; or raise `Damaged`."""
+    content = yield from files.read(MARK, 0, None)
+    if not content:
+        if not {MARK, "base/0"}.intersection((yield from files.names())):
+            return {}
+        # A member writes its first mark before its first database, perhaps just now.
+        content = yield from files.read(MARK, 0, None)
+    try:
+        return decode_mark(content)
+    except ValueError as error:
+        raise Damaged(MARK, str(error) if content else "it is missing or empty") from None
+
 
 def from_its_start(_name: str, first: int) -> Place:
     """Return the place of the first batch."""
@@ -64,12 +103,19 @@ def read_piece(
     """Read the segment that has `entry`, or is going to; None if the log no longer has it.
 
     Only committed entries of it are certain to stay. `find` chooses the segments among the names.
-    `begin` says where to begin in a segment, given its name and first entry.
+    `begin` says where to begin in a segment, given its name and first entry. An open segment that
+    is damaged stands for those behind it, whose entries cannot be counted. Raises `Damaged` if the
+    mark is needed and damaged.
     """
 
     def read(name: str, first: int, last: int | None) -> Flow[Piece]:
         place = begin(name, first)
-        content = yield from files.read(name, place.offset - VERSION_SIZE, None)
+        start = place.offset - VERSION_SIZE
+        content = more = yield from files.read(name, start, None)
+        # Reading an open segment stops at a stretch of zeros, but a transaction may have one.
+        while last is None and more and log.batches_end(content, checksum) >= len(content):
+            more = yield from files.read(name, start + len(content), None)
+            content += more
         return Piece(name, first, last, place, content)
 
     def read_open(names: list[str], first: int) -> Flow[Piece]:
@@ -80,8 +126,9 @@ def read_piece(
             piece = yield from read(name, first, None)
             if not head[:VERSION_SIZE].strip(b"\0"):
                 break
-            first = piece.place.entry + log.intact(piece.content, checksum)[1]
-            if first > entry:
+            size, count = log.intact(piece.content, checksum)
+            first = piece.place.entry + count
+            if first > entry or piece.content[size:].strip(b"\0"):
                 break
         return piece
 
@@ -101,7 +148,4 @@ def read_piece(
 
 def _last_closed(files: LogFiles, closed: list[Segment]) -> Flow[int]:
     """Return the last entry before the open segments."""
-    if closed:
-        return closed[-1].last
-    mark = yield from files.read(MARK, 0, None)
-    return int(json.loads(mark)["index"]) if mark else 0
+    return closed[-1].last if closed else int((yield from read_mark(files)).get("index", 0))

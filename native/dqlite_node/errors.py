@@ -49,6 +49,10 @@ class LogCut(ArchiveError):
     """The log no longer has what comes next."""
 
 
+class FileDamaged(ArchiveError):
+    """A file does not fit its checksum, has lost its end, or is missing; the message names it."""
+
+
 class NodeCrashed(NodeError):
     """The member's process ended by itself.
 

@@ -18,18 +18,18 @@ from itertools import groupby
 from pathlib import Path
 
 from dqlite_dbapi.util.durable import clear_flag, write_file
-from dqlite_dbapi.wire.log import PAGE
+from dqlite_dbapi.wire.log import PAGE, listed_pages
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.base import Base
+from dqlite_node.data.base_reader import SUM as SUM  # noqa: PLC0414
+from dqlite_node.data.base_reader import wrong_pages
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.data.directory import damage_hint
 
 STRETCH = 256  #: pages that are compared at a time
-SUM = 4  #: bytes of a checksum
 AT_EACH_START = (48 << 20) // PAGE  #: pages that a start compares, beside each first one
 #: A file in the base that names a damaged page. While it exists, a start compares all pages.
 DOUBTED = "doubted"
-_COUNT = slice(28, 32)  #: where the first page has the number of pages
 #: Errors that concern a file's content. Others, such as a lack of descriptors, are raised.
 _BAD_SECTORS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
 _NAMED = re.compile(r"/base/(\d+)\b"), re.compile(r"\bpage ([1-9]\d{0,8})\b")
@@ -97,7 +97,7 @@ class StoredDatabase:
     def page_count(self) -> int:
         """Return the number of pages; a guess from the files' sizes if the first is damaged."""
         page, stored = self._read_both(1, 1)
-        listed = int.from_bytes(page[_COUNT], "big") if page_sums(page) == stored else 0
+        listed = listed_pages(page) if page_sums(page) == stored else 0
         pages, sums = self._sizes()
         return listed or max(-(-pages // PAGE), -(-sums // SUM), 1)
 
@@ -127,16 +127,9 @@ class StoredDatabase:
         if count <= 0:
             return []
         pages, stored = self._read_both(first, count)
-        actual = page_sums(pages)
-        if actual == stored and len(stored) == count * SUM:
-            return []
         if self._unreadable and count > 1:  # the disk does not say which of them it cannot read
             return [each for at in range(first, first + count) for each in self._wrong(at, 1)]
-        return [
-            first + at // SUM
-            for at in range(0, count * SUM, SUM)
-            if at >= len(actual) or actual[at : at + SUM] != stored[at : at + SUM]
-        ]
+        return wrong_pages(pages, stored, range(first, first + count))
 
     def _sizes(self) -> tuple[int, int]:
         return _size(self.path), _size(self.sums_path)

@@ -8,7 +8,7 @@ from itertools import groupby
 from pathlib import Path
 
 from dqlite_dbapi.util.durable import write_file
-from dqlite_dbapi.wire.log import PAGE, is_tombstone
+from dqlite_dbapi.wire.log import PAGE, is_tombstone, listed_pages
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.damage import read_whole, reading
 from dqlite_node.data.history import UNSYNCED
@@ -70,7 +70,7 @@ class DatabaseFile:
         """Whether a file is missing, or has fewer pages than its first one says."""
         try:
             with path.open("rb", buffering=0) as file:
-                listed = int.from_bytes(file.read(32)[28:], "big")
+                listed = listed_pages(file.read(32))
                 return os.fstat(file.fileno()).st_size < max(listed, 1) * PAGE
         except FileNotFoundError:
             return True
@@ -83,7 +83,7 @@ class DatabaseFile:
         actual = bytearray()
         with reading(path), path.open("r+b") as file:
             first = file.read(PAGE)
-            listed = int.from_bytes(first[28:32], "big")
+            listed = listed_pages(first)
             if listed and page_sums(first) == stored[:4]:  # no member starts with another size
                 file.truncate(listed * PAGE)
             file.seek(0)

@@ -27,6 +27,7 @@ from dqlite_node.data.log import (
 )
 from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.data.log_repair import repair_log
+from dqlite_node.errors import NodeStartError
 
 _NEXT = "next"
 _OLD_IS_THERE = "old-data"  #: a file in `next` until the old data is gone
@@ -39,10 +40,11 @@ def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = 
     Others may count on each entry that this member has: without them it must not go on.
     `is_damaged`: its data is of no use, so one that has more adds its later entries to the copy.
     """
+    saved = _saved(directory)
     if is_damaged:  # libdqlite has not read this log yet
-        repair_log(directory, Base(directory).mark.index, 0)
+        repair_log(directory, saved, 0)
     reached = min(committed, Base(copy).last_entry)
-    has_more = Base(directory).last_entry > reached
+    has_more = Base(directory).last_entry_after(saved) > reached
     if has_more and not (is_damaged and _keep_later_entries(directory, copy, reached)):
         return False
     for path in open_segments(copy):  # nothing tells which entries these have
@@ -54,17 +56,27 @@ def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = 
     return True
 
 
+def _saved(directory: Path) -> int:
+    """Return the last entry in a base; if its mark is damaged, the last one before its log."""
+    try:
+        return Base(directory).mark.index
+    except NodeStartError:
+        if not (closed := closed_segments(directory)):
+            raise
+        return closed[0].first - 1
+
+
 def _keep_later_entries(directory: Path, copy: Path, reached: int) -> bool:
     """Let the copy's log go on with the member's, if that is needed; False if they do not meet.
 
     `reached`: the last entry of the copy that is known to be committed. Up to there the copy's log
     counts: the member's own may be damaged, or have other entries under the same numbers.
     """
-    own = Base(directory).mark
-    if reached > own.index and _term(directory, reached) != _term(copy, reached):
+    saved = _saved(directory)
+    if reached > saved and _term(directory, reached) != _term(copy, reached):
         return True  # what follows an entry that another leader has replaced is never committed
     closed = closed_segments(directory)
-    if (closed[0].first if closed else own.index + 1) > reached + 1:
+    if (closed[0].first if closed else saved + 1) > reached + 1:
         return False
     for segment in (each for each in closed_segments(copy) if each.last > reached):
         committed = [each for each in read_segment(segment) if each.index <= reached]
@@ -72,7 +84,7 @@ def _keep_later_entries(directory: Path, copy: Path, reached: int) -> bool:
         write_segment(copy, committed)
     for entries in _segments(directory, reached + 1):
         write_segment(copy, [each for each in entries if each.index > reached])
-    Base(copy).note_committed(max(reached, own.index))
+    Base(copy).note_committed(max(reached, saved))
     return True
 
 
@@ -88,8 +100,8 @@ def _segments(directory: Path, index: int) -> Iterator[Iterator[Entry]]:
 
 def _term(directory: Path, index: int) -> int:
     """Return the term of an entry that the log has, or that is the last one in the base."""
-    if (mark := Base(directory).mark).index == index:
-        return mark.term
+    if _saved(directory) == index:
+        return Base(directory).mark.term
     for entry in chain.from_iterable(_segments(directory, index)):
         if entry.index == index:
             return entry.term

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
+from typing import Any
 
+from dqlite_dbapi.backup.mark_file import decode_mark, encode_mark
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_node.data.changes import Changes
 
@@ -30,17 +32,14 @@ class Mark:
     at: int = 0
 
     @classmethod
-    def from_json(cls, text: str | bytes) -> Mark:
-        """Read the content of the file; ValueError, TypeError or KeyError if it is damaged."""
-        values = json.loads(text)
-        mark = cls(**{**values, "databases": tuple(values["databases"])})
-        numbers = (mark.index, mark.term, mark.begun, mark.changed, mark.transaction, mark.at)
-        are_numbers = all(isinstance(each, int) and 0 <= each < 2**64 for each in numbers)
-        if not (are_numbers and mark.index <= mark.begun):
-            raise ValueError(f"it has impossible numbers: {numbers}")
-        bytes.fromhex(mark.configuration)
-        "".join(mark.databases)
-        return mark
+    def of(cls, values: Mapping[str, Any]) -> Mark:
+        """Rebuild it from `asdict`."""
+        return cls(**{**values, "databases": tuple(values["databases"])})
+
+    @classmethod
+    def from_json(cls, content: bytes) -> Mark:
+        """Read the content of the file; ValueError if it is damaged."""
+        return cls.of(decode_mark(content))
 
     @property
     def places(self) -> dict[str, int]:
@@ -59,4 +58,4 @@ class Mark:
 
     def to_json(self) -> bytes:
         """Return the content of the file."""
-        return json.dumps(asdict(self)).encode()
+        return encode_mark(asdict(self))

@@ -10,6 +10,9 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from dqlite_dbapi.util.durable import clear_flag, write_file
+from dqlite_node.data.base import Base
+from dqlite_node.data.log import closed_segments
+from dqlite_node.errors import NodeStartError
 
 _FILE = "base/replace"
 
@@ -40,6 +43,20 @@ def read_replacement(directory: Path) -> Replacement | None:
         return None
     except (ValueError, TypeError, KeyError):
         return Replacement(f"{directory / _FILE} is damaged")
+
+
+def damaged_mark(directory: Path) -> Replacement | None:
+    """Return the need for a copy if the base's mark is damaged, and a copy can take its place.
+
+    It cannot without a closed segment: then only the mark tells what the member has acknowledged.
+    """
+    try:
+        Base(directory).mark  # noqa: B018
+    except NodeStartError as error:
+        return Replacement(error.message) if closed_segments(directory) else None
+    except OSError:  # the start names the error, which may pass
+        return None
+    return None
 
 
 def write_replacement(directory: Path, replacement: Replacement) -> None:

@@ -11,6 +11,7 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.exchange import exchange
 from dqlite_node.data.log import METADATA, closed_segments, open_segments, read_segment
 from dqlite_node.data.mark import Mark
+from dqlite_node.data.replacement import damaged_mark
 
 BARRIER = 2
 
@@ -80,3 +81,18 @@ def test_an_uncommitted_entry_of_the_copy_replaces_nothing(own):
 def test_a_copy_that_does_not_reach_the_log_is_refused(own):
     assert not exchange(own, member(own / "copy", 1, 2, [1]), 1, is_damaged=True)
     assert (Base(own).mark.index, Base(own).last_entry) == (4, 8)
+
+
+@pytest.mark.parametrize("index", [2, 5], ids=["an older base", "a newer base"])
+def test_a_member_with_a_damaged_mark_keeps_its_later_entries(own, index):
+    (own / "base" / "mark").write_bytes(Mark(4, 1, 4).to_json().replace(b": 4", b": 6"))
+    assert "base/mark is damaged" in damaged_mark(own).reason
+    copy = member(own / "copy", index, index + 1, [1] * (5 - index) + [2])
+    assert exchange(own, copy, 6, is_damaged=True)
+    assert (damaged_mark(own), Base(own).mark.index, terms(own)[8]) == (None, index, 2)
+
+
+def test_no_copy_replaces_a_damaged_mark_that_alone_numbers_the_log(own):
+    (own / "base" / "mark").write_bytes(b"damage")
+    closed_segments(own)[0].path.unlink()
+    assert damaged_mark(own) is None
