@@ -6,6 +6,7 @@ Changes go to the leader, which makes one at a time (protocol.md, 7.2).
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -125,8 +126,8 @@ _ARCHIVE = "SELECT dqlite_archive()"
 PROFILE = "SELECT dqlite_profile()"
 FILES = "SELECT dqlite_files()"
 PART = "SELECT dqlite_part(?, ?)"
-#: The name to read when a copy is complete. Until then the member keeps its log for 20 seconds.
-DONE = ""
+#: The names to read before and after a copy, with the id of a loan as offset: see `begin_loan`.
+LOAN, DONE = "loan", ""
 #: The name to read at the leader, with a member's id as offset, to have its log kept for it.
 HOLD = "hold"
 MARK = "base/mark"  #: the one file that is replaced as a whole, and so has to be read as a whole
@@ -239,6 +240,24 @@ def read_file(
     if content := (yield from _read_mark(session))[start:]:
         write(content)
     return start + len(content)
+
+
+def new_loan() -> int:
+    """Return a random id for `begin_loan`."""
+    return int.from_bytes(os.urandom(7), "little") + 1
+
+
+def begin_loan(session: Session, loan: int) -> Flow[None]:
+    """Let the member keep its log for a copy of its files, within limits of size and disk space.
+
+    That lasts until `end_loan`, or until no file was read for 20 seconds. It may be repeated.
+    """
+    yield from _read(session, PART, LOAN, loan)
+
+
+def end_loan(session: Session, loan: int) -> Flow[None]:
+    """Let the member cut its log again, unless others have loans; older members end those too."""
+    yield from _read(session, PART, DONE, loan)
 
 
 def _read_mark(session: Session) -> Flow[bytes]:

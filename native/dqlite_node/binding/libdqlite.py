@@ -354,9 +354,9 @@ def lag() -> float | None:
     return None if ms < 0 else ms / 1000
 
 
-def lent_ms() -> int:
-    """Return for how many ms nobody has read the member's files; -1 if nobody ever has."""
-    return _binding()[1].member_lent_ms()
+def has_loans() -> bool:
+    """Return whether anybody is copying the member's files, and so needs its log."""
+    return bool(_binding()[1].member_has_loans())
 
 
 def suspect(place: int, page: int) -> None:

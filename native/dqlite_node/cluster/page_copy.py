@@ -11,10 +11,11 @@ from collections.abc import Sequence
 
 from dqlite_dbapi import Client, Error
 from dqlite_dbapi.errors import DAMAGED_PAGE
-from dqlite_dbapi.protocol.membership import DONE, MARK
+from dqlite_dbapi.protocol.membership import MARK
 from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, read_entries, read_transaction
 from dqlite_node.binding.libdqlite import checksum, page_sums
 from dqlite_node.data.comparison import SUM
+from dqlite_node.data.loan import loan
 from dqlite_node.data.log_reader import Files, RemoteFiles, piece_of
 from dqlite_node.data.mark import Mark
 from dqlite_node.errors import LogCut
@@ -38,6 +39,10 @@ class PageCopy:
 
         That entry is committed, and in the asking member's log. Raises the client's errors.
         """
+        with loan(self._client, self._address):
+            return self._fetch(database, numbers, entry)
+
+    def _fetch(self, database: str, numbers: Sequence[int], entry: int) -> Pages:
         before = self._mark()
         place = before.places.get(database)
         pages = {} if place is None else self._stored(f"base/{place}", numbers)
@@ -49,7 +54,6 @@ class PageCopy:
                 pages.pop(number, None)
         except (LogCut, MissingParts):
             pages = {}
-        self._client.read_file(self._address, DONE, 0, 1, bytes)
         return pages
 
     def _written_since(self, after: int, database: str, numbers: Sequence[int], last: int) -> Pages:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
-from dqlite_node.data.base import Base
+from dqlite_node.data.base import MOST_HELD, Base
 from dqlite_node.data.directory import disk_space
 from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
@@ -22,7 +22,7 @@ from dqlite_node.settings import Settings
 FINISH = 3.0  #: seconds; what is left of a step is done again at the next start
 PAUSE = 0.2  #: seconds between looks at the log, to which a writer can add 10 MB meanwhile
 LONGEST_PAUSE = 10.0  #: seconds after a step that has failed; else it is as long as the attempt
-LENT = 20_000  #: ms after which somebody who has read parts of the files has given up
+LOAN_FACTOR = 64  #: times `kept_log` stay for readers of the files, even if the databases are small
 OFFERED = 60.0  #: seconds for which a snapshot for members of other programs is kept
 WITHDRAWN = 10.0  #: seconds for which it stays after that: libdqlite may be about to read it
 CLOSING = 1.0  #: seconds, at least, between two segments that are closed before they are full
@@ -105,16 +105,30 @@ class BaseKeeper:
         is_busy = self.base.follow(committed, lag=0 if is_quiet or is_urgent else None)
         self._note_committed()
         libdqlite.keep_log(self.base.kept_log)
-        if not 0 <= libdqlite.lent_ms() < LENT:
-            self.base.drop_segments(self._held())
+        self.base.drop_segments(self._held())
         self._hasten_removals()
         self._serve_others()
         return is_busy
 
     def _held(self) -> int | None:
-        """Return the entry from which on another member needs the log, if the disk has room."""
-        held = libdqlite.held()
+        """Return the entry from which on others need the log, if the disk has room."""
+        held = min(filter(None, (libdqlite.held(), self._lent())), default=None)
         return held if held and disk_space(self.directory, self._min_free).is_enough else None
+
+    def _lent(self) -> int | None:
+        """Return the first entry that stays for those who copy the files; None if nobody does.
+
+        They get as much of the newest log as the databases have. A reader that falls further behind
+        is slower than the writers, and would never finish.
+        """
+        if not libdqlite.has_loans():
+            return None
+        room = max(self.base.size, min(LOAN_FACTOR * self.base.kept_log, MOST_HELD))
+        for segment in reversed(closed_segments(self.directory)):
+            room -= segment.weight
+            if room <= 0:
+                return segment.first
+        return 1
 
     def _hasten_parts(self) -> bool:
         """Whether a large transaction has ended that the base lacks; its segment is closed then.

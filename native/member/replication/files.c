@@ -22,14 +22,7 @@ enum {
 	LONGEST_PAUSE = 2000 /* ms, between two requests that wait for the same page */
 };
 
-static atomic_llong lent_at;
 static atomic_llong suspect; /* the place of a database, shifted by 32 bits, and a page in it; 0: none */
-
-long long member_lent_ms(void)
-{
-	long long at = atomic_load(&lent_at);
-	return at == 0 ? -1 : now_ms() - at;
-}
 
 static bool is_segment(const char *name)
 {
@@ -165,16 +158,26 @@ static ssize_t intact_size(sqlite3_context *context, const char *name, const cha
 	return pages * PAGE;
 }
 
+/* Some names stand for no file, but say who needs the log; the offset is an id then. Members ignore those they do not know. */
+static void note_need(const char *name, long long id)
+{
+	if (strcmp(name, "loan") == 0) {
+		begin_loan(id);
+	} else if (name[0] == '\0') {
+		end_loan(id);
+	} else if (strcmp(name, "hold") == 0 && raft_state(member_raft()) == RAFT_LEADER) {
+		hold_log(follower_of((unsigned long long)id), true);
+	}
+}
+
 void read_part(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
 	const char *name = (const char *)sqlite3_value_text(values[0]);
 	off_t offset = (off_t)sqlite3_value_int64(values[1]);
 	if (member_folder() == NULL || name == NULL || !is_lent(name)) {
-		if (name != NULL && name[0] == '\0') { /* the copy is complete */
-			atomic_store(&lent_at, 0);
-		} else if (name != NULL && strcmp(name, "hold") == 0 && is_event_loop() && raft_state(member_raft()) == RAFT_LEADER) {
-			hold_log(follower_of((unsigned long long)sqlite3_value_int64(values[1])), true);
+		if (name != NULL && is_event_loop()) {
+			note_need(name, sqlite3_value_int64(values[1]));
 		}
 		return;
 	}
@@ -182,7 +185,9 @@ void read_part(sqlite3_context *context, int count, sqlite3_value **values)
 		sqlite3_result_error(context, WITHHELD_TEXT, -1);
 		return;
 	}
-	atomic_store(&lent_at, now_ms());
+	if (is_event_loop()) { /* where each request begins */
+		renew_loans();
+	}
 	char *part = hands_over(context) ? NULL : sqlite3_malloc(MOST_PART);
 	if (part == NULL) {
 		if (!is_event_loop()) {

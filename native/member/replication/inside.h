@@ -145,6 +145,12 @@ struct closed_segment {
 int read_closed_segment(uint64_t index, struct closed_segment *segment);
 void free_segment(struct closed_segment *segment);
 
+/* loans.c; in the thread of the event loop */
+void begin_loan(long long id);
+/* A file is being read: all loans last longer. Without one, that of older clients begins. */
+void renew_loans(void);
+void end_loan(long long id);
+
 /* parts.c */
 /* Whether the message that is being made tells its receiver to copy files. */
 bool tells_to_copy(void);

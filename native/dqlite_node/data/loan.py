@@ -1,0 +1,28 @@
+"""Lets a running member keep its log while its files are read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from dqlite_dbapi import Client, Error, Timeout
+from dqlite_dbapi.protocol.membership import DONE, LOAN, new_loan
+
+
+@contextmanager
+def loan(client: Client, address: str) -> Iterator[None]:
+    """Have a loan at a member during the block, however that ends; see `membership.begin_loan`.
+
+    Raises the client's errors at the beginning only: a loan that cannot be ended expires.
+    """
+    number, is_silent = new_loan(), False
+    client.read_file(address, LOAN, number, number + 1, bytes)
+    try:
+        yield
+    except Timeout as error:
+        is_silent = error.address == address
+        raise
+    finally:
+        if not is_silent:  # or the caller would wait for it a second time
+            with suppress(Error):
+                client.read_file(address, DONE, number, number + 1, bytes)

@@ -1,0 +1,114 @@
+"""A member keeps its log for those who copy its files, within limits."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import closing, suppress
+
+import pytest
+
+from dqlite_dbapi import Client, connect
+from dqlite_dbapi.protocol.membership import DONE, MARK
+from dqlite_dbapi.wire.log import Segment
+from dqlite_node import LocalCluster
+from dqlite_node.binding import libdqlite
+from dqlite_node.data.base import Base
+from dqlite_node.data.checkpointer import LOAN_FACTOR, BaseKeeper
+from dqlite_node.data.directory import MIB
+from dqlite_node.data.loan import loan
+from dqlite_node.data.log import closed_segments
+from dqlite_node.settings import Settings
+from tests.support.pools import wait_until
+
+pytestmark = pytest.mark.slow
+
+SEGMENT = 8  #: MiB
+EXPIRY = 20  #: seconds after which a loan ends by itself
+
+
+class Source:
+    """A member with a small database, and a client of it."""
+
+    def __init__(self, member, client, connection):
+        self.directory, self.address = member.data_dir, member.address
+        self.client, self._connection = client, connection
+        connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+
+    def read(self, name=MARK):
+        self.client.read_file(self.address, name, 0, 1, bytes)
+
+    def write(self, mebibytes):
+        """Write so much log while somebody keeps reading; wait until the base has it."""
+        for _ in range(mebibytes):
+            self._connection.execute("REPLACE INTO t VALUES (1, randomblob(?))", [MIB])
+            self.read()
+        base = Base(self.directory)
+        wait_until(lambda: self.read() or base.mark.index == self._segments()[-1].last, 60)
+
+    def wait_for_step(self):
+        """Wait until the member has decided again what to cut: each step notes the last commit."""
+        note = self.directory / "base" / "committed"
+        for _ in range(3):
+            before = note.stat().st_mtime_ns
+            wait_until(lambda before=before: note.stat().st_mtime_ns != before, 30)
+
+    @property
+    def first_entry(self):
+        return self._segments()[0].first
+
+    def _segments(self):
+        return closed_segments(self.directory)
+
+
+@pytest.fixture
+def source():
+    with (
+        LocalCluster(1, kept_log=MIB, kept_history=0) as cluster,
+        Client(cluster.addresses) as client,
+        closing(connect(cluster.addresses, "app", autocommit=True)) as connection,
+    ):
+        yield Source(cluster.members[0], client, connection)
+
+
+def test_a_loan_outlasts_those_of_others_and_ends_with_a_failure(source):
+    with suppress(ZeroDivisionError), loan(source.client, source.address):
+        source.write(3 * SEGMENT)
+        with loan(source.client, source.address):
+            pass
+        source.read(DONE)  # as an older client ends
+        source.wait_for_step()
+        assert source.first_entry == 1
+        raise ZeroDivisionError
+    wait_until(lambda: source.first_entry > 1, EXPIRY / 2)
+
+
+def test_an_older_client_has_a_loan_without_asking(source):
+    source.read()
+    source.write(3 * SEGMENT)
+    with loan(source.client, source.address):
+        pass
+    source.wait_for_step()
+    assert source.first_entry == 1
+    source.read(DONE)
+    wait_until(lambda: source.first_entry > 1, EXPIRY / 2)
+
+
+def test_a_reader_that_never_ends_holds_a_limited_log(source):
+    source.write(LOAN_FACTOR + 4 * SEGMENT)
+    source.wait_for_step()
+    size = sum(each.weight for each in closed_segments(source.directory))
+    assert LOAN_FACTOR * MIB <= size <= (LOAN_FACTOR + SEGMENT) * MIB
+
+
+@pytest.mark.parametrize(("min_free", "held"), [(0, 3), (2**60, None)], ids=["room", "full disk"])
+def test_the_limit_grows_with_the_databases_and_needs_room(tmp_path, monkeypatch, min_free, held):
+    (tmp_path / "base").mkdir()
+    sizes = {Segment.name_of(entry, entry): 100 * MIB for entry in range(1, 6)}
+    for name, size in {**sizes, "base/0": 250 * MIB}.items():
+        with (tmp_path / name).open("wb") as file:
+            file.truncate(size)
+    monkeypatch.setattr(libdqlite, "has_loans", lambda: True)
+    monkeypatch.setattr(libdqlite, "held", lambda: None)
+    address = "127.0.0.1:9001"
+    settings = Settings(address, address, str(tmp_path), None, 1, kept_log=MIB, min_free=min_free)
+    assert BaseKeeper(settings, threading.Event())._held() == held
