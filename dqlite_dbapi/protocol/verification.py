@@ -157,20 +157,29 @@ class Comparison:
 
     def run(self) -> Flow[Verification]:
         """Compare the copies; `Timeout` if that takes too long."""
+        entry, checksums = yield from self._at_one_entry(lists_all=False)
+        return (yield from self._judge(entry, checksums))
+
+    def checksums(self) -> Flow[tuple[int, Checksums]]:
+        """Return an entry, and the checksums of all databases at it; `Error` if a member fails."""
+        entry, checksums = yield from self._at_one_entry(lists_all=True)
+        for address, reason in self._skipped.items():
+            raise Error(reason, address=address)
+        return entry, checksums
+
+    def _at_one_entry(self, *, lists_all: bool) -> Flow[tuple[int, Checksums]]:
         margin = 0
         applied = yield from self._ask_each(self._addresses, partial(self._request, entry=0))
         while True:
             entry = max(applied.values(), default=0) + margin
             applied = yield from self._ask_each(applied, partial(self._request, entry=entry))
             try:
-                checksums = yield from self._collect(entry, applied)
+                return entry, (yield from self._collect(entry, applied, lists_all=lists_all))
             except _Missed as missed:
                 before = entry - margin
                 applied = yield from self._ask_each(applied, partial(self._request, entry=0))
                 margin = 2 * (max([before, *applied.values()]) - before) if missed.is_passed else 0
                 self._check_time()
-            else:
-                return (yield from self._judge(entry, checksums))
 
     def _judge(self, entry: int, checksums: Checksums) -> Flow[Verification]:
         abstaining: list[str] = []
@@ -181,8 +190,10 @@ class Comparison:
         voters = [each.address for each in self._members if each.role == Role.VOTER]
         return judge(entry, compared, voters, self._skipped, abstaining)
 
-    def _collect(self, entry: int, applied: Mapping[str, int]) -> Flow[Checksums]:
-        """Return the checksums at `entry`; those of single databases only if the totals differ."""
+    def _collect(
+        self, entry: int, applied: Mapping[str, int], *, lists_all: bool
+    ) -> Flow[Checksums]:
+        """Return the databases' checksums at `entry`, if `lists_all` or if the totals differ."""
         if any(each > entry for each in applied.values()):
             raise _Missed(is_passed=True)
         totals: dict[str, str] = {}
@@ -190,7 +201,7 @@ class Comparison:
             is_reached = bool(totals) or applied[address] == entry
             total = partial(self._total, entry=entry, is_reached=is_reached)
             totals |= yield from self._ask_each([address], total)
-        if len(set(totals.values())) <= 1:
+        if not lists_all and len(set(totals.values())) <= 1:
             return {address: {} for address in totals}
         return (yield from self._ask_each(totals, self._databases))
 

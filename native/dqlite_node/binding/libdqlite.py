@@ -179,6 +179,15 @@ def page_sums(pages: bytes) -> bytes:
     return bytes(ffi.buffer(sums))
 
 
+def combine_sums(sums: bytes | bytearray, first: int) -> int:
+    """Return what some pages add to the checksum of their database, modulo 2**64.
+
+    `sums`: as `page_sums` returns them. `first`: the number of the first page, from 1 on.
+    """
+    ffi, lib = _binding()
+    return lib.member_combine_sums(ffi.from_buffer("unsigned[]", sums), len(sums) // 4, first)
+
+
 def unpack(path: Path, target: int) -> None:
     """Write what a compressed file of libdqlite has to an open one; NodeError if it is damaged."""
     _, lib = _binding()
@@ -337,7 +346,12 @@ def close_segment() -> None:
 
 def leads() -> bool:
     """Whether this process's member is the leader of its cluster."""
-    return bool(_binding()[1].member_leads())
+    return bool(led_term())
+
+
+def led_term() -> int:
+    """Return the term in which this process's member is the leader; 0 if it is not."""
+    return _binding()[1].member_led_term()
 
 
 def note_archive(index: int, ago: float) -> None:

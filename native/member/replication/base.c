@@ -90,7 +90,7 @@ void note_progress(void)
 	atomic_store(&committed, applied);
 	atomic_store(&stored_entry, applied < unwritten ? applied : unwritten - 1);
 	atomic_store(&held_entry, raft_state(r) == RAFT_LEADER ? first_held(false) : ULLONG_MAX);
-	note_leadership(raft_state(r) == RAFT_LEADER);
+	note_leadership(raft_state(r) == RAFT_LEADER ? r->current_term : 0);
 }
 
 /* libdqlite asks for a snapshot each time it has applied something. */

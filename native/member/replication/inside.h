@@ -10,7 +10,8 @@ struct raft_message;
 struct uv_buf_t;
 
 /* archive.c */
-void note_leadership(bool is_leader);
+/* `term`: the one in which this member leads; 0 if it does not. */
+void note_leadership(unsigned long long term);
 
 /* backlog.c */
 /* Member `place` needs an entry that is not in memory. Return whether it is going to get that from the disk. */

@@ -46,7 +46,7 @@ bool is_stepping_down(void)
 void __wrap_convertToFollower(struct raft *r)
 {
 	is_changing = true;
-	note_leadership(false);
+	note_leadership(0);
 	end_commits();
 	convertToFollower(r);
 	forget_followers();

@@ -26,6 +26,15 @@ uint64_t mix_bits(uint64_t x)
 	return x ^ x >> 31;
 }
 
+unsigned long long member_combine_sums(const unsigned *sums, unsigned count, unsigned first)
+{
+	uint64_t total = 0;
+	for (unsigned i = 0; i < count; i++) {
+		total += mix_bits((uint64_t)(first + i) << 32 | sums[i]);
+	}
+	return total;
+}
+
 void forget_chunk_sum(struct store *s, uint32_t number)
 {
 	uint32_t chunk = (number - 1) / CHUNK_PAGES;
@@ -105,15 +114,15 @@ static int compute_chunk(struct store *s, const struct version *v, uint32_t chun
 	if (filed < 0) { /* the files of a removed database may be gone before the store hears of that */
 		return errno == ENOENT && is_tombstone(s->confirmed->header) ? ESTALE : errno;
 	}
-	*sum = 0;
 	for (uint32_t i = 0; i < count; i++) {
 		const struct page *p = is_filed ? NULL : find_page(v->root, first + i);
 		p = p != NULL || is_filed ? p : find_page(v->held, first + i);
 		if (p == NULL && i >= filed) {
 			return ENODATA;
 		}
-		*sum += mix_bits((uint64_t)(first + i) << 32 | (p != NULL ? crc_of(p) : crcs[i]));
+		crcs[i] = p != NULL ? crc_of(p) : crcs[i];
 	}
+	*sum = member_combine_sums(crcs, count, first);
 	if (is_filed) {
 		keep_chunk_sum(s, chunk, (struct chunk_sum){ *sum, count });
 	}
