@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import itertools
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
-from dqlite_dbapi.backup.snapshot import FileSink, beside
+from dqlite_dbapi.backup.snapshot import beside
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
@@ -19,6 +18,7 @@ from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.addresses import check_advertised
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.copy import TOGETHER, Copy, Period, Survey
+from dqlite_node.archive.folder import Folder
 from dqlite_node.archive.member import SEE, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
@@ -33,6 +33,7 @@ from dqlite_node.errors import ArchiveError
 T = TypeVar("T")
 NOTHING = "there was no database at that time"
 _FIRST_TERM = 1
+_MAX_NAMED = 50  #: databases in a message
 
 _log = get_logger("dqlite_node")
 
@@ -108,25 +109,15 @@ def restore_file(
     clock has made the time ambiguous; DataError for a damaged database.
     """
 
+    def is_wanted(name: str) -> bool:
+        return name != MEMBERS_DATABASE and database in (None, name)
+
     def restore(history: History) -> Restored:
-        sinks: dict[str, FileSink] = {}
-        with beside(target.absolute()) as place, ExitStack() as stack:
-
-            def open_sink(name: str) -> FileSink | None:
-                if name == MEMBERS_DATABASE or database not in (None, name):
-                    return None
-                sinks[name] = FileSink(tempfile.mkdtemp(dir=place.path.parent))
-                stack.callback(sinks[name].close)
-                return sinks[name]
-
-            def drop_sink(name: str) -> None:
-                sinks[name].close()
-                shutil.rmtree(sinks.pop(name).path.parent)
-
-            copy = stack.enter_context(closing(Copy(open_sink, drop_sink, place.path.parent)))
-            history.restore(_moment(until), copy)
-            sink = sinks[_chosen(copy, database)]
-            size = sink.finish(target.absolute(), check=check)
+        with beside(target.absolute()) as place:
+            with closing(Folder(place.path.parent, is_wanted)) as files:
+                copy = _copy(history, until, files)
+            files.paths[_chosen(copy, database)].rename(place.path)
+            size = place.finish(target.absolute(), check=check)
         return _restored(copy, size)
 
     with open_histories(source, key_file) as histories:
@@ -159,35 +150,22 @@ def restore_member(
         raise
 
 
+def _copy(history: History, until: float, files: Folder) -> Copy:
+    with closing(Copy(files.open_sink, files.drop_sink, files.path)) as copy:
+        history.restore(_moment(until), copy)
+    return copy
+
+
 def _restore_all(history: History, directory: Path, address: str, until: float) -> Restored:
     base = directory / "base"
     base.mkdir(mode=0o700, exist_ok=True)
-    files: dict[str, PagedFile] = {}
-    numbers = itertools.count()
-
-    def drop_sink(name: str) -> None:
-        files[name].close()
-        files.pop(name).path.unlink()
-
-    def open_sink(name: str) -> PagedFile:
-        files[name] = PagedFile(base / f"{next(numbers)}.part")
-        return files[name]
-
-    try:
-        with closing(Copy(open_sink, drop_sink, base)) as copy:
-            history.restore(_moment(until), copy)
-    except BaseException:  # the next member's history begins with an empty folder
-        for name in list(files):
-            drop_sink(name)
-        raise
-    names = [name for name in files if name in copy.databases]
-    for name, file in files.items():
-        file.close()
-        if name in names:
-            file.path.rename(base / str(names.index(name)))
-            _write_sums(base / str(names.index(name)))
-        else:
-            file.path.unlink()
+    # The next member's history has to begin without the files of a failed attempt.
+    with tempfile.TemporaryDirectory(dir=base) as folder:
+        with closing(Folder(Path(folder))) as files:
+            copy = _copy(history, until, files)
+        names = [name for name in files.paths if name in copy.databases]
+        for place, name in enumerate(names):
+            _write_sums(files.paths[name].rename(base / str(place)))
     if not set(names) - {MEMBERS_DATABASE}:
         raise ArchiveError(NOTHING, hint=SEE)
     identity = Identity(generate_id(), address, int(Role.VOTER))
@@ -228,7 +206,8 @@ def _chosen(copy: Copy, database: str | None) -> str:
         return database or names[0]
     if not names:
         raise ArchiveError(NOTHING, hint=SEE)
-    found = f"the databases at that time were: {', '.join(names)}"
+    more = f" and {len(names) - _MAX_NAMED:,} more" if len(names) > _MAX_NAMED else ""
+    found = f"the databases at that time were: {', '.join(names[:_MAX_NAMED])}{more}"
     if database is None:
         raise ArchiveError(f"name one database; {found}", hint="use database='NAME'")
     raise ArchiveError(f"there was no database {database!r}; {found}")
@@ -248,33 +227,3 @@ def _restored(copy: Copy, size: int) -> Restored:
         text = "the leader's clock jumped %s by %s, so times may be wrong: see `dqlite-py history`"
         _log.warning(text, "ahead" if jump.step > 0 else "back", duration(jump.step))
     return Restored(copy.time, size)
-
-
-class PagedFile:
-    """Implements `PagedSink` for a file."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self._file = path.open("wb")
-
-    def begin(self, _index: int) -> None:
-        """See `PagedSink`."""
-        self._file.truncate(0)
-        self._file.seek(0)
-
-    def write(self, piece: bytes) -> None:
-        """See `PagedSink`."""
-        self._file.write(piece)
-
-    def patch(self, offset: int, piece: bytes) -> None:
-        """See `PagedSink`."""
-        self._file.seek(offset)
-        self._file.write(piece)
-
-    def resize(self, size: int) -> None:
-        """See `PagedSink`."""
-        self._file.truncate(size)
-
-    def close(self) -> None:
-        """Write what is in memory, and close the file."""
-        self._file.close()

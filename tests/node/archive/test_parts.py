@@ -18,9 +18,10 @@ from dqlite_dbapi.wire.log import COMMAND, PAGE, Kind
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.archive import Archive, Start
 from dqlite_node.archive.copy import Copy
+from dqlite_node.archive.folder import Folder
 from dqlite_node.archive.member import MemberHistory
 from dqlite_node.archive.moments import Stamp
-from dqlite_node.archive.restore import PagedFile, survey
+from dqlite_node.archive.restore import survey
 from dqlite_node.archive.upkeep import Upkeep, remove_older
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
@@ -461,16 +462,16 @@ def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp
         before = log.stamp
         log.migrate("app", 4000)
     log.close()
-    writer, target = make_writer(), tmp_path / "then"
+    writer = make_writer()
     tracemalloc.start()
     try:
         follow(writer._keeper.base, log)
         Archive(str(folder)).begin(1, Start(1, FIRST_STAMP, 0, 0))
         writer._write()
         for source in (member(log), Archive(str(folder))):
-            with closing(PagedFile(target)) as file:
-                source.restore(Stamp(before), Copy(lambda _: file, print, tmp_path))
-            with target.open("rb") as written:
+            with closing(Folder(tmp_path)) as files:
+                source.restore(Stamp(before), Copy(files.open_sink, files.drop_sink, tmp_path))
+            with files.paths["app"].open("rb") as written:
                 assert all(written.read(PAGE) == page for page in log.states[before]["app"])
         assert tracemalloc.get_traced_memory()[1] < 8 << 20
     finally:

@@ -1,0 +1,69 @@
+"""The files of a restore. Only one is open at a time, however many databases there are."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO
+
+
+class Folder:
+    """Gives a `Copy` its sinks, each a file in the folder `path`. `paths`: these, by database."""
+
+    def __init__(self, path: Path, is_wanted: Callable[[str], bool] = lambda _: True) -> None:
+        """`is_wanted` gets the name of a database."""
+        self.path = path
+        self.paths: dict[str, Path] = {}
+        self._is_wanted = is_wanted
+        self._numbers = itertools.count()
+        self._open: tuple[Path, BinaryIO] | None = None
+
+    def open_sink(self, database: str) -> _PagedFile | None:
+        """Make an empty file for a database; None if it is not wanted."""
+        if not self._is_wanted(database):
+            return None
+        path = self.paths[database] = self.path / f"{next(self._numbers)}.part"
+        path.touch()
+        return _PagedFile(lambda: self._file(path))
+
+    def drop_sink(self, database: str) -> None:
+        """Delete the file of a database."""
+        self.close()
+        self.paths.pop(database).unlink()
+
+    def close(self) -> None:
+        """Write what is in memory, and close the open file."""
+        opened, self._open = self._open, None
+        if opened is not None:
+            opened[1].close()
+
+    def _file(self, path: Path) -> BinaryIO:
+        if self._open is None or self._open[0] is not path:
+            self.close()
+            self._open = path, path.open("r+b")
+        return self._open[1]
+
+
+class _PagedFile:
+    """Implements `PagedSink` for the file that `opened` returns."""
+
+    def __init__(self, opened: Callable[[], BinaryIO]) -> None:
+        self._opened = opened
+        self._written = 0
+
+    def begin(self, _index: int) -> None:
+        self.resize(0)
+        self._written = 0
+
+    def write(self, piece: bytes) -> None:
+        self.patch(self._written, piece)
+        self._written += len(piece)
+
+    def patch(self, offset: int, piece: bytes) -> None:
+        file = self._opened()
+        file.seek(offset)
+        file.write(piece)
+
+    def resize(self, size: int) -> None:
+        self._opened().truncate(size)
