@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
@@ -14,23 +13,17 @@ from sqlalchemy.connectors.asyncio import (
     AsyncAdapt_dbapi_ss_cursor,
 )
 from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool
-from sqlalchemy.util import concurrency
 
 import dqlite_dbapi
 import dqlite_dbapi.aio
 
 from .base import DqliteDialectBase, ExecutionContext
+from .internals import await_, execute_mutex
 from .sqlite_habits import SqliteHabits
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
     from sqlalchemy.engine.interfaces import DBAPIModule
-
-#: Waits for an awaitable in code that SQLAlchemy runs in a greenlet. SQLAlchemy 2.0 names it
-#: `await_only`.
-await_: Callable[[Awaitable[Any]], Any] = (
-    concurrency.await_ if hasattr(concurrency, "await_") else concurrency.await_only
-)
 
 
 class AdaptedCursor(AsyncAdapt_dbapi_cursor):
@@ -50,7 +43,7 @@ class AdaptedCursor(AsyncAdapt_dbapi_cursor):
 
     async def _run(self, operation: Any, parameters: Any, options: Any) -> Any:
         cursor: Any = self._cursor
-        async with self._adapt_connection._execute_mutex:
+        async with execute_mutex(self):
             result = await cursor.execute(operation, parameters or (), **options)
             if not self.server_side and cursor.description:
                 self._rows = deque(await cursor.fetchall())

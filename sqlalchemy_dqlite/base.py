@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator, MutableMapping
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, cast
@@ -14,13 +15,13 @@ from sqlalchemy import event
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.engine import reflection
 from sqlalchemy.exc import InvalidRequestError
-from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.options import FROM_COPIES
-from dqlite_dbapi.sql import split
+from dqlite_dbapi.sql import quoted, split
 
+from . import internals
 from .column_types import COLSPECS, REFLECTED_TYPES
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
@@ -29,6 +30,7 @@ from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
 from .reflection import InlineKeys
+from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import connect_arguments, timezone_option
 
 if TYPE_CHECKING:
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
 _LEVELS: tuple[IsolationLevel, ...] = ("SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 #: Keys that SQLite counts up within one statement span less than this, random ones do not.
 _WIDEST_KEY_RANGE = 2**32
+_NEW_DEFINITION = re.compile(r"\s*(?:CREATE|ALTER)\b", re.IGNORECASE)
 
 
 class ExecutionContext(SQLiteExecutionContext):
@@ -57,9 +60,7 @@ class ExecutionContext(SQLiteExecutionContext):
         largest rowid is 2**63 - 1, where SQLite picks random keys.
         """
         rows: list[Any] = cursor.fetchall()
-        compiled: Any = self.compiled
-        many = compiled._insertmanyvalues
-        if rows and many is not None and many.implicit_sentinel:
+        if rows and internals.sorts_rows_by_key(self.compiled):
             keys = [row[-1] for row in rows]
             if None in keys or max(keys) - min(keys) > _WIDEST_KEY_RANGE:
                 raise InvalidRequestError(
@@ -100,7 +101,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     supports_statement_cache = True
     default_paramstyle = "qmark"
     returns_native_bytes = True
-    insertmanyvalues_implicit_sentinel = InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
+    insertmanyvalues_implicit_sentinel = internals.ANY_AUTOINCREMENT
     execution_ctx_cls = ExecutionContext
     inspector = DqliteInspector
     statement_compiler = DqliteCompiler
@@ -111,6 +112,8 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     connection_characteristics = SQLiteDialect.connection_characteristics.union(CHARACTERISTICS)
     #: The URL's option: `utc`, `naive`, or None if it has none.
     timezone: str | None = None
+    _watches_keys = False  # whether to look for foreign keys that are off
+    _has_looked = False  # whether the tables that were there before are known
 
     def __init__(self, **options: Any) -> None:
         self._settings: MutableMapping[Any, TransactionSettings] = WeakKeyDictionary()
@@ -119,6 +122,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     def create_connect_args(self, url: URL) -> ConnectArgsType:
         """Turn a URL into the driver's addresses, database and options; see `connect_arguments`."""
         self.timezone = timezone_option(url)
+        self._watches_keys = "foreign_keys" not in url.query
         return [], {"foreign_keys": False, **connect_arguments(url)}
 
     @classmethod
@@ -152,7 +156,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         Members refuse to drop or to write them; they are dropped with their virtual table.
         """
         names = super().get_table_names(connection, schema, *args, **kw)  # type: ignore[no-untyped-call]
-        pragma = self._format_schema(schema or "main", "table_list")  # type: ignore[no-untyped-call]
+        pragma = f"{quoted(schema or 'main')}.table_list"
         found = connection.exec_driver_sql(f"PRAGMA {pragma}")
         shadows = {name for _, name, kind, *_ in found if kind == "shadow"}
         return [name for name in names if name not in shadows]
@@ -185,9 +189,13 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     def do_begin(self, dbapi_connection: Any) -> None:
         """Begin a transaction as the connection's execution options say.
 
-        Without options this sends nothing: the driver begins before the first write.
+        Without options this sends nothing: the driver begins before the first write. Only the
+        engine's first transaction looks for foreign keys that are off.
         """
         driver = driver_connection(dbapi_connection)
+        if self._watches_keys and not self._has_looked and not driver.in_transaction:
+            self._has_looked = True  # events of the program have run by now
+            self._watches_keys = check_foreign_keys(self, driver)
         settings = self._settings.get(driver)
         if settings is None:
             return
@@ -262,6 +270,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
                 return
             raise_if_schema_is_missing(error, context)
             raise
+        if context is not None and _NEW_DEFINITION.match(statement):
+            driver = driver_connection(context.root_connection.connection)
+            check_defaults(self, driver, statement)
+            if self._watches_keys and "REFERENCES" in statement.upper():
+                self._watches_keys = check_foreign_keys(self, driver)
 
     def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
         """Run a statement without parameters."""
@@ -291,13 +304,6 @@ def register_with_alembic() -> None:
 def driver_connection(borrowed: Any) -> Any:
     """Return the DB-API connection; SQLAlchemy may pass the pool's wrapper of it."""
     return getattr(borrowed, "dbapi_connection", borrowed)
-
-
-def read_row(driver: Any, sql: str) -> Any:
-    """Run a SELECT of the dialect's own at the leader, without a lock, and return its first row."""
-    with driver.executor.reading_alone(), closing(driver.cursor()) as cursor:
-        cursor.execute(sql, (), consistency="leader")
-        return cursor.fetchone()
 
 
 def _execute_with_consistency(

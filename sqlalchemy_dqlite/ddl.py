@@ -1,4 +1,4 @@
-"""DDL: the types of automatic keys, and SQLite's options under the prefix `dqlite_`."""
+"""DDL: declared types, defaults, and SQLite's options under the prefix `dqlite_`."""
 
 from __future__ import annotations
 
@@ -7,12 +7,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from sqlalchemy import Column, DefaultClause, Table, TextClause
+from sqlalchemy import Column, DefaultClause, ForeignKeyConstraint, Table, TextClause
 from sqlalchemy.dialects.sqlite.base import SQLiteDDLCompiler, SQLiteTypeCompiler
+from sqlalchemy.schema import DropConstraint, DropIndex, DropTable
 from sqlalchemy.sql.base import DialectKWArgs
+from sqlalchemy.sql.compiler import DDLCompiler
 from sqlalchemy.sql.expression import TypeClause
 
+from .column_types import stored_type
+from .defaults import translated
+from .other_dialects import warn_of_options, warn_of_sequence
+from .warn import warn_once
+
 _OWN, _INHERITED = "dqlite_", "sqlite_"
+_DEFAULT_SCHEMAS = {None, "main", "public"}
 _options_lock = threading.RLock()
 _MISSING = object()
 
@@ -50,25 +58,43 @@ class DqliteDDLCompiler(SQLiteDDLCompiler):
 
     def process(self, obj: Any, **kw: Any) -> str:
         """Compile a DDL element, with the `dqlite_*` options of the table or index it creates."""
+        if not isinstance(obj, DropTable | DropIndex | DropConstraint):
+            for item in _objects_with_options(obj):
+                warn_of_options(self.dialect, item)
         with _own_options(obj):
             return super().process(obj, **kw)
 
     def get_column_specification(self, column: Column[Any], **kw: Any) -> str:
         """Compile one column. Alembic's ADD COLUMN calls this without `process`."""
+        warn_of_sequence(self.dialect, column, _is_automatic_key(column))
         with _own_options(column):
             text: str = super().get_column_specification(column, **kw)  # type: ignore[no-untyped-call]
             return text
 
     def get_column_default_string(self, column: Column[Any]) -> str | None:
-        """Compile a default. A reflected one stays as it is, such as '{"on":true}'.
+        """Compile a default, with the meaning that it has in PostgreSQL.
 
-        SQLAlchemy would take `:true` for a parameter and write NULL.
+        A reflected one stays as it is: in '{"on":true}' SQLAlchemy would take `:true` for a
+        parameter and write NULL.
         """
         default = column.server_default
         found = default.arg if isinstance(default, DefaultClause) and default.reflected else None
         if isinstance(found, TextClause):
             return found.text
-        return super().get_column_default_string(column)
+        sql = super().get_column_default_string(column)
+        return sql and translated(sql, stored_type(column.type, self.dialect))
+
+    def visit_foreign_key_constraint(self, constraint: ForeignKeyConstraint, **kw: Any) -> Any:
+        """Compile a foreign key, or warn that it is left out. `public` means this database."""
+        child, parent = constraint.elements[0].parent.table, constraint.elements[0].column.table
+        if child.schema == parent.schema or {child.schema, parent.schema} <= _DEFAULT_SCHEMAS:
+            return DDLCompiler.visit_foreign_key_constraint(self, constraint, **kw)
+        warn_once(
+            self.dialect,
+            f"the foreign key from {child.fullname} to {parent.fullname} is not created: SQLite has"
+            " no keys between schemas. Give both tables the same schema, or none",
+        )
+        return None
 
 
 def _is_cast(options: dict[str, Any]) -> bool:

@@ -18,6 +18,7 @@ from sqlalchemy.sql import visitors
 from dqlite_dbapi import DataError
 
 from .column_types import stored_type
+from .internals import written_table
 
 _NUMBER = re.compile(r"\d+([eE]\d+)?")
 _DECLARED_UUID = "SELECT name FROM pragma_table_info(?) WHERE upper(type) = 'UUID'"
@@ -40,7 +41,7 @@ def refuse_lost_uuids(context: Any) -> None:
     }
     if not suspects:
         return
-    table = compiled.dml_compile_state.dml_table.name
+    table = written_table(compiled).name
     with closing(context.root_connection.exec_driver_sql(_DECLARED_UUID, (table,))) as found:
         columns = found.scalars().all()
     for column in columns:
@@ -55,10 +56,9 @@ def refuse_lost_uuids(context: Any) -> None:
 
 def _uuid_parameters(compiled: Any) -> dict[str, str | None]:
     """The parameters that a statement stores as UUIDs, each with its column if that is known."""
-    state = compiled.dml_compile_state
-    where = getattr(state.statement, "whereclause", None)
+    where = getattr(compiled.statement, "whereclause", None)
     compared = {each.key for each in visitors.iterate(where) if isinstance(each, BindParameter)}
-    columns = {key: column.name.lower() for key, column in state.dml_table.c.items()}
+    columns = {key: column.name.lower() for key, column in written_table(compiled).c.items()}
     return {
         # The rows of a multi-row VALUES have the suffixes _m0, _m1 and so on.
         name: columns.get(name) or columns.get(re.sub(r"_m\d+$", "", name))

@@ -6,17 +6,27 @@ import ast
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from alembic.ddl.sqlite import SQLiteImpl
-from alembic.operations.ops import CreateForeignKeyOp, CreateUniqueConstraintOp
+from alembic.operations.ops import (
+    CreateForeignKeyOp,
+    CreateUniqueConstraintOp,
+    DropConstraintOp,
+    ModifyTableOps,
+)
+from sqlalchemy import Boolean
 
 from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.ddl import columns_of, parse_column
 from dqlite_dbapi.sql.names import fold, normalized, unquoted
 from dqlite_dbapi.sql.own_tables import OWN_TABLES
 
+from ..column_types import stored_type
+from ..defaults import is_same_default
+from ..internals import reverse_of
 from .catalog import Catalog
 from .names import default_name
 
@@ -33,12 +43,41 @@ _SHADOWS = {
 }  # fmt: skip
 
 
+class _BatchWithConvention(ModifyTableOps):
+    """A batch whose `naming_convention` gives keys their default names, also on plain SQLite."""
+
+    def __init__(self, change: ModifyTableOps, has_parent: bool) -> None:
+        super().__init__(change.table_name, change.ops, schema=change.schema)
+        _register_renderer()
+        table, columns = "%(table_name)s", ["%(column_0_N_name)s"]
+        parent = "%(referred_table_name)s" if has_parent else None
+        self.convention = {
+            "fk": default_name("FOREIGN", table, columns, parent),
+            "uq": default_name("UNIQUE", table, columns),
+        }
+
+
+@cache
+def _register_renderer() -> None:
+    # Not at the top: Alembic may load this module while it is imported itself.
+    from alembic.autogenerate import renderers
+
+    @renderers.dispatch_for(_BatchWithConvention)
+    def render(context: Any, batch: _BatchWithConvention) -> list[str]:
+        lines: list[str] = renderers.dispatch(ModifyTableOps)(context, batch)
+        end = ") as batch_op:"
+        if lines and lines[0].endswith(end):
+            lines[0] = f"{lines[0].removesuffix(end)}, naming_convention={batch.convention!r}{end}"
+        return lines
+
+
 class AutogenerateImpl(SQLiteImpl):
     """The part of Alembic's SQLite support that compares models with a database."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._virtual: dict[str | None, set[str]] = {}
+        self._unique_names: set[Any] = set()  # given to constraints that are stored without one
         options = self.context_opts
         options["render_as_batch"] = _renders_as_batch(options)
         options["include_name"] = self._name_filter(options.get("include_name"))
@@ -94,28 +133,37 @@ class AutogenerateImpl(SQLiteImpl):
 
         def process(context: Any, revision: Any, scripts: list[Any]) -> None:
             for script in scripts:
-                for part in (*script.upgrade_ops_list, *script.downgrade_ops_list):
-                    for change in part.ops:
-                        self._name_constraints(getattr(change, "ops", ()))
+                for part in script.upgrade_ops_list:
+                    part.ops = [self._named(change, is_upgrade=True) for change in part.ops]
+                for part in script.downgrade_ops_list:
+                    part.ops = [self._named(change, is_upgrade=False) for change in part.ops]
             if chosen is not None:
                 chosen(context, revision, scripts)
 
         return process
 
-    def _name_constraints(self, operations: Sequence[Any]) -> None:
-        """Name the keys that the operations on one table add or drop."""
-        pairs = [(each, getattr(each, "_reverse", None) or each) for each in operations]
+    def _named(self, change: Any, *, is_upgrade: bool) -> Any:
+        """Name the keys that the operations on one table add or drop.
+
+        An upgrade that drops a key without a stored name gets the convention that gives it one.
+        """
+        if not isinstance(change, ModifyTableOps):
+            return change
+        pairs: list[Any] = [(each, reverse_of(each) or each) for each in change.ops]
         parents = self._parents([key for _, key in pairs if isinstance(key, CreateForeignKeyOp)])
+        has_parent = any(len(tables) > 1 for tables in parents.values())
+        drops_unnamed = False
         for operation, key in pairs:
-            if getattr(operation, "constraint_name", "") is not None:
-                continue
-            if isinstance(key, CreateForeignKeyOp):
-                is_shared = len(parents[tuple(map(fold, key.local_cols))]) > 1
-                parent = key.referent_table if is_shared else None
+            name = getattr(operation, "constraint_name", "")
+            if isinstance(operation, DropConstraintOp):
+                drops_unnamed |= name is None or name in self._unique_names
+            if name is None and isinstance(key, CreateForeignKeyOp):
+                parent = key.referent_table if has_parent else None
                 name = default_name("FOREIGN", key.source_table, key.local_cols, parent)
                 operation.constraint_name = name
-            elif isinstance(key, CreateUniqueConstraintOp):
+            elif name is None and isinstance(key, CreateUniqueConstraintOp):
                 operation.constraint_name = default_name("UNIQUE", key.table_name, key.columns)
+        return _BatchWithConvention(change, has_parent) if is_upgrade and drops_unnamed else change
 
     def _parents(self, keys: Sequence[CreateForeignKeyOp]) -> dict[tuple[str, ...], set[str]]:
         """For each list of columns of one table, the tables that it refers to, now or by `keys`."""
@@ -135,6 +183,7 @@ class AutogenerateImpl(SQLiteImpl):
         for found in conn_unique_constraints:
             if found.name is None:
                 found.name = default_name("UNIQUE", found.table.name, found.columns.keys())
+                self._unique_names.add(found.name)
         super().correct_for_autogen_constraints(conn_unique_constraints, *others)  # type: ignore[no-untyped-call]
 
     def compare_type(self, inspector_column: Column[Any], metadata_column: Column[Any]) -> bool:
@@ -160,13 +209,18 @@ class AutogenerateImpl(SQLiteImpl):
         rendered_metadata_default: str | None,
         rendered_inspector_default: str | None,
     ) -> bool:
-        """Return whether defaults differ; `'it''s'` and `'it's'` count as equal."""
+        """Return whether defaults differ, comparing the model's as the dialect would declare it.
+
+        `'it''s'` and `'it's'` count as equal, and so do `false` and `0`.
+        """
         stored = rendered_inspector_default
-        default = getattr(metadata_column.server_default, "arg", None)
-        if isinstance(default, str):
-            literal = "'" + default.replace("'", "''") + "'"
-            if stored in (literal, f"({literal})"):
+        if stored is not None and rendered_metadata_default is not None:
+            compiler = self.dialect.ddl_compiler(self.dialect, None)  # type: ignore[arg-type]
+            wanted = compiler.get_column_default_string(metadata_column) or ""
+            if is_same_default(wanted, stored):
                 return False
+            if isinstance(stored_type(metadata_column.type, self.dialect), Boolean):
+                return True  # Alembic would take the text 'false', which is read as True, for false
         single = stored and re.sub("(?<=.)''(?=.)", "'", stored)
         return all(
             super(AutogenerateImpl, self).compare_server_default(

@@ -165,6 +165,20 @@ def test_constraints_need_no_names(migrations, db):
     assert sa.inspect(db).get_table_names() == ["alembic_version"]
 
 
+@pytest.mark.parametrize("parents", ["p", "pq"])
+def test_a_drop_of_unnamed_keys_runs_on_plain_sqlite(migrations, tmp_path, parents):
+    keys = (sa.ForeignKey(f"{name}.id") for name in parents)
+    migrations.use(notes(sa.Column("up", sa.Integer, *keys, unique=True)))
+    change(migrations)
+    migrations.use(notes(sa.Column("up", sa.Integer)))
+    change(migrations, "none")
+    migrations.config.set_main_option("sqlalchemy.url", f"sqlite:///{tmp_path}/plain.db")
+    for _ in range(2):
+        command.upgrade(migrations.config, "head")
+        command.check(migrations.config)
+        command.downgrade(migrations.config, "-1")
+
+
 def test_a_change_is_noticed(migrations):
     migrations.use(models())
     change(migrations)

@@ -9,52 +9,10 @@ import time
 import pytest
 import sqlalchemy as sa
 
-KEYS = "sqlalchemy_dqlite.foreign_keys"
-
 
 @pytest.fixture(params=["sqlite+dqlite", "sqlite+aiodqlite"])
 def scheme(request):
     return request.param
-
-
-def make_family(engine):
-    with engine.begin() as connection:
-        connection.exec_driver_sql("CREATE TABLE parent (id INTEGER PRIMARY KEY)")
-        connection.exec_driver_sql("CREATE TABLE child (id INTEGER REFERENCES parent (id))")
-
-
-def count_warnings(caplog):
-    return sum(record.name == KEYS for record in caplog.records)
-
-
-def test_foreign_keys_that_are_off_are_told_once(make_engine, caplog):
-    """A program switches them on only if the connection is one of `sqlite3`."""
-
-    def enforce(connection, _record):
-        if isinstance(connection, sqlite3.Connection):
-            connection.execute("PRAGMA foreign_keys = ON").close()
-
-    for is_first in (True, False):  # the second engine finds the tables of the first one
-        engine = make_engine()
-        sa.event.listen(engine, "connect", enforce)
-        if is_first:
-            make_family(engine)
-        for _ in range(2):
-            with engine.connect() as connection:
-                connection.exec_driver_sql("SELECT 1")
-        assert count_warnings(caplog) == 1
-        caplog.clear()
-
-
-@pytest.mark.parametrize("chosen", ["url", "event"])
-def test_foreign_keys_that_somebody_has_chosen(make_engine, caplog, chosen):
-    engine = make_engine("&foreign_keys=false" if chosen == "url" else "")
-    if chosen == "event":
-        sa.event.listen(
-            engine, "connect", lambda driver, _: driver.execute("PRAGMA foreign_keys = ON").close()
-        )
-    make_family(engine)
-    assert count_warnings(caplog) == 0
 
 
 def test_timeout_is_the_wait_for_another_writer(make_engine):
@@ -118,12 +76,3 @@ def test_a_locked_database_says_so(make_engine, returning):
         assert time.monotonic() - begun >= 0.2
         assert str(caught.value.orig) == "database is locked"
         assert caught.value.orig.sqlite_errorcode == sqlite3.SQLITE_BUSY
-
-
-def test_the_look_for_foreign_keys_takes_no_lock(make_engine, caplog):
-    make_family(make_engine("&foreign_keys=false"))
-    with make_engine("&foreign_keys=false").begin() as writer:
-        writer.exec_driver_sql("INSERT INTO parent VALUES (1)")
-        engine = make_engine("&begin=immediate&busy_timeout=0.01")
-        assert sa.inspect(engine).get_table_names() == ["child", "parent"]
-    assert count_warnings(caplog) == 1

@@ -1,0 +1,86 @@
+"""Warnings of foreign keys that are off, and of defaults that cannot run."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import pytest
+import sqlalchemy as sa
+
+KEYS = "sqlalchemy_dqlite.foreign_keys"
+
+
+@pytest.fixture(params=["dqlite", "dqlite+aio", "sqlite+dqlite", "sqlite+aiodqlite"])
+def scheme(request):
+    return request.param
+
+
+def make_family(engine):
+    with engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE parent (id INTEGER PRIMARY KEY)")
+        connection.exec_driver_sql("CREATE TABLE child (id INTEGER REFERENCES parent (id))")
+
+
+def count_warnings(caplog):
+    return sum(record.name == KEYS for record in caplog.records)
+
+
+def test_foreign_keys_that_are_off_are_told_once(make_engine, caplog):
+    """A program switches them on only if the connection is one of `sqlite3`."""
+
+    def enforce(connection, _record):
+        if isinstance(connection, sqlite3.Connection):
+            connection.execute("PRAGMA foreign_keys = ON").close()
+
+    for is_first in (True, False):  # the second engine finds the tables of the first one
+        engine = make_engine()
+        sa.event.listen(engine, "connect", enforce)
+        if is_first:
+            make_family(engine)
+        for _ in range(2):
+            with engine.connect() as connection:
+                connection.exec_driver_sql("SELECT 1")
+        assert count_warnings(caplog) == 1
+        caplog.clear()
+
+
+@pytest.mark.parametrize("chosen", ["url", "event"])
+def test_foreign_keys_that_somebody_has_chosen(make_engine, caplog, chosen):
+    engine = make_engine("&foreign_keys=false" if chosen == "url" else "")
+    if chosen == "event":
+        sa.event.listen(
+            engine, "connect", lambda driver, _: driver.execute("PRAGMA foreign_keys = ON").close()
+        )
+    make_family(engine)
+    assert count_warnings(caplog) == 0
+
+
+def test_the_look_for_foreign_keys_takes_no_lock(make_engine, caplog):
+    make_family(make_engine("&foreign_keys=false"))
+    with make_engine("&foreign_keys=false").begin() as writer:
+        writer.exec_driver_sql("INSERT INTO parent VALUES (1)")
+        engine = make_engine("&begin=immediate&busy_timeout=0.01")
+        assert sa.inspect(engine).get_table_names() == ["child", "parent"]
+    assert count_warnings(caplog) == 1
+
+
+def test_a_key_that_is_added_later(db, caplog):
+    with db.begin() as connection:
+        connection.exec_driver_sql('CREATE TABLE t (id INTEGER PRIMARY KEY, " references ")')
+        assert count_warnings(caplog) == 0
+        connection.exec_driver_sql("alter table t add up\nreferences t")
+    assert count_warnings(caplog) == 1
+
+
+def test_defaults_that_cannot_run(db, caplog):
+    with db.begin() as connection:
+        run = connection.exec_driver_sql
+        run("CREATE TABLE t (a DEFAULT (date('now')), b DEFAULT (nextval('s')), c DEFAULT 'f()')")
+        run("ALTER TABLE t ADD COLUMN d DEFAULT (now())")
+        run("CREATE TABLE copy AS SELECT 'default'")
+        run("INSERT INTO t (b, d) VALUES (1, 2)")
+    assert sa.inspect(db).get_table_names() == ["copy", "t"]
+    first, second = caplog.messages
+    assert "column b" in first
+    assert "nextval" in first
+    assert "(now()) of column d" in second
