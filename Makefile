@@ -35,7 +35,7 @@ extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-slow programs newest oldest browser faults outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test test-all test-slow programs newest oldest browser faults life damage outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
@@ -125,6 +125,12 @@ slice: ready-test-core $(network) ## short version of `make matrix`: each fault 
 
 shapes: ready-test-core $(network) ## KILLS=100 under writers in each shape: standby, five, founding, resizing
 	@$(run) -m tests.faults.matrix --kills $(or $(KILLS),100) --lanes 2 $(ARGS)
+
+life: ready-test-core ready-network ## restores throughout clusters' lives under faults (ARGS=--quick: two minutes)
+	@$(run) -m tests.faults.life $(ARGS)
+
+damage: ready-test-core ready-network ## 20 flipped bits and 5 cuts in each kind of file of a directory and an archive
+	@$(run) -m tests.faults.damage $(ARGS)
 
 outages: ready-test-core ready-outages ## kills between any two file operations, and power cuts (ARGS=--quick: a minute)
 	@$(run) -m tests.faults.outages $(ARGS)

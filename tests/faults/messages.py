@@ -6,6 +6,7 @@ import logging
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 #: A member has compared copies and found a difference: a false alarm, or one that it then repairs.
 ALARM = r"copy differs|copies differ"
@@ -16,8 +17,8 @@ OLDER_COPY = r"older copy"
 
 
 class _Matches(logging.Handler):
-    def __init__(self, pattern: str) -> None:
-        super().__init__(logging.WARNING)
+    def __init__(self, pattern: str, level: int) -> None:
+        super().__init__(level)
         self._pattern = pattern
         self.found: list[str] = []
 
@@ -27,11 +28,28 @@ class _Matches(logging.Handler):
 
 
 @contextmanager
-def logged(pattern: str) -> Iterator[list[str]]:
-    """Give a list that grows with each matching warning or error of this process's members."""
-    handler, log = _Matches(pattern), logging.getLogger("dqlite_node")
+def logged(pattern: str, level: int = logging.WARNING) -> Iterator[list[str]]:
+    """Give a list that grows with each matching message of this process's members."""
+    handler, log = _Matches(pattern, level), logging.getLogger("dqlite_node")
     log.addHandler(handler)
     try:
         yield handler.found
     finally:
         log.removeHandler(handler)
+
+
+@contextmanager
+def log_file(path: Path) -> Iterator[None]:
+    """Keep what the members' hosts say in a file."""
+    handler = logging.FileHandler(path, "w", delay=True)
+    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+    root = logging.getLogger()
+    before = root.level
+    root.addHandler(handler)
+    root.setLevel(logging.INFO)
+    try:
+        yield
+    finally:
+        root.setLevel(before)
+        root.removeHandler(handler)
+        handler.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import marshal
 import sqlite3
 import time
 from collections.abc import Iterable, Sequence
@@ -20,20 +21,22 @@ SCHEMA = "SELECT type, name, sql FROM sqlite_master ORDER BY name"
 PATIENCE = 10.0  #: seconds without any change
 
 
-def content(source: Any, database: str, address: str) -> dict[str, str] | str:
-    """Digests of the schema and of each table's rows in the copy that one member has.
+def content_of(connection: Any) -> dict[str, str] | str:
+    """Digests of the schema and of each table's rows; a text says what is damaged instead."""
+    damage = connection.execute("PRAGMA integrity_check(1)").fetchall()[0][0]
+    if damage != "ok":
+        return str(damage)
+    schema = connection.execute(SCHEMA).fetchall()
+    tables = [name for kind, name, _ in schema if kind == "table"]
+    rows = {name: _digest(connection.execute(f'SELECT * FROM "{name}"')) for name in tables}
+    return {"": _digest(schema), **rows}
 
-    A text says what is wrong instead: no copy, or a damaged one.
-    """
+
+def content(source: Any, database: str, address: str) -> dict[str, str] | str:
+    """The `content_of` the copy that one member has; a text also says that it has none."""
     try:
         with closing(snapshot(source, database, address=address)) as copy:
-            damage = copy.execute("PRAGMA integrity_check(1)").fetchone()[0]
-            if damage != "ok":
-                return str(damage)
-            schema = copy.execute(SCHEMA).fetchall()
-            tables = [name for kind, name, _ in schema if kind == "table"]
-            rows = {name: _digest(copy.execute(f'SELECT * FROM "{name}"')) for name in tables}
-            return {"": _digest(schema), **rows}
+            return content_of(copy)
     except (Error, sqlite3.Error) as error:
         return repr(error)
 
@@ -99,5 +102,5 @@ def _digest(rows: Iterable[Any]) -> str:
     """Of rows in their order, which is the same on all members: they copy pages."""
     digest = sha256()
     for row in rows:
-        digest.update(repr(row).encode())
+        digest.update(marshal.dumps(tuple(row), 2))  # later versions depend on reference counts
     return digest.hexdigest()

@@ -93,6 +93,7 @@ class Network:
     def _build(self) -> None:
         hub = self._hub
         _ip("netns", "add", hub)
+        _ip("-n", hub, "link", "set", "lo", "up")
         _ip("-n", hub, "link", "add", "peers", "type", "bridge")
         _ip("-n", hub, "link", "set", "peers", "up")
         for number in self._numbers:

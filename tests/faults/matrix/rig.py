@@ -114,7 +114,7 @@ class Host:
     def put_back(self) -> None:
         """Replace the data of a host that is down by the copy."""
         self.wipe()
-        self._backup.rename(self.directory)
+        shutil.copytree(self._backup, self.directory, dirs_exist_ok=True)  # it may be a volume
 
     def trouble(self) -> str:
         """What is wrong with it by itself; "" if nothing is."""
@@ -277,13 +277,14 @@ def running_rig(
     needs: Sequence[str] = (),
     is_local: bool = False,
     wrapper: tuple[str, ...] = (),
+    disk_size: int = LARGE_DISK,
     **node_options: Any,
 ) -> Iterator[Rig]:
     """A cluster that is well, reachable from this thread.
 
     `founders`: how many of the hosts are started, by default all. `needs`: "disks", "certificates",
     "archive", "interposer". With `is_local` the hosts are on free ports of loopback, which needs no
-    root rights. `wrapper`: see `Rig`.
+    root rights. `wrapper`: see `Rig`. `disk_size`: bytes of each of the "disks".
     """
     with ExitStack() as stack:
         if is_local:
@@ -299,7 +300,7 @@ def running_rig(
             node_options["archive"] = folder / "archive"
             node_options["archive"].mkdir(parents=True)
         if "disks" in needs:
-            rig.disks = Disks([host.directory for host in rig.hosts], stack, LARGE_DISK)
+            rig.disks = Disks([host.directory for host in rig.hosts], stack, disk_size)
         if "certificates" in needs:
             (folder / "certificates").mkdir(parents=True)
             hosts = sorted({host for host, _ in places})

@@ -23,7 +23,7 @@ from tests.faults.matrix.plans import Pair
 from tests.faults.matrix.rig import DATABASE, PATIENCE, NotWell, Rig, running_rig
 from tests.faults.matrix.shapes import SHAPES, Shape
 from tests.faults.matrix.workloads import WORKLOADS, Target, Verdict, Workload
-from tests.faults.messages import ALARM, EXIT, OLDER_COPY, logged
+from tests.faults.messages import ALARM, EXIT, OLDER_COPY, log_file, logged
 from tests.faults.replicas import different_copies, different_files, odd_copies
 from tests.support.crashes import GAVE_UP, crashes
 
@@ -85,7 +85,7 @@ def run_pair(pair: Pair) -> Result:
     result, started = Result(pair), time.monotonic()
     fault = FAULTS[pair.fault]
     with (
-        _logged(pair),
+        log_file(pair.folder / f"{pair.name}.log"),
         crashes() as result.crashes,
         logged(ALARM) as result.alarms,
         logged(EXIT) as exits,
@@ -218,20 +218,3 @@ def _compare_now(rig: Rig, target: Target) -> list[str]:
     if odd is None:
         raise NotWell(f"the write lock was not to be had for {PATIENCE:g} s")
     return [f"{address}: {found}" for address, found in odd.items()]
-
-
-@contextmanager
-def _logged(pair: Pair) -> Iterator[None]:
-    """Keep what the members' hosts say in a file."""
-    handler = logging.FileHandler(pair.folder / f"{pair.name}.log", "w", delay=True)
-    handler.setFormatter(logging.Formatter("%(relativeCreated)d %(levelname)s %(message)s"))
-    root = logging.getLogger()
-    before = root.level
-    root.addHandler(handler)
-    root.setLevel(logging.INFO)
-    try:
-        yield
-    finally:
-        root.setLevel(before)
-        root.removeHandler(handler)
-        handler.close()

@@ -30,7 +30,7 @@ class DiskFull(Fault):
         return f"{self.name}: {sorted(victims)}, {left // MIB} MiB left"
 
     def heal(self) -> None:
-        for number in range(self.hosts):
+        for number in self.rig.present:
             self._disks.free(number)
 
     @property
@@ -120,7 +120,7 @@ class WipedFirstUp(Fault):
 
     def inflict(self) -> str:
         self._victim = self.often_the_leader()
-        self.rig.together(Host.kill, range(self.hosts))
+        self.rig.together(Host.kill, self.rig.present)
         self.rig.hosts[self._victim].wipe()
         return f"{self.name}: {self._victim}"
 

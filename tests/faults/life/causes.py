@@ -1,0 +1,79 @@
+"""What a trial has done that allows a restore to refuse a moment. The error has to name it."""
+
+from __future__ import annotations
+
+import re
+import time
+from dataclasses import dataclass, field
+
+from tests.faults.life.files import Damage
+from tests.faults.life.model import Moment
+from tests.faults.matrix.rig import Host
+
+#: A member says that it has other data than before, and so no history.
+COPIED = "has copied|joins as a new member|begins anew"
+_TOO_OLD = "does not reach back"
+_GAP = "gap|lacks"
+_UNREACHABLE = "exit status 3|lacks the newest"
+
+
+@dataclass
+class Causes:
+    """Times are in seconds since 1970. Methods return the name of a cause, or "" for none.
+
+    `keep`: seconds for which the archive has to reach back. `copied`: messages that match `COPIED`.
+    """
+
+    keep: float
+    copied: list[str]
+    damage: list[Damage] = field(default_factory=list)
+    gaps: list[tuple[float, float]] = field(default_factory=list)  #: in which entries were lost
+    expired: float = 0.0  #: until when the trial has removed contents of the archive
+    disk_full: float = 0.0  #: when a disk was last full
+    founded: float = 0.0  #: since when the members have the same past as the model
+    is_store_troubled: bool = False
+    is_cluster_troubled: bool = False
+    _no_history: dict[str, float] = field(default_factory=dict)  # by message, when it was seen
+
+    def look_at_messages(self) -> None:
+        """Note the time of new messages; the more often, the fewer refusals they excuse."""
+        while self.copied:
+            self._no_history[self.copied.pop()] = time.time()
+
+    def in_archive(self, moment: Moment, refusal: str, location: str) -> str:
+        """Return why the archive need not give a moment."""
+        if self._names_damage(refusal):
+            return "damage"
+        if moment.at <= max(self.expired, time.time() - self.keep) and re.search(
+            f"{_TOO_OLD}|{_GAP}", refusal
+        ):
+            return "expiry"
+        if any(first <= moment.at <= last for first, last in self.gaps) and re.search(
+            f"{_GAP}|{_TOO_OLD}", refusal
+        ):
+            return "gap"
+        return "outage" if self.is_store_troubled and location in refusal else ""
+
+    def in_members(self, moment: Moment, refusal: str, hosts: list[Host]) -> str:
+        """Return why none of these members need give a moment."""
+        self.look_at_messages()
+        if self.is_cluster_troubled and re.search(f"{_UNREACHABLE}|{_TOO_OLD}", refusal):
+            return "outage"
+        is_damaged = [any(each.folder == host.directory for each in self.damage) for host in hosts]
+        if _TOO_OLD not in refusal and not self._names_damage(refusal):
+            return ""
+        if "kept_history" in refusal or (
+            "too little room" in refusal and moment.at < self.disk_full
+        ):
+            return "expiry"
+        lacks = [self._has_copied(host, moment) for host in hosts]
+        if self._names_damage(refusal) or (len(hosts) > 1 and any(is_damaged)):
+            return "damage" if all(map(max, is_damaged, lacks)) else ""
+        return "new copy" if all(lacks) else ""
+
+    def _names_damage(self, refusal: str) -> bool:
+        return any(each.is_named_in(refusal) for each in self.damage)
+
+    def _has_copied(self, host: Host, moment: Moment) -> bool:
+        messages = self._no_history.items()
+        return any(host.address in text and moment.at <= at for text, at in messages)

@@ -1,0 +1,100 @@
+"""The loss of a cluster, and the manual's ways to a new one, with the real commands."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from random import Random
+
+from dqlite_node.cli.moment import show_moment
+from tests.faults.life.application import NAMES
+from tests.faults.life.faults import SiteFault
+from tests.faults.life.restores import command
+from tests.faults.matrix.rig import Host
+
+
+class Disaster(SiteFault):
+    """Strikes while nothing else writes."""
+
+    hold = (0.0, 0.0)
+
+    def lose_all(self, but: Host | None = None) -> None:
+        """Cut the power of all hosts, and wipe their disks."""
+        self.rig.together(Host.pause, [n for n in self.rig.present if self.rig.hosts[n].is_up])
+        for host in self.rig.members:
+            host.kill() if host.is_up else None
+            host.wipe() if host is not but else None
+
+    def write_in_vain(self) -> None:
+        """Note a moment that the archive keeps, but that the new cluster will not have."""
+        site, before = self.site, self.site.model.copy()
+        site.application.recreate(self.chance.choice(NAMES), Random(self.chance.random()))
+        site.model.note()
+        site.wait_archived()
+        site.model.databases = before
+
+    def begin_again(self, module: str, *words: object) -> None:
+        """Run the command that makes the first member of the new cluster."""
+        problem = command(module, *words)
+        assert not problem, f"{self.name}: {problem}"
+        self.causes.founded = time.time()
+
+
+class Restore(Disaster):
+    """All disks are lost, and the cluster is restored from its archive."""
+
+    name = "restore"
+
+    def inflict(self) -> str:
+        at = self.before()
+        self.site.wait_archived()
+        self.lose_all()
+        host = self.chance.choice(self.rig.members)
+        words = [*self.site.archive.words, host.directory, "--at", at, "--address", host.address]
+        self.begin_again("dqlite_dbapi", "restore", *words)
+        return f"{self.name}: {at} at {host.address}"
+
+    def before(self) -> str:
+        """Live through the last moments, in which only locks are taken; return `--at`."""
+        for _ in range(self.chance.randrange(4)):
+            self.site.application.lock()
+        return "now"
+
+
+class RestoreEarlier(Restore):
+    """The same to a moment before a mistake."""
+
+    name = "restore earlier"
+
+    def before(self) -> str:
+        moment = self.site.model.note()
+        self.write_in_vain()
+        return show_moment(moment.at)
+
+
+class Recover(Disaster):
+    """All disks but one are lost, and the cluster is recovered from that one."""
+
+    name = "recover"
+
+    def inflict(self) -> str:
+        host = self.chance.choice(self.rig.members)
+        self.before(host)
+        self.lose_all(but=host)
+        self.begin_again("dqlite_node", "recover", host.directory)
+        for backup in host.directory.glob("backup-*"):
+            shutil.rmtree(backup)
+        return f"{self.name}: {host.address}"
+
+    def before(self, survivor: Host) -> None:
+        """Live through the last moments."""
+
+
+class RecoverBehind(Recover):
+    """The same with a survivor that lacks the last commits."""
+
+    name = "recover behind"
+
+    def before(self, survivor: Host) -> None:
+        survivor.kill()
+        self.write_in_vain()

@@ -1,0 +1,142 @@
+"""Compares what a cluster, its archive and its directories give with the model."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+from dqlite_dbapi import Error
+from dqlite_dbapi.snapshot import dump
+from tests.faults.life.application import NAMES, TICKS, patiently
+from tests.faults.life.causes import Causes
+from tests.faults.life.model import Content, Moment, read, read_file
+from tests.faults.life.restores import Source
+from tests.faults.life.site import Site
+from tests.faults.matrix.rig import PATIENCE, Host
+from tests.support.pools import wait_until
+
+EXACT, REFUSED, WRONG = "restored exactly", "refused", "wrong"
+BY_COMMAND = 0.04  #: the share of the restores that run `dqlite-py`
+_RECENT = 15  #: moments
+_NO_DATABASE = 1002
+
+
+class Judge:
+    """Counts restores by their outcome, and collects findings."""
+
+    def __init__(
+        self, site: Site, causes: Causes, counts: Counter[str], findings: list[str]
+    ) -> None:
+        self._site, self._causes = site, causes
+        self._counts, self._findings = counts, findings
+        self._archived = 0  # number of moments that the archive has to have by now
+
+    def look(self, chance: Random) -> None:
+        """Restore an earlier moment, whatever else is going on."""
+        if chance.random() < 0.6:
+            self._from_archive(_pick(self._site.model.moments[: self._archived], chance), chance)
+        else:
+            self._from_cluster(_pick(self._since_founding(), chance), chance)
+
+    def check(self, chance: Random, *, reads_all: bool) -> None:
+        """Compare everything, while the cluster is well and nothing is written.
+
+        `reads_all`: also run `history --check`.
+        """
+        site = self._site
+        self._check_copies()
+        site.wait_archived()
+        moments = site.model.moments
+        new, self._archived = moments[self._archived :], len(moments)
+        listed = site.archive.listed(moments)
+        tried = [moments[-1], chance.choice(new), *listed[:1], _pick(moments, chance)]
+        refused = [each for each in tried if not self._from_archive(each, chance)]
+        if reads_all or refused:
+            self._check_archive([each for each in refused if each in site.archive.listed(listed)])
+        self._from_cluster(_pick(self._since_founding(), chance), chance)
+        damaged = {each.folder for each in self._causes.damage}
+        lucky = chance.choice(site.rig.members)
+        for host in site.rig.members:
+            if host is lucky or host.directory in damaged:
+                self.from_directory(host, moments[-1], chance)
+                self.from_directory(host, _pick(self._since_founding(), chance), chance)
+
+    def from_directory(self, host: Host, moment: Moment, chance: Random) -> None:
+        """Restore a moment from the directory of a member that has got it."""
+        if refusal := self._restore(Source(str(host.directory)), "a directory", moment, chance):
+            cause = self._causes.in_members(moment, refusal, [host])
+            self._refused(host.directory, moment, refusal, cause)
+
+    def _from_cluster(self, moment: Moment, chance: Random) -> None:
+        rig = self._site.rig
+        if refusal := self._restore(Source.cluster(rig), "the members", moment, chance):
+            cause = self._causes.in_members(moment, refusal, rig.members)
+            self._refused("the cluster", moment, refusal, cause)
+
+    def _from_archive(self, moment: Moment, chance: Random) -> bool:
+        archive = self._site.archive
+        if refusal := self._restore(archive, "the archive", moment, chance):
+            cause = self._causes.in_archive(moment, refusal, archive.url)
+            self._refused("the archive", moment, refusal, cause)
+        return not refusal
+
+    def _restore(self, source: Source, kind: str, moment: Moment, chance: Random) -> str:
+        """Restore one of the databases, and count the result; return the message of a refusal."""
+        name = chance.choice([*NAMES, TICKS])
+        found, refusal = source.restore(name, moment, by_command=chance.random() < BY_COMMAND)
+        if not refusal and found == moment.contents.get(name):
+            self._counts.update([EXACT, f"{EXACT} from {kind}"])
+        elif not refusal:
+            self._counts[WRONG] += 1
+            what = self._site.model.describe(name, found)
+            self._findings.append(f"{source.url} gives {what} for {name} at {moment}")
+        return refusal
+
+    def _refused(self, source: object, moment: Moment, refusal: str, cause: str) -> None:
+        self._counts.update([REFUSED, f"{REFUSED} for {cause or 'no reason'}"])
+        if not cause:
+            self._findings.append(f"{source} refuses {moment} without a reason: {refusal}")
+
+    def _since_founding(self) -> list[Moment]:
+        return [each for each in self._site.model.moments if each.at > self._causes.founded]
+
+    def _check_archive(self, refused: list[Moment]) -> None:
+        """`history --check` has to fail if listed moments are `refused`, and only for a reason."""
+        problem = self._site.archive.check()
+        self._counts["runs of history --check"] += 1
+        if refused and not problem:
+            self._findings.append(f"history --check passes, but {refused[0]} is listed and refused")
+        if problem and not any(each.is_named_in(problem) for each in self._causes.damage):
+            self._findings.append(f"history --check fails without a reason: {problem}")
+
+    def _check_copies(self) -> None:
+        """The leader and each member have the model's rows, and no database that was removed."""
+        site = self._site
+        for name, wanted in site.model.moments[-1].contents.items():
+            connection = site.application.connection(name)
+            found = patiently(lambda connection=connection: read(connection))
+            assert found == wanted, f"the leader has {site.model.describe(name, found)} for {name}"
+            for host in site.rig.members:
+                self._wait_for_copy(host, name, wanted)
+
+    def _wait_for_copy(self, host: Host, name: str, wanted: Content) -> None:
+        path, found = self._site.store.folder.with_name("dump.db"), list[Content]()
+
+        def is_right() -> bool:
+            try:
+                with self._site.rig.client() as client:
+                    dump(client, path, name, address=host.address)
+                found.append(read_file(path) or "an empty backup")
+            except Error as error:
+                found.append(None if error.code == _NO_DATABASE else repr(error))
+            return found[-1] == wanted
+
+        def failure() -> str:
+            return f"{host.address} has {self._site.model.describe(name, found[-1])} for {name}"
+
+        wait_until(is_right, PATIENCE, 0.1, failure)
+
+
+def _pick(moments: list[Moment], chance: Random) -> Moment:
+    """Choose a moment; mostly a recent one, which more sources still have."""
+    return chance.choice(moments[-_RECENT:] if chance.random() < 0.7 else moments)

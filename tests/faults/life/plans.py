@@ -1,0 +1,72 @@
+"""Which lives are run, and which faults each of them meets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from tests.faults.life import disasters, faults
+from tests.faults.life.site import Setup
+from tests.faults.matrix.faults import FAULTS as MATRIX
+from tests.faults.matrix.faults import Fault
+
+STEPS_IN_ROUND = 6
+_OF_MATRIX = (
+    "kill leader", "kill in commit", "kill majority", "stall", "transfer to frozen",
+    "partition one", "partition asymmetric", "lossy network", "disk full", "disk error",
+    "membership change", "wiped disk", "wiped, first up", "restored disk", "rolling certificates",
+)  # fmt: skip
+_OWN = (
+    faults.ArchiveAbsent, faults.ArchiveSlow, faults.ArchiveUnreliable, faults.NewMemberLeads,
+    faults.ArchiveGap, faults.Expiry, faults.FlipInArchive, faults.CutInArchive,
+    faults.FlipInDirectory, faults.CutInDirectory, faults.RemovedReturns,
+    disasters.Restore, disasters.RestoreEarlier, disasters.Recover, disasters.RecoverBehind,
+)  # fmt: skip
+FAULTS: dict[str, type[Fault]] = {
+    each.name: each for each in (*(MATRIX[name] for name in _OF_MATRIX), *_OWN)
+}
+#: Faults with many places to hit come up several times in a deck.
+_WEIGHTS = {"flip in directory": 3, "cut in directory": 2, "flip in archive": 2}
+QUICK_SEEDS = (1, 2, 3, 4)
+
+
+class Plan(NamedTuple):
+    """One life. `faults`: those that it may meet; all, if it is empty."""
+
+    seed: int
+    rounds: int
+    faults: tuple[str, ...]
+    report: Path
+
+    @property
+    def arguments(self) -> str:
+        """The command line that repeats it."""
+        chosen = "".join(f" --fault '{name}'" for name in self.faults)
+        return f"--seed {self.seed} --lives 1 --steps {self.rounds * STEPS_IN_ROUND}{chosen}"
+
+    def deal(self) -> Iterator[str]:
+        """Yield the fault of each round, from a shuffled deck: each comes up before long."""
+        usual = [name for name in FAULTS for _ in range(_WEIGHTS.get(name, 1))]
+        deck = [name for name in self.faults or usual if is_possible(name, self.seed)]
+        assert deck, f"the setup of seed {self.seed} allows none of these faults"
+        chance = Random(self.seed)
+        while True:
+            yield from chance.sample(deck, len(deck))
+
+
+def is_possible(fault: str, seed: int) -> bool:
+    """Whether the setup of a seed has what a fault needs."""
+    setup = Setup.of(seed)
+    has = {"disks": True, "bucket": setup.bucket, "certificates": setup.tls}
+    return all(has[each] for each in FAULTS[fault].needs)
+
+
+def quick(report: Path) -> list[Plan]:
+    """Share all faults among a few lives with fixed seeds, so that each is met once."""
+    shares: dict[int, list[str]] = {seed: [] for seed in QUICK_SEEDS}
+    for name in sorted(FAULTS, key=lambda name: not FAULTS[name].needs):
+        possible = (share for seed, share in shares.items() if is_possible(name, seed))
+        min(possible, key=len).append(name)
+    return [Plan(seed, len(share), tuple(share), report) for seed, share in shares.items()]
