@@ -14,7 +14,9 @@ from contextlib import closing, suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dqlite_dbapi.sql.names import fold
 from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens
+from dqlite_dbapi.sql.virtual_tables import is_virtual
 
 if TYPE_CHECKING:
     import sqlite3
@@ -43,11 +45,6 @@ class Expression(NamedTuple):
     keyword: str
     start: int
     end: int
-
-
-def is_virtual(sql: str) -> bool:
-    """Whether this is the definition of a virtual table."""
-    return sql[:20].upper().startswith("CREATE VIRTUAL TABLE")
 
 
 def understands(database: sqlite3.Connection) -> bool:
@@ -119,10 +116,10 @@ def with_indexes(found: Iterable[Definition]) -> Iterator[tuple[Definition, list
     owners = []
     for each in found:
         if each.kind == "index":
-            indexes.setdefault(each.table.lower(), []).append(each)
+            indexes.setdefault(fold(each.table), []).append(each)
         elif each.kind != "trigger":
             owners.append(each)
-    return ((each, indexes.get(each.name.lower(), [])) for each in owners)
+    return ((each, indexes.get(fold(each.name), [])) for each in owners)
 
 
 def as_view(definition: Definition, select: str) -> Definition:

@@ -146,6 +146,13 @@ def load_options(command: Callable[..., None]) -> Callable[..., None]:
             show_default=True,
             help="Seconds that a transaction may take, failovers included.",
         ),
+        click.option(
+            "--extension",
+            "extensions",
+            metavar="FILE",
+            multiple=True,
+            help="SQLite extension that a virtual table needs. Can be repeated.",
+        ),
     ):
         command = option(command)
     return command

@@ -111,7 +111,7 @@ def load(url: Options, script: Path, encoding: str | None, **options: Any) -> No
     for_csv = {name: options.pop(name) for name in _FOR_CSV}
     for name in given:
         if is_csv != (name in for_csv):
-            word = "type" if name == "types" else name.replace("_", "-")
+            word = {"types": "type", "extensions": "extension"}.get(name, name.replace("_", "-"))
             only = "SQL scripts" if is_csv else "CSV files"
             raise click.UsageError(f"--{word} is for {only} only; {script.name} is none")
     if is_csv:

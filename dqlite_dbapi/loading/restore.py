@@ -136,10 +136,10 @@ class Reader:
                 continue
             size += self._size
             if self._source.has_raw_text and any(isinstance(each, RawText) for each in values):
-                steps.append((f"{sql}({', '.join(map(literal, values))})", None))
+                steps.append((operation.with_values(map(literal, values)), None))
                 continue
             if sql != start:
-                start, insert = sql, f"{sql}({', '.join('?' * len(values))})"
+                start, insert = sql, operation.with_values("?" * len(values))
             rows = steps[-1][1] if steps and steps[-1][0] == insert else None
             if rows is None:
                 steps.append((insert, [values]))
@@ -246,11 +246,11 @@ class Loader:
             "SELECT name, type FROM pragma_table_list WHERE schema = 'main'"
             " AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'"
         )
-        # Shadow tables have another type here. They go with their virtual tables.
+        # Shadow tables go with their virtual tables, even those that are listed as ordinary ones.
         for wanted, word in (("view", "VIEW"), ("virtual", "TABLE"), ("table", "TABLE")):
             for name, kind in found:
                 if kind == wanted and name != TOKEN_TABLE:
-                    yield from self._load.execute(f"DROP {word} {quoted(name)}")
+                    yield from self._load.execute(f"DROP {word} IF EXISTS {quoted(name)}")
         # The members may lack a collation or a tokenizer of the source. An error here undoes all.
         yield from self._load.execute("SAVEPOINT trial")
         yield from self._run((sql, None) for sql in self._source.definitions())

@@ -11,7 +11,6 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, TextIO
 
-from dqlite_dbapi.backup.stand_ins import is_virtual
 from dqlite_dbapi.errors import DataError, InterfaceError
 from dqlite_dbapi.sql import (
     Kind,
@@ -24,6 +23,7 @@ from dqlite_dbapi.sql import (
     shown,
 )
 from dqlite_dbapi.sql.script_lines import pieces
+from dqlite_dbapi.sql.virtual_tables import TableKinds
 from dqlite_dbapi.util.escaping import get_logger, shell_words, shortened
 from dqlite_dbapi.util.text_file import opened_text, refuse_other_kinds
 
@@ -297,8 +297,10 @@ def _owner(tables: dict[str, str], statement: str) -> str | None:
     """Return the virtual table that has already made the shadow table that `statement` creates."""
     text = statement.strip().rstrip(";")
     own = next((name for name, sql in tables.items() if sql == text), "")
-    virtual = (name for name, sql in tables.items() if is_virtual(sql))
-    return max((name for name in virtual if own.startswith(f"{name}_")), key=len, default=None)
+    virtual = TableKinds.of(tables.items()).virtual.values()
+    return max(
+        (each.name for each in virtual if each.owns(own) is not False), key=len, default=None
+    )
 
 
 def _write_by_hand(database: sqlite3.Connection, name: str, sql: str) -> None:

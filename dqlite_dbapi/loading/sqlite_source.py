@@ -21,20 +21,18 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dqlite_dbapi.backup import stand_ins
 from dqlite_dbapi.backup.snapshot import reading
-from dqlite_dbapi.backup.stand_ins import is_virtual
 from dqlite_dbapi.errors import DataError, InterfaceError, NotSupportedError
 from dqlite_dbapi.protocol.effects import Flow, Sleep
-from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql import quoted, single_tokens
+from dqlite_dbapi.sql.names import fold, unquoted
 from dqlite_dbapi.sql.own_tables import LOAD_TABLE, TOKEN_TABLE
-from dqlite_dbapi.sql.virtual_tables import VirtualTable
+from dqlite_dbapi.sql.virtual_tables import TableKinds, VirtualTable, is_virtual
 from dqlite_dbapi.util.text_file import require_database
 
 if TYPE_CHECKING:
     import sqlite3
 
 _ROWID_NAMES = ("rowid", "_rowid_", "oid")
-#: Modules of virtual tables without rows of their own.
-_READ_ONLY = frozenset({"dbstat", "fts3tokenize", "fts4aux", "fts5vocab"})
 #: SQLite allows expressions of a limited depth, so wider tables are compared without value types.
 _MOST_TYPED = 500
 
@@ -56,7 +54,11 @@ class Operation(NamedTuple):
 
     sql: str
     values: Sequence[Any] | None = None
-    table: str = ""
+    row: str = ""  #: as in `Table`
+
+    def with_values(self, values: Iterable[str]) -> str:
+        """Return the whole INSERT, with SQL for each value."""
+        return f"{self.sql}({self.row.format(*values) if self.row else ', '.join(values)})"
 
 
 @dataclass
@@ -64,6 +66,7 @@ class Table:
     """A table, with the SQL to read and fill it; `rows` counts the rows that were read so far.
 
     `prefix` stands before each query of the source: a WITH clause, if the rows are read elsewhere.
+    `row` lists the values of an INSERT, with `{}` for each, if they are not simply given.
     """
 
     name: str
@@ -71,6 +74,7 @@ class Table:
     columns: tuple[str, ...] = ()
     is_virtual: bool = False
     prefix: str = ""
+    row: str = ""
     rows: int = field(default=0)
 
     @property
@@ -145,7 +149,7 @@ class Source:
                 for kind, name, sql in self._rows(
                     "SELECT type, name, sql FROM sqlite_master WHERE sql IS NOT NULL ORDER BY rowid"
                 )
-                if not name.lower().startswith("sqlite_") and name != LOAD_TABLE
+                if not fold(name).startswith("sqlite_") and name != LOAD_TABLE
             ]
             self.tables = self._read_tables()
         except BaseException:
@@ -180,11 +184,11 @@ class Source:
             yield from self._created("index")
         for table in self.tables:
             table.rows = 0
-            insert, name = table.insert, table.name
+            insert, form = table.insert, table.row
             with closing(self.iterate(table.select)) as rows:
                 for row in rows:
                     table.rows += 1
-                    yield Operation(insert, row, name)
+                    yield Operation(insert, row, form)
         yield from self._sequences()
         yield from self._full_text_settings()
         if not has_large:
@@ -266,23 +270,38 @@ class Source:
 
     def _read_tables(self) -> list[Table]:
         found = [(name, sql) for kind, name, sql in self._schema if kind == "table"]
-        virtual = {name: VirtualTable.of(name, sql) for name, sql in found if is_virtual(sql)}
-        shadows = self._shadows(virtual.values()) if virtual else frozenset()
+        listed = (
+            self._rows("PRAGMA main.table_list") if any(is_virtual(sql) for _, sql in found) else []
+        )
+        kinds = TableKinds.of(found, (row[1] for row in listed if row[2] == "shadow"))
+        # Shadow tables are not copied: the virtual table in the target makes and fills its own.
+        shadows = set(kinds.shadows)
+        for name, sql in found:
+            virtual = kinds.virtual.get(fold(name))
+            if virtual and any(virtual.owns(each) is None for each in kinds.possible_shadows):
+                shadows |= kinds.possible_shadows & self._created_with(sql)
         stand_ins.add_collations(self._database)
         return [
-            self._virtual_table(virtual[name], sql) if name in virtual else self._table(name, sql)
+            self._virtual_table(kinds.virtual[fold(name)], sql)
+            if is_virtual(sql)
+            else self._table(name, sql)
             for name, sql in found
-            if name not in shadows
+            if fold(name) not in shadows
         ]
 
-    def _shadows(self, virtual: Iterable[VirtualTable]) -> frozenset[str]:
-        """Names of the tables in which virtual tables store their content.
+    def _created_with(self, sql: str) -> set[str]:
+        """Create a virtual table in `temp` for a moment; return the folded names that it takes."""
+        import sqlite3
 
-        They are not copied: the virtual table in the target makes and fills its own.
-        """
-        names = {name for each in virtual for name in each.shadows}
-        listed = self._rows("PRAGMA main.table_list")  # for other modules; empty before 3.37
-        return frozenset(names | {row[1] for row in listed if row[2] == "shadow"})
+        self._rows("SAVEPOINT dqlite_shadows")
+        try:
+            self._rows(sql.replace("TABLE ", "TABLE temp.", 1))
+            return {fold(name) for (name,) in self._rows("SELECT name FROM temp.sqlite_master")}
+        except sqlite3.OperationalError:  # without the module, its table cannot be copied anyway
+            return set()
+        finally:
+            self._rows("ROLLBACK TO dqlite_shadows")
+            self._rows("RELEASE dqlite_shadows")
 
     def _virtual_table(self, table: VirtualTable, sql: str) -> Table:
         name, rowid = table.name, ("rowid",) if table.is_full_text else ()
@@ -290,12 +309,16 @@ class Source:
             raise NotSupportedError(f"cannot copy the full-text table {name} without its text")
         if stand_ins.can_read(self._database, name):
             columns = [column for column, _, _ in self._columns(name)]
-            return Table(name, sql, (*rowid, *columns), is_virtual=True)
+            forms = [
+                table.inserted(unquoted(single_tokens(each)[0])) for each in (*rowid, *columns)
+            ]
+            row = ", ".join(forms) if set(forms) != {"{}"} else ""
+            return Table(name, sql, (*rowid, *columns), is_virtual=True, row=row)
         if table.text is None:
             raise NotSupportedError(
                 f"Python's SQLite cannot read the virtual table {name} ({table.module})",
-                hint="open the file with sqlite3, load the module's extension, and pass that"
-                " connection to dqlite_dbapi.snapshot.restore()",
+                hint="name the extension's file with --extension, or as extensions=[...] in Python;"
+                " or pass a connection that has loaded it",
             )
         names = (*rowid, *table.columns)
         prefix = f"WITH {quoted(name)} ({', '.join(names)}) AS ({table.text}) "
@@ -334,7 +357,7 @@ class Source:
         import sqlite3
 
         rows = self._rows(f"PRAGMA table_xinfo({quoted(table)})")
-        taken = {str(row[1]).lower() for row in rows}
+        taken = {fold(str(row[1])) for row in rows}
         for name in _ROWID_NAMES:
             if name not in taken:
                 try:
@@ -380,7 +403,7 @@ def _in_utf8(encoding: str, value: Any, kind: str) -> Any:
 
 def _is_like_view(name: str, sql: str) -> bool:
     """Whether it is a virtual table that only shows what others contain."""
-    return is_virtual(sql) and VirtualTable.of(name, sql).module in _READ_ONLY
+    return is_virtual(sql) and VirtualTable.of(name, sql).is_like_view
 
 
 def proved(source: Source) -> Flow[None]:
@@ -460,15 +483,39 @@ def _connected(uri: str, stack: ExitStack) -> sqlite3.Connection:
     return stack.enter_context(closing(database))
 
 
+def _load_extensions(database: sqlite3.Connection, paths: Sequence[str | os.PathLike[str]]) -> None:
+    import sqlite3
+
+    if isinstance(paths, str | os.PathLike):
+        raise InterfaceError(f"extensions is {paths!r}; it must be a list of paths")
+    for path in map(os.fspath, paths):
+        if not hasattr(database, "load_extension"):
+            raise NotSupportedError(
+                f"cannot load {path}: this Python's sqlite3 was built without extensions",
+                hint="use another Python, such as that of Debian, uv or conda",
+            )
+        database.enable_load_extension(True)
+        try:
+            database.load_extension(path)
+        except sqlite3.OperationalError as error:
+            raise InterfaceError(f"cannot load the extension {path}: {error}") from None
+        finally:
+            database.enable_load_extension(False)
+
+
 def _is_in_wal_mode(path: Path) -> bool:
     with path.open("rb") as file:
         return file.read(20)[18:] == b"\2\2"
 
 
 @contextmanager
-def opened(source: str | os.PathLike[str] | sqlite3.Connection) -> Iterator[Source]:
+def opened(
+    source: str | os.PathLike[str] | sqlite3.Connection,
+    extensions: Sequence[str | os.PathLike[str]] = (),
+) -> Iterator[Source]:
     """Read from a file, or from an open connection, which stays open.
 
+    `extensions` are loaded into the connection that reads.
     `DataError` if SQLite cannot read the source, `InterfaceError` if the file does not exist.
     """
     import sqlite3
@@ -487,4 +534,5 @@ def opened(source: str | os.PathLike[str] | sqlite3.Connection) -> Iterator[Sour
             if not isinstance(source, sqlite3.Connection):
                 source = stack.enter_context(_read_only(path))
             readable = stack.enter_context(_readable(source, is_own=is_file))
+            _load_extensions(readable, extensions)
             yield stack.enter_context(closing(Source(readable)))

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dqlite_dbapi.sql.statement import Statement, lookup
+from dqlite_dbapi.sql.tokenizer import fold
 from dqlite_dbapi.wire.values import encode_text
 
 #: Other conflict resolutions may keep a part of a statement that fails.
@@ -57,7 +58,7 @@ def find_template(statement: Statement) -> Template | None:
     # With a name that repeats, there are more places than parameters.
     if found is None or found["row"].count(",") + 1 != statement.slots:
         return None
-    return Template((found["quoted"] or found["name"]).lower(), found["start"], statement.slots)
+    return Template(fold(found["quoted"] or found["name"]), found["start"], statement.slots)
 
 
 def is_plain(facts: Sequence[object]) -> bool:

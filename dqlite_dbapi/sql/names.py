@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import string
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from dqlite_dbapi.sql import Token, quoted, single_tokens
+from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens
+from dqlite_dbapi.sql.tokenizer import fold as fold  # noqa: PLC0414
 
-_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 #: Words after which an operand is still to come, as in `IS NOT DISTINCT FROM a`.
 _BEFORE_OPERAND = frozenset({"NOT", "CASE", "WHEN", "DISTINCT", "FROM"})
 #: Words after an operand that need no second one.
 _AFTER_OPERAND = frozenset({"END", "ISNULL", "NOTNULL", "NOT", "NULL", "ASC", "DESC"})
 _CONSTANTS = frozenset({"NULL", "CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"})
-
-
-def fold(name: str) -> str:
-    """Return a name in the form in which SQLite compares it: only ASCII letters lose their case."""
-    return name.translate(_LOWER)
 
 
 def unquoted(token: Token) -> str:

@@ -29,11 +29,17 @@ _SINGLE = r"""
     |(?P<sign>.)
 """
 _TOKEN = re.compile(rf"(?P<list>{_LIST})|{_SINGLE}", re.VERBOSE | re.DOTALL)
+_LOWER = {code: code + ord("a") - ord("A") for code in range(ord("A"), ord("Z") + 1)}
 BLANK = " \t\n\f\r"  #: white space of SQL
 _OPERATORS = frozenset({"GLOB", "LIKE", "MATCH", "REGEXP"})  #: functions without parentheses
 #: After these, a name with parentheses is that of a table with its columns. VIEW and WITH are not
 #: reserved, but no expression follows a column that has such a name.
 _BEFORE_TABLE = frozenset({".", "EXISTS", "INTO", "REFERENCES", "TABLE", "VIEW", "WITH"})
+
+
+def fold(name: str) -> str:
+    """Return a name in the form in which SQLite compares it: only ASCII letters lose their case."""
+    return name.lower() if name.isascii() else name.translate(_LOWER)
 
 
 class Token(NamedTuple):
@@ -55,11 +61,11 @@ class Token(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The name, without quotes and in lower case. SQLite also accepts strings as names."""
+        """The name, without quotes and folded. SQLite also accepts strings as names."""
         text = self.text
         if self.kind in ("quoted", "string"):
             text = text[1:-1].replace(text[-1] * 2, text[-1])
-        return text.lower()
+        return fold(text)
 
 
 Tokens = Sequence[Token]

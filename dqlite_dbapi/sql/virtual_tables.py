@@ -2,28 +2,37 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from itertools import groupby
 from typing import NamedTuple
 
-from dqlite_dbapi.sql.tokenizer import quoted, single_tokens
+from dqlite_dbapi.sql.tokenizer import fold, quoted, single_tokens
 
-_FTS3 = ("content", "docsize", "segdir", "segments", "stat")
-_RTREE = ("node", "parent", "rowid")
-#: What SQLite's own modules add to the name of a table, for the tables that have its content.
+#: Modules of virtual tables without rows of their own.
+_LIKE_VIEWS = ("dbstat", "fts3tokenize", "fts4aux", "fts5vocab")
+#: What known modules add to the name of a table, for its shadow tables. `PRAGMA table_list` tells
+#: those only where the module is loaded, and only if it declares them all, as sqlite-vec does not.
 _SHADOWS = {
-    **dict.fromkeys(("fts3", "fts4"), _FTS3),
-    "fts5": ("config", "content", "data", "docsize", "idx"),
-    **dict.fromkeys(("rtree", "rtree_i32", "geopoly"), _RTREE),
+    **dict.fromkeys(_LIKE_VIEWS, "(?!)"),
+    **dict.fromkeys(("fts3", "fts4"), "content|docsize|segdir|segments|stat"),
+    "fts5": "config|content|data|docsize|idx",
+    **dict.fromkeys(("rtree", "rtree_i32", "geopoly"), "node|parent|rowid"),
+    "vec0": r"auxiliary|chunks|info|rowids|(?:metadatachunks|metadatatext|vector_chunks)\d+",
 }
+#: Modules whose list above is complete; later versions of others may make more tables.
+_OF_SQLITE = frozenset(_SHADOWS) - {"vec0"}
 
 
 class VirtualTable(NamedTuple):
-    """A virtual table. `columns` are quoted; `module` and the `options` are in lower case."""
+    """A virtual table. `columns` are quoted; `module` and the `options` are folded."""
 
     name: str
     module: str
     columns: tuple[str, ...]
     options: dict[str, str]
+    #: For the folded name of each column that has one, the word that follows it.
+    types: dict[str, str]
 
     @classmethod
     def of(cls, name: str, sql: str) -> VirtualTable:
@@ -31,7 +40,7 @@ class VirtualTable(NamedTuple):
         tokens = single_tokens(sql)
         using = next((at for at, each in enumerate(tokens) if each.upper == "USING"), len(tokens))
         module = "".join(each.name for each in tokens[using + 1 : using + 2])
-        columns, options = [], {}
+        columns, options, types = [], {}, {}
         inner = (each for each in tokens if each.depth)
         for is_comma, group in groupby(inner, lambda each: each.text == "," and each.depth == 1):
             first, *rest = group
@@ -39,7 +48,13 @@ class VirtualTable(NamedTuple):
                 options[first.name] = "".join(each.name for each in rest[1:])
             elif not is_comma:
                 columns.append(first.text if first.kind == "quoted" else quoted(first.name))
-        return cls(name, module, tuple(columns), options)
+                types.update((first.name, each.name) for each in rest[:1])
+        return cls(name, module, tuple(columns), options, types)
+
+    @property
+    def is_like_view(self) -> bool:
+        """Whether it only shows what other tables contain."""
+        return self.module in _LIKE_VIEWS
 
     @property
     def is_full_text(self) -> bool:
@@ -51,10 +66,22 @@ class VirtualTable(NamedTuple):
         """Whether it is a full-text index that does not keep the text."""
         return self.is_full_text and self.options.get("content") == ""
 
-    @property
-    def shadows(self) -> list[str]:
-        """The names that its own tables have, if the module is one of SQLite's."""
-        return [f"{self.name}_{suffix}" for suffix in _SHADOWS.get(self.module, ())]
+    def inserted(self, column: str) -> str:
+        """Return SQL that inserts the value `{}`; sqlite-vec takes a bare BLOB for floats."""
+        kind = self.types.get(fold(column), "") if self.module == "vec0" else ""
+        return {"int8": "vec_int8({})", "i8": "vec_int8({})", "bit": "vec_bit({})"}.get(kind, "{}")
+
+    def owns(self, table: str) -> bool | None:
+        """Whether a table is one of its shadow tables; None if only its module knows."""
+        prefix, name = f"{fold(self.name)}_", fold(table)
+        if not name.startswith(prefix):
+            return False
+        ending = name.removeprefix(prefix)
+        if ending == "content" and self.is_full_text and "content" in self.options:
+            return False  # the index makes none, so it is the program's
+        if re.fullmatch(_SHADOWS.get(self.module, "(?!)"), ending):
+            return True
+        return False if self.module in _OF_SQLITE else None
 
     @property
     def text(self) -> str | None:
@@ -70,3 +97,40 @@ class VirtualTable(NamedTuple):
         # With the table's name, since SQLite takes an unknown name in quotes for a text.
         listed = ", ".join(f"text.{each}" for each in names)
         return f"SELECT {listed} FROM main.{quoted(table)} AS text ORDER BY 1"  # noqa: S608
+
+
+class TableKinds(NamedTuple):
+    """The tables of a schema that are not ordinary ones, by their folded names.
+
+    `shadows` hold the data of the `virtual` ones. `possible_shadows` are named like that, but may
+    be the program's: an extension need not declare its shadow tables.
+    """
+
+    virtual: dict[str, VirtualTable]
+    shadows: frozenset[str]
+    possible_shadows: frozenset[str]
+
+    @classmethod
+    def of(cls, tables: Iterable[tuple[str, str]], declared: Iterable[str] = ()) -> TableKinds:
+        """Sort the names and definitions of all tables.
+
+        `declared` are those that `PRAGMA table_list` calls shadow tables.
+        """
+        found = {fold(name): (name, sql) for name, sql in tables}
+        virtual = {
+            key: VirtualTable.of(*each) for key, each in found.items() if is_virtual(each[1])
+        }
+        named = set(map(fold, declared))
+        shadows, possible = set(), set()
+        for name in found.keys() - virtual.keys():
+            answers = [table.owns(name) for table in virtual.values()]
+            if True in answers or (None in answers and name in named):
+                shadows.add(name)
+            elif None in answers:
+                possible.add(name)
+        return cls(virtual, frozenset(shadows), frozenset(possible))
+
+
+def is_virtual(sql: str) -> bool:
+    """Whether a stored definition is that of a virtual table."""
+    return sql[:20].upper() == "CREATE VIRTUAL TABLE"

@@ -92,7 +92,9 @@ def rule(before: ColumnType | None, after: ColumnType) -> str | None:
     had = before.scale if before else None
     if after.scale is not None and (had is None or had > after.scale) and old is not Kind.UUID:
         return sql.decimal(after.scale)
-    if new in (old, Kind.OTHER):
+    # A column that is declared UUID may have made numbers of some values already.
+    is_suspect = before and old is Kind.UUID and affinity(before.declared) == "NUMERIC"
+    if new is Kind.OTHER or (new is old and not is_suspect):
         return by_affinity(before.declared if before else None, after.declared)
     found = _BETWEEN.get((old, new), _TO[new]) if old else _TO[new]
     length = getattr(after.stores, "length", None) or _UUID_LENGTH
