@@ -98,6 +98,7 @@ nav:
       - how-to/any-program.md
       - how-to/django.md
       - how-to/migrate-from-sqlite.md
+      - how-to/coming-from-postgresql.md
       - how-to/migrate-from-other-drivers.md
   - Reference:
       - reference/options.md

@@ -7,6 +7,8 @@ import sqlite3
 import pytest
 import sqlalchemy as sa
 
+from tests.support.migrations import run_revisions
+
 KEYS = "sqlalchemy_dqlite.foreign_keys"
 
 
@@ -84,3 +86,13 @@ def test_defaults_that_cannot_run(db, caplog):
     assert "column b" in first
     assert "nextval" in first
     assert "(now()) of column d" in second
+
+
+def test_a_migration_that_suspends_keys_is_not_warned_of(make_engine, caplog):
+    def add_table(op):
+        op.create_table("other", sa.Column("up", sa.Integer, sa.ForeignKey("parent.id")))
+
+    make_family(make_engine("&foreign_keys=true"))
+    with make_engine(connect_args={"foreign_keys": True}).connect() as connection:
+        run_revisions(connection, [add_table])
+    assert count_warnings(caplog) == 0
