@@ -19,7 +19,8 @@ from sqlalchemy.exc import InvalidRequestError
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.options import FROM_COPIES
-from dqlite_dbapi.sql import quoted, split
+from dqlite_dbapi.sql import split
+from dqlite_dbapi.sql.names import fold
 
 from . import internals
 from .column_types import COLSPECS, REFLECTED_TYPES
@@ -29,7 +30,7 @@ from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
-from .reflection import InlineKeys
+from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import connect_arguments, timezone_option
 
@@ -153,13 +154,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     ) -> list[str]:
         """List tables, without the shadow tables that hold the data of virtual tables.
 
-        Members refuse to drop or to write them; they are dropped with their virtual table.
+        They are written through their virtual table, and dropped with it.
         """
         names = super().get_table_names(connection, schema, *args, **kw)  # type: ignore[no-untyped-call]
-        pragma = f"{quoted(schema or 'main')}.table_list"
-        found = connection.exec_driver_sql(f"PRAGMA {pragma}")
-        shadows = {name for _, name, kind, *_ in found if kind == "shadow"}
-        return [name for name in names if name not in shadows]
+        shadows = table_kinds(connection, schema).shadows
+        return [name for name in names if fold(name) not in shadows]
 
     # -- isolation
 

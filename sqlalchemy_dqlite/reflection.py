@@ -12,8 +12,10 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.engine import Connection, reflection
 
+from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.names import fold, parentheses
+from dqlite_dbapi.sql.virtual_tables import TableKinds
 
 _MANY = 20  #: scans of sqlite_master, after which its rows are listed
 _KNOWN = "dqlite rows of sqlite_master"  #: key in `Connection.info`
@@ -114,6 +116,15 @@ class InlineKeys(SQLiteDialect):
         if not sql.startswith("CREATE TABLE") or word not in sql.upper():
             return []
         return list(Definition.parse(table, sql).clauses(kind))
+
+
+def table_kinds(connection: Connection, schema: str | None) -> TableKinds:
+    """Return the virtual tables of a schema, and their shadow tables."""
+    prefix = quoted(schema or "main")
+    query = f"SELECT name, sql FROM {prefix}.sqlite_master WHERE type = 'table'"  # noqa: S608
+    tables = [(name, sql) for name, sql in connection.exec_driver_sql(query)]
+    listed = connection.exec_driver_sql(f"PRAGMA {prefix}.table_list")
+    return TableKinds.of(tables, [name for _, name, kind, *_ in listed if kind == "shadow"])
 
 
 def _options(key: Clause) -> dict[str, Any]:

@@ -19,28 +19,23 @@ from alembic.operations.ops import (
 )
 from sqlalchemy import Boolean
 
-from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.ddl import columns_of, parse_column
-from dqlite_dbapi.sql.names import fold, normalized, unquoted
+from dqlite_dbapi.sql.names import fold, normalized
 from dqlite_dbapi.sql.own_tables import OWN_TABLES
+from dqlite_dbapi.sql.virtual_tables import TableKinds
+from dqlite_dbapi.util.escaping import get_logger
 
 from ..column_types import stored_type
 from ..defaults import is_same_default
 from ..internals import reverse_of
+from ..reflection import table_kinds
 from .catalog import Catalog
 from .names import default_name
 
 if TYPE_CHECKING:
     from sqlalchemy import Column, UniqueConstraint
 
-#: The endings of the shadow tables in which SQLite's modules keep the data of a virtual table.
-#: `PRAGMA table_list` tells them only from SQLite 3.37 on, and only if the member has the module.
-_FTS4 = ("content", "docsize", "segdir", "segments", "stat")
-_RTREE = ("node", "parent", "rowid")
-_SHADOWS = {
-    "fts3": _FTS4, "fts4": _FTS4, "fts5": ("config", "content", "data", "docsize", "idx"),
-    "rtree": _RTREE, "rtree_i32": _RTREE, "geopoly": _RTREE,
-}  # fmt: skip
+_log = get_logger("alembic.autogenerate.dqlite")
 
 
 class _BatchWithConvention(ModifyTableOps):
@@ -76,7 +71,7 @@ class AutogenerateImpl(SQLiteImpl):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._virtual: dict[str | None, set[str]] = {}
+        self._kinds: dict[str | None, TableKinds] = {}
         self._unique_names: set[Any] = set()  # given to constraints that are stored without one
         options = self.context_opts
         options["render_as_batch"] = _renders_as_batch(options)
@@ -90,7 +85,7 @@ class AutogenerateImpl(SQLiteImpl):
 
         def include(name: str | None, kind: str, parents: Any) -> bool:
             if kind == "schema":  # a comparison begins
-                self._virtual.pop(name, None)
+                self._kinds.pop(name, None)
             is_table = kind == "table" and name is not None
             if is_table and (name in OWN_TABLES or self._is_virtual(name, parents["schema_name"])):
                 return False
@@ -99,27 +94,36 @@ class AutogenerateImpl(SQLiteImpl):
         return include
 
     def _object_filter(self, chosen: Callable[..., bool] | None) -> Callable[..., bool]:
-        """Wrap the user's `include_object`, to ignore the models of virtual tables."""
+        """Wrap the user's `include_object`, to ignore the models of virtual tables.
 
-        def include(item: Any, name: str | None, kind: str, *more: Any) -> bool:
+        A table that may hold the data of one is never dropped.
+        """
+
+        def include(item: Any, name: str | None, kind: str, reflected: bool, other: Any) -> bool:
             if kind == "table" and self._is_virtual(name, item.schema):
                 return False
-            return chosen is None or chosen(item, name, kind, *more)
+            if chosen is not None and not chosen(item, name, kind, reflected, other):
+                return False
+            is_dropped = kind == "table" and reflected and other is None
+            if is_dropped and fold(item.name) in self._table_kinds(item.schema).possible_shadows:
+                _log.info("table %s is not dropped: it may hold the data of a virtual table", name)
+                return False
+            return True
 
         return include
 
     def _is_virtual(self, table: str | None, schema: str | None) -> bool:
         """Whether a table is a virtual one, or a shadow table of one."""
-        if schema not in self._virtual:
-            names = self._virtual[schema] = set()
-            for found in self._catalog(schema).objects("table"):
-                if found.sql.startswith("CREATE VIRTUAL"):
-                    tokens = single_tokens(found.sql)
-                    at = next(n for n, token in enumerate(tokens) if token.upper == "USING")
-                    endings = _SHADOWS.get(fold(unquoted(tokens[at + 1])), ())
-                    names.add(fold(found.name))
-                    names.update(f"{fold(found.name)}_{ending}" for ending in endings)
-        return fold(table or "") in self._virtual[schema]
+        kinds, name = self._table_kinds(schema), fold(table or "")
+        return name in kinds.virtual or name in kinds.shadows
+
+    def _table_kinds(self, schema: str | None) -> TableKinds:
+        if schema not in self._kinds:
+            connection = self._catalog(schema).connection
+            self._kinds[schema] = (
+                table_kinds(connection, schema) if connection else TableKinds.of([])
+            )
+        return self._kinds[schema]
 
     def _catalog(self, schema: str | None) -> Catalog:
         """The schema to read; one that only the models know has no objects."""
