@@ -17,6 +17,7 @@ from dqlite_dbapi.backup import stand_ins
 from dqlite_dbapi.backup.stand_ins import BUILT_IN_COLLATIONS, Definition, Parser
 from dqlite_dbapi.errors import DataError
 from dqlite_dbapi.sql.tokenizer import quoted, single_tokens
+from dqlite_dbapi.sql.virtual_tables import is_virtual
 from dqlite_dbapi.util.escaping import get_logger
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ def _checkable(
     if owner.kind == "view":
         return
     sql = parser.readable(owner)
-    if sql is not None and stand_ins.is_virtual(sql):  # its shadow tables are checked
+    if sql is not None and is_virtual(sql):  # its shadow tables are checked
         unchecked[owner.name] = None
         return
     is_known = sql is not None

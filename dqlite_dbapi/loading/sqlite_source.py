@@ -488,7 +488,7 @@ def _load_extensions(database: sqlite3.Connection, paths: Sequence[str | os.Path
 
     if isinstance(paths, str | os.PathLike):
         raise InterfaceError(f"extensions is {paths!r}; it must be a list of paths")
-    for path in map(os.fspath, paths):
+    for path in paths:
         if not hasattr(database, "load_extension"):
             raise NotSupportedError(
                 f"cannot load {path}: this Python's sqlite3 was built without extensions",
@@ -496,7 +496,7 @@ def _load_extensions(database: sqlite3.Connection, paths: Sequence[str | os.Path
             )
         database.enable_load_extension(True)
         try:
-            database.load_extension(path)
+            database.load_extension(os.fspath(path))
         except sqlite3.OperationalError as error:
             raise InterfaceError(f"cannot load the extension {path}: {error}") from None
         finally:

@@ -40,7 +40,8 @@ class VirtualTable(NamedTuple):
         tokens = single_tokens(sql)
         using = next((at for at, each in enumerate(tokens) if each.upper == "USING"), len(tokens))
         module = "".join(each.name for each in tokens[using + 1 : using + 2])
-        columns, options, types = [], {}, {}
+        columns, options = [], {}
+        types: dict[str, str] = {}
         inner = (each for each in tokens if each.depth)
         for is_comma, group in groupby(inner, lambda each: each.text == "," and each.depth == 1):
             first, *rest = group

@@ -17,6 +17,7 @@ from dqlite_dbapi.sql.ddl import ROWID_NAMES, Clause, Column, Definition
 from dqlite_dbapi.sql.names import fold, is_double_quoted, literal, normalized, replaced, unquoted
 from dqlite_dbapi.util.escaping import get_logger
 
+from ..defaults import translated
 from . import compiled
 from . import conversion_sql as sql
 from .catalog import Catalog
@@ -65,8 +66,8 @@ class Conversions:
         if options.get("existing_type") is not None:  # only that tells a UUID from a text
             existing = ColumnType.of(dialect, column.type, to_instance(options["existing_type"]))
             before = existing if existing.kind is Kind.UUID else before
-        if after.kind is Kind.BOOLEAN and before.kind is not Kind.BOOLEAN:
-            _convert_boolean_default(column)
+        if after.kind is not before.kind:
+            _convert_default(column, after.stores)
         foreign = options.get("postgresql_using")
         if using is not None:
             step = _Step(None, after, rule(None, after) or "v", using=_expression(dialect, using))
@@ -264,10 +265,9 @@ def _in_row(using: str, table: Definition, renames: Mapping[str, str]) -> str:
     return f"(SELECT ({using}) FROM (SELECT {row}) AS {name} GROUP BY 1)"
 
 
-def _convert_boolean_default(column: Column) -> None:
-    """A default such as 'false' would be read as True."""
+def _convert_default(column: Column, kind: TypeEngine[Any]) -> None:
+    """Give the default the new type's form; a Boolean would read 'false' as True."""
     for clause in column.find("DEFAULT"):
-        word = "".join(unquoted(token) for token in clause.body[1:]).strip("()").lower()
-        is_text = any(token.kind == "string" for token in clause.body)
-        if is_text and word in sql.TRUE_WORDS + sql.FALSE_WORDS and not word.isdigit():
-            column.put("DEFAULT", [Clause(f"DEFAULT {int(word in sql.TRUE_WORDS)}")])
+        before = clause.text_from(1)
+        if (after := translated(before, kind)) != before:
+            column.put("DEFAULT", [Clause(f"DEFAULT {after}")])

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from dqlite_dbapi.sql.names import literal
 
-TRUE_WORDS = ("1", "on", "t", "true", "y", "yes")
-FALSE_WORDS = ("0", "off", "f", "false", "n", "no")
+from ..defaults import FALSE_WORDS, TRUE_WORDS
 
 
 def given(body: str, **values: str) -> str:

@@ -218,7 +218,11 @@ def test_dates_survive_a_change_of_type(db):
             for number, kind in enumerate(after):
                 batch.alter_column(f"c{number}", type_=kind)
         found = tuple(connection.exec_driver_sql("SELECT * FROM t").one())
-    assert found == ("2020-01-02 00:00:00.000000", "2020-01-02", *values[2:])
+    assert found == (
+        "2020-01-02 00:00:00.000000",
+        "2020-01-02",
+        *(f"{each}.000000" for each in values[2:]),
+    )
 
 
 def test_deleted_keys_are_not_given_again(db):

@@ -215,6 +215,15 @@ def test_a_uuid_loses_its_hyphens_although_the_declaration_stays(site):
     assert site.rows("SELECT c FROM t") == [(ID.hex,)]
 
 
+def test_a_uuid_that_has_become_a_number_is_named(site):
+    site.script(f"CREATE TABLE t (c UUID); INSERT INTO t VALUES ('{ID.hex}'), ('{9:032}')")
+    with pytest.raises(CommandError, match="the value 9,"):
+        alter(site, sa.Uuid)
+    site.script("DELETE FROM t WHERE c = 9")
+    alter(site, sa.Uuid)
+    assert read(site, sa.Uuid) == [ID]
+
+
 def test_a_date_column_may_have_times_already(site):
     site.script("CREATE TABLE t (c DATE); INSERT INTO t VALUES ('2024-02-29 12:30:05.25')")
     alter(site, sa.DateTime)
