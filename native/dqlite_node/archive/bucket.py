@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
 from dqlite_dbapi.options import PEER_TIMEOUT
+from dqlite_node.archive.hidden import is_hidden
 from dqlite_node.errors import ArchiveError
 
 #: Seconds for a request, or for the next bytes of an answer, unless a member has its own
@@ -24,24 +26,35 @@ LARGE = 1 << 18  #: bytes of a content that gets more time
 SLOWEST = 1 << 17  #: bytes a second in which it has to be sent
 LONGEST = "1d"  #: for an answer that does not stall
 RETRIES = 2
+CONFLICT_PAUSES = (0.0, 0.1, 0.4, 1.6)  #: seconds before each attempt to store a content
 MOST_SHOWN = 300  #: characters of an error
 _AT_ONCE = 1000
 _METADATA = "169.254.169.254"  #: where a cloud's machine asks for the keys of its role
 _ANSWER = re.compile(r"<Code>(\w+)</Code>.*?<Message>(.*?)</Message>")
 _WANTS_CHECKSUM = re.compile("Content-MD5|x-amz-checksum|MissingContentMD5", re.IGNORECASE)
-#: By the scheme: the variables that name the server, and the one that allows it to have no TLS.
+_EXISTS = "412 Precondition Failed"
+#: By the scheme: how its variables begin, and the rest of those that name the server.
 _VARIABLES = {
-    "s3": (("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"), "AWS_ALLOW_HTTP"),
-    "az": (("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"), "AZURE_ALLOW_HTTP"),
-    "gs": (("GOOGLE_BASE_URL",), "GOOGLE_ALLOW_HTTP"),
+    "s3": ("AWS_", ("ENDPOINT_URL_S3", "ENDPOINT_URL", "ENDPOINT")),
+    "az": ("AZURE_", ("STORAGE_ENDPOINT", "ENDPOINT")),
+    "gs": ("GOOGLE_", ("BASE_URL",)),
 }
+#: The options of the store's client that variables can set. The timeouts are the member's.
+_CLIENT_OPTIONS = (
+    "allow_http", "allow_invalid_certificates", "default_content_type", "http1_only",
+    "http2_keep_alive_interval", "http2_keep_alive_timeout", "http2_keep_alive_while_idle",
+    "http2_max_frame_size", "http2_only", "pool_idle_timeout", "pool_max_idle_per_host",
+    "proxy_ca_certificate", "proxy_excludes", "proxy_url", "randomize_addresses", "user_agent",
+)  # fmt: skip
 
 
-def _allows_http(location: str) -> bool:
-    """Whether the environment names a server without TLS, or allows one."""
-    servers, switch = _VARIABLES[location.partition("://")[0]]
-    is_named = any(os.environ.get(each, "").lower().startswith("http://") for each in servers)
-    return is_named or os.environ.get(switch, "").lower() in ("1", "true", "on", "yes", "y")
+def _client_options(location: str) -> dict[str, str]:
+    """Return the client's options in the environment, which it ignores once it is given any."""
+    start, servers = _VARIABLES[location.partition("://")[0]]
+    found = {each: os.environ.get(start + each.upper(), "") for each in _CLIENT_OPTIONS}
+    if any(os.environ.get(start + each, "").lower().startswith("http://") for each in servers):
+        found["allow_http"] = "true"
+    return {name: value for name, value in found.items() if value}
 
 
 class Bucket:
@@ -59,11 +72,9 @@ class Bucket:
     def _open(self, **timeouts: str) -> Any:
         from obstore.store import from_url
 
-        client = {**timeouts, "connect_timeout": f"{CONNECT_TIMEOUT}s"}
-        if _allows_http(self._location):  # these options replace those of the environment
-            client["allow_http"] = "true"
+        timeouts["connect_timeout"] = f"{CONNECT_TIMEOUT}s"
         options: Any = {
-            "client_options": client,
+            "client_options": {**_client_options(self._location), **timeouts},
             "retry_config": {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=5)},
             **self._config,
         }
@@ -101,11 +112,28 @@ class Bucket:
             seconds += 1 << (len(content) // SLOWEST - 1).bit_length()
         if seconds not in self._writers:
             self._writers[seconds] = self._open(timeout=f"{seconds}s")
-        with self._told():
-            try:
-                self._writers[seconds].put(name, content, mode="create")
-            except AlreadyExistsError:
-                return False
+        for pause in CONFLICT_PAUSES:
+            time.sleep(pause)
+            with self._told():
+                try:
+                    self._writers[seconds].put(name, content, mode="create")
+                except AlreadyExistsError as error:
+                    # Also raised for the status 409: "it exists" at Azure, but "try again" at S3.
+                    if _EXISTS in str(error) or self._exists(name):
+                        return False
+                else:
+                    return True
+        raise ArchiveError(
+            f"the archive {self._location}: the store refuses {name} with a conflict (409), but"
+            " has no such object",
+            hint="check that no other program writes or deletes there",
+        )
+
+    def _exists(self, name: str) -> bool:
+        try:
+            self._store.head(name)
+        except FileNotFoundError:
+            return False
         return True
 
     def read(self, name: str) -> bytes | None:
@@ -118,19 +146,26 @@ class Bucket:
 
     def names(self, prefix: str, after: str = "", most: int | None = None) -> list[str]:
         """See `Store`."""
-        found: list[str] = []
+        found: set[str] = set()
+        last, is_ordered = "", True
         with self._told():
             folder, offset = prefix.rstrip("/"), after or None
             for some in self._store.list(folder, offset=offset, chunk_size=_AT_ONCE):
-                found += [each["path"] for each in some]
-                if most is not None and len(found) >= most:
+                for name in (each["path"] for each in some):
+                    last, is_ordered = name, is_ordered and last <= name
+                    # The marker of a folder is listed without its slash, like a content.
+                    if name.startswith(prefix) and name > after and not is_hidden(name):
+                        found.add(name)
+                # Some stores, such as S3's directory buckets, list in any order.
+                if is_ordered and most is not None and len(found) >= most:
                     break
         return sorted(found)[:most]
 
     def folders(self) -> list[str]:
         """See `Store`."""
         with self._told():
-            return sorted(self._store.list_with_delimiter()["common_prefixes"])
+            found = self._store.list_with_delimiter()["common_prefixes"]
+        return sorted(each for each in found if not is_hidden(each))
 
     def remove(self, names: Iterable[str]) -> None:
         """See `Store`."""

@@ -12,17 +12,17 @@ from pathlib import Path
 from typing import Protocol
 
 from dqlite_dbapi.util.durable import sync
+from dqlite_node.archive.hidden import HIDDEN, is_hidden
 from dqlite_node.errors import ArchiveError
 
 SCHEMES = ("s3", "gs", "az")
-_HIDDEN = "."  #: begins the names of files that are being written
 
 
 class Store(Protocol):
     """Named contents. Methods raise ArchiveError if the store does not do it."""
 
     def create(self, name: str, content: bytes) -> bool:
-        """Store a content as a whole; False, without a change, if the name exists."""
+        """Store a content as a whole; False, without a change, only if the name exists."""
 
     def read(self, name: str) -> bytes | None:
         """Return a content; None if there is none of this name."""
@@ -30,11 +30,12 @@ class Store(Protocol):
     def names(self, prefix: str, after: str = "", most: int | None = None) -> list[str]:
         """Return the names that begin with `prefix`, which ends in a slash, in order.
 
-        `after`: only those behind this name. `most`: no more than so many.
+        `after`: only those behind this name. `most`: no more than so many. Hidden files and the
+        markers of folders, which other programs leave behind, do not count.
         """
 
     def folders(self) -> list[str]:
-        """Return what names have before their first slash, in order."""
+        """Return what names have before their first slash, in order; not hidden folders."""
 
     def remove(self, names: Iterable[str]) -> None:
         """Remove contents; those that do not exist are left out."""
@@ -59,7 +60,7 @@ class FolderStore:
         """See `Store`."""
         self._check()
         path = self._folder / name
-        new = path.with_name(f"{_HIDDEN}{path.name}.{secrets.token_hex(8)}")
+        new = path.with_name(f"{HIDDEN}{path.name}.{secrets.token_hex(8)}")
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             with new.open("wb") as file:
@@ -69,9 +70,9 @@ class FolderStore:
             os.link(new, path)
             for folder in Path(name).parents:  # any of them may be new
                 sync(self._folder / folder)
-        except FileExistsError:
-            return False
         except OSError as error:
+            if isinstance(error, FileExistsError) and path.is_file():  # not something in its way
+                return False
             raise self._failure(error) from error
         finally:
             self._discard(new)
@@ -93,16 +94,17 @@ class FolderStore:
         try:
             for folder, _, files in os.walk(self._folder / prefix, onerror=_expect_missing):
                 place = Path(folder).relative_to(self._folder).as_posix()
-                found += [f"{place}/{name}" for name in files if not name.startswith(_HIDDEN)]
+                found += [f"{place}/{name}" for name in files]
         except OSError as error:
             raise self._failure(error) from error
-        return sorted(name for name in found if name > after)[:most]
+        return sorted(name for name in found if name > after and not is_hidden(name))[:most]
 
     def folders(self) -> list[str]:
         """See `Store`."""
         self._check()
         try:
-            return sorted(each.name for each in self._folder.iterdir() if each.is_dir())
+            visible = (each for each in self._folder.iterdir() if not is_hidden(each.name))
+            return sorted(each.name for each in visible if each.is_dir())
         except OSError as error:
             raise self._failure(error) from error
 

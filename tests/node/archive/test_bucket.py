@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import socket
 import threading
 import time
@@ -11,6 +12,7 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from typing import ClassVar
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from obstore.exceptions import GenericError
@@ -199,3 +201,111 @@ def test_a_store_that_has_stopped_answering(monkeypatch):
         for call in (store.read, store.names, lambda name: store.create(name, b"")):
             with pytest.raises(ArchiveError, match="sending request"):
                 call("a/")
+
+
+class _Scripted(BaseHTTPRequestHandler):
+    """Has the `keys` of its server, lists them in that order, and refuses `conflicts` uploads."""
+
+    def do_PUT(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        if self.server.conflicts:
+            self.server.conflicts -= 1
+            self._answer(409, "<Error><Code>ConditionalRequestConflict</Code></Error>")
+        elif self._key() in self.server.keys:
+            self._answer(412)
+        else:
+            self.server.keys.append(self._key())
+            self._answer(200)
+
+    def do_HEAD(self):
+        self._answer(200 if self._key() in self.server.keys else 404)
+
+    def do_GET(self):
+        query = {name: value for name, (value,) in parse_qs(urlsplit(self.path).query).items()}
+        if "prefix" not in query:
+            self._answer(404)
+            return
+        keys = [each for each in self.server.keys if each.startswith(query["prefix"])]
+        start = int(query.get("continuation-token", 0))
+        end = start + 1000
+        facts = "<Size>0</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
+        page = "".join(f"<Contents><Key>{each}</Key>{facts}</Contents>" for each in keys[start:end])
+        more = f"<NextContinuationToken>{end}</NextContinuationToken>" if keys[end:] else ""
+        self._answer(200, f"<ListBucketResult>{page}{more}</ListBucketResult>")
+
+    def _key(self):
+        return urlsplit(self.path).path.removeprefix("/backups/")
+
+    def _answer(self, status, text=""):
+        self.server.requests.append((self.path, self.headers["User-Agent"]))
+        self.send_response(status)
+        self.send_header("ETag", "1")
+        self.send_header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT")
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+
+@pytest.fixture
+def server(monkeypatch):
+    monkeypatch.setattr(bucket_module, "CONFLICT_PAUSES", (0, 0, 0))
+    with ThreadingHTTPServer(("127.0.0.1", 0), _Scripted) as server:
+        server.keys, server.requests, server.conflicts = [], [], 0
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        _use_server(monkeypatch, server.server_port)
+        yield server
+        server.shutdown()
+
+
+def test_a_conflict_means_try_again_unless_the_object_is_there(server):
+    store = Bucket("s3://backups/books")
+    server.conflicts = 2
+    assert store.create("a/1", b"content")
+    server.conflicts = 100
+    assert not store.create("a/1", b"content")
+    with pytest.raises(ArchiveError, match="refuses a/2 with a conflict"):
+        store.create("a/2", b"content")
+    assert server.keys == ["books/a/1"]
+
+
+def test_markers_of_folders_and_hidden_files_are_not_listed(server):
+    server.keys = ["books/", "books/a/", "books/a/.DS_Store", "books/a/1", "books/b/"]
+    store = Bucket("s3://backups/books")
+    assert store.names("a/") == store.names("a/", "", 1) == ["a/1"]
+    assert store.names("b/") == []
+
+
+@pytest.mark.parametrize(("is_ordered", "pages"), [(True, 1), (False, 3)])
+def test_the_first_names_of_a_long_listing(server, is_ordered, pages):
+    names = [f"a/{number:04}" for number in range(2500)]
+    server.keys = [f"books/{each}" for each in names]
+    if not is_ordered:
+        random.Random(1).shuffle(server.keys)
+    assert Bucket("s3://backups/books").names("a/", names[9], 20) == names[10:30]
+    assert len(server.requests) == pages
+
+
+@pytest.mark.parametrize(
+    ("scheme", "start", "variables"),
+    [
+        ("s3", "AWS_", {"ENDPOINT_URL": "{}"}),
+        ("gs", "GOOGLE_", {"BASE_URL": "{}", "SKIP_SIGNATURE": "true"}),
+        (
+            "az",
+            "AZURE_STORAGE_",
+            {"ENDPOINT": "{}", "ACCOUNT_NAME": "user", "ACCOUNT_KEY": "c2VjcmV0"},
+        ),
+    ],
+)
+def test_the_environment_names_a_proxy(server, monkeypatch, scheme, start, variables):
+    with socket.socket() as unused:  # it does not listen, so only the proxy can answer
+        unused.bind(("127.0.0.1", 0))
+        endpoint = f"http://127.0.0.1:{unused.getsockname()[1]}"
+        for name, value in variables.items():
+            monkeypatch.setenv(start + name, value.format(endpoint))
+        vendor = start.partition("_")[0]
+        monkeypatch.setenv(f"{vendor}_PROXY_URL", f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setenv(f"{vendor}_USER_AGENT", "books")
+        assert Bucket(f"{scheme}://backups/books").read("a/1") is None
+    ((url, agent),) = server.requests
+    assert (url.startswith(endpoint), agent) == (True, "books")

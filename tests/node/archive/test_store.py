@@ -47,3 +47,21 @@ def test_a_folder_that_cannot_be_listed(tmp_path):
     folder.rename(tmp_path / "away")
     with pytest.raises(ArchiveError, match="does not exist"):
         store.names("a/")
+
+
+def test_hidden_files_and_folders_are_not_listed(tmp_path):
+    store = FolderStore(tmp_path)
+    store.create("a/1", b"content")
+    for name in ("a/.DS_Store", "a/.AppleDouble/1", ".Trashes/1"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    assert store.names("a/") == store.names("a/", "", 1) == ["a/1"]
+    assert store.folders() == ["a"]
+
+
+@pytest.mark.parametrize("name", ["file/1", "folder"])
+def test_something_in_the_way_is_not_taken_for_the_content(tmp_path, name):
+    (tmp_path / "file").touch()
+    (tmp_path / "folder").mkdir()
+    with pytest.raises(ArchiveError, match="File exists"):
+        FolderStore(tmp_path).create(name, b"content")
