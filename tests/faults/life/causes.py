@@ -27,6 +27,7 @@ class Causes:
     keep: float
     copied: list[str]
     damage: list[Damage] = field(default_factory=list)
+    repaired: list[Damage] = field(default_factory=list)
     gaps: list[tuple[float, float]] = field(default_factory=list)  #: in which entries were lost
     expired: float = 0.0  #: until when the trial has removed contents of the archive
     disk_full: float = 0.0  #: when a disk was last full
@@ -39,6 +40,15 @@ class Causes:
         """Note the time of new messages; the more often, the fewer refusals they excuse."""
         while self.copied:
             self._no_history[self.copied.pop()] = time.time()
+
+    def note_repair(self, damage: Damage) -> None:
+        """Let some damage excuse no more refusals."""
+        self.damage.remove(damage)
+        self.repaired.append(damage)
+
+    def was_damaged(self, message: str) -> bool:
+        """Whether a message names the file that was damaged last."""
+        return any(each.is_named_in(message) for each in self.damage or self.repaired[-1:])
 
     def in_archive(self, moment: Moment, refusal: str, location: str) -> str:
         """Return why the archive need not give a moment."""

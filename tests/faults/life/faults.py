@@ -151,7 +151,7 @@ class FlipInArchive(_Damaging):
 
     def repair(self) -> None:
         self._damage.undo()
-        self.causes.damage.remove(self._damage)
+        self.causes.note_repair(self._damage)
 
 
 class CutInArchive(FlipInArchive):
@@ -197,7 +197,7 @@ class FlipInDirectory(_Damaging):
         if self._damage in self.causes.damage:
             self._host.close()
             self._host.wipe()
-            self.causes.damage.remove(self._damage)
+            self.causes.note_repair(self._damage)
             self.site.start()
 
 

@@ -55,11 +55,13 @@ def live(plan: Plan) -> Result:
         tempfile.TemporaryDirectory(prefix="life-") as folder,
         running_site(Path(folder), setup, plan.seed) as site,
     ):
-        life = Life(site, Causes(setup.keep, copied), result)
+        causes = Causes(setup.keep, copied)
+        life = Life(site, causes, result)
         try:
             life.begin()
             for number, name in enumerate(islice(plan.deal(), plan.rounds), 1):
                 life.round(name, is_last=number == plan.rounds)
+                troubles[:] = [each for each in troubles if not causes.was_damaged(each)]
                 if FAULTS[name].breaks_disks:
                     crashed[:] = [each for each in crashed if GAVE_UP not in each]
                     troubles.clear()
