@@ -3,13 +3,12 @@
 The asyncio dialects are in `sqlalchemy_dqlite.aio`.
 """
 
+# Alembic imports this package in every program, for `alembic_plugin`. So it loads nothing until
+# one of its names is used.
 from __future__ import annotations
 
-from sqlalchemy.dialects.sqlite import insert
-
-from .dbapi import DqliteDialect, SqliteDqliteDialect
-from .locks import acquire_lock, lock, release_lock, try_lock
-from .retry import run_transaction
+from importlib import import_module
+from typing import TYPE_CHECKING
 
 __all__ = [
     "DqliteDialect",
@@ -21,3 +20,30 @@ __all__ = [
     "run_transaction",
     "try_lock",
 ]
+
+if TYPE_CHECKING:
+    from sqlalchemy.dialects.sqlite import insert
+
+    from .dbapi import DqliteDialect, SqliteDqliteDialect
+    from .locks import acquire_lock, lock, release_lock, try_lock
+    from .retry import run_transaction
+else:
+    _MODULES = ("base", "dbapi", "locks", "retry", "url")
+    _ORIGINS = {
+        "insert": "sqlalchemy.dialects.sqlite",
+        "run_transaction": ".retry",
+        **dict.fromkeys(("DqliteDialect", "SqliteDqliteDialect"), ".dbapi"),
+        **dict.fromkeys(("acquire_lock", "lock", "release_lock", "try_lock"), ".locks"),
+    }
+
+    def __getattr__(name: str) -> object:
+        if name not in _ORIGINS and name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        import_module(".internals", __name__)  # which refuses an unsupported SQLAlchemy
+        if name in _MODULES:
+            return import_module(f".{name}", __name__)
+        found = globals()[name] = getattr(import_module(_ORIGINS[name], __name__), name)
+        return found
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

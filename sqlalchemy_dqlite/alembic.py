@@ -1,32 +1,30 @@
 """Alembic support: atomic migrations, a lock against parallel runs, safe batch mode.
 
-Alembic 1.18 and newer loads it by way of `alembic_plugin`; with older versions, the dialect does
-that when an engine is created. A user's env.py needs no changes.
+`alembic_plugin` loads it when Alembic first meets a dqlite dialect. A user's env.py needs no
+changes.
 """
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
-from functools import cache, wraps
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from functools import cache, lru_cache, wraps
+from types import new_class
+from typing import TYPE_CHECKING, Any, cast
 
-from alembic.ddl import sqlite
-from alembic.ddl.base import ColumnName, RenameTable
-from alembic.ddl.impl import DefaultImpl
 from alembic.util import CommandError
-from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.engine import Connection
 
 from dqlite_dbapi.sql import quoted
 
-from .alembic_plugin import plugin  # noqa: F401 - installed entry points may name it here
+from . import internals
+from .alembic_plugin import plugin, register  # noqa: F401 - old entry points name `plugin` here
+from .migration_run import callers_transaction
 from .migration_run.connection import DriverConnection
 from .migration_run.run import Run
 from .schema_changes.impl import SchemaImpl
 
 if TYPE_CHECKING:
+    from alembic.ddl.impl import DefaultImpl
     from alembic.runtime.migration import MigrationContext
-    from sqlalchemy.engine import Connection
 
 _CHILDREN = (
     "SELECT DISTINCT child.name"
@@ -42,14 +40,16 @@ class DqliteImpl(SchemaImpl):
     600), `dqlite_lock` and `dqlite_render_as_batch` (both True).
     """
 
-    __dialect__ = "dqlite"
     transactional_ddl = True
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         _wrap_migration_context()
-        self.run: Run | None = None  #: while `run_migrations()` is under way
+        internals.compile_renames_as_sqlite("dqlite")
+        self.dqlite_run: Run | None = None  #: while `run_migrations()` is under way
         self._after_commit: list[str] | None = None  # while an offline script is in a transaction
+        if isinstance(self.connection, Connection) and not self.only_reads:
+            callers_transaction.watch(self.connection)
 
     @property
     def bind(self) -> Connection | None:
@@ -101,14 +101,13 @@ class DqliteImpl(SchemaImpl):
     @property
     def only_reads(self) -> bool:
         """Whether the command changes nothing: `current`, `check`, `revision`, and `--sql`."""
-        options = self.context_opts
-        return bool(self.as_sql or options.get("dont_mutate") or "revision_context" in options)
+        return self.as_sql or internals.is_reading_command(self.context_opts)
 
     def _supervise(self) -> None:
         """Have foreign keys suspended and the result checked, as in a run, also without one."""
         if self.connection is not None and not self.as_sql:
             driver = DriverConnection(self.connection)
-            if driver.is_usable and self.run is None:
+            if driver.is_usable and self.dqlite_run is None:
                 driver.supervise_operations()
             if driver.is_usable and driver.raw.executor.supervisor is not None:
                 driver.raw.executor.supervisor.drop_for = self.recreated.drop_for
@@ -118,72 +117,91 @@ class DqliteImpl(SchemaImpl):
         return super()._exec(*args, **kwargs)
 
 
-def _choose_for_sqlite(before: type[DefaultImpl]) -> None:
-    """Make the name "sqlite" choose `DqliteImpl` on dqlite, and `before` on real SQLite.
+# In the body of the class, this would replace a user's class in Alembic's registry.
+DqliteImpl.__dialect__ = "dqlite"
 
-    Alembic chooses the class by the dialect's name, and `sqlite+dqlite://` is named "sqlite" too.
+
+@lru_cache(maxsize=16)  # each run of an env.py defines its classes again
+def impl_class(registered: type[DefaultImpl] | None) -> type[DqliteImpl]:
+    """Return the class for dqlite, given the one that Alembic has for the name of the dialect.
+
+    A user's class is combined with ours: its methods come first, and `super()` reaches ours.
+    Raises `CommandError` if the two cannot be combined.
     """
+    if registered is None or registered in DqliteImpl.__mro__:
+        return DqliteImpl
+    name = f"{registered.__module__}.{registered.__qualname__}"
+    problem = f"the Alembic class {name} cannot be combined with dqlite's"
 
-    class SqliteImpl(before):  # type: ignore[misc,valid-type]
-        __dialect__ = "sqlite"
+    def init(self: Any, *args: Any, **kwargs: Any) -> None:
+        super(combined, self).__init__(*args, **kwargs)
+        if "dqlite_run" not in vars(self):
+            raise CommandError(f"{problem}: its __init__ has to call super().__init__")
 
-        def __new__(cls, dialect: Any, *args: Any, **kwargs: Any) -> Any:
-            kind = DqliteImpl if getattr(dialect, "is_dqlite", False) else before
-            return kind(dialect, *args, **kwargs)
+    bases = (registered,) if issubclass(registered, DqliteImpl) else (registered, DqliteImpl)
+    try:
+        combined: Any = new_class(
+            registered.__name__, bases, exec_body=lambda body: body.update(__init__=init)
+        )
+    except TypeError as error:
+        raise CommandError(
+            f"{problem} ({error}): remove it, or derive it from"
+            " sqlalchemy_dqlite.alembic.DqliteImpl"
+        ) from error
+    return cast("type[DqliteImpl]", combined)
 
 
 @cache
 def _wrap_migration_context() -> None:
     """Let `Run` take over methods of Alembic's that offer no hook for it.
 
-    This runs when dqlite is first used: `MigrationContext` does not exist yet when Alembic loads
-    its plugins.
+    For other databases, each wrapper passes on whatever arguments it gets.
     """
     from alembic.runtime.migration import MigrationContext
 
-    run, block = MigrationContext.run_migrations, MigrationContext.autocommit_block
-
-    begin = MigrationContext.begin_transaction
+    begin, migrate = MigrationContext.begin_transaction, MigrationContext.run_migrations
+    block = MigrationContext.autocommit_block
 
     @wraps(begin)
-    def begin_transaction(self: MigrationContext, _per_migration: bool = False) -> Any:
-        impl, connection = self.impl, self.connection
-        is_before_run = isinstance(impl, DqliteImpl) and not (impl.only_reads or impl.run)
-        if not is_before_run or connection is None or self._migrations_fn is None:
-            return begin(self, _per_migration)
+    def begin_transaction(self: MigrationContext, *args: Any, **kwargs: Any) -> Any:
+        connection = _connection_to_migrate(self)
+        if connection is None or _run_of(self) or internals.hooks_of(self)[0] is None:
+            return begin(self, *args, **kwargs)
+        callers_transaction.leave_to_caller(self, connection)
         with DriverConnection(connection).deferring_begin():
-            return begin(self, _per_migration)
+            return begin(self, *args, **kwargs)
 
-    @wraps(run)
-    def run_migrations(self: MigrationContext, **kw: Any) -> None:
-        impl = self.impl
-        if not isinstance(impl, DqliteImpl) or impl.only_reads or self.connection is None:
-            run(self, **kw)
-            return
-        impl.run = Run(self, self.connection)
+    @wraps(migrate)
+    def run_migrations(self: MigrationContext, *args: Any, **kwargs: Any) -> Any:
+        connection = _connection_to_migrate(self)
+        if connection is None:
+            return migrate(self, *args, **kwargs)
+        callers_transaction.leave_to_caller(self, connection)
+        impl = cast("DqliteImpl", self.impl)
+        impl.dqlite_run = Run(self, connection)
         try:
-            impl.run.perform(lambda: run(self, **kw))
+            return impl.dqlite_run.perform(lambda: migrate(self, *args, **kwargs))
         finally:
-            impl.run = None
+            impl.dqlite_run = None
 
     @wraps(block)
-    def autocommit_block(self: MigrationContext) -> AbstractContextManager[None]:
-        if isinstance(self.impl, DqliteImpl) and self.impl.run is not None:
-            return self.impl.run.autocommit_block()
-        return block(self)
+    def autocommit_block(self: MigrationContext, *args: Any, **kwargs: Any) -> Any:
+        run = _run_of(self)
+        return run.autocommit_block(*args, **kwargs) if run else block(self, *args, **kwargs)
 
     MigrationContext.begin_transaction = begin_transaction  # type: ignore[method-assign]
     MigrationContext.run_migrations = run_migrations  # type: ignore[method-assign]
-    MigrationContext.autocommit_block = autocommit_block  # type: ignore[method-assign,assignment]
+    MigrationContext.autocommit_block = autocommit_block  # type: ignore[method-assign]
 
 
-@cache
-def register() -> None:
-    """Register with Alembic under both dialect names; further calls do nothing."""
-    compiles(RenameTable, "dqlite")(sqlite.visit_rename_table)
-    if hasattr(sqlite, "visit_column_name"):
-        compiles(ColumnName, "dqlite")(sqlite.visit_column_name)
-    _choose_for_sqlite(DefaultImpl.get_by_dialect(SimpleNamespace(name="sqlite")))  # type: ignore[arg-type]
+def _connection_to_migrate(context: MigrationContext) -> Connection | None:
+    """Return the connection of a command that may change a dqlite database; else None."""
+    impl = context.impl
+    return context.connection if isinstance(impl, DqliteImpl) and not impl.only_reads else None
+
+
+def _run_of(context: MigrationContext) -> Run | None:
+    return context.impl.dqlite_run if isinstance(context.impl, DqliteImpl) else None
 
 
 register()

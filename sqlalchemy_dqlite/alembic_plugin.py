@@ -1,12 +1,17 @@
-"""The object that Alembic finds through the entry point `alembic.plugins`.
+"""Connects the dialect with Alembic, whichever of the two is loaded first.
 
-It imports nothing of Alembic, which loads it while it is imported itself.
+Alembic imports this module in every program, through the entry point `alembic.plugins`. So it
+imports only the standard library, and changes nothing unless the dialect is in use.
 """
 
 from __future__ import annotations
 
+import logging
+import sys
 from collections.abc import Iterator
+from functools import cache, wraps
 from types import ModuleType
+from typing import Any
 
 
 class _PluginModule(ModuleType):
@@ -19,9 +24,73 @@ class _PluginModule(ModuleType):
     def __iter__(self) -> Iterator[ModuleType]:
         yield self
 
-    def setup(self, plugin: object) -> None:
-        """Load our support, which registers itself; Alembic calls this once."""
-        import sqlalchemy_dqlite.alembic  # noqa: F401
+    def setup(self, *args: object, **kwargs: object) -> None:
+        """Register if the dialect is loaded already; else the dialect does that when it is used."""
+        if "sqlalchemy_dqlite.base" in sys.modules:
+            _extend_alembic()
 
 
 plugin = _PluginModule(__name__)
+
+
+def register() -> None:
+    """Have Alembic use our support for dqlite, if Alembic is loaded. This never raises an error."""
+    if "alembic.ddl" in sys.modules:
+        _extend_alembic()
+
+
+@cache
+def _extend_alembic() -> None:
+    try:
+        from alembic.ddl.impl import DefaultImpl
+    except ImportError as error:
+        logging.getLogger(__name__).warning("dqlite-python cannot use this Alembic: %s", error)
+        return
+    if hasattr(DefaultImpl, "get_by_dialect"):
+        _wrap_choice_of_class(DefaultImpl)
+    else:
+        _refuse_dqlite(DefaultImpl)
+
+
+def _wrap_choice_of_class(impl: Any) -> None:
+    """Put `impl_class` behind Alembic's choice of a class for a dialect.
+
+    Alembic's registry is not enough: it goes by the name of a dialect, which may be "sqlite", and
+    the class that is defined last replaces all others.
+    """
+    original = impl.get_by_dialect
+
+    def get_by_dialect(cls: type, /, dialect: Any, *args: Any, **kwargs: Any) -> Any:
+        try:
+            registered = original(dialect, *args, **kwargs)
+        except KeyError:
+            if dialect.name != "dqlite":
+                raise
+            registered = None
+        if registered is not None and not getattr(dialect, "is_dqlite", False):
+            return registered
+        _check_alembic()
+        from .alembic import impl_class
+
+        return impl_class(registered)
+
+    impl.get_by_dialect = classmethod(get_by_dialect)
+
+
+def _refuse_dqlite(impl: Any) -> None:
+    """Keep an Alembic that we cannot extend from treating dqlite as a SQLite file."""
+    original = impl.__init__
+
+    @wraps(original)
+    def init(self: object, /, dialect: object, *args: Any, **kwargs: Any) -> None:
+        if getattr(dialect, "is_dqlite", False):
+            _check_alembic()
+        original(self, dialect, *args, **kwargs)
+
+    impl.__init__ = init
+
+
+def _check_alembic() -> None:
+    from .internals import check_alembic
+
+    check_alembic()

@@ -262,6 +262,7 @@ def reverse_of(operation: Any) -> Any:
     return getattr(operation, "_reverse", None)
 
 
+@cache
 def compile_renames_as_sqlite(dialect_name: str) -> None:
     """Have a dialect write the renaming of tables and columns as SQLite does."""
     from alembic.ddl import base, sqlite

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
 from sqlalchemy import event
-from sqlalchemy.engine import Connection, Transaction
-from sqlalchemy.util import concurrency
+from sqlalchemy.engine import Connection
 
 from dqlite_dbapi.core.supervision import Steps, run_steps, set_pragma
 from dqlite_dbapi.errors import Error
 
+from .. import internals
 from ..schema_changes.dependents import Dependents
 from .supervisor import MigrationSupervisor
 
@@ -61,10 +60,8 @@ class DriverConnection:
         supervisor: MigrationSupervisor | None = raw.executor.supervisor
         if supervisor is None:
             supervisor = raw.executor.supervisor = MigrationSupervisor(raw.executor)
-            record = getattr(connection.connection, "_connection_record", None)
-            if record is not None:  # as SQLAlchemy resets the isolation level
-                reset = partial(_reset, raw, supervisor, is_async=connection.dialect.is_async)
-                record.finalize_callback.append(reset)
+            reset = partial(_reset, raw, supervisor, is_async=connection.dialect.is_async)
+            internals.on_return_to_pool(connection, reset)
             event.listen(connection, "commit", _before_commit)
             event.listen(connection, "rollback", _before_end)
         supervisor.is_leaving = False
@@ -96,7 +93,7 @@ class DriverConnection:
 def run_on(raw: Any, steps: Steps[T], *, is_async: bool) -> T:
     """Run `steps` on a blocking or an asyncio connection of the driver."""
     outcome = run_steps(raw, steps)
-    result: T = concurrency.await_only(outcome) if is_async else outcome
+    result: T = internals.await_(outcome) if is_async else outcome
     return result
 
 
@@ -119,9 +116,7 @@ def _before_end(connection: Connection) -> None:
     supervisor = driver.raw.executor.supervisor if driver.is_usable else None
     if supervisor is not None:
         supervisor.is_leaving = True
-        # SQLAlchemy has the same event for `rollback()` and for the `close()` of a connection.
-        callers = (frame.f_code for frame, _ in traceback.walk_stack(None))
-        supervisor.is_rollback_wanted = Transaction.rollback.__code__ in callers
+        supervisor.is_rollback_wanted = internals.is_in_rollback()
 
 
 def _reset(raw: Any, supervisor: MigrationSupervisor, _: object, *, is_async: bool) -> None:

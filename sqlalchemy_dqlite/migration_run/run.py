@@ -6,6 +6,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +18,8 @@ from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Busy, Error, IntegrityError
 from dqlite_dbapi.options import Options
 
+from .. import internals
+from ..open_runs import OpenRun, run_on_database_of
 from ..schema_changes.dependents import Dependents
 from .connection import DriverConnection, run_on
 from .lock import MigrationLock, log
@@ -32,6 +35,10 @@ _OTHER_CONNECTION = (
     " write lock, and does not see what it has changed: use op.get_bind(), as in"
     " Session(bind=op.get_bind()), or put it into op.get_context().autocommit_block()"
 )
+_BLOCK_IN_TRANSACTION = (
+    "autocommit_block() commits nothing, and its statements are part of the transaction that env.py"
+    " or its caller has begun. For commits, give Alembic a connection that is in no transaction"
+)
 
 
 class Run:
@@ -43,15 +50,22 @@ class Run:
         self._driver = DriverConnection(connection)
         self._raw = self._driver.raw
         self._supervisor = self._driver.supervise()
-        #: The transaction that env.py or its caller is going to end.
+        self._is_external = internals.is_in_external_transaction(context)
+        outer = run_on_database_of(self._raw)
+        #: The run of another history on this database, if one of its revisions has started ours.
+        self._outer = outer if outer and outer.version_table != context.version_table else None
+        #: The transaction that Alembic, env.py or its caller is going to end.
         self._theirs = connection.get_transaction()
-        if context._transaction is None and not context._in_external_transaction:
+        if internals.own_transaction(context) is None and not self._is_external:
             self._theirs = None  # begun by a statement after `configure()`
+        self._open = OpenRun(connection, self._raw, context.version_table, self._is_external)
+        if outer is not None and self._supervisor.is_running:
+            self._open = outer
         self._dependents: Dependents | None = None
         self._heads: tuple[str, ...] | None = None  # when `_steps` were planned
         self._steps: Iterable[RevisionStep] = ()
         self._lock = None
-        if context.opts.get("dqlite_lock", True):
+        if context.opts.get("dqlite_lock", True) and self._outer is None:  # which has the lock
             self._lock = MigrationLock(self._raw.executor, _lock_timeout(context))
 
     def perform(self, run_migrations: Callable[[], None]) -> None:
@@ -61,30 +75,33 @@ class Run:
             run_migrations()
             return
         _hear_our_loggers()
-        plan, callbacks = context._migrations_fn, context.on_version_apply_callbacks
+        plan, callbacks = internals.hooks_of(context)
         assert plan is not None  # noqa: S101 - as Alembic does
         event.listen(self._connection, "before_cursor_execute", self._require_same_connection)
         try:
             self._run(supervisor.start(self._lock))
             if self._may_have_work(plan):
+                self._require_no_outer_transaction()
                 self._run(supervisor.begin_work())
                 supervisor.statement_timeout = _statement_timeout(self._connection)
-                context._migrations_fn = lambda heads, _: self._each_step(plan, heads)
-                context.on_version_apply_callbacks = (self._after_revision, *callbacks)
-                run_migrations()
+                steps = partial(self._each_step, plan)
+                internals.set_hooks(context, steps, (self._after_revision, *callbacks))
+                with self._open.entered():
+                    run_migrations()
             self._finish()
         except BaseException as error:
             self._fail(error)
             raise
         finally:
             event.remove(self._connection, "before_cursor_execute", self._require_same_connection)
-            context._migrations_fn, context.on_version_apply_callbacks = plan, callbacks
+            internals.set_hooks(context, plan, callbacks)
 
     @contextmanager
     def autocommit_block(self) -> Iterator[None]:
         """Commit, and run a block in autocommit mode. SQLAlchemy's transaction goes on.
 
         Alembic's own block ends that one, so it fails unless Alembic has begun it itself.
+        In a transaction of the caller, who may still roll back, the block commits nothing.
         """
         connection = self._connection
         if connection.in_nested_transaction():
@@ -92,6 +109,10 @@ class Run:
                 "autocommit_block() commits, so it cannot run inside a savepoint;"
                 f" {self._supervisor.progress.summary()}"
             )
+        if self._open.is_in_callers_transaction:
+            log.warning(_BLOCK_IN_TRANSACTION)
+            yield
+            return
         dialect, dbapi_connection = connection.dialect, connection.connection.dbapi_connection
         assert dbapi_connection is not None  # noqa: S101 - else `connection` has raised an error
         level = dialect.get_isolation_level(dbapi_connection)
@@ -126,12 +147,21 @@ class Run:
                 f" {self._supervisor.progress.summary()}"
             )
 
+    def _require_no_outer_transaction(self) -> None:
+        """Raise `CommandError` if this run would wait for the run that has started it."""
+        if self._outer is not None and self._outer.driver.in_transaction:
+            raise CommandError(
+                "a revision has started another migration on a second connection, which cannot"
+                " write while the first holds the write lock: give it op.get_bind() as its"
+                " connection, or start it in op.get_context().autocommit_block()"
+            )
+
     def _may_have_work(self, plan: Callable[..., Iterable[RevisionStep]]) -> bool:
         """Return False if the database has the wanted version. This does not stop any writer."""
         context = self._context
         heads = context.get_current_heads()
         # Only the plans of `upgrade`, `downgrade` and `stamp` are known to change nothing.
-        if not heads or context.purge or "destination_rev" not in context.opts:
+        if not heads or context.purge or not internals.has_destination(context.opts):
             return True
         steps = iter(plan(heads, context))
         first = list(islice(steps, 1))
@@ -139,13 +169,13 @@ class Run:
         return bool(first)
 
     def _each_step(
-        self, plan: Callable[..., Iterable[RevisionStep]], heads: tuple[str, ...]
+        self, plan: Callable[..., Iterable[RevisionStep]], heads: tuple[str, ...], *more: Any
     ) -> Iterator[RevisionStep]:
         """Yield the steps from `heads` on, which Alembic has read under the write lock."""
         if self._lock is not None and heads:
-            query = select(self._context._version.c.version_num)
+            query = select(internals.version_table(self._context).c.version_num)
             self._lock.expect(str(query.compile(dialect=self._connection.dialect)), heads)
-        for step in self._steps if heads == self._heads else plan(heads, self._context):
+        for step in self._steps if heads == self._heads else plan(heads, *more):
             self._run(self._supervisor.begin_work())
             if self._dependents is None and not step.info.is_stamp:
                 self._dependents = Dependents(self._driver.run)
@@ -157,8 +187,8 @@ class Run:
     @property
     def _commits_each(self) -> bool:
         context = self._context
-        each = context._transaction_per_migration or not context.impl.transactional_ddl
-        return bool(each) and not context._in_external_transaction
+        each = context.opts.get("transaction_per_migration") or not context.impl.transactional_ddl
+        return bool(each) and not self._is_external
 
     def _after_revision(self, **_: Any) -> None:
         self._supervisor.end_revision()
@@ -175,9 +205,14 @@ class Run:
             raise DBAPIError.instance("PRAGMA foreign_key_check", None, error, Error) from error
         if self._theirs is None or self._connection.get_transaction() is not self._theirs:
             self._connection.commit()
-        elif not (self._context._in_external_transaction and self._supervisor.has_committed):
+        elif not (self._is_external and self._supervisor.has_committed):
             self._require_commit()
             return
+        if self._is_external and self._supervisor.has_committed:
+            log.warning(
+                "a revision has committed the transaction that env.py or its caller had begun,"
+                " so a rollback cannot undo this migration"
+            )
         # A transaction that SQLAlchemy does not know of, or the rest of one that is half stored.
         with self._wrapped_errors():
             self._connection.connection.commit()
@@ -188,25 +223,23 @@ class Run:
         supervisor, progress = self._supervisor, self._supervisor.progress
         if environment is None or not progress.pending:
             return
-        leave, handled = environment._remove_proxy, sys.exc_info()[1]
+        handled = sys.exc_info()[1]
         # A program that has passed its connection to the command may still commit.
         config = environment.config
         is_last_chance = hasattr(config.cmd_opts, "cmd") and not config.attributes
 
-        def leave_and_check() -> None:
-            leave()
+        def check() -> None:
             is_lost = progress.lost and not supervisor.is_rollback_wanted
             has_failed = sys.exc_info()[1] is not handled
             if (is_lost or (progress.pending and is_last_chance)) and not has_failed:
                 raise CommandError(
-                    f"env.py has not committed the revisions; {progress.summary()}. Its"
-                    " connection was in a transaction before context.configure(), so Alembic left"
-                    " the commit to it: call connection.commit() before context.configure(), or"
-                    " after context.run_migrations()"
+                    f"env.py has not committed the revisions; {progress.summary()}. It"
+                    " has called begin(), or run a statement before context.configure(), so Alembic"
+                    " left the commit to it: call connection.commit() before context.configure(),"
+                    " or after context.run_migrations()"
                 )
 
-        # Alembic calls this when env.py has ended. Its `__exit__` is looked up too early for us.
-        environment._remove_proxy = leave_and_check
+        internals.after_env_py(environment, check)
 
     def _fail(self, error: BaseException) -> None:
         """Clean up after an error, and say what is stored."""

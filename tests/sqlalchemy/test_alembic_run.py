@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -12,10 +13,11 @@ from alembic import command
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from alembic.util import CommandError
+from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from sqlalchemy_dqlite import run_transaction
-from tests.support.migrations import Migrations, run_revisions
+from tests.support.migrations import Migrations, configure, run_revisions
 from tests.support.recipes import begin_by_oneself
 
 pytestmark = pytest.mark.slow
@@ -246,6 +248,81 @@ def test_an_autocommit_block_in_a_transaction_of_the_caller(db):
     assert stored(db) == ("3", {"a": 2, "b": 0})
 
 
+def test_an_autocommit_block_does_not_commit_a_dry_run(db, own_log):
+    with db.connect() as connection, connection.begin() as trial:
+        connection.exec_driver_sql("CREATE TABLE theirs (n)")
+        run_revisions(connection, [table("a"), in_block, table("b")])
+        trial.rollback()
+    assert stored(db) == (None, {})
+    assert own_log.messages[0].startswith("autocommit_block() commits nothing")
+
+
+@blocking
+@pytest.mark.parametrize("revision", [commit_method, begin_and_commit])
+def test_a_revision_that_commits_the_callers_transaction_is_named(db, own_log, revision):
+    with db.connect() as connection:
+        connection.begin()
+        run_revisions(connection, [table("a"), revision, table("b")])
+        connection.rollback()
+    assert stored(db) == ("3", {"a": 2, "b": 0})
+    (message,) = own_log.messages
+    assert "a rollback cannot undo" in message
+
+
+@blocking
+@ways
+@pytest.mark.parametrize("has_block", [False, True], ids=["bare", "begin_transaction"])
+@pytest.mark.parametrize("begin", ["begin", "begin_nested"])
+def test_a_transaction_begun_after_configure_is_the_callers(db, options, has_block, begin):
+    for end, expected in (("rollback", (None, {})), ("commit", ("2", {"a": 0, "b": 0}))):
+        with db.connect() as connection:
+            context = configure(connection, [table("a"), table("b")], **options)
+            transaction = getattr(connection, begin)()
+            with context.begin_transaction() if has_block else nullcontext():
+                context.run_migrations()
+            assert transaction.is_active
+            getattr(transaction, end)()
+            connection.commit()
+        assert stored(db) == expected
+
+
+@blocking
+def test_a_dry_run_with_run_sync(db, cluster, url_for):
+    async def dry_run():
+        engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+        async with engine.connect() as connection:
+            context = await connection.run_sync(configure, [table("a")])
+            trial = await connection.begin()
+            await connection.run_sync(lambda _: context.run_migrations())
+            assert (await connection.exec_driver_sql("SELECT count(*) FROM a")).scalar() == 0
+            await trial.rollback()
+        await engine.dispose()
+
+    asyncio.run(dry_run())
+    assert stored(db) == (None, {})
+
+
+@ways
+@pytest.mark.parametrize("has_block", [False, True], ids=["bare", "begin_transaction"])
+def test_a_statement_after_configure_does_not_keep_the_run_from_committing(db, options, has_block):
+    with db.connect() as connection:
+        context = configure(connection, [table("a")], **options)
+        connection.begin().commit()
+        connection.exec_driver_sql("SELECT 1")
+        with context.begin_transaction() if has_block else nullcontext():
+            context.run_migrations()
+    assert stored(db) == ("1", {"a": 0})
+
+
+@blocking
+def test_env_py_that_begins_and_never_commits_fails(migrations, db):
+    migrations.add('op.execute("CREATE TABLE a (n)")')
+    edit_env(migrations, "with context.begin_", "connection.begin()\n        with context.begin_")
+    with pytest.raises(CommandError, match=r"env\.py has not committed.*begin\(\)"):
+        command.upgrade(migrations.config, "head")
+    assert stored(db) == (None, {})
+
+
 def test_an_autocommit_block_in_a_savepoint_is_refused(db):
     with pytest.raises(CommandError, match="inside a savepoint"), db.begin() as connection:  # noqa: PT012
         connection.begin_nested()
@@ -438,6 +515,33 @@ def test_a_second_connection_works_in_an_autocommit_block(db):
 
     run(db, table("a"), revision)
     assert stored(db) == ("2", {"a": 1})
+
+
+def second_history(db):
+    return lambda _: run(db, table("b"), version_table="second", dqlite_lock_timeout=1)
+
+
+def test_a_second_history_in_an_autocommit_block_runs_under_the_first_ones_lock(db):
+    def revision(op):
+        with op.get_context().autocommit_block():
+            second_history(db)(op)
+
+    run(db, table("a"), revision, table("c"))
+    assert stored(db) == ("3", {"a": 0, "b": 0, "c": 0, "second": 1})
+
+
+def test_a_second_history_on_the_same_connection(db):
+    def revision(op):
+        run_revisions(op.get_bind(), [table("b"), in_block], version_table="second")
+
+    run(db, table("a"), revision, table("c"))
+    assert stored(db) == ("3", {"a": 2, "b": 0, "c": 0, "second": 1})
+
+
+def test_a_second_history_does_not_wait_for_the_first_ones_transaction(db):
+    with pytest.raises(CommandError, match=r"another migration.*op\.get_bind\(\)"):
+        run(db, table("a"), second_history(db))
+    assert stored(db) == (None, {})
 
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"

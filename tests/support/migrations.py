@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import subprocess
+import sys
 import textwrap
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -66,10 +68,10 @@ class Migrations:
             assert new in text
 
 
-def run_revisions(
+def configure(
     connection: sa.Connection, functions: Sequence[Callable[[Operations], Any]], **options: Any
-) -> None:
-    """Run `functions` as an upgrade through revisions 1, 2, ..., as env.py would."""
+) -> MigrationContext:
+    """Return a context that runs `functions` as an upgrade through revisions 1, 2, ..."""
     scripts: list[Any] = []
 
     def revisions(heads: tuple[str, ...], context: MigrationContext) -> list[RevisionStep]:
@@ -88,6 +90,22 @@ def run_revisions(
         return [RevisionStep.upgrade_from_script(known, each) for each in scripts[done:]]
 
     opts = {"fn": revisions, "destination_rev": "head", **options}
-    context = MigrationContext.configure(connection, opts=opts)
+    return MigrationContext.configure(connection, opts=opts)
+
+
+def run_revisions(
+    connection: sa.Connection, functions: Sequence[Callable[[Operations], Any]], **options: Any
+) -> None:
+    """Run `functions` as an upgrade through revisions 1, 2, ..., as env.py would."""
+    context = configure(connection, functions, **options)
     with context.begin_transaction():
         context.run_migrations()
+
+
+def output(*parts: str) -> list[str]:
+    """Run code in a new interpreter that has imported `sys` and `sa`; return what it prints."""
+    code = "\n".join(map(textwrap.dedent, ("import sys, sqlalchemy as sa", *parts)))
+    line = [sys.executable, "-W", "error", "-c", code]
+    done = subprocess.run(line, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.splitlines()
