@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 
-from dqlite_node.data.clock import Ambiguous
+from dqlite_dbapi.util.times import show_moment
+from dqlite_node.data.clock import Ambiguous, Timeline
 from dqlite_node.errors import ArchiveError
 
 PREFIX = "stamp:"
@@ -24,6 +25,12 @@ class Stamp(int):
 def now() -> int:
     """Return the time by this machine's clock, in microseconds since 1970."""
     return round(time.time() * 1e6)
+
+
+def show_stamp(timeline: Timeline, stamp: int) -> str:
+    """Return what `restore --at` needs for a stamp: its time, unless that is ambiguous."""
+    moment = timeline.name(stamp, now())
+    return str(Stamp(stamp)) if moment is None else show_moment(moment / 1e6)
 
 
 def duration(microseconds: int) -> str:

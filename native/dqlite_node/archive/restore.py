@@ -52,10 +52,16 @@ class History(Protocol):
 
 
 class Restored(NamedTuple):
-    """A finished copy: the time of its last transaction, in seconds since 1970, and its bytes."""
+    """A finished copy: the time of its last transaction, in seconds since 1970, and its bytes.
+
+    `entry`: that transaction's entry in the log. `proof`: what the copy was verified by, as a
+    phrase; "" if it could not be, which is logged.
+    """
 
     at: float
     size: int
+    entry: int
+    proof: str
 
 
 @contextmanager
@@ -100,13 +106,15 @@ def restore_file(
     *,
     key_file: str | None = None,
     check: bool = False,
+    verify: bool = True,
 ) -> Restored:
     """Write a database as it was at `until`, in seconds since 1970, to an ordinary SQLite file.
 
     `until` may also be a `Stamp`. An existing file is replaced only when the new one is complete.
-    `database` may be None if there is only one. `check`: run SQLite's integrity check. `source` and
-    `key_file`: see `open_histories`. ArchiveError if it does not reach so far, or if a jump of the
-    clock has made the time ambiguous; DataError for a damaged database.
+    `database` may be None if there is only one. `check`: run SQLite's integrity check. `verify`:
+    False to accept a result that differs from the checksums in an archive. `source` and `key_file`:
+    see `open_histories`. ArchiveError if it does not reach so far, if it is damaged, or if a jump
+    of the clock has made the time ambiguous; DataError for a damaged database.
     """
 
     def is_wanted(name: str) -> bool:
@@ -115,7 +123,7 @@ def restore_file(
     def restore(history: History) -> Restored:
         with beside(target.absolute()) as place:
             with closing(Folder(place.path.parent, is_wanted)) as files:
-                copy = _copy(history, until, files)
+                copy = _copy(history, until, files, verify=verify)
             files.paths[_chosen(copy, database)].rename(place.path)
             size = place.finish(target.absolute(), check=check)
         return _restored(copy, size)
@@ -131,38 +139,45 @@ def restore_member(
     until: float,
     *,
     key_file: str | None = None,
+    verify: bool = True,
 ) -> Restored:
     """Make the data directory of a new cluster's first member, with the databases as they were.
 
     `directory` must be missing or empty, but for what a volume has by itself. `address`: under
     which the member will be reached. Others as for `restore_file`.
     """
+
+    def restore(history: History) -> Restored:
+        return _restore_all(history, directory, address, until, verify=verify)
+
     check_advertised(address)
     if directory.exists() and own_files(directory):
         raise ArchiveError(f"{directory} is not empty")
     prepare_directory(directory)
     try:
         with open_histories(source, key_file) as histories:
-            return _first(histories, lambda each: _restore_all(each, directory, address, until))
+            return _first(histories, restore)
     except BaseException:
         for path in own_files(directory):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         raise
 
 
-def _copy(history: History, until: float, files: Folder) -> Copy:
-    with closing(Copy(files.open_sink, files.drop_sink, files.path)) as copy:
+def _copy(history: History, until: float, files: Folder, *, verify: bool) -> Copy:
+    with closing(Copy(files.open_sink, files.drop_sink, files.path, verifies=verify)) as copy:
         history.restore(_moment(until), copy)
     return copy
 
 
-def _restore_all(history: History, directory: Path, address: str, until: float) -> Restored:
+def _restore_all(
+    history: History, directory: Path, address: str, until: float, *, verify: bool
+) -> Restored:
     base = directory / "base"
     base.mkdir(mode=0o700, exist_ok=True)
     # The next member's history has to begin without the files of a failed attempt.
     with tempfile.TemporaryDirectory(dir=base) as folder:
         with closing(Folder(Path(folder))) as files:
-            copy = _copy(history, until, files)
+            copy = _copy(history, until, files, verify=verify)
         names = [name for name in files.paths if name in copy.databases]
         for place, name in enumerate(names):
             _write_sums(files.paths[name].rename(base / str(place)))
@@ -218,7 +233,7 @@ def _moment(seconds: float) -> int:
 
 
 def _restored(copy: Copy, size: int) -> Restored:
-    """Return the result of a copy, and log the jumps of the clock that may matter for it."""
+    """Return the result of a copy, and log what makes it doubtful, such as jumps of the clock."""
     for period in copy.timeline.wrong:
         if period.before <= copy.reached.at < period.after:
             text = "the leader's clock was %s %s around that time, which was taken into account"
@@ -226,4 +241,19 @@ def _restored(copy: Copy, size: int) -> Restored:
     for jump in copy.timeline.open[-1:]:
         text = "the leader's clock jumped %s by %s, so times may be wrong: see `dqlite-py history`"
         _log.warning(text, "ahead" if jump.step > 0 else "back", duration(jump.step))
-    return Restored(copy.time, size)
+    if copy.unverified:
+        _log.warning("the result cannot be verified: %s", copy.unverified)
+    return Restored(copy.time, size, copy.reached.entry, _proof(copy))
+
+
+def _proof(copy: Copy) -> str:
+    if copy.unverified:
+        return ""
+    if not copy.compared:
+        return "verified by the checksums of the member's files"
+    if copy.compared < copy.reached.entry:
+        return (
+            f"verified by the members' checksums up to entry {copy.compared}; the archive has none"
+            " for the later entries, whose parts are intact"
+        )
+    return "verified by the members' checksums"

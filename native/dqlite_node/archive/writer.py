@@ -2,7 +2,8 @@
 
 Each part is named after its first entry, and a store creates a name only once. So it does not
 matter if two members believe for a moment that they lead: nothing is stored twice, nothing is left
-out. Only committed entries get there, and of these all members have the same.
+out. Only committed entries get there, and of these all members have the same. To begin a
+generation, though, a member has to be the leader for certain.
 """
 
 from __future__ import annotations
@@ -12,15 +13,18 @@ import time
 from dqlite_dbapi import Error
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE, Transaction
-from dqlite_node.archive.archive import Archive, Place, Start
+from dqlite_node.archive.checksums import ChecksumWriter, Progress
+from dqlite_node.archive.contents import Contents, Place, Previous, Start, Term, index_of, part_name
+from dqlite_node.archive.generation import JUMPS, Generation
+from dqlite_node.archive.moments import now
+from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.checkpointer import BaseKeeper
-from dqlite_node.data.clock import Tick, jumps_in
-from dqlite_node.data.log_reader import LocalFiles, LogReader
+from dqlite_node.data.clock import MOST_JUMPS, Tick, jumps_in
 from dqlite_node.data.mark import Mark
-from dqlite_node.data.part import Landmark, Part, Seal
+from dqlite_node.data.part import Landmark, Part, Seal, WrongKey
 from dqlite_node.errors import ArchiveError, LogCut, NodeStartError
 from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
@@ -45,12 +49,17 @@ class ArchiveWriter:
         self._settings = settings
         self._keeper = keeper
         self._location = str(settings.archive or "")
-        self._archive: Archive | None = None
-        self._log = self._reader()
+        self._archive: Contents | None = None
+        self._peers = Peers(settings, keeper.directory)
+        self._term = 0  # in which the member leads
+        self._recorded: tuple[int, Term] | None = None  # the last record, and its generation
         self._place: Place | None = None
+        self._progress: Progress | None = None  # after the last step
         self._looked = 0  # the last entry that was looked at; it may be none of a transaction
         self._stored_at = 0  # the time of the archive's last transaction
         self._tick = Tick()  # of the transaction before the next part
+        self._jumps: list[int] = []  # the stamps of the generation's last ones
+        self._complete_stamp = 0  # up to which the archive had everything, in this term
         self._complete_at = time.monotonic()  # when the archive had everything
         self._upload_time = 0.0  # of the last part, in seconds
         self._reason = ""  # why the last attempt failed
@@ -66,6 +75,7 @@ class ArchiveWriter:
             log_prefix=f"member {settings.address}: the archive failed",
         )
         self._upkeep = Upkeep(settings, keeper, lambda: self._place)
+        self._checksums = ChecksumWriter(settings, self._peers, lambda: self._progress)
 
     def check(self) -> None:
         """Raise NodeStartError if the archive can never work: without its key, or a package."""
@@ -80,12 +90,14 @@ class ArchiveWriter:
         """Begin, if the member has an archive."""
         if self._location:
             self._upkeep.start()
+            self._checksums.start()
             self._task.start()
 
     def finish(self) -> None:
         """Store what is missing, if this member still leads, and stop; gives up after a while."""
         self._task.finish()
         self._task.join(FINISH)
+        self._checksums.finish()
 
     @property
     def trouble(self) -> str:
@@ -112,11 +124,13 @@ class ArchiveWriter:
         return self._upkeep.trouble
 
     def _step(self) -> float:
-        pause = TICK
-        if libdqlite.leads():
+        pause, term = TICK, libdqlite.led_term()
+        if term != self._term:  # others may have led, even if this member seems to lead all along
+            self._term, self._place, self._progress = term, None, None
+            self._has_rival, self._has_told, self._complete_stamp = False, False, 0
+        if term:
             pause = self._write()
         else:
-            self._place, self._has_rival, self._has_told = None, False, False
             self._complete_at = time.monotonic()
             libdqlite.note_archive(0, 0)
         self._reason = ""
@@ -130,17 +144,17 @@ class ArchiveWriter:
         """Store what is committed; return the seconds until the next time."""
         if self._archive is None:
             own = self._settings
-            self._archive = Archive(self._location, own.archive_key, own.peer_timeout)
-        began, committed = time.monotonic(), libdqlite.committed()
+            self._archive = Contents(self._location, own.archive_key, own.peer_timeout)
+        began, clock, committed = time.monotonic(), now(), libdqlite.committed()
         self._look_after(self._archive)
-        place = self._place or self._take_over(self._archive, committed)
+        place = self._place or self._take_over(self._archive)
         while place is not None and self._looked < committed:
             try:
-                last, transactions = self._log.read(self._looked, committed, MOST)
+                last, transactions = self._peers.read(self._looked, committed, MOST)
             except LogCut:
                 _log.warning("member %s begins the archive again: %s", self._settings.address,
                              "the log was cut before it was stored")  # fmt: skip
-                place = self._begin(self._archive, place.generation + 1)
+                place = self._begin(self._archive, place.generation + 1, self._own_end())
                 continue
             if last == self._looked:
                 self._place = place
@@ -150,6 +164,8 @@ class ArchiveWriter:
         self._place = place
         if place is None:  # another member has stored the same, or the store lists it late
             return TICK
+        self._progress = Progress(self._archive, place, self._looked)
+        self._complete_stamp = clock - (self._tick.offset or 0)
         is_usable = self._upkeep.has_base(place)
         if is_usable:
             self._complete_at = began
@@ -159,7 +175,7 @@ class ArchiveWriter:
         return max(self._settings.archive_interval * MARGIN - 2 * self._upload_time, TICK / 2)
 
     def _put_all(
-        self, archive: Archive, place: Place, transactions: list[Transaction]
+        self, archive: Contents, place: Place, transactions: list[Transaction]
     ) -> Place | None:
         """Store some transactions in one part, or in several; see `_put`."""
         start = large = 0
@@ -174,86 +190,134 @@ class ArchiveWriter:
                 place, start, large = after, end, 0
         return place
 
-    def _put(self, archive: Archive, place: Place, part: Part) -> Place | None:
+    def _put(self, archive: Contents, place: Place, part: Part) -> Place | None:
         """Store a part; None if somebody else has stored one that begins there."""
-        about = {"bytes": place.bytes, "parts": place.parts}
-        name = f"{place.generation:06}/log/{part.first:016}"
         jumps, tick = jumps_in(part.transactions, self._tick)
         archive.put_jumps(place.generation, jumps)
+        stamps = [*self._jumps, *(each.at for each in jumps)][-MOST_JUMPS:]
+        about = {"bytes": place.bytes, "parts": place.parts, JUMPS: stamps}
+        name = part_name(place.generation, part.first)
         size = archive.put(name, *part._replace(about=about).encode())
         if not size:
             return None
         archive.put_landmarks(place.generation, part.first, Landmark.of(part.transactions))
-        self._stored_at, self._tick = part.transactions[-1].at, tick
+        self._stored_at, self._tick, self._jumps = part.transactions[-1].at, tick, stamps
         total, parts = place.bytes + size, place.parts + 1
         return place._replace(next=part.last + 1, bytes=total, parts=parts)
 
     # --- where to go on ---------------------------------------------------------------------------
 
-    def _take_over(self, archive: Archive, committed: int) -> Place | None:
+    def _take_over(self, archive: Contents) -> Place | None:
         """Go on where the archive ends, or begin a generation if its log is not this member's."""
-        self._log = self._reader()  # the log may have been cut while another member led
-        generations = archive.generations()
-        newest = generations[-1] if generations else 0
-        while archive.store.read(f"generation/{newest + 1:06}") is not None:  # not listed yet
-            newest += 1
+        self._peers.forget_log()  # it may have been cut while another member led
+        numbers = archive.generations()
+        while archive.store.read(f"generation/{max(numbers, default=0) + 1:06}") is not None:
+            numbers.append(max(numbers, default=0) + 1)  # it is not listed yet
         self._stored_at = 0
-        place = self._continued(archive, newest, committed) if newest else None
-        if place is None:
-            return self._begin(archive, newest + 1)
+        if not numbers:
+            return self._begin(archive, 1, Previous())
+        newest = Generation.all(archive, numbers)[-1]
+        if newest.start is None:
+            for error in newest.damage.values():
+                if isinstance(error, WrongKey):  # what it wrote would be of no use with the rest
+                    raise error
+        last = newest.previous if newest.is_superseded and newest.previous else newest
+        is_same_log = self._is_own_cluster(last) and self._has_log_of(last)
+        # Whoever has begun it may not have stored the databases. Then it has no moment to keep.
+        has_base = bool(last.start and last.start.first == 1) or bool(last.bases)
+        self._stored_at = max(last.end if has_base else 0, last.start.at - 1 if last.start else 0)
+        is_whole = not last.tail.is_damaged and (has_base or last.number == self._upkeep.generation)
+        if last is newest and last.start and is_same_log and is_whole:
+            return self._go_on(last, last.start)
+        for error in last.damage.values():
+            _log.warning("member %s begins the archive again: %s", self._settings.address,
+                         error.message)  # fmt: skip
+        self._stored_at = max(self._stored_at, 0 if last.start else last.begun_at - 1)
+        return self._begin(archive, newest.number + 1, Previous(last.end, is_same_log))
+
+    def _go_on(self, generation: Generation, start: Start) -> Place:
+        archive, number = generation.contents, generation.number
+        known = self._last_term(generation)
+        if known is None or known.number != self._term:
+            self._record(archive, number, start, known.previous if known else Previous())
+        place, self._tick = Place(number, start, start.first), Tick(start.transaction_at)
+        self._jumps = [index_of(name) for name in generation.names("clock")][-MOST_JUMPS:]
+        if (part := generation.tail.part) is not None:
+            self._tick = jumps_in(part.transactions, self._tick)[1]
+            self._stored_at = max(self._stored_at, generation.end)
+            # Whoever stored the part may have failed before this.
+            archive.put_landmarks(number, part.first, generation.tail.landmarks)
+            place = Place(
+                number, start, part.last + 1, part.about["bytes"], part.about["parts"] + 1
+            )
         self._looked = place.next - 1
         if not self._has_told:
             self._has_told = True
             _log.info("member %s writes the archive %s", self._settings.address, self._location)
         return place
 
-    def _continued(self, archive: Archive, generation: int, committed: int) -> Place | None:
-        start = archive.start(generation)
-        part = archive.last_part(generation, committed)
-        self._tick = Tick(start.transaction_at)
-        is_own = generation == self._upkeep.generation
-        self._stored_at = start.at - 1
-        if start.first != 1 and not is_own and not archive.bases(generation):
-            return None  # whoever has begun it did not store the databases
-        if part is None:
-            is_ours = start.first == 1 or self._has(start.transaction, start.transaction_at)
-            return Place(generation, start, start.first) if is_ours else None
-        self._tick = jumps_in(part.transactions, self._tick)[1]
-        # Whoever stored the part may have failed before this.
-        archive.put_landmarks(generation, part.first, Landmark.of(part.transactions))
-        last = part.transactions[-1]
-        self._stored_at = max(last.at, self._stored_at)
-        if not self._has(last.entry, last.at):
-            return None
-        total, parts = part.about["bytes"], part.about["parts"]
-        return Place(generation, start, part.last + 1, total, parts + 1)
+    def _last_term(self, generation: Generation) -> Term | None:
+        """Return the last record of a generation; a store may not list this member's own yet."""
+        number, term = self._recorded or (0, None)
+        is_own = number == generation.number and term and term.start == generation.start
+        return generation.term or (term if is_own else None)
 
-    def _has(self, entry: int, at: int) -> bool:
-        """Whether this member's log has a transaction with this entry and time.
+    def _record(self, archive: Contents, generation: int, start: Start, previous: Previous) -> None:
+        term = Term(self._term, self._peers.cluster(), start, previous)
+        archive.put_term(generation, term)
+        self._recorded = generation, term
 
-        Those of leaders that another program hosts have no time, so nothing tells them apart.
+    def _is_own_cluster(self, generation: Generation) -> bool:
+        """Whether this cluster may have written a generation; earlier releases record no cluster.
+
+        After a restore or a recovery, the same entry may mean something else than before.
         """
-        mark = self._keeper.base.mark
-        if not at or (mark.transaction, mark.at) == (entry, at):
-            return bool(at)
+        cluster, term = self._peers.cluster(), self._last_term(generation)
+        return cluster.is_same(term.cluster) if term else not cluster.founder
+
+    def _has_log_of(self, generation: Generation) -> bool:
+        """Whether the cluster's log has a generation's last transaction, and agrees with its bases.
+
+        Transactions of leaders that another program hosts have no time to tell them apart.
+        """
+        start, part, mark = generation.start, generation.tail.part, self._keeper.base.mark
+        if start is None or (part is None and start.first == 1):
+            return start is not None
+        entry, at = start.transaction, start.transaction_at
+        if part is not None:
+            entry, at = part.transactions[-1].entry, part.transactions[-1].at
+        # The generation also stands for these entries, which had no transactions.
+        end = max([start.first - 1, *(each.index for each in generation.bases)])
         try:
-            _, found = self._reader().read(entry - 1, entry, 1)
+            if (mark.transaction, mark.at) == (entry, at):
+                entry = mark.index
+            elif [each.at for each in self._peers.read(entry - 1, entry, 1)[1]] != [at]:
+                return False
+            return bool(at) and (end <= entry or self._peers.read(entry, end, 1) == (end, []))
         except LogCut:
             return False
-        return bool(found) and found[0].at == at
 
-    def _reader(self) -> LogReader:
-        return LogReader(LocalFiles(self._keeper.directory), libdqlite.checksum)
+    def _own_end(self) -> Previous:
+        """Return what precedes a generation that follows the one which this member writes."""
+        return Previous(self._tick.at, is_same_log=True)
 
-    def _begin(self, archive: Archive, generation: int, at: int = 0) -> Place | None:
+    def _begin(
+        self, archive: Contents, generation: int, previous: Previous, at: int = 0
+    ) -> Place | None:
         """Begin a generation, which counts from the stamp `at` on; None if another member has."""
         with self._keeper.lock:
             mark = self._keeper.base.mark
         start = Start(mark.index + 1, at or self._first_new(mark), mark.transaction, mark.at)
-        if not archive.begin(generation, start):
+        if previous.end and mark.at > previous.end:
+            # If this member has stored the end, it knows for how long nothing followed.
+            complete = self._complete_stamp if previous.end == self._tick.at else 0
+            previous = previous._replace(gap=max(previous.end, complete))
+        self._peers.confirm_leadership()
+        self._record(archive, generation, start, previous)
+        if libdqlite.led_term() != self._term or not archive.begin(generation, start):
             return None
         self._upkeep.generation = generation
-        self._looked, self._tick = mark.index, Tick(mark.at)
+        self._looked, self._tick, self._jumps = mark.index, Tick(mark.at), []
         _log.info("member %s begins generation %d of the archive %s", self._settings.address,
                   generation, self._location)  # fmt: skip
         return Place(generation, start, start.first)
@@ -269,29 +333,41 @@ class ArchiveWriter:
         last, committed, before = mark.index, libdqlite.committed(), -1
         while before < last < committed:
             before = last
-            last, found = self._log.read(last, committed, MOST)
+            last, found = self._peers.read(last, committed, MOST)
             for each in found:
                 if each.at > self._stored_at:
                     return each.at
-        return max(round(time.time() * 1e6), self._stored_at + 1)
+        return max(now(), self._stored_at + 1)
 
-    def _look_after(self, archive: Archive) -> None:
+    def _look_after(self, archive: Contents) -> None:
         """Now and then, replace what is lost; ArchiveError if another cluster writes there, too."""
         place = self._place
         if place is not None and time.monotonic() > self._next_look:
             self._next_look = time.monotonic() + LOOK
             newest = max(archive.generations(), default=0)
-            self._has_rival = self._has_rival or newest > place.generation
-            if not self._has_rival:
+            if newest <= place.generation:
                 self._replace_lost(archive, place)
+            elif self._is_of_deposed_leader(Generation(archive, newest)):
+                self._place = self._begin(archive, newest + 1, self._own_end())
+            else:
+                self._has_rival = True
         if self._has_rival:
             raise ArchiveError("another cluster writes there; give each cluster its own archive")
 
-    def _replace_lost(self, archive: Archive, place: Place) -> None:
+    def _is_of_deposed_leader(self, generation: Generation) -> bool:
+        """Whether an earlier leader of this cluster has begun a generation that is too late."""
+        if (term := generation.term) is None:
+            return self._has_log_of(generation)
+        return self._peers.cluster().is_same(term.cluster) and term.number < self._term
+
+    def _replace_lost(self, archive: Contents, place: Place) -> None:
         """Store again what others have deleted, as a lifecycle rule of a bucket does."""
-        if not archive.store.names("generation/", f"generation/{place.generation - 1:06}", 1):
+        if not archive.names("generation/", f"generation/{place.generation - 1:06}", 1):
             archive.begin(place.generation, place.start)  # earlier releases need it
-        is_lost = self._upkeep.has_base(place) and not archive.can_restore(place)
+        generation = Generation(archive, place.generation)
+        if self._recorded and generation.term is None:
+            archive.put_term(*self._recorded)
+        is_lost = self._upkeep.has_base(place) and not generation.can_restore(place)
         was_lost, self._seems_lost = self._seems_lost, is_lost  # a store may list contents late
         if is_lost and was_lost:
             _log.warning(
@@ -299,4 +375,5 @@ class ArchiveWriter:
                 " has deleted contents that it needs", self._settings.address, self._location,
             )  # fmt: skip
             at = max(self._stored_at, self._keeper.base.mark.at)
-            self._place, self._seems_lost = self._begin(archive, place.generation + 1, at), False
+            self._place = self._begin(archive, place.generation + 1, self._own_end(), at)
+            self._seems_lost = False

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
@@ -24,6 +24,7 @@ from dqlite_node.cli.table_text import table_text
 
 if TYPE_CHECKING:
     from dqlite_node.archive.copy import Period
+    from dqlite_node.archive.restore import Restored
 
 _STEPS = 1 << 20  #: of SQLite's machine, after which Ctrl-C can end a query
 
@@ -71,6 +72,7 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     jumped, that is shown too.
     """
     from dqlite_node.archive.archive import Archive
+    from dqlite_node.archive.moments import show_stamp
     from dqlite_node.archive.restore import periods
 
     if check:
@@ -85,26 +87,19 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
         place = url if isinstance(url, str) else "the cluster"
         raise click.ClickException(f"{place} has nothing to go back to yet")
     for period in found:
-        say(f"from {_shown(period, period.first)} to {_shown(period, period.last)}")
+        first, last = (show_stamp(period.timeline, each) for each in (period.first, period.last))
+        say(f"from {first} to {last}")
         if period.limit:
             say(f"  earlier moments are gone: {printable(period.limit)}")
         for line in _jumps(period):
             say(f"  {line}")
     marks = [(period, each) for period in found for each in sorted(period.landmarks)]
     rows = [
-        (_shown(period, each.at - 1), printable(each.database), *_what(each.rows, each.kind))
-        for period, each in marks[-most:]
+        (show_stamp(period.timeline, at - 1), printable(database), *_what(count, kind))
+        for period, (at, database, count, kind) in marks[-most:]
     ]
     if rows:
         WRITERS["table"](("before", "database", "rows", "what"), rows, sys.stdout)
-
-
-def _shown(period: Period, stamp: int) -> str:
-    """Return what `restore --at` needs for a stamp: its time, unless that is ambiguous."""
-    from dqlite_node.archive.moments import Stamp, now
-
-    moment = period.timeline.name(stamp, now())
-    return str(Stamp(stamp)) if moment is None else show_moment(moment / 1e6)
 
 
 def _jumps(period: Period) -> Iterator[str]:
@@ -129,6 +124,14 @@ def _what(rows: int, kind: int) -> tuple[str, str]:
     return str(rows or ""), ", ".join(name for bit, name in enumerate(names) if kind >> bit & 1)
 
 
+class Output(NamedTuple):
+    """What `restore --at` prints of the copy: a `table` as SQL text, or the rows of a query."""
+
+    table: str | None
+    sql: str | None
+    style: str
+
+
 def restore_at(
     source: Options | str,
     target: Path | None,
@@ -137,14 +140,14 @@ def restore_at(
     database: str | None,
     key: str | None,
     check: bool,
+    no_verify: bool,
     address: str | None,
-    table: str | None,
-    sql: str | None,
-    style: str,
+    output: Output,
 ) -> None:
     """Do what `restore --at` is told."""
     from dqlite_node.archive.restore import restore_file, restore_member
 
+    table, sql, style = output
     name = database or (source.database if isinstance(source, Options) else None)
     if isinstance(moment, float) and time.time() < moment < NEWEST:
         say("dqlite-py: by this machine's clock, this time is still to come", err=True)
@@ -153,19 +156,27 @@ def restore_at(
             raise click.UsageError("--address needs the new member's directory in place of FILE")
         if check or any(each is not None for each in (database, table, sql)):
             raise click.UsageError("--address restores all databases: it only goes with --key")
-        done = restore_member(source, target, address, moment, key_file=key)
+        done = restore_member(source, target, address, moment, key_file=key, verify=not no_verify)
         say(f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}")
+        say(_reached(done))
         say(f"start the member at {address} with this data directory")
         return
     if target is not None and target.exists():
         raise click.ClickException(f"{target} exists already; name a new file")
     with tempfile.TemporaryDirectory() as folder:
         path = target or Path(folder) / "then.db"
-        done = restore_file(source, name, path, moment, key_file=key, check=check)
+        done = restore_file(
+            source, name, path, moment, key_file=key, check=check, verify=not no_verify
+        )
         told = f"{done.size} bytes; last change {show_moment(done.at)}"
         say(f"{target or 'read'}: {told}", err=target is None)
+        say(_reached(done), err=target is None)
         if table is not None or sql is not None:
             _print(path, table, sql, style)
+
+
+def _reached(done: Restored) -> str:
+    return f"reached entry {done.entry} of the log; {done.proof or 'not verified'}"
 
 
 def _print(path: Path, table: str | None, sql: str | None, style: str) -> None:

@@ -8,6 +8,10 @@ from datetime import datetime, timedelta
 
 import click
 
+from dqlite_dbapi.util.times import show_moment
+
+__all__ = ["NEWEST", "read_moment", "show_moment"]
+
 _AGO = re.compile(r"(\d{1,9}(?:\.\d+)?) ?(s|m|h|d)(?: ago)?")
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 #: `now`: later than all there is, also if the clock of the machine that wrote it was ahead.
@@ -38,8 +42,3 @@ def read_moment(text: str) -> float:
     except ValueError:
         form = "'2026-03-01 14:30', '14:30', '20m' (ago) or 'now'"
         raise click.BadParameter(f"{text!r} is no time; write it like {form}") from None
-
-
-def show_moment(seconds: float) -> str:
-    """Return a time as `read_moment` reads it: that of this machine's zone, with its offset."""
-    return datetime.fromtimestamp(seconds).astimezone().isoformat(" ", "microseconds")

@@ -12,7 +12,7 @@ from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.backup import copy_in, load_options
 from dqlite_dbapi.cli.formats import WRITERS
-from dqlite_node.cli.history import key_option, read_time, restore_at, source_argument
+from dqlite_node.cli.history import Output, key_option, read_time, restore_at, source_argument
 
 
 def _back_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -35,6 +35,11 @@ def _back_options(command: Callable[..., None]) -> Callable[..., None]:
             "--table",
             metavar="NAME",
             help="With --at: print SQL text that brings back the rows that a table lacks.",
+        ),
+        click.option(
+            "--no-verify",
+            is_flag=True,
+            help="With --at: accept a result that differs from the checksums in the archive.",
         ),
         key_option,
         click.option("--database", help="With --at: the database, if URL does not name it."),
@@ -60,7 +65,7 @@ def _needed_file(
     return path
 
 
-_FOR_BACK = ("database", "key", "address", "table", "sql", "style")
+_FOR_BACK = ("database", "key", "address", "table", "sql", "no_verify", "style")
 
 
 @click.command(cls=UrlCommand)
@@ -83,9 +88,11 @@ def restore(
     """
     back = {name: options.pop(name) for name in _FOR_BACK}
     if moment is not None:
-        restore_at(url, path, moment, check=check, **back)
+        output = Output(*map(back.pop, Output._fields))
+        restore_at(url, path, moment, check=check, output=output, **back)
         return
-    given = [f"--{name}" for name in _FOR_BACK[:-1] if back[name] is not None]
+    names = (name for name in _FOR_BACK[:-1] if back[name] not in (None, False))
+    given = [f"--{name.replace('_', '-')}" for name in names]
     if given or path is None or isinstance(url, str):
         raise click.UsageError(f"{given[0] if given else 'this'} needs --at TIME")
     if not path.is_file():

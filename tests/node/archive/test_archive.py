@@ -13,8 +13,10 @@ import pytest
 
 from dqlite_dbapi import Client, connect
 from dqlite_node import LocalCluster, Node, NodeStartError
-from dqlite_node.archive import archive as archive_module
-from dqlite_node.archive.archive import Archive, Start
+from dqlite_node.archive import contents as contents_module
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import Start
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.archive.upkeep import remove_older
 from dqlite_node.errors import ArchiveError
@@ -257,7 +259,7 @@ def test_only_encrypted_contents_count_with_a_key(folder, tmp_path):
     Archive(str(folder)).put("generation/000001", b"[1, 0, 0, 0]")
     (tmp_path / "key").write_text("0f" * 32)
     with pytest.raises(ArchiveError, match="is not encrypted"):
-        Archive(str(folder), tmp_path / "key").start(1)
+        Archive(str(folder), tmp_path / "key").check()
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -321,12 +323,12 @@ def test_few_large_contents_are_read_ahead(folder, monkeypatch, eventually):
     archive = Archive(str(folder))
     for number in range(10, 40):
         archive.put(f"a/{number}", bytes(1000 if number < 25 else 10))
-    monkeypatch.setattr(archive_module, "MOST_AHEAD", 4000)
+    monkeypatch.setattr(contents_module, "MOST_AHEAD", 4000)
     fetched, most = [], []
     get = archive.get
     names = archive.store.names("a/")
     for count, _ in enumerate(
-        archive_module._ahead(lambda at: fetched.append(at) or get(at), names)
+        contents_module.ahead(lambda at: fetched.append(at) or get(at), names)
     ):
         most.append(len(fetched) - count)
         if count == 16:  # two results were small, and all of the others are asked for
@@ -373,7 +375,7 @@ def test_an_archive_without_its_first_copy(make_node, folder, eventually):
         assert "no new copy" in member.trouble
         obstacle.unlink()
         eventually(lambda: not client.health().warnings, 20)
-        assert Archive(str(folder)).bases(1)
+        assert Generation(Archive(str(folder)), 1).bases
 
 
 def test_older_parts_are_removed(folder, tmp_path, eventually, monkeypatch):

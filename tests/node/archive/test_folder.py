@@ -11,7 +11,8 @@ from contextlib import closing
 import pytest
 
 from dqlite_dbapi.wire.log import PAGE, Transaction
-from dqlite_node.archive.archive import Archive, Start
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import Start
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.part import Part
 

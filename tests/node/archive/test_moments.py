@@ -15,7 +15,9 @@ from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.wire.log import Elapsed, Transaction
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.archive import Archive, Start
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import Start
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.moments import now
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.archive.upkeep import Upkeep
@@ -164,7 +166,7 @@ def test_a_jump_that_an_earlier_release_has_not_recorded(tmp_path):
     wrong = {"at": second, "offset": -HOUR * 10**6, "elapsed": Elapsed.MEASURED}
     archive = _archive_with(tmp_path, {"at": first}, wrong, {"at": third})
     archive.put_jumps(1, [Jump(first, second, 0, wrong["offset"], True)])
-    assert archive.timeline(1).stamp(second + 1, now()) == second + 1
+    assert Generation(archive, 1).timeline.stamp(second + 1, now()) == second + 1
 
 
 @pytest.mark.parametrize("how", ["measured", "restart", "not in the log yet"])

@@ -16,9 +16,11 @@ from click.testing import CliRunner
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE, Kind
 from dqlite_node.archive import writer as writer_module
-from dqlite_node.archive.archive import Archive, Start
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import Start
 from dqlite_node.archive.copy import Copy
 from dqlite_node.archive.folder import Folder
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.member import MemberHistory
 from dqlite_node.archive.moments import Stamp
 from dqlite_node.archive.restore import survey
@@ -243,7 +245,7 @@ def test_each_moment_comes_back_from_an_archive(small, log, folder, make_writer)
                 Upkeep(writer._settings, writer._keeper, lambda at=place: at)._store(archive, place)
     writer._write()
     assert archive.generations() == [1]
-    assert len(archive.bases(1)) > 2
+    assert len(Generation(archive, 1).bases) > 2
     check(archive, log)
     middle = (FIRST_STAMP + log.stamp) // 2
     remove_older(archive, middle / 1e6)
@@ -448,7 +450,7 @@ def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp
     """With all buffers at a sixteenth, 16 MB stand for 256."""
     for name in (
         "archive.copy.MOST_HELD", "archive.copy.TOGETHER", "archive.member.AT_ONCE",
-        "archive.archive.MOST_AHEAD", "archive.writer.MOST", "data.base.AT_ONCE",
+        "archive.contents.MOST_AHEAD", "archive.writer.MOST", "data.base.AT_ONCE",
         "data.old_pages.TOGETHER", "data.old_pages._AT_ONCE", "data.old_pages.MOST_IN_ONE",
         "data.history_room.LARGE_STEP", "data.log_reader._AT_ONCE",
     ):  # fmt: skip

@@ -8,7 +8,9 @@ from itertools import repeat
 import pytest
 
 from dqlite_node.archive import upkeep
-from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import Place, Start, StoredBase
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.upkeep import Replaced, Upkeep, remove_older
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.checkpointer import BaseKeeper
@@ -42,7 +44,7 @@ def test_the_last_jumps_before_a_base_stay(tmp_path):
     archive.put_base(1, StoredBase("", 20, 20, 20, 20, [], [], 0, 0))
     archive.put_jumps(1, [Jump(at - 1, at, 0, 0, False) for at in range(2, 30)])
     remove_older(archive, 25 / 1e6)
-    assert [each.at for each in archive.jumps(1)] == list(range(20 - MOST_JUMPS, 30))
+    assert [each.at for each in Generation(archive, 1).jumps] == list(range(20 - MOST_JUMPS, 30))
 
 
 def test_files_that_have_parts_of_later_entries(monkeypatch, make_node, tmp_path):
@@ -55,7 +57,7 @@ def test_files_that_have_parts_of_later_entries(monkeypatch, make_node, tmp_path
     archive = Archive(str(tmp_path))
     with pytest.raises(ArchiveError, match="in part"):
         Upkeep(node._settings, keeper, lambda: place)._store(archive, place)
-    assert not archive.bases(1)
+    assert not Generation(archive, 1).bases
 
 
 def test_a_copy_outlives_a_failure_of_the_store(monkeypatch, make_node):

@@ -10,7 +10,9 @@ import pytest
 
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.archive import writer as writer_module
-from dqlite_node.archive.archive import Archive, Place, Start, StoredBase
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import Place, Start, StoredBase
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
@@ -31,7 +33,7 @@ def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     last = Transaction("app", {1: memoryview(bytes(PAGE))}, 1, 5, ended_at)
     archive.put(f"000001/log/{5:016}", *Part(5, 5, [last], {"bytes": 0, "parts": 0}).encode())
     ArchiveWriter(settings, BaseKeeper(settings, threading.Event()))._write()
-    assert archive.start(2).at > ended_at
+    assert Generation(archive, 2).start.at > ended_at
 
 
 def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, own_log):
@@ -110,6 +112,6 @@ def test_a_base_of_which_a_piece_has_expired(tmp_path):
     archive.put_base(1, StoredBase("copy", 4, 1, 4, 1, ["app"], [2], 0, 0))
     for number in range(2):
         archive.put(f"000001/data/copy/0-{number:06}", b"")
-    assert archive.can_restore(place)
+    assert Generation(archive, 1).can_restore(place)
     archive.store.remove([f"000001/data/copy/0-{0:06}"])
-    assert not archive.can_restore(place)
+    assert not Generation(archive, 1).can_restore(place)

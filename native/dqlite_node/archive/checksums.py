@@ -1,0 +1,86 @@
+"""Stores the checksums by which members compare their copies, so that a restore can prove itself.
+
+The member computes them from the pages that it serves, not from the log that the archive gets.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dqlite_node.archive.contents import Checksums, Contents, Place
+from dqlite_node.archive.peers import Peers
+from dqlite_node.periodic import PeriodicTask
+from dqlite_node.settings import Settings
+
+PAUSE = 0.2  #: seconds between looks
+RETRY = 5.0  #: seconds after a failure
+FINISH = 1.0  #: seconds for the last checksums, when the member stops
+#: The time between two of them is at least: so many times `archive_interval`, so many times as long
+#: as they took, and so many seconds for each database. The last one bounds their bytes in a day.
+INTERVALS, DURATIONS, PER_DATABASE = 2, 20, 0.05
+
+
+class Progress(NamedTuple):
+    """The writer is at `place` in `contents`, which have all transactions up to `entry`."""
+
+    contents: Contents
+    place: Place
+    entry: int
+
+
+class ChecksumWriter:
+    """Follows the archive's writer in a thread of its own, so that no part waits for checksums."""
+
+    def __init__(
+        self, settings: Settings, peers: Peers, progress: Callable[[], Progress | None]
+    ) -> None:
+        """`progress` returns None while this member does not write the archive."""
+        self._interval = settings.archive_interval
+        self._peers = peers
+        self._progress = progress
+        self._pending: tuple[int, dict[str, int]] | None = None  # until the parts reach its entry
+        self._stored = (0, 0)  # generation and entry
+        self._due = 0.0  # monotonic
+        self._is_finishing = False
+        self._task = PeriodicTask(
+            "checksums",
+            self._step,
+            lambda _: RETRY,
+            log_prefix=f"member {settings.address} cannot store checksums in the archive",
+        )
+
+    def start(self) -> None:
+        """Begin."""
+        self._task.start(PAUSE)
+
+    def finish(self) -> None:
+        """Store the checksums after the last part, and stop; gives up after a while."""
+        self._is_finishing = True
+        self._task.finish()
+        self._task.join(FINISH)
+
+    def _step(self) -> float:
+        self._store_pending()
+        progress, began = self._progress(), time.monotonic()
+        is_due = self._is_finishing or began >= self._due
+        if progress is None or self._pending is not None or not is_due:
+            return PAUSE
+        if self._stored < (progress.place.generation, progress.place.next - 1):
+            self._pending = self._peers.checksums()
+            took, count = time.monotonic() - began, len(self._pending[1])
+            pause = max(INTERVALS * self._interval, DURATIONS * took, PER_DATABASE * count)
+            self._due = began + pause
+            self._store_pending()
+        return PAUSE
+
+    def _store_pending(self) -> None:
+        progress = self._progress()
+        if self._pending is None or progress is None or progress.entry < self._pending[0]:
+            return
+        (entry, databases), (contents, place, _) = self._pending, progress
+        if entry >= place.start.first - 1:  # else they are older than the generation
+            contents.put_checksums(place.generation, Checksums(entry, place.next - 1, databases))
+            self._stored = place.generation, entry
+        self._pending = None

@@ -1,0 +1,329 @@
+"""One generation of an archive, as far as its objects are intact.
+
+What a damaged object had is taken from others where they have it too. Damage is never taken for the
+end: `parts` raises it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from typing import NamedTuple
+
+from dqlite_dbapi.wire.log import Kind
+from dqlite_node.archive.contents import (
+    Checksums,
+    Contents,
+    Place,
+    Start,
+    StoredBase,
+    Term,
+    ahead,
+    decode_part,
+    index_of,
+    jump_name,
+    part_name,
+)
+from dqlite_node.data.clock import Jump, Tick, Timeline, jumps_in
+from dqlite_node.data.part import Landmark, Part, WrongKey
+from dqlite_node.errors import FileDamaged
+
+JUMPS = "jumps"  #: in `Part.about`: the stamps of the generation's last jumps of the clock
+#: In place of a base, for a generation that has the log from its first entry on.
+EMPTY = StoredBase("", 0, 0, 0, 0, [], [], 0, 0)
+_KEY_ATTEMPTS = 3  #: objects
+
+
+class Tail(NamedTuple):
+    """The last intact part without its pages, its landmarks, and whether a later one is damaged."""
+
+    part: Part | None
+    landmarks: list[Landmark]
+    is_damaged: bool
+
+
+class Generation:
+    """Reads a generation. Each property is read once, so make a new instance to see changes.
+
+    `damage`: the errors of the objects that were passed over, by name. `intact`: the names of the
+    others that were read.
+    """
+
+    def __init__(self, contents: Contents, number: int, previous: Generation | None = None) -> None:
+        """`previous`: the generation before it, if the caller asks for times."""
+        self.contents = contents
+        self.number = number
+        self.previous = previous
+        self.damage: dict[str, FileDamaged] = {}
+        self.intact: set[str] = set()
+        self._prefix = f"{number:06}/"
+
+    @classmethod
+    def all(cls, contents: Contents, numbers: Iterable[int] | None = None) -> list[Generation]:
+        """Return the generations of an archive, or those with these `numbers`, in order."""
+        found: list[Generation] = []
+        for number in contents.generations() if numbers is None else numbers:
+            found.append(cls(contents, number, found[-1] if found else None))
+        return found
+
+    def get(self, name: str) -> bytes:
+        """Return a content; FileDamaged if it is damaged or missing."""
+        content = self.contents.get(name)
+        self.intact.add(name)
+        return content
+
+    def get_or_empty(self, name: str) -> bytes:
+        """Return a content; nothing if it is damaged, or was removed since it was listed."""
+        try:
+            content = self.contents.find(name)
+        except FileDamaged as error:
+            self._pass_over(name, error)
+            return b""
+        if content is not None:
+            self.intact.add(name)
+        return content or b""
+
+    def _pass_over(self, name: str, error: FileDamaged) -> None:
+        """Note a damaged object; raise its error if the key fits none of the first few."""
+        self.damage[name] = error
+        if isinstance(error, WrongKey) and not self.intact and len(self.damage) >= _KEY_ATTEMPTS:
+            raise error
+
+    def names(self, kind: str, first: int = 0) -> list[str]:
+        """Return the names of the objects of a kind; `first`: from this entry on."""
+        prefix = f"{self._prefix}{kind}/"
+        return self.contents.names(prefix, f"{prefix}{first - 1:016}" if first else "")
+
+    def _read_all(self, names: Iterable[str]) -> Iterator[bytes]:
+        return filter(None, ahead(self.get_or_empty, names))
+
+    def _newest_first(self, names: list[str]) -> Iterator[bytes]:
+        return filter(None, map(self.get_or_empty, reversed(names)))
+
+    def _intact_parts(self, names: Iterable[str]) -> Iterator[Part]:
+        for name in names:
+            try:
+                yield decode_part(name, self.get(name))
+            except FileDamaged as error:
+                self._pass_over(name, error)
+
+    # --- whose it is, and where it begins ---------------------------------------------------------
+
+    @cached_property
+    def _stored_start(self) -> Start | None:
+        content = self.get_or_empty(f"generation/{self.number:06}")
+        return Start(*json.loads(content)) if content else None
+
+    @cached_property
+    def term(self) -> Term | None:
+        """The last term in which it was written; None if only earlier releases have written it."""
+        start = self._stored_start
+        for content in self._newest_first(self.names("term")):
+            term = Term.of(json.loads(content))
+            if start in (None, term.start):  # others have tried to begin it, too
+                return term
+        return None
+
+    @cached_property
+    def start(self) -> Start | None:
+        """Where it begins; None if no object that tells is intact."""
+        return self._stored_start or (self.term.start if self.term else self._guessed_start())
+
+    def _guessed_start(self) -> Start | None:
+        """Return a start by what is left. It follows a gap, since the true one may be earlier."""
+        end, first = self.previous.end if self.previous else 0, 0
+        for part in self._intact_parts(self.names("log")):
+            first = first or part.first
+            for each in part.transactions:
+                if each.at > end:
+                    return Start(first, each.at, 0, each.at)
+        for base in self.bases[:1]:
+            at = max(base.at, end + 1)
+            return Start(base.index + 1, at, base.transaction, base.transaction_at)
+        return None
+
+    @cached_property
+    def is_superseded(self) -> bool:
+        """Whether a deposed leader has begun it, while the next one went on in an earlier one."""
+        own, before = self.term, self.previous
+        if before is None or self.start is None:
+            return False
+        if own is None:  # an earlier release: only the other's later transactions show it
+            return not self.usable_bases and before.end > max(self.start.at, self.end)
+        if before.term is None or not own.cluster.is_same(before.term.cluster):
+            return False
+        return own.number < before.term.number and self.end <= before.end
+
+    # --- its log ----------------------------------------------------------------------------------
+
+    @cached_property
+    def bases(self) -> list[StoredBase]:
+        """The complete bases, in order."""
+        return [StoredBase(**json.loads(each)) for each in self._read_all(self.names("base"))]
+
+    def parts(self, after: int) -> Iterator[Part]:
+        """Read the parts after an entry, up to the last; FileDamaged where one is not intact."""
+        stored = self._last_stored  # first: the leader stores it after the parts
+        last, names = after, self.contents.part_names(self.number, after + 1)
+        following = after + 1  # the first entry of the next part
+        for name, content in zip(names, ahead(self.get, names), strict=True):
+            if index_of(name) > last + 1:
+                raise self._lacks(following, f"the entries {last + 1} to {index_of(name) - 1}")
+            part = decode_part(name, content)
+            last, following = max(last, part.last), part.last + 1
+            yield part
+        for part in self._unlisted(following):
+            last, following = max(last, part.last), part.last + 1
+            yield part
+        if last < stored:
+            raise self._lacks(following, f"the entries from {last + 1} on")
+
+    def _lacks(self, first: int, what: str) -> FileDamaged:
+        return self.contents.missing(part_name(self.number, first), f"therefore lacks {what}")
+
+    def _unlisted(self, first: int) -> Iterator[Part]:
+        """Read the parts from entry `first` on by their names; some stores list them late."""
+        while (content := self.contents.find(name := part_name(self.number, first))) is not None:
+            part = decode_part(name, content)
+            first = part.last + 1
+            yield part
+
+    @cached_property
+    def _last_stored(self) -> int:
+        """The entry up to which the parts have reached, by the newest checksums; 0 without any."""
+        names = self.names("checksums", self.bases[-1].index if self.bases else 0)
+        return next((Checksums.of(each).stored for each in self._newest_first(names)), 0)
+
+    @cached_property
+    def tail(self) -> Tail:
+        """Where its log ends."""
+        index = self.bases[-1].index + 1 if self.bases else 1
+        names = self.contents.part_names(self.number, index)
+        last = next(self._intact_parts(reversed(names)), None)
+        if names and last is None:
+            last = next(self._intact_parts(reversed(self.names("log"))), None)
+        is_damaged = bool(names) and (last is None or last.first < index_of(names[-1]))
+        first = last.last + 1 if last else self.start.first if self.start else 1
+        try:
+            for part in () if is_damaged else self._unlisted(first):
+                last, first = part, part.last + 1
+        except FileDamaged as error:
+            self._pass_over(part_name(self.number, first), error)
+            is_damaged = True
+        if last is None:
+            return Tail(None, [], is_damaged)
+        slim = last._replace(transactions=[each._replace(pages={}) for each in last.transactions])
+        return Tail(slim, Landmark.of(last.transactions), is_damaged)
+
+    @cached_property
+    def last_tick(self) -> Tick:
+        """Its newest stamp, and the offset of the clock then."""
+        part = self.tail.part
+        ticks = [Tick(each.at, each.offset) for each in part.transactions] if part else []
+        ticks += [Tick(each.at) for each in self.bases[-1:]]
+        return max(ticks, default=Tick(), key=lambda each: each.at)
+
+    @property
+    def end(self) -> int:
+        """Its newest stamp."""
+        return self.last_tick.at
+
+    def landmarks(self) -> Iterator[list[Landmark]]:
+        """Yield the landmarks of each part that has some, the newest part first."""
+        names = self.names("landmarks")[::-1]
+        for name, content in zip(names, ahead(self.get_or_empty, names), strict=True):
+            if content:
+                rows = json.loads(content)
+                yield [Landmark(at, database, n, Kind(kind)) for at, database, n, kind in rows]
+            elif name in self.damage:
+                for part in self._intact_parts([part_name(self.number, index_of(name))]):
+                    yield Landmark.of(part.transactions)
+
+    # --- its times --------------------------------------------------------------------------------
+
+    @cached_property
+    def jumps(self) -> list[Jump]:
+        """The jumps of the clock that have an intact object."""
+        return [Jump(*json.loads(each)) for each in self._read_all(self.names("clock"))]
+
+    @cached_property
+    def timeline(self) -> Timeline:
+        """What turns its stamps into times."""
+        part, last = self.tail.part, self.last_tick
+        jumps = {each.at: each for each in self.jumps}
+        for at in part.about.get(JUMPS, ()) if part else ():
+            name = jump_name(self.number, at)
+            if at not in jumps and (content := self.get_or_empty(name)):  # it is listed late
+                jumps[at] = Jump(*json.loads(content))
+            elif at not in jumps:
+                self.damage.setdefault(name, self.contents.missing(name))
+        known = sorted(jumps.values())
+        offsets = zip(known, [*(each.old for each in known[1:]), last.offset], strict=False)
+        # A leader of an earlier release may have written parts, and no record of a jump in them.
+        is_whole = all(old in (jump.new, None) for jump, old in offsets)
+        if not is_whole or any("/clock/" in name for name in self.damage):
+            parts = self._intact_parts(self.names("log"))
+            transactions = (each for part in parts for each in part.transactions)
+            before = Tick(self.start.transaction_at if self.start else 0)
+            jumps = {each.at: each for each in (*jumps_in(transactions, before)[0], *known)}
+        return Timeline(jumps.values(), last)
+
+    @cached_property
+    def begun_at(self) -> int:
+        """The stamp from which on it counts.
+
+        One that was begun before its first transaction has the time of that moment. If a clock was
+        ahead, transactions may have earlier stamps; they count unless older generations go as far.
+        """
+        before = self.previous
+        if self.start is None:
+            return before.end + 1 if before else 0
+        at = self.start.at
+        starts = [each for each in self.timeline.jumps if each.at < at and not each.is_measured]
+        known, earlier = set[int](), before if starts else None
+        while earlier is not None:
+            known.update(each.at for each in earlier.jumps)
+            earlier = earlier.previous
+        for jump in starts:
+            if jump.at not in known:
+                end = before.timeline.time(before.end) if before else 0
+                return min(at, max(jump.at, end + 1 - jump.new))
+        return at
+
+    @cached_property
+    def usable_bases(self) -> list[StoredBase]:
+        """The states from which a restore can begin, in order; the first one may be EMPTY.
+
+        Others may have deleted the oldest objects, which the first ones need.
+        """
+        if self.start is None:
+            return []
+        oldest = self.contents.names(f"{self._prefix}log/", "", 1)
+        if self.start.first == 1 and oldest in ([], [part_name(self.number, 1)]):
+            return [EMPTY, *self.bases]
+        usable = (at for at, each in enumerate(self.bases) if self._is_usable(each))
+        return self.bases[next(usable, len(self.bases)) :]
+
+    def _is_usable(self, base: StoredBase) -> bool:
+        names = self.contents.part_names(self.number, base.index + 1, 1)
+        if (names and index_of(names[0]) > base.index + 1) or (
+            not names and base.at > base.transaction_at
+        ):
+            return False
+        folder = f"{self._prefix}data/{base.folder}/"
+        first = [f"{folder}{place}-{0:06}" for place, count in enumerate(base.pieces) if count]
+        return not first or first[0] in self.contents.names(folder)
+
+    @property
+    def first_at(self) -> int | None:
+        """The first stamp to which it leads; None if it has no base."""
+        return max(self.begun_at, self.usable_bases[0].at) if self.usable_bases else None
+
+    def can_restore(self, place: Place) -> bool:
+        """Whether the state at the end of `place` can be restored, as far as names tell."""
+        has_parts = place.next == place.start.first or bool(
+            self.contents.part_names(self.number, place.next - 1, 1)
+        )
+        is_in_base = bool(self.bases) and self.bases[-1].index + 1 >= place.next
+        return (has_parts or is_in_base) and bool(self.usable_bases)

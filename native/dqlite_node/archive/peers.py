@@ -1,0 +1,107 @@
+"""What the archive's writer asks the members of its cluster, its own one included."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+
+from dqlite_dbapi import Client, Error, NodeInfo, Role
+from dqlite_dbapi.protocol.verification import Comparison
+from dqlite_dbapi.wire.log import Transaction
+from dqlite_dbapi.wire.responses import ListedMember
+from dqlite_node.addresses import same
+from dqlite_node.archive.contents import Cluster
+from dqlite_node.binding import libdqlite
+from dqlite_node.data.directory import read_cluster, read_identity
+from dqlite_node.data.lineage import read_origin
+from dqlite_node.data.log_reader import LocalFiles, LogReader, RemoteFiles
+from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
+from dqlite_node.settings import Settings
+
+ANSWER_TIMEOUT = 3.0  #: seconds
+CHECKSUMS_TIMEOUT = 600.0  #: seconds; the first ones after a start read 1 GB for each TB
+
+
+class _ChecksumClient(Client):
+    def checksums(self, member: ListedMember) -> tuple[int, dict[str, int]]:
+        token = secrets.randbits(56)
+        comparison = Comparison([member], token, time.monotonic, CHECKSUMS_TIMEOUT, quick=True)
+        entry, found = self._run(comparison.checksums())
+        return entry, {name: int(each, 16) for name, each in found[member.address].items()}
+
+
+class Peers:
+    """The cluster of the member in `directory`. Methods raise the client's errors."""
+
+    def __init__(self, settings: Settings, directory: Path) -> None:
+        self._settings = settings
+        self._directory = directory
+        self.forget_log()
+
+    def forget_log(self) -> None:
+        """Forget where the entries of the own log were."""
+        self._local = LogReader(LocalFiles(self._directory), libdqlite.checksum)
+
+    def cluster(self) -> Cluster:
+        """Return what tells the cluster from others."""
+        own = self._own_id()
+        ids = {own, *(each.id for each in self._others())} - {0}
+        origin = read_origin(self._directory, own)
+        return Cluster(tuple(sorted(ids)), origin.founder if origin else 0)
+
+    def checksums(self) -> tuple[int, dict[str, int]]:
+        """Return a recent entry, and the checksum of each of the member's databases at it."""
+        address, options = self._settings.address, self._settings.client_options
+        with closing(_ChecksumClient(address, timeout=ANSWER_TIMEOUT, **options)) as client:
+            return client.checksums(ListedMember(self._own_id(), address, Role.VOTER))
+
+    def confirm_leadership(self) -> None:
+        """Raise ArchiveError unless a majority of the voters takes this member for the leader.
+
+        A member that has stalled, or is cut off, does not know yet that it was replaced.
+        """
+        if not self._others():
+            return
+        address = self._settings.address
+        with self._client() as client:
+            voters = [each.address for each in client.cluster(address) if each.role == Role.VOTER]
+            votes = 0
+            for voter in voters:
+                with suppress(Error):
+                    votes += same(client.profile(voter).leader, address)
+                if 2 * votes > len(voters):
+                    return
+        raise ArchiveError("no majority of the voters confirms that this member is the leader")
+
+    def read(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
+        """Do the same as `LogReader.read`; another member helps where the own log fails.
+
+        The entries must be committed. LogCut if no member has the next one.
+        """
+        try:
+            return self._local.read(after, until, most)
+        except (LogCut, FileDamaged) as error:
+            problem = error
+        for member in self._others():
+            with suppress(Error, OSError), self._client() as client:
+                state = client.inspect(member.address)
+                if state.id == member.id:  # another cluster may have the address by now
+                    log = LogReader(RemoteFiles(client, member.address), libdqlite.checksum)
+                    last, transactions = log.read(after, min(until, state.entries), most)
+                    if last > after:
+                        return last, transactions
+        raise LogCut(problem.message)
+
+    def _own_id(self) -> int:
+        identity = read_identity(self._directory)
+        return identity.id if identity else 0
+
+    def _others(self) -> list[NodeInfo]:
+        address = self._settings.address
+        return [e for e in read_cluster(self._directory) if e.id and not same(e.address, address)]
+
+    def _client(self) -> Client:
+        own = self._settings
+        return Client(own.address, timeout=ANSWER_TIMEOUT, **own.client_options)
