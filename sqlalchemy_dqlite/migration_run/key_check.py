@@ -14,6 +14,7 @@ from itertools import pairwise
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.sql import Kind, Statement, quoted, tokens
+from dqlite_dbapi.sql.names import fold
 
 from .lock import log
 
@@ -36,7 +37,7 @@ _REMOVES = frozenset({"UPDATE", "DELETE", "REPLACE", "DROP", "ALTER"})
 
 
 class _Schema:
-    """Foreign keys and triggers of a database. Names that are keys of a dict are in lower case."""
+    """Foreign keys and triggers of a database. Names that are keys of a dict are folded."""
 
     def __init__(self) -> None:
         self.names: dict[str, str] = {}
@@ -49,14 +50,14 @@ class _Schema:
     def read(self) -> Steps[None]:
         for kind, table, sql in (yield _DEFINITIONS):
             if kind == "trigger":
-                self.triggers[table.lower()].append(sql)
+                self.triggers[fold(table)].append(sql)
                 continue
-            self.names[table.lower()] = table
+            self.names[fold(table)] = table
             if "REPLACE" in sql.upper():
-                self.replacing.add(table.lower())
+                self.replacing.add(fold(table))
         for child, number, parent, column in (yield _KEYS):
-            self.keys[child.lower()].setdefault(number, (parent.lower(), []))[1].append(column)
-            self.children[parent.lower()].add(child.lower())
+            self.keys[fold(child)].setdefault(number, (fold(parent), []))[1].append(column)
+            self.children[fold(parent)].add(fold(child))
 
     def affected_by(self, sql: str) -> set[str]:
         """Return the tables in which a statement, with its triggers, may leave orphans."""

@@ -403,3 +403,15 @@ def test_a_rebuild_inside_a_savepoint_of_the_caller(enforced):
     check_children(enforced)
     with enforced.connect() as connection:
         assert are_on(connection)
+
+
+def test_tables_with_capitals_beyond_ascii_are_checked(make_engine):
+    db = make_engine("&foreign_keys=true")
+    with db.begin() as connection:
+        for name in ("Äpfel", "äpfel"):
+            connection.exec_driver_sql(f"CREATE TABLE {name} (id INTEGER PRIMARY KEY)")
+        connection.exec_driver_sql("CREATE TABLE Öl (apple REFERENCES ÄPFEL)")
+        connection.exec_driver_sql("INSERT INTO Äpfel VALUES (1)")
+        connection.exec_driver_sql("INSERT INTO Öl VALUES (1)")
+    with pytest.raises(sa.exc.IntegrityError, match=r"Öl.*Äpfel"), db.connect() as connection:
+        run_revisions(connection, [lambda op: op.execute("DELETE FROM Äpfel")])
