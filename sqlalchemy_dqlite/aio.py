@@ -6,6 +6,9 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
+from . import internals  # noqa: F401 - first, to refuse an unsupported SQLAlchemy by name
+
+# isort: split
 from sqlalchemy.connectors.asyncio import (
     AsyncAdapt_dbapi_connection,
     AsyncAdapt_dbapi_cursor,

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator, MutableMapping
 from contextlib import contextmanager
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
@@ -23,6 +21,7 @@ from dqlite_dbapi.sql import split
 from dqlite_dbapi.sql.names import fold
 
 from . import internals
+from .alembic_plugin import register as register_with_alembic
 from .column_types import COLSPECS, REFLECTED_TYPES
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
@@ -30,6 +29,7 @@ from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
+from .open_runs import run_on_database_of, warn_of_second_connection
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import connect_arguments, timezone_option
@@ -75,6 +75,7 @@ class DqliteInspector(reflection.Inspector):
     """Reflects an engine without the write lock, however the program's transactions begin.
 
     Reflection of a connection is part of the program's transaction, and begins it as usual.
+    In a revision, an engine is reflected on the migration's connection, which sees its changes.
     """
 
     @contextmanager
@@ -84,6 +85,9 @@ class DqliteInspector(reflection.Inspector):
                 yield connection
                 return
             driver = driver_connection(connection.connection)
+            if (run := run_on_database_of(driver)) is not None:
+                yield run.connection
+                return
             settings = cast("DqliteDialectBase", self.dialect).transaction_settings(driver)
             before = settings.begin_mode, settings.settle_timeout
             settings.begin_mode = settings.settle_timeout = None
@@ -119,6 +123,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     def __init__(self, **options: Any) -> None:
         self._settings: MutableMapping[Any, TransactionSettings] = WeakKeyDictionary()
         super().__init__(**options)
+        register_with_alembic()
 
     def create_connect_args(self, url: URL) -> ConnectArgsType:
         """Turn a URL into the driver's addresses, database and options; see `connect_arguments`."""
@@ -127,18 +132,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         return [], {"foreign_keys": False, **connect_arguments(url)}
 
     @classmethod
-    def get_dialect_cls(cls, url: URL) -> type[DqliteDialectBase]:
-        """Return this class, and register with Alembic.
-
-        SQLAlchemy calls this for each new engine, and Alembic for scripts without a connection.
-        """
-        register_with_alembic()
-        return cls
-
-    @classmethod
     def engine_created(cls, engine: Engine) -> None:
         """Keep the engine's pool from lending a connection that holds named locks."""
         event.listen(engine.pool, "checkin", close_if_locked)
+        # For an Alembic that is imported later, and does not load our plugin.
+        event.listen(engine.pool, "checkout", lambda *_: register_with_alembic())
 
     def transaction_settings(self, dbapi_connection: Any) -> TransactionSettings:
         """Return the settings of a driver connection, for reading and for changing them."""
@@ -192,6 +190,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         engine's first transaction looks for foreign keys that are off.
         """
         driver = driver_connection(dbapi_connection)
+        warn_of_second_connection(driver)
         if self._watches_keys and not self._has_looked and not driver.in_transaction:
             self._has_looked = True  # events of the program have run by now
             self._watches_keys = check_foreign_keys(self, driver)
@@ -292,12 +291,6 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     def _is_url_file_db(cls, url: URL) -> bool:
         """Return True: SQLAlchemy's test suites ask this of every dialect named `sqlite`."""
         return True
-
-
-def register_with_alembic() -> None:
-    """Register with an Alembic older than 1.18, which finds no plugins, if it is loaded."""
-    if "alembic.ddl.impl" in sys.modules:
-        import_module("sqlalchemy_dqlite.alembic").register()
 
 
 def driver_connection(borrowed: Any) -> Any:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
+from . import internals  # noqa: F401 - first, to refuse an unsupported SQLAlchemy by name
+
+# isort: split
 from sqlalchemy.pool import Pool, QueuePool
 
 import dqlite_dbapi
