@@ -6,15 +6,16 @@ form in which `ALTER TABLE ADD COLUMN` can add one.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 from sqlalchemy.engine import Connection, reflection
 
-from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
-from dqlite_dbapi.sql.names import fold, parentheses
+from dqlite_dbapi.sql.names import fold, items, parentheses, unquoted
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 
 _MANY = 20  #: scans of sqlite_master, after which its rows are listed
@@ -43,11 +44,10 @@ class InlineKeys(SQLiteDialect):
         """List columns, each computed one with exactly its expression."""
         columns = super().get_columns(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
         computed = {each["name"]: each["computed"] for each in columns if "computed" in each}
-        stored = self._stored("AS", connection, table_name, schema, kw) if computed else []
-        for clause, column in stored:
-            if column is not None:
-                inner = next(parentheses(clause.body))
-                computed[column.name]["sqltext"] = clause.text[inner[0].start : inner[-1].end]
+        if computed:
+            sql = self._get_table_sql(connection, table_name, schema=schema, **kw)
+            for name, expression in _expressions(sql):
+                computed[name]["sqltext"] = expression
         return columns
 
     @reflection.cache
@@ -110,7 +110,7 @@ class InlineKeys(SQLiteDialect):
     def _stored(
         self, kind: str, connection: Connection, table: str, schema: str | None, kw: dict[str, Any]
     ) -> list[tuple[Clause, Column | None]]:
-        """The clauses of one kind, each with the column in which it stands."""
+        """The constraints of one kind, each with the column in which it stands."""
         sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""
         word = "REFERENCES" if kind == "FOREIGN" else kind
         if not sql.startswith("CREATE TABLE") or word not in sql.upper():
@@ -125,6 +125,15 @@ def table_kinds(connection: Connection, schema: str | None) -> TableKinds:
     tables = [(name, sql) for name, sql in connection.exec_driver_sql(query)]
     listed = connection.exec_driver_sql(f"PRAGMA {prefix}.table_list")
     return TableKinds.of(tables, [name for _, name, kind, *_ in listed if kind == "shadow"])
+
+
+def _expressions(sql: str) -> Iterator[tuple[str, str]]:
+    """Yield the computed columns of a CREATE TABLE, each with its expression as it is written."""
+    for item in items(next(parentheses(single_tokens(sql)))):
+        for number, token in enumerate(item):
+            if token.upper == "AS" and token.depth == item[0].depth:
+                inner = next(parentheses(item[number:]))
+                yield unquoted(item[0]), sql[inner[0].start : inner[-1].end]
 
 
 def _options(key: Clause) -> dict[str, Any]:

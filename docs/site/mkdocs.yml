@@ -70,6 +70,7 @@ nav:
       - how-to/sqlalchemy.md
       - how-to/alembic.md
       - how-to/change-tables.md
+      - how-to/change-types.md
       - how-to/locks.md
       - how-to/pool.md
       - how-to/read-near.md

@@ -11,6 +11,7 @@ import pytest
 import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
+from alembic.operations import Operations
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 
 from sqlalchemy_dqlite import insert
@@ -152,6 +153,9 @@ def test_a_column_declared_uuid_refuses_what_it_would_destroy(connection, kind):
             with pytest.raises(sa.exc.DataError, match=rf"{value} in t\.a.*alter_column"):
                 connection.execute(*arguments)
     assert connection.execute(table.select()).all() == [(PLAIN, NUMBERS[1])]
+    Operations(MigrationContext.configure(connection)).alter_column("t", "a", type_=sa.Uuid)
+    connection.execute(table.insert(), [{"a": value} for value in NUMBERS])
+    assert set(connection.scalars(table.select())) == {PLAIN, *NUMBERS}
 
 
 def test_a_type_that_the_program_registers_later(connection, monkeypatch):
@@ -164,9 +168,9 @@ def test_a_type_that_the_program_registers_later(connection, monkeypatch):
 
 def test_computed_columns_are_reflected_with_their_own_text(connection):
     connection.exec_driver_sql("CREATE TABLE t (a INT, b INT AS (a + (1)), CHECK (a > 0))")
-    connection.exec_driver_sql("ALTER TABLE t ADD c INT GENERATED ALWAYS AS (a * 2) CHECK (c < 9)")
+    connection.exec_driver_sql('ALTER TABLE t ADD c GENERATED ALWAYS AS (a * "2") CHECK (c < 9)')
     columns = sa.inspect(connection).get_columns("t")
-    assert [each["computed"]["sqltext"] for each in columns[1:]] == ["a + (1)", "a * 2"]
+    assert [each["computed"]["sqltext"] for each in columns[1:]] == ["a + (1)", 'a * "2"']
 
 
 @pytest.mark.parametrize("kind", [sa.DateTime, sa.TIMESTAMP])
