@@ -109,8 +109,6 @@ class DqliteImpl(SchemaImpl):
             driver = DriverConnection(self.connection)
             if driver.is_usable and self.dqlite_run is None:
                 driver.supervise_operations()
-            if driver.is_usable and driver.raw.executor.supervisor is not None:
-                driver.raw.executor.supervisor.drop_for = self.recreated.drop_for
 
     def _exec(self, *args: Any, **kwargs: Any) -> Any:
         self._supervise()

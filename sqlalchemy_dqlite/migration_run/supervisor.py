@@ -26,6 +26,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
+from ..schema_changes.recreated import replacing
 from .key_check import KeyCheck
 from .lock import NAME, MigrationLock, log
 from .progress import Progress
@@ -56,8 +57,6 @@ class MigrationSupervisor:
         self.last_error: Error | None = None  #: of a statement on this connection
         #: Checks views and triggers before SQLAlchemy commits operations without a run.
         self.check_dependents: Callable[[], None] | None = None
-        #: Returns the DROP that has to precede a CREATE of what a batch has kept, if any.
-        self.drop_for: Callable[[str], str | None] = lambda sql: None
         self.is_leaving = False  #: whether the supervision ends with the open transaction
         self.is_rollback_wanted = False  #: whether the program has called `rollback()` itself
         #: Whether the connection enforces foreign keys, apart from migrations; None until asked.
@@ -237,11 +236,9 @@ class MigrationSupervisor:
         if is_bare:
             self._is_explicit, self._is_savepoint = True, not is_alone
         try:
-            if statement.kind is Kind.SCHEMA and (drop := self.drop_for(statement.text)):
-                yield drop
             if not self._are_keys_on:
                 yield from self._check.before(statement, is_strict=bool(self.enforces_keys))
-            yield PROCEED
+            yield from replacing(statement.text)
         except Exception:
             if is_alone:
                 yield "ROLLBACK"

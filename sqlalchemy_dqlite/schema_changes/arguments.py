@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import warnings
+from collections.abc import Sequence
 from dataclasses import replace
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 from sqlalchemy.exc import SAWarning
 
 from dqlite_dbapi.sql import quoted
-from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index
 from dqlite_dbapi.sql.names import fold, normalized, unquoted
+from dqlite_dbapi.util.escaping import get_logger
 
-from . import compiled
+from .. import internals
+from . import compiled, restated
 from .change import Change
 from .columns import Operation
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
+
+_log = get_logger("alembic.runtime.migration.dqlite")
 
 
 def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Definition, list[Index]]:
@@ -42,19 +48,39 @@ def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Defin
 def index_operations(
     batch: BatchOperationsImpl, stored: Definition, copy: Definition, indexes: list[Index]
 ) -> list[Operation]:
-    """Drop the stored indexes of columns that `copy_from` lacks, and create its missing ones."""
-    gone = {fold(column.name) for column in stored.columns if copy.column(column.name) is None}
-    operations, kept = [], set()
-    for index in indexes:
-        if gone & {fold(unquoted(token)) for token in index.references}:
-            operations.append(Operation("drop_index", (sa.Index(index.name),), {}))
-        else:
-            kept.add(fold(index.name))
+    """Make the stored indexes agree with `copy_from`. Those that it does not mention stay."""
+    gone = [column.name for column in stored.columns if copy.column(column.name) is None]
+    operations = _drop_indexes(indexes, gone)
+    kept = {fold(index.name): index for index in indexes if not _uses(index, gone)}
     for item in batch.copy_from.indexes:
-        # As in Alembic, `Column(index=True)` creates none.
-        if fold(str(item.name)) not in kept and not item._column_flag:
-            operations.append(Operation("create_index", (item,), {}))
+        if internals.is_from_column_flag(item):  # as in Alembic, `Column(index=True)` creates none
+            continue
+        old = kept.get(fold(str(item.name)))
+        if old is not None and _outline(old) == _outline(compiled.index(batch.dialect, item)):
+            continue
+        if old is not None:
+            operations.append(Operation("drop_index", (sa.Index(old.name),), {}))
+        operations.append(Operation("create_index", (item,), {}))
     return operations
+
+
+def _outline(index: Index) -> list[str]:
+    """The words of an index, without those that a reflected `Index` lacks."""
+    words = normalized(index.sql)
+    return [
+        word
+        for before, word in pairwise(words)
+        if "collate" not in (before, word) and word not in ("asc", "desc")
+    ]
+
+
+def _uses(index: Index, columns: list[str]) -> bool:
+    return bool(set(map(fold, columns)) & {fold(unquoted(token)) for token in index.references})
+
+
+def _drop_indexes(indexes: list[Index], columns: list[str]) -> list[Operation]:
+    users = [index for index in indexes if _uses(index, columns)]
+    return [Operation("drop_index", (sa.Index(index.name),), {}) for index in users]
 
 
 def override(batch: BatchOperationsImpl, table: Definition) -> None:
@@ -78,17 +104,45 @@ def override(batch: BatchOperationsImpl, table: Definition) -> None:
         for kind in ("NOT NULL", "DEFAULT", "COLLATE", "AS", "CHECK"):
             if [c.meaning for c in before.find(kind)] != [c.meaning for c in after.find(kind)]:
                 column.put(kind, after.find(kind))
-    known = {(clause.name, clause.meaning) for clause in plain.constraints}
+    _override_constraints(table, plain, wanted)
+    restated_columns = {fold(c.name) for c in batch.reflect_args if isinstance(c, sa.Column)}
+    stated = [clause for clause, _ in table.clauses() if _is_new(clause, plain, wanted)]
+    covered = restated_columns.union(*(restated.used_by(c) for c in stated if c.kind == "CHECK"))
+    restated.remove_checks(table, covered.issuperset, stated, "reflect_args")
+
+
+def _is_new(clause: Clause, plain: Definition, wanted: Definition) -> bool:
+    """Whether only the reflection with arguments has this very clause."""
+    known = {(each.name, each.meaning) for each, _ in plain.clauses()}
+    is_wanted = any(clause is each for each, _ in wanted.clauses())
+    return is_wanted and (clause.name, clause.meaning) not in known
+
+
+def _override_constraints(table: Definition, plain: Definition, wanted: Definition) -> None:
+    """Add the constraints that only `wanted` has, and remove the keys that only `plain` has."""
     for clause in wanted.constraints:
-        if (clause.name, clause.meaning) not in known:
-            _remove_unnamed_twin(table, clause)
+        if _is_new(clause, plain, wanted):
+            restated.remove_keys(table, clause, wanted.constraints)
             table.add(clause)
+    staying = {(clause.name, clause.meaning) for clause in wanted.constraints}
+    for key in plain.constraints:
+        if (key.name, key.meaning) in staying:
+            continue
+        for old, column in list(table.clauses(key.kind)):
+            is_meant = restated.is_same_key(old, column, key) and key.name in (None, old.name)
+            if is_meant and old not in wanted.constraints:
+                table.exchange(old)
+                _log.warning("in %s, reflect_args removes %s", table.name, key.text)
 
 
-def left_out(batch: BatchOperationsImpl, table: Definition) -> list[str]:
-    """Return the columns that `include_columns` in `reflect_kwargs` does not list."""
+def left_out(
+    batch: BatchOperationsImpl, table: Definition, indexes: list[Index]
+) -> list[Operation]:
+    """Drop the columns that `include_columns` in `reflect_kwargs` lacks, and their indexes."""
     listed = batch.reflect_kwargs.get("include_columns")
-    return [column.name for column in table.columns if listed and column.name not in listed]
+    names = [column.name for column in table.columns if listed and column.name not in listed]
+    drops = [Operation("drop_column", (None, name), {}) for name in names]
+    return _drop_indexes(indexes, names) + drops
 
 
 def _reflect(batch: BatchOperationsImpl, args: Any, options: dict[str, Any]) -> Definition:
@@ -116,34 +170,27 @@ def extend(batch: BatchOperationsImpl, change: Change) -> None:
         stand_in = sa.Table(table.name, sa.MetaData(), *columns, schema=batch.schema)
         more, indexes = compiled.table(batch.impl, stand_in, batch.table_args)
         for column in more.columns[len(columns) :]:
-            _put_column(table, column)
-        for clause in more.constraints:
-            _remove_unnamed_twin(table, clause.renamed(change.columns.final_names, table.name))
-            change.add(clause)
+            _put_column(change, column, batch.table_args)
+        stated = [change.add(clause) for clause in more.constraints]
+        covered = {name for c in stated if c.kind == "CHECK" for name in restated.used_by(c)}
+        if batch.copy_from is None:
+            restated.remove_checks(table, covered.issuperset, change.added, "table_args")
+        for clause in stated:
+            restated.remove_keys(table, clause, change.added)
         for index in indexes:
             change.add_index(index, may_exist=True)
     _set_options(table, batch.table_kwargs)
 
 
-def _put_column(table: Definition, column: Column) -> None:
-    old = table.column(column.name)
-    if old is None:
-        table.columns.append(replace(column, source=None, lead="\n\t"))
-    else:
+def _put_column(change: Change, column: Column, arguments: Sequence[Any]) -> None:
+    old = change.table.column(column.name)
+    if old is not None:
         old.type, old.clauses = column.type, column.clauses
-
-
-def _remove_unnamed_twin(table: Definition, clause: Clause) -> None:
-    """Remove the key that `clause` restates, as revisions do for one that reflection loses."""
-
-    def subject(key: Clause, column: Column | None) -> Any:
-        parent = fold(key.parent[0]) if key.kind == "FOREIGN" else None
-        return [fold(name) for name in columns_of(key, column)], parent
-
-    if clause.kind in ("UNIQUE", "FOREIGN"):
-        for old, column in list(table.clauses(clause.kind)):
-            if old.name is None and subject(old, column) == subject(clause, None):
-                table.exchange(old)
+        return
+    new = replace(column, source=None, lead="\n\t")
+    change.table.columns.append(new)
+    given = (item for item in arguments if isinstance(item, sa.Column))
+    change.new_columns[new] = next(item for item in given if item.name == new.name)
 
 
 def _option(options: Any, name: str) -> Any:
@@ -162,6 +209,16 @@ def _set_options(table: Definition, options: dict[str, Any]) -> None:
     autoincrement = _option(options, "autoincrement")
     if autoincrement is not None and bool(autoincrement) != table.is_autoincrement:
         _set_autoincrement(table, bool(autoincrement))
+
+
+def drop_idle_autoincrement(table: Definition) -> None:
+    """Remove AUTOINCREMENT from a key that is no longer the rowid, where SQLite refuses it."""
+    for key, _ in list(table.clauses("PRIMARY")) if table.rowid_column is None else ():
+        for before, token in pairwise(key.body):
+            if token.upper == "AUTOINCREMENT":
+                table.exchange(
+                    key, replace(key, text=key.text[: before.end] + key.text[token.end :])
+                )
 
 
 def _set_autoincrement(table: Definition, is_on: bool) -> None:

@@ -10,6 +10,7 @@ from sqlalchemy.engine import Dialect
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition
 from dqlite_dbapi.sql.names import fold
 
+from .. import internals
 from . import compiled
 from .columns import Operation
 
@@ -29,7 +30,7 @@ def assumed(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Def
         column_name, options = operation.column_name, operation.options
         if operation.method == "drop_constraint":
             item = operation.args[0]
-            known = compiled.constraint(dialect, item) if item._type_bound else None
+            known = compiled.constraint(dialect, item) if internals.is_type_bound(item) else None
             body = _BODIES.get(type(item), f"CHECK ({_UNKNOWN})")
             if known or isinstance(item.name, str):
                 table.constraints.append(known or Clause(body).named(item.name))

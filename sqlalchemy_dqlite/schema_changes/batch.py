@@ -9,17 +9,19 @@ from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
 
 from dqlite_dbapi import errors
-from dqlite_dbapi.sql.ddl import Definition, Index
+from dqlite_dbapi.sql.ddl import Column, Definition, Index
 from dqlite_dbapi.sql.names import fold
 from dqlite_dbapi.util.escaping import get_logger
 
-from . import arguments, in_place
+from .. import internals
+from . import arguments, copy_effects, in_place, keywords
 from .assumed import assumed, rounds
 from .catalog import Catalog, message_of
 from .change import Change
-from .columns import Operation
+from .columns import NoSuchIndexError, Operation
 from .dependents import is_refusal
 from .in_place import NeedsRebuildError, Step
+from .kept import kept_clauses, kept_objects
 from .names import apply_convention
 from .rebuild import rebuild
 from .set_aside import SetAside
@@ -45,22 +47,29 @@ class Batch:
         operations: Sequence[Operation],
         options: BatchOperationsImpl | None = None,
     ) -> None:
+        keywords.check(table, operations)
         self._impl = impl
         self._name = table
         self._operations = list(operations)
         self._recreate = options.recreate if options else "auto"
         # Alembic looks at most arguments only if it rebuilds the table.
-        self._options = options if options and options._should_recreate() else None
+        self._options = options if options and _alembic_would_rebuild(options) else None
         if options and not self._options:
             _warn_of_unused(options)
         connection = None if impl.as_sql else impl.bind
-        self._catalog = Catalog(connection, impl._exec, schema)
-        temporary = Catalog(connection, impl._exec, "temp")
+        if connection is not None:
+            translated = connection.get_execution_options().get("schema_translate_map") or {}
+            schema = translated.get(schema, schema)
+        self._catalog = Catalog(connection, internals.executor_of(impl), schema)
+        temporary = Catalog(connection, internals.executor_of(impl), "temp")
         if schema is None and temporary.objects("table", table=table):
             self._catalog = temporary
         self._aside = SetAside(self._catalog)
         #: Whether the definition is a guess, which is not enough for a rebuild.
         self._is_assumed = False
+        self._stored_names: dict[str, str] = {}
+        #: The SQL of the value that the existing rows get in a new column.
+        self._defaults: dict[Column, str] = {}
 
     def run(self) -> None:
         """Make all changes, or none."""
@@ -73,15 +82,12 @@ class Batch:
     def _apply(self, stored: Definition | None) -> None:
         catalog = self._catalog
         table, indexes = self._starting_point(stored)
-        change = Change(self._impl.dialect, table, indexes, self._operations)
-        if self._options:
-            arguments.extend(self._options, change)
+        change = self._change(table, indexes, stored)
         early, late = change.renames
         dropped = {fold(name) for name, _ in change.dropped_indexes}
         with catalog.savepoint():
             for name, may_be_missing in change.dropped_indexes:
-                clause = "IF EXISTS " if may_be_missing else ""
-                catalog.execute(f"DROP INDEX {clause}{catalog.qualified(name)}")
+                self._drop_index(name, may_be_missing)
             self._rename(stored or table, early)
             old = catalog.definition(self._name) or table.renamed(early)
             self._aside.users_of(self._name, [s.key for s in change.columns.slots if s.is_dropped])
@@ -93,10 +99,35 @@ class Batch:
                 self._rebuild(old, change, indexes)
             self._rename(change.target(), late)
             self._aside.restore(late)
-            self._allow_recreation()
+            self._log_what_is_kept(change)
             for index, may_exist in change.new_indexes:
+                if self._impl.as_sql and self._options and self._options.copy_from is not None:
+                    self._drop_index(index.name, True)  # Alembic's script would have lost it
                 head = "INDEX IF NOT EXISTS " if may_exist else "INDEX "
                 catalog.create(index.sql.replace("INDEX ", head, 1))
+
+    def _change(self, table: Definition, indexes: list[Index], stored: Definition | None) -> Change:
+        """Apply the operations and the arguments to the definition."""
+        dialect, catalog, options = self._impl.dialect, self._catalog, self._options
+        if options and not self._is_assumed:
+            copy_effects.remove_added_again(catalog, table, stored, self._operations)
+        change = Change(dialect, table, indexes, self._operations, options, self._stored_names)
+        if options:
+            arguments.extend(options, change)
+            self._defaults = copy_effects.default_values(dialect, catalog.connection, change)
+            if options.copy_from is None:
+                copy_effects.declare_key_as_integer(dialect, catalog, change)
+        arguments.drop_idle_autoincrement(change.table)
+        return change
+
+    def _drop_index(self, name: str, may_be_missing: bool) -> None:
+        clause = "IF EXISTS " if may_be_missing or copy_effects.is_stray_index(name) else ""
+        try:
+            self._catalog.execute(f"DROP INDEX {clause}{self._catalog.qualified(name)}")
+        except DBAPIError as error:
+            if error.orig is None or not message_of(error).startswith("no such index"):
+                raise
+            raise NoSuchIndexError(error.statement, None, error.orig) from None
 
     def _starting_point(self, stored: Definition | None) -> tuple[Definition, list[Index]]:
         """The table that the operations apply to, and its indexes."""
@@ -120,10 +151,11 @@ class Batch:
         table = stored.renamed({})
         if options:
             arguments.override(options, table)
-            for name in arguments.left_out(options, table):
-                self._operations.insert(0, Operation("drop_column", (None, name), {}))
+            self._operations[:0] = arguments.left_out(options, table, indexes)
             if options.naming_convention:
-                apply_convention(table, options.naming_convention, self._key_of)
+                self._stored_names = apply_convention(
+                    table, options.naming_convention, self._key_of
+                )
         return table, indexes
 
     def _key_of(self, table: str) -> list[str]:
@@ -153,6 +185,8 @@ class Batch:
                 raise NeedsRebuildError('follow recreate="always"')
             for column in filter(change.conversions.converts, change.table.columns):
                 raise NeedsRebuildError(f"change the type of {column.name}")
+            for column in self._defaults:
+                raise NeedsRebuildError(f"fill the new column {column.name} with its default")
             self._change_in_place(old, change.target())
         except NeedsRebuildError as reason:
             if self._recreate == "never" or self._is_assumed:
@@ -172,10 +206,11 @@ class Batch:
         else:
             self._impl.before_rebuild(old.name)
         if self._options and any(each.method == "drop_constraint" for each in self._operations):
-            change.store_default_names()
+            change.remember_default_names()
         new = change.target()
         columns = dict(zip(change.table.columns, new.columns, strict=True))
         values = change.conversions.values(self._catalog, old, columns, change.renames[0])
+        values |= {columns[column].name: sql for column, sql in self._defaults.items()}
         rebuild(self._catalog, old, new, indexes, values)
 
     @property
@@ -235,18 +270,24 @@ class Batch:
         # With the whole table at hand, a script need not rely on the newest SQLite.
         return in_place.ALTERS_CONSTRAINTS if self._is_assumed else in_place.DROPS_COLUMNS
 
-    def _allow_recreation(self) -> None:
-        if self._options is None:
+    def _log_what_is_kept(self, change: Change) -> None:
+        if self._options is None or self._impl.as_sql:
             return
-        has_copy = self._options.copy_from is not None
-        if self._impl.as_sql and has_copy:
-            self._impl.recreated.allow_all_of(self._name)
-        kept = self._catalog.objects("index", "trigger", table=self._name)
-        self._impl.recreated.allow(
-            (found.kind, found.name)
-            for found in kept
-            if found.kind == "trigger" or has_copy or Index(found.name, found.sql).has_expression
-        )
+        copy = self._options.copy_from
+        objects = self._catalog.objects("index", "trigger", table=self._name)
+        kept = [*kept_clauses(change, is_copy=copy is not None), *kept_objects(objects, copy)]
+        if kept:
+            _log.info(
+                "the batch of %s keeps what Alembic's rebuild loses on SQLite: %s",
+                self._name,
+                "; ".join(kept),
+            )
+
+
+def _alembic_would_rebuild(options: BatchOperationsImpl) -> bool:
+    if options.recreate == "auto":
+        return options.impl.requires_recreate_in_batch(options)
+    return bool(options.recreate == "always")
 
 
 def _warn_of_unused(options: BatchOperationsImpl) -> None:

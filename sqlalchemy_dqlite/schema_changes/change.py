@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 from alembic.util import CommandError
 from sqlalchemy.engine import Dialect
 from sqlalchemy.types import TypeEngine, to_instance
-from sqlalchemy.util import topological
 
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
 from dqlite_dbapi.sql.names import fold, items, normalized, parentheses, unquoted, with_names
 from dqlite_dbapi.util.escaping import get_logger
 
-from . import compiled
+from .. import internals
+from . import compiled, keywords, restated
 from .columns import Columns, Operation, Slot
 from .conversion import Conversions
-from .names import default_names, give_name, unique_only
+from .names import default_names, postgresql_names, remember
+
+if TYPE_CHECKING:
+    from alembic.operations.batch import BatchOperationsImpl
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 _CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
@@ -28,6 +31,9 @@ _CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
 
 class Change:
     """What a batch makes of a table: `table` is its new definition, with the final names.
+
+    `options` has the arguments of `batch_alter_table`, if Alembic would rebuild the table.
+    `stored_names` has the real name for each further, folded name of a constraint.
 
     Raises `ValueError` for an unknown constraint, as Alembic does, and `CommandError` if a column
     is dropped that another part of the table needs.
@@ -39,8 +45,11 @@ class Change:
         table: Definition,
         indexes: Sequence[Index],
         operations: Sequence[Operation],
+        options: BatchOperationsImpl | None,
+        stored_names: Mapping[str, str],
     ) -> None:
         self._dialect = dialect
+        self._options = options
         self._operations = operations
         self.columns = Columns(table.name, [column.name for column in table.columns], operations)
         self._indexes = {fold(index.name): index for index in indexes}
@@ -48,7 +57,8 @@ class Change:
         self.dropped_indexes: list[tuple[str, bool]] = []
         self.new_indexes: list[tuple[Index, bool]] = []
         self.conversions = Conversions(dialect)
-        self._added: list[Clause] = []
+        self.new_columns: dict[Column, sa.Column[Any]] = {}
+        self.added: list[Clause] = []
         self._new_key: list[Column] = []
         self._order: list[tuple[Column, Column]] = []
 
@@ -66,14 +76,19 @@ class Change:
         }
         self.table = table.renamed({fold(slot.key): self._names[slot] for slot in old})
         self._columns = dict(zip(old, self.table.columns, strict=True))
-        self._aliases = {
-            now: default_names(table, *before)
-            for before, (now, _) in zip(table.clauses(), self.table.clauses(), strict=True)
+        pairs = list(zip(table.clauses(), (now for now, _ in self.table.clauses()), strict=True))
+        self._aliases = {now: default_names(table, *before) for before, now in pairs}
+        in_postgresql = postgresql_names(table)
+        self._other_names = {
+            now: [in_postgresql[clause]]
+            if clause in in_postgresql
+            else [name for name, stored in stored_names.items() if stored == clause.name]
+            for (clause, _), now in pairs
         }
         for operation, slot in zip(operations, self.columns.subjects, strict=True):
             if slot is not None:
                 getattr(self, f"_{operation.method}")(slot, operation.args[1], operation.options)
-            elif operation.method.endswith(("_constraint", "_index")):
+            elif operation.column_name is None and operation.method not in keywords.COMMENTS:
                 getattr(self, f"_{operation.method}")(operation.args[0], operation.options)
         self._finish()
 
@@ -106,7 +121,10 @@ class Change:
     # -- columns
 
     def _add_column(self, slot: Slot, item: sa.Column[Any], options: dict[str, Any]) -> None:
-        column = self._columns[slot] = compiled.column(self._dialect, item)
+        # Alembic's rebuild compiles a column as part of CREATE TABLE.
+        make = compiled.column if self._options else compiled.added_column
+        column = self._columns[slot] = make(self._dialect, item)
+        self.new_columns[column] = item
         if self._names[slot] != column.name:
             column.head = quoted(self._names[slot])
         names, table = self.columns.outdated_names, self.table.name
@@ -149,7 +167,7 @@ class Change:
             listed = [self._known(name) for name in order]
             pairs += [(listed[n - 1], listed[n]) for n in range(1, len(listed))]
         columns = self.table.columns
-        self.table.columns = list(topological.sort(pairs, columns))
+        self.table.columns = internals.sort_topologically(pairs, columns)
 
     def _drop_column(self, slot: Slot, item: Any, options: dict[str, Any]) -> None:
         """Wait for the end of the batch: a later operation may drop a constraint of the column."""
@@ -171,41 +189,54 @@ class Change:
             column.put("AS", compiled.attributes(self._dialect, sa.Integer, copy).find("AS"))
         elif default is not False:
             value = default.arg if isinstance(default, sa.DefaultClause) else default
-            wanted = compiled.attributes(self._dialect, sa.Integer, server_default=value)
-            column.put("DEFAULT", wanted.find("DEFAULT"))
+            kinds = options.get("type_"), options.get("existing_type")
+            column.put("DEFAULT", compiled.default(self._dialect, value, column, kinds))
 
     def _set_type(self, column: Column, kind: TypeEngine[Any], options: dict[str, Any]) -> None:
-        # The dialect declares an automatic key as INTEGER, whatever its size.
-        is_automatic = (
-            column is self.table.rowid_column and options.get("autoincrement") is not False
+        # The dialect declares an automatic key as INTEGER, whatever its size. For SQLAlchemy, a
+        # key that refers to another table is automatic only on request.
+        keys = [restated.used_by(*found) for found in self.table.clauses("FOREIGN")]
+        is_automatic = column is self.table.rowid_column and (
+            options.get("autoincrement") is True
+            or (
+                options.get("autoincrement") is not False
+                and not any(fold(column.name) in key for key in keys)
+            )
         )
         wanted = compiled.attributes(self._dialect, kind, primary_key=is_automatic)
         if wanted.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
             column.put("COLLATE", wanted.find("COLLATE"))
-        before = compiled.reflected_type(self._dialect, column.type)
         is_changed = normalized(wanted.type) != normalized(column.type)
-        if isinstance(kind, sa.Enum) or (is_changed and isinstance(before, sa.Boolean)):
-            self._drop_checks_of_type(column, getattr(kind, "create_constraint", False))
+        self._drop_checks_of_type(column, kind, options.get("existing_type"), is_changed)
         self.conversions.add(column, kind, wanted.type, options)
         if is_changed:
             column.type = wanted.type
 
-    def _drop_checks_of_type(self, column: Column, is_replaced: bool) -> None:
+    def _drop_checks_of_type(
+        self, column: Column, kind: TypeEngine[Any], existing: Any, is_changed: bool
+    ) -> None:
         """Drop `CHECK (column IN (...))` without a name, as a Boolean or an Enum has made it."""
+        was_boolean = isinstance(compiled.reflected_type(self._dialect, column.type), sa.Boolean)
+        is_enum = isinstance(kind, sa.Enum) or (
+            existing and isinstance(to_instance(existing), sa.Enum)
+        )
         for clause in list(self.table.constraints):
-            if clause.name is None and clause not in self._added and len(clause.references) == 1:
-                is_list = clause.meaning[:5] == ("check", "(", fold(column.name), "in", "(")
-                if is_list and all(token.depth > 1 for token in clause.body[5:-2]):
-                    self.table.exchange(clause)
-                    if not is_replaced:
-                        _log.warning("%s is dropped with the column's former type", clause.text)
+            values = None if clause in self.added else _allowed_values(clause, column)
+            if values is None:
+                continue
+            # Of an Enum, the database only knows that the column is as long as its longest value.
+            was_enum = normalized(column.type) == normalized(f"VARCHAR({max(map(len, values))})")
+            if is_enum or was_enum or (is_changed and was_boolean):
+                self.table.exchange(clause)
+                if not getattr(kind, "create_constraint", False):
+                    _log.warning("%s is dropped with the column's former type", clause.text)
 
     # -- constraints
 
     def _add_constraint(self, item: Any, options: dict[str, Any]) -> None:
         clause = compiled.constraint(self._dialect, item)
         if clause is not None and not self._is_of_skipped_column(item):
-            self.add(clause, is_about_keys=item._type_bound)
+            self.add(clause, is_about_keys=internals.is_type_bound(item))
 
     def _is_of_skipped_column(self, item: Any) -> bool:
         """Whether a constraint or index comes with a column that `if_not_exists` has left out."""
@@ -216,7 +247,7 @@ class Change:
             for operation, slot in zip(self._operations, self.columns.subjects, strict=True)
         )
 
-    def add(self, clause: Clause, *, is_about_keys: bool = False) -> None:
+    def add(self, clause: Clause, *, is_about_keys: bool = False) -> Clause:
         """Add a constraint of the table. It replaces an older one of its name.
 
         Lists of columns use the names from before the batch. A CHECK uses the final ones, unless
@@ -225,20 +256,21 @@ class Change:
         is_text = clause.kind == "CHECK" and not is_about_keys
         names = self.columns.outdated_names if is_text else self.columns.final_names
         clause = clause.renamed(names, self.table.name)
-        self.table.add(clause, beside=self._added)
-        self._added.append(clause)
+        self.table.add(clause, beside=self.added)
+        self.added.append(clause)
+        return clause
 
     def _drop_constraint(self, item: Any, options: dict[str, Any]) -> None:
-        if item._type_bound:  # of a column's former type; the table may not have it
+        if internals.is_type_bound(item):  # of a column's former type; the table may not have it
             self._drop_like(compiled.constraint(self._dialect, item))
             return
         if not item.name:
             raise ValueError("Constraint must have a name")
         name = fold(item.name)
         clauses = [clause for clause, _ in self.table.clauses()]
-        found = [clause for clause in clauses if fold(clause.name or "") == name] or [
-            clause for clause in clauses if name in map(fold, self._aliases.get(clause, ()))
-        ]
+        found = [clause for clause in clauses if fold(clause.name or "") == name]
+        for names in (self._aliases, self._other_names):
+            found = found or [c for c in clauses if name in map(fold, names.get(c, ()))]
         if not found and not options.get("if_exists"):
             raise ValueError(f"No such constraint: '{item.name}'; {self._list(clauses)}")
         drops = [each.args[0].name for each in self._operations if each.method == "drop_constraint"]
@@ -262,12 +294,11 @@ class Change:
             if is_namesake or (clause.name is None and clause.meaning == model.meaning):
                 self.table.exchange(clause)
 
-    def store_default_names(self) -> None:
-        """Give keys without a name their default one, by which later revisions may drop them."""
-        places = dict(self.table.clauses("FOREIGN", "UNIQUE"))
-        wanted = {c: names[0] for c, names in self._aliases.items() if names and c in places}
-        for clause, name in unique_only(wanted, [c.name for c in places if c.name]).items():
-            give_name(self.table, clause, places[clause], name)
+    def remember_default_names(self) -> None:
+        """Let later revisions drop the keys by their present default names, also after a rename."""
+        for clause, _ in list(self.table.clauses("FOREIGN", "UNIQUE")):
+            for name in self._aliases.get(clause, [])[:1]:
+                remember(self.table, clause, name)
 
     # -- indexes
 
@@ -284,7 +315,10 @@ class Change:
     def _drop_index(self, item: sa.Index, options: dict[str, Any]) -> None:
         name = str(item.name)
         others = [pair for pair in self.new_indexes if fold(pair[0].name) != fold(name)]
-        if len(others) < len(self.new_indexes):
+        # Alembic's rebuild drops the old index, even if the new one is created first.
+        if len(others) < len(self.new_indexes) and not (
+            self._options and fold(name) in self._indexes
+        ):
             self.new_indexes = others
         else:
             self._indexes.pop(fold(name), None)
@@ -295,6 +329,8 @@ class Change:
     def _finish(self) -> None:
         dropped = [slot for slot in self._columns if slot.is_dropped]
         gone = {fold(self._names[slot]): slot.key for slot in dropped}
+        for name, key in self._replaced.items():
+            self._pass_on(self.table.column(name), self.table.column(key))
         self.table.columns = [c for c in self.table.columns if fold(c.name) not in gone]
         if not self.table.columns:
             raise CommandError(f"cannot drop all columns of {self.table.name}; drop the table")
@@ -315,6 +351,22 @@ class Change:
         if self._new_key and not self.table.primary_key:
             listed = ", ".join(column.head for column in self._new_key)
             self.table.constraints.append(Clause(f"PRIMARY KEY ({listed})", "\n\t"))
+        self._remove_restated()
+
+    @staticmethod
+    def _pass_on(old: Column | None, new: Column | None) -> None:
+        """Give the constraints within a dropped column to the one that is added in its place."""
+        if old is not None and new is not None:
+            new.clauses += [c for c in old.clauses if c.kind in ("UNIQUE", "FOREIGN", "CHECK")]
+
+    def _remove_restated(self) -> None:
+        """Do this last: a later operation may drop the old constraint by its default name."""
+        loses_checks = self._options is not None and self._options.copy_from is None
+        for clause in [clause for clause in self.added if clause in self.table.constraints]:
+            restated.remove_keys(self.table, clause, self.added)
+            if clause.kind == "CHECK" and loses_checks:
+                is_same = restated.used_by(clause).__eq__
+                restated.remove_checks(self.table, is_same, self.added, clause.text)
 
     def _adapt(
         self, clause: Clause, column: Column | None, used: set[str], gone: dict[str, str]
@@ -322,7 +374,9 @@ class Change:
         """Change or remove a clause that uses a dropped column."""
         if clause.kind == "PRIMARY":
             self.table.exchange(clause, *_key_without(clause, gone))
-        elif used & gone.keys() <= self._replaced.keys():  # it now applies to the new column
+        elif used & gone.keys() <= self._replaced.keys() and (
+            clause.kind != "CHECK" or clause.name is not None
+        ):  # it now applies to the new column
             self.table.exchange(clause, clause.renamed(self._replaced, self.table.name))
         elif clause.kind == "AS" and column is not None:
             self._give_up(f"computed column {column.name}", {*used, ""}, gone, False)
@@ -340,6 +394,16 @@ class Change:
         if not may_go:
             raise CommandError(f"cannot drop {column}: {what} uses it. Drop that first")
         _log.warning("%s is dropped with %s", what, column)
+
+
+def _allowed_values(check: Clause, column: Column) -> list[str] | None:
+    """The values of `CHECK (column IN (...))` without a name; None for any other clause."""
+    listed = check.body[5:-2]
+    is_list = check.meaning[:5] == ("check", "(", fold(column.name), "in", "(")
+    if check.name is not None or not is_list or len(check.references) != 1:
+        return None
+    is_whole = listed and all(token.depth > 1 for token in listed)
+    return [unquoted(token) for token in listed] if is_whole else None
 
 
 def _key_without(key: Clause, gone: dict[str, str]) -> list[Clause]:

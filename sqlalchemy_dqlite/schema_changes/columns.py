@@ -12,6 +12,14 @@ from dqlite_dbapi import errors
 from dqlite_dbapi.sql.names import fold
 
 
+class NoSuchColumnError(OperationalError, KeyError):
+    """A batch names a column that the table lacks. Alembic's own batch mode raises `KeyError`."""
+
+
+class NoSuchIndexError(OperationalError, ValueError):
+    """A batch drops an index that is missing. Alembic's own batch mode raises `ValueError`."""
+
+
 class Operation(NamedTuple):
     """A call of a method of Alembic's `DefaultImpl`, as batch mode records it."""
 
@@ -89,13 +97,14 @@ class Columns:
         if slot is None:
             if options.get("if_exists"):
                 return None
-            raise self._error(f'no such column: "{name}"')
+            raise self._error(f'no such column: "{name}"', NoSuchColumnError)
         if operation.method == "drop_column":
             slot.is_dropped = True
         elif options.get("name") is not None:
             slot.name = str(options["name"])
         return slot
 
-    def _error(self, message: str) -> OperationalError:
-        error = errors.OperationalError(message)
-        return OperationalError(f"ALTER TABLE {self._table}", None, error)
+    def _error(
+        self, message: str, kind: type[OperationalError] = OperationalError
+    ) -> OperationalError:
+        return kind(f"ALTER TABLE {self._table}", None, errors.OperationalError(message))

@@ -6,9 +6,11 @@ from collections.abc import Sequence
 from typing import Any
 
 import sqlalchemy as sa
+from alembic.ddl.base import AddColumn
 from alembic.ddl.impl import DefaultImpl
+from alembic.util import CommandError
 from sqlalchemy.engine import Dialect
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import CompileError, InvalidRequestError
 from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable
 from sqlalchemy.types import TypeEngine
 
@@ -16,10 +18,41 @@ from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, parse_column
 from dqlite_dbapi.sql.names import replaced
 
+from .. import internals
+
 
 def column(dialect: Dialect, item: sa.Column[Any]) -> Column:
     """Compile a column that belongs to a table."""
     return parse_column(str(CreateColumn(item).compile(dialect=dialect)))
+
+
+def added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
+    """Compile a column as Alembic's ADD COLUMN does, which `@compiles(AddColumn)` may change."""
+    sql = str(AddColumn(item.table.name, item).compile(dialect=dialect))
+    tokens = single_tokens(sql)
+    words = [token.upper for token in tokens]
+    if (
+        words[:2] != ["ALTER", "TABLE"]
+        or "ADD" not in words
+        or ";" in (t.text for t in tokens[:-1])
+    ):
+        raise CommandError(
+            f"cannot add {item.table.name}.{item.name}: @compiles(AddColumn) must return one"
+            f" ALTER TABLE ... ADD COLUMN, not {sql!r}. Run other statements with op.execute()"
+        )
+    at = words.index("ADD") + 1
+    return parse_column(sql[tokens[at + (words[at] == "COLUMN")].start :].rstrip("; \n"))
+
+
+def default(dialect: Dialect, value: Any, stored: Column, kinds: Sequence[Any]) -> list[Clause]:
+    """Compile a server default, for the first of `kinds` that SQLite has, or the stored type."""
+    for kind in (*kinds, reflected_type(dialect, stored.type)):
+        try:
+            attributes(dialect, kind)
+        except CompileError:
+            continue
+        return attributes(dialect, kind, server_default=value).find("DEFAULT")
+    return attributes(dialect, sa.Integer, server_default=value).find("DEFAULT")
 
 
 def attributes(dialect: Dialect, kind: Any, *more: Any, **options: Any) -> Column:
@@ -32,12 +65,12 @@ def attributes(dialect: Dialect, kind: Any, *more: Any, **options: Any) -> Colum
 def constraint(dialect: Dialect, item: Any) -> Clause | None:
     """Compile a constraint. None if SQLite has no use for it, as for a key to another schema."""
     compiler: Any = dialect.ddl_compiler(dialect, None)  # type: ignore[arg-type]
-    if item._create_rule is not None and not item._create_rule(compiler):
+    if not internals.is_created(item, compiler):
         return None
     try:
         text = compiler.process(item)
     except InvalidRequestError:
-        if not item._type_bound:
+        if not internals.is_type_bound(item):
             raise
         # The naming convention needs a name, and the Boolean or Enum has none.
         item.name = None
@@ -59,13 +92,8 @@ def table(
     impl: DefaultImpl, item: sa.Table, more: Sequence[Any] = ()
 ) -> tuple[Definition, list[Index]]:
     """Compile a table, with `more` columns and constraints; also the indexes among those."""
-    # Not at the top: Alembic loads this package while it is imported itself.
-    from alembic.operations.batch import ApplyBatchImpl
-
     # Alembic's copy has stand-ins for the tables that foreign keys refer to.
-    batch = ApplyBatchImpl(impl, item, tuple(more), {}, reflected=False)
-    batch._transfer_elements_to_new_table()
-    copy: Any = batch.new_table
+    copy = internals.copied_table(impl, item, more)
     definition = Definition.parse(item.name, str(CreateTable(copy).compile(dialect=impl.dialect)))
     copy.name = item.name
     return definition, [index(impl.dialect, each) for each in copy.indexes]
@@ -73,7 +101,4 @@ def table(
 
 def reflected_type(dialect: Any, declared: str) -> TypeEngine[Any]:
     """Return the type that SQLAlchemy reflects for a declared one, without its arguments."""
-    found: TypeEngine[Any] = dialect._resolve_type_affinity(
-        declared.partition("(")[0].strip().upper()
-    )
-    return found
+    return internals.resolve_type(dialect, declared.partition("(")[0].strip().upper())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any
 
@@ -12,17 +13,12 @@ from .autogenerate import AutogenerateImpl
 from .batch import Batch
 from .catalog import Verbatim
 from .columns import Operation
-from .recreated import Recreated
+from .copy_effects import is_stray_index
+from .recreated import offline_drop
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
-    from sqlalchemy import Column, Constraint
-
-#: Options of `alter_column` that leave a column as it is.
-_UNCHANGED: dict[str, object] = {
-    "nullable": None, "type_": None, "autoincrement": None, "server_default": False,
-    "comment": False,
-}  # fmt: skip
+    from sqlalchemy import Column, Constraint, Index
 
 
 class SchemaImpl(AutogenerateImpl):
@@ -35,22 +31,10 @@ class SchemaImpl(AutogenerateImpl):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         _wrap_batch_mode()
-        #: The triggers and indexes that batches have kept, and that a revision may create again.
-        self.recreated = Recreated()
         self._added_with_column: list[Constraint] = []
 
     def before_rebuild(self, table: str) -> None:
         """Prepare for the DROP of a table that is about to be rebuilt; not called offline."""
-
-    def requires_recreate_in_batch(self, batch_op: BatchOperationsImpl) -> bool:
-        """Return whether the arguments of a batch that describe the table take effect.
-
-        They do where Alembic would rebuild the table, unless columns only get other names.
-        """
-        more = batch_op.table_args or batch_op.table_kwargs or batch_op.partial_reordering
-        if not more and all(_only_renames(name, options) for name, _, options in batch_op.batch):
-            return False
-        return super().requires_recreate_in_batch(batch_op)
 
     def add_column(self, table_name: str, column: Column[Any], **kw: Any) -> None:
         """Add a column, with its constraints."""
@@ -84,22 +68,21 @@ class SchemaImpl(AutogenerateImpl):
         operation = Operation("drop_constraint", (const,), kw)
         Batch(self, const.table.name, const.table.schema, [operation]).run()
 
+    def drop_index(self, index: Index, **kw: Any) -> None:
+        """Drop an index."""
+        if is_stray_index(index.name):
+            kw["if_exists"] = True
+        super().drop_index(index, **kw)
+
     def _exec(self, construct: Any, *args: Any, **kwargs: Any) -> Any:
         if self.as_sql and isinstance(construct, str | TextClause | DDL | CreateIndex | Verbatim):
             sql = (
                 construct if isinstance(construct, str) else construct.compile(dialect=self.dialect)
             )
-            drop = self.recreated.drop_for(str(sql))
+            drop = offline_drop(str(sql))
             if drop is not None:
                 super()._exec(Verbatim(drop))
         return super()._exec(construct, *args, **kwargs)
-
-
-def _only_renames(operation: str, options: dict[str, Any]) -> bool:
-    """Return whether an operation of batch mode changes nothing but the name of a column."""
-    return operation == "alter_column" and all(
-        options.get(key) is unchanged for key, unchanged in _UNCHANGED.items()
-    )
 
 
 @cache
@@ -109,18 +92,22 @@ def _wrap_batch_mode() -> None:
     This runs when dqlite is first used: the class does not exist yet when Alembic loads plugins.
     """
     from alembic.operations.batch import BatchOperationsImpl
-    from alembic.util.sqla_compat import _ensure_scope_for_ddl
 
     own_flush = BatchOperationsImpl.flush
 
     @wraps(own_flush)
-    def flush(self: BatchOperationsImpl) -> None:
+    def flush(self: BatchOperationsImpl, *args: Any, **kwargs: Any) -> None:
         if not isinstance(self.impl, SchemaImpl):
-            own_flush(self)
+            own_flush(self, *args, **kwargs)
             return
         operations = [Operation(*each) for each in self.batch]
         if operations or self.recreate == "always":
-            with _ensure_scope_for_ddl(self.impl.connection):
+            connection = None if self.impl.as_sql else self.impl.connection
+            with (
+                nullcontext()
+                if not connection or connection.in_transaction()
+                else connection.begin()
+            ):
                 Batch(self.impl, self.table_name, self.schema, operations, self).run()
 
     BatchOperationsImpl.flush = flush  # type: ignore[method-assign]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
+import re
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from itertools import count
 from typing import Any
 
 import sqlalchemy as sa
@@ -14,6 +16,9 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.names import fold, unquoted
 
 _PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq", "CHECK": "ck", "PRIMARY": "pk"}
+_SUFFIXES = {"FOREIGN": "fkey", "UNIQUE": "key", "CHECK": "check", "PRIMARY": "pkey"}
+_MAX_POSTGRESQL_NAME = 63  # bytes
+_REMEMBERED = re.compile(r"/\* ((?:fk|uq)_.*?) \*/", re.DOTALL)
 
 
 def default_name(kind: str, table: str, columns: Iterable[str], parent: str | None = None) -> str:
@@ -28,35 +33,80 @@ def default_names(table: Definition, clause: Clause, column: Column | None) -> l
     """Return the names under which a constraint without one can be dropped, the usual one first."""
     if clause.name is not None or clause.kind not in _PREFIXES:
         return []
-    columns = [] if clause.kind == "PRIMARY" else map(table.column, columns_of(clause, column))
-    names = list(dict.fromkeys(each.name for each in columns if each is not None))
+    return [*_REMEMBERED.findall(clause.lead), *_present_names(table, clause, column)]
+
+
+def _present_names(table: Definition, clause: Clause, column: Column | None) -> list[str]:
     parents = [None, clause.parent[0]] if clause.kind == "FOREIGN" else [None]
+    names = _listed(table, clause, column)
     return [default_name(clause.kind, table.name, names, parent) for parent in parents]
+
+
+def _listed(table: Definition, clause: Clause, column: Column | None) -> list[str]:
+    """The columns that go into the name of a constraint."""
+    columns = [] if clause.kind == "PRIMARY" else map(table.column, columns_of(clause, column))
+    return list(dict.fromkeys(each.name for each in columns if each is not None))
+
+
+def postgresql_names(table: Definition) -> dict[Clause, str]:
+    """Return the name that PostgreSQL would have given to each constraint without one."""
+    taken = {clause.name for clause, _ in table.clauses()}
+    names = {}
+    for clause, column in table.clauses(*_SUFFIXES):
+        if clause.name is None:
+            listed = _listed(table, clause, column)
+            middle = "" if clause.kind == "CHECK" and len(listed) > 1 else "_".join(listed)
+            suffixes = (f"{_SUFFIXES[clause.kind]}{number or ''}" for number in count())
+            choices = (_shortened(table.name, middle, suffix) for suffix in suffixes)
+            names[clause] = next(name for name in choices if name not in taken)
+            taken.add(names[clause])
+    return names
+
+
+def _shortened(table: str, columns: str, suffix: str) -> str:
+    """Join the parts of a name. PostgreSQL shortens the longer one until the whole fits."""
+    first, second = table.encode(), columns.encode()
+    while len(first) + len(second) + len(suffix) + 1 + bool(columns) > _MAX_POSTGRESQL_NAME:
+        first, second = (first[:-1], second) if len(first) > len(second) else (first, second[:-1])
+    parts = first.decode(errors="ignore"), second.decode(errors="ignore"), suffix
+    return "_".join(filter(None, parts))
+
+
+def remember(table: Definition, clause: Clause, name: str) -> None:
+    """Put the default name of a key into a comment, where it outlasts a rename.
+
+    The key stays unnamed, so reflection and naming conventions treat it as they do on SQLite.
+    """
+    if "*/" not in name and name not in _REMEMBERED.findall(clause.lead):
+        table.exchange(clause, replace(clause, lead=f"{clause.lead or ' '}/* {name} */ "))
 
 
 def apply_convention(
     table: Definition, convention: Mapping[Any, Any], key_of: Callable[[str], list[str]]
-) -> None:
-    """Name the constraints that have no name. `key_of` returns the primary key of a table."""
-    for clause, column in list(table.clauses("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")):
-        name = clause.name or _conventional_name(table, clause, column, convention, key_of)
-        if name != clause.name and name is not None:
-            give_name(table, clause, column, name)
+) -> dict[str, str]:
+    """Name the constraints that have no name. `key_of` returns the primary key of a table.
+
+    Earlier releases stored default names unasked. Return those, by the folded name that the
+    convention would have given instead.
+    """
+    stored = {}
+    for clause, column in list(table.clauses(*_PREFIXES)):
+        if clause.name is None or clause.name in _present_names(table, clause, column):
+            name = _conventional_name(table, clause, column, convention, key_of)
+            if name is not None and clause.name is not None:
+                stored[fold(name)] = clause.name
+            elif name is not None:
+                _give_name(table, clause, column, name)
+    return stored
 
 
-def give_name(table: Definition, clause: Clause, column: Column | None, name: str) -> None:
+def _give_name(table: Definition, clause: Clause, column: Column | None, name: str) -> None:
     """Name a constraint. A primary key moves to the table, where SQLAlchemy looks for its name."""
     if column is not None and clause.meaning == ("primary", "key"):
         table.exchange(clause)
         table.constraints.append(Clause(f"PRIMARY KEY ({quoted(column.name)})", "\n\t").named(name))
     else:
         table.exchange(clause, clause.named(name))
-
-
-def unique_only(names: Mapping[Clause, str], taken: Iterable[str]) -> dict[Clause, str]:
-    """Leave out the names that two constraints would share."""
-    counts = Counter(map(fold, [*names.values(), *taken]))
-    return {clause: name for clause, name in names.items() if counts[fold(name)] == 1}
 
 
 def _conventional_name(

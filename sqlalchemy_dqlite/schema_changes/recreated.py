@@ -1,65 +1,114 @@
 """Lets a revision create a trigger or an index again that a batch has kept.
 
-Alembic's own batch mode loses triggers and indexes on expressions, so revisions that were written
-for it create them again. The new definition then replaces the old one.
+Alembic's own batch mode loses triggers, indexes on expressions, and the indexes that `copy_from`
+lacks, so revisions that were written for it create them again. That may be releases later, when
+the batch is long forgotten. So in a migration, a CREATE replaces its namesake on the same table.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
+from dqlite_dbapi.core.supervision import PROCEED, Steps
+from dqlite_dbapi.errors import Error
 from dqlite_dbapi.sql import quoted, single_tokens
-from dqlite_dbapi.sql.names import fold, unquoted
+from dqlite_dbapi.sql.ddl import Index
+from dqlite_dbapi.sql.names import fold, normalized, parentheses, unquoted
+from dqlite_dbapi.util.escaping import get_logger
 
+_log = get_logger("alembic.runtime.migration.dqlite")
 _CREATE = re.compile(
-    r"(?:\s|--[^\n]*\n|/\*.*?\*/)*CREATE\s+(?:UNIQUE\s+)?(?:INDEX|TRIGGER)\b", re.I | re.S
+    r"(?:\s|--[^\n]*\n|/\*.*?\*/)*CREATE\s+(UNIQUE\s+)?(INDEX|TRIGGER)\b", re.I | re.S
 )
 
 
 class _Creation(NamedTuple):
+    """A CREATE INDEX or CREATE TRIGGER. `meaning` is equal for equal definitions."""
+
+    sql: str
     kind: str
+    schema: str | None
     name: str
     table: str
-    drop: str
+    may_exist: bool
+    meaning: tuple[object, ...]
+
+    @property
+    def is_always_lost(self) -> bool:
+        """Whether Alembic's rebuild loses it, with or without `copy_from`."""
+        return self.kind == "trigger" or Index(self.name, self.sql).has_expression
 
 
-class Recreated:
-    """The triggers and indexes that a CREATE may replace, once."""
+def replacing(sql: str) -> Steps[None]:
+    """Run the program's statement `sql`; if it is such a CREATE, in place of its namesake."""
+    new = _creation(sql)
+    old = None if new is None else (yield from _namesake(new))
+    if new is None or old is None:
+        yield PROCEED
+        return
+    yield "SAVEPOINT dqlite_replace"
+    try:
+        yield f"DROP {new.kind.upper()} {quoted(new.schema or 'main')}.{quoted(new.name)}"
+        yield PROCEED
+    except Error:
+        with suppress(Error):  # the error may have ended the transaction
+            yield "ROLLBACK TO dqlite_replace"
+            yield "RELEASE dqlite_replace"
+        raise
+    yield "RELEASE dqlite_replace"
+    if old.meaning == new.meaning:
+        _log.info("the new %s %s replaces an equal one", new.kind, new.name)
+    else:
+        _log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
 
-    def __init__(self) -> None:
-        self._names: set[tuple[str, str]] = set()
-        self._tables: set[str] = set()
 
-    def allow(self, objects: Iterable[tuple[str, str]]) -> None:
-        """Add objects, each as its kind and name."""
-        self._names |= {(kind, fold(name)) for kind, name in objects}
+def offline_drop(sql: str) -> str | None:
+    """Return the DROP that precedes `sql` in a script, which cannot look for a namesake."""
+    new = _creation(sql)
+    if new is None or not new.is_always_lost:
+        return None
+    prefix = f"{quoted(new.schema)}." if new.schema else ""
+    return f"DROP {new.kind.upper()} IF EXISTS {prefix}{quoted(new.name)}"
 
-    def allow_all_of(self, table: str) -> None:
-        """Add all objects of a table, for an offline script, which does not know them."""
-        self._tables.add(fold(table))
 
-    def drop_for(self, sql: str) -> str | None:
-        """Return the statement that has to come before `sql`, if any."""
-        found = _creation(sql) if self._names or self._tables else None
-        if found is None or not (
-            (found.kind, found.name) in self._names or found.table in self._tables
-        ):
-            return None
-        self._names.discard((found.kind, found.name))
-        return found.drop
+def _namesake(new: _Creation) -> Steps[_Creation | None]:
+    """Return the index or trigger that `new` replaces, if any."""
+    query = (
+        "SELECT sql FROM {}.sqlite_master"
+        " WHERE type = ? AND name = ? COLLATE NOCASE AND tbl_name = ? COLLATE NOCASE"
+    )
+    rows = yield query.format(quoted(new.schema or "main")), (new.kind, new.name, new.table)
+    old = _creation(rows[0][0] or "") if rows else None
+    # IF NOT EXISTS mostly means what it says, unless SQLite's batch has surely lost the old one.
+    if old is None or (new.may_exist and (old.meaning == new.meaning or not old.is_always_lost)):
+        return None
+    if new.schema is None and (yield query.format("temp"), ("table", new.table, new.table)):
+        return None  # the statement means the temporary table of that name
+    return old
 
 
 def _creation(sql: str) -> _Creation | None:
     head = _CREATE.match(sql)
     tokens = single_tokens(sql[head.end() :]) if head else []
-    if [token.upper for token in tokens[:3]] == ["IF", "NOT", "EXISTS"]:
+    may_exist = [token.upper for token in tokens[:3]] == ["IF", "NOT", "EXISTS"]
+    if may_exist:
         del tokens[:3]
     on = next((n for n, token in enumerate(tokens[:-2]) if token.upper == "ON"), None)
     if head is None or not on:
         return None
-    kind = "index" if head[0].upper().endswith("INDEX") else "trigger"
-    path = [unquoted(token) for token in (tokens[:3:2] if tokens[1].text == "." else tokens[:1])]
-    drop = f"DROP {kind.upper()} IF EXISTS {'.'.join(map(quoted, path))}"
-    return _Creation(kind, fold(path[-1]), fold(unquoted(tokens[on + 1])), drop)
+    kind, is_qualified = fold(head[2]), tokens[1].text == "."
+    if kind == "index" and not _has_list(sql):
+        return None  # SQLite names the syntax error
+    name, *rest = tokens[2:] if is_qualified else tokens
+    table = tokens[on + 3] if tokens[on + 2].text == "." and tokens[on + 3 :] else tokens[on + 1]
+    meaning = bool(head[1]), *normalized(" ".join(token.text for token in rest).rstrip("; "))
+    schema = unquoted(tokens[0]) if is_qualified else None
+    return _Creation(sql, kind, schema, unquoted(name), unquoted(table), may_exist, meaning)
+
+
+def _has_list(sql: str) -> bool:
+    tokens = single_tokens(sql)
+    is_balanced = sum((token.text == "(") - (token.text == ")") for token in tokens) == 0
+    return is_balanced and bool(next(parentheses(tokens), None))

@@ -24,6 +24,12 @@ STRICT_TYPES = ["INTEGER", "TEXT", "REAL", "INT", "ANY"]
 NEW_TYPES = {
     "INTEGER": sa.Integer(), "TEXT": sa.Text(), "REAL": sa.REAL(), "VARCHAR(30)": sa.String(30),
 }  # fmt: skip
+#: A change of type converts values only from one of these kinds to another.
+KINDS = {
+    "INTEGER": "integer", "INT": "integer", "UNSIGNED BIG INT": "integer", "": None,
+    "TEXT": "text", "VARCHAR(20)": "text", "VARCHAR(30)": "text",
+    "REAL": "number", "NUMERIC(10, 2)": "number", "ANY": "number",
+}  # fmt: skip
 DEFAULTS = ["7", "-1", "'3'", "(2 + 3)", "(abs(-4))", "NULL", """'{"on" :true}, -- ('"""]
 CONFLICTS = ["", "", " ON CONFLICT IGNORE", " ON CONFLICT REPLACE"]
 ACTIONS = ["", " ON DELETE CASCADE", " ON DELETE SET NULL ON UPDATE CASCADE"]
@@ -114,6 +120,8 @@ class Schema:
             inline = "PRIMARY KEY AUTOINCREMENT" if kind == "counter" else "primary key"
             self.parts.append(Part("PRIMARY", name, "PRIMARY KEY ({0})", inline))
         elif kind != "none":
+            if "INT" in self.columns[0].type.split():  # as on SQLite, a batch makes that INTEGER
+                self.columns[0].type = "TEXT"
             listed = "{0}" if kind == "one" else "{0} DESC, {1}"
             conflict = self.random.choice(CONFLICTS)
             self.parts.append(Part("PRIMARY", name, f"PRIMARY KEY ({listed}){conflict}"))
@@ -222,13 +230,15 @@ class Schema:
 class Changes:
     """Random operations, applied to a `Schema` and recorded as calls for a batch.
 
-    `is_impossible` says that the changed schema names a column that it no longer has.
+    `is_impossible` says that the changed schema names a column that it no longer has. `losses`
+    are conditions for rows with a value that a change of type would destroy.
     """
 
     def __init__(self, schema: Schema) -> None:
         self.schema, self.random = schema, schema.random
         self.calls: list[Callable[[Any], Any]] = []
         self.is_impossible = False
+        self.losses: list[str] = []
         self.recreate = "always" if self.random.random() < 0.2 else "auto"
         #: The names by which operations call the columns, which are those before the batch.
         self._keys = {number: column.name for number, column in schema.columns.items()}
@@ -367,13 +377,11 @@ class Changes:
         if number in self._is_pinned:
             return
         declared = self.random.choice(list(NEW_TYPES)[: 3 if self.schema.is_strict else 4])
-        family = {
-            "INT": "INTEGER",
-            "UNSIGNED BIG INT": "INTEGER",
-            "VARCHAR(20)": "TEXT",
-            "VARCHAR(30)": "TEXT",
-        }
-        if column.value and family.get(column.type, column.type) != family.get(declared, declared):
+        if column.value and KINDS[column.type] != KINDS[declared]:
+            if KINDS[declared] != "text":
+                self.losses.append(f"CAST({column.value} AS TEXT) GLOB '*[^0-9.-]*'")
+            if KINDS[declared] == "integer":
+                self.losses.append(f"CAST({column.value} AS REAL) <> CAST({column.value} AS INT)")
             column.value = f"CAST({column.value} AS {declared})"
         column.type = declared
         self._call("alter_column", self._keys[number], type_=NEW_TYPES[declared])
@@ -396,6 +404,9 @@ class Changes:
             return
         self.schema.parts.append(part)
         if kind == "CHECK":
+            for old in [p for p in self.schema.parts if p.kind == kind and p.name is None]:
+                if set(old.columns) == set(part.columns):
+                    self.schema.parts.remove(old)
             self.calls.append(lambda b: b.create_check_constraint(name, self._text(condition)))
         elif kind == "UNIQUE":
             self._call("create_unique_constraint", name, key)

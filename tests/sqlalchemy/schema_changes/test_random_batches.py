@@ -1,10 +1,14 @@
-"""After a random batch, a random table is as if it had been created with the changed definition.
+"""Random batches, with two oracles.
+
+After a random batch, a random table is as if it had been created with the changed definition.
+After a random history, it is as Alembic leaves it on SQLite, apart from what the log calls kept.
 
 `EXAMPLES=5000` runs more than the usual few, and `FIRST_EXAMPLE=n` begins with another seed.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import random
 from collections import Counter
@@ -16,6 +20,7 @@ from alembic.util import CommandError
 
 import dqlite_dbapi
 from tests.support.migrations import run_revisions
+from tests.support.random_histories import History
 from tests.support.random_tables import VALUES, Changes, Schema, quote
 
 pytestmark = pytest.mark.slow
@@ -142,7 +147,10 @@ def try_example(seed, db, subject, reference):
     table = quote(schema.table)
     fill(subject, schema)
     changes = Changes(schema)
-    is_possible = not changes.is_impossible and create_changed(reference, subject, schema)
+    is_lossy = any(rows(subject, f"SELECT 1 FROM {table} WHERE {each}") for each in changes.losses)
+    is_possible = not (changes.is_impossible or is_lossy) and create_changed(
+        reference, subject, schema
+    )
     state = [OBJECTS, f"SELECT * FROM {table}", "SELECT * FROM log"]
     before = [rows(subject, sql) for sql in state]
 
@@ -186,3 +194,91 @@ def test_a_batch_changes_what_it_names_and_nothing_else(db, cluster, database):
     # An example is refused only if its changed definition is impossible; most must not be.
     assert min(outcomes["altered"], outcomes["rebuilt"]) >= EXAMPLES // 5
     assert EXAMPLES // 50 <= outcomes["refused"] <= (EXAMPLES + 2) // 3
+
+
+# --- the second oracle: Alembic itself, on SQLite
+
+
+def outline(engine):
+    """The columns and rows of the table t, and its rules as plain SQLite reflects them."""
+    with engine.connect() as connection:
+        ask = connection.exec_driver_sql
+        found = [repr(row) for row in ask("SELECT * FROM t ORDER BY CAST(id AS integer)")]
+        columns = [tuple(row) for row in ask(ABOUT[0], ("t",))]
+        own = "tbl_name = 't' AND name NOT GLOB 'ix__alembic_tmp_*'"  # duplicates, by accident
+        stored = ask(f"SELECT sql FROM sqlite_master WHERE {own} AND sql NOTNULL").all()
+    with sa.create_engine("sqlite://", poolclass=sa.NullPool).connect() as connection:
+        for (sql,) in sorted(stored, key=lambda row: "CREATE TABLE" not in row[0]):
+            connection.exec_driver_sql(sql)
+        seen = sa.inspect(connection)
+        rules = {
+            *((c["name"], c["sqltext"].replace('"', "")) for c in seen.get_check_constraints("t")),
+            *((None, f"UNIQUE {c['column_names']}") for c in seen.get_unique_constraints("t")),
+            *((c["name"], f"{c['unique']} {c['column_names']}") for c in seen.get_indexes("t")),
+            *(
+                (c["name"], f"{c['constrained_columns']} {c['options']}")
+                for c in seen.get_foreign_keys("t")
+            ),
+        }
+    return columns, found, rules
+
+
+def try_history(seed, db, plain, caplog):
+    """Run a history on both databases until it fails on one; return what became of each batch."""
+    history, outcomes = History(seed), []
+    upgrade = history.first()
+    for engine in (db, plain):
+        with engine.begin() as connection:
+            for table in ("t", "p", "_alembic_tmp_t"):
+                connection.exec_driver_sql(f"DROP TABLE IF EXISTS {table}")
+        release(engine, upgrade)
+    kept = set()
+    for _ in range(4):
+        before = outline(db)
+        upgrade = history.following(sa.Table("t", sa.MetaData(), autoload_with=plain))
+        try:
+            release(plain, upgrade)
+        except (sa.exc.SQLAlchemyError, KeyError, ValueError):
+            return [*outcomes, "fails on SQLite"]
+        caplog.clear()
+        try:
+            release(db, upgrade)
+        except CommandError as error:
+            if "the value 'x'" not in str(error):  # which SQLite has turned into 0
+                raise
+            assert outline(db) == before
+            return [*outcomes, "refused"]
+        (*ours, our_rules), (*theirs, their_rules) = outline(db), outline(plain)
+        assert ours == theirs
+        assert their_rules <= our_rules
+        log = " ".join(m for m in caplog.messages if " keeps " in m).replace('"', "")
+        for name, rule in our_rules - their_rules:
+            assert (name or rule) in log or kept
+        kept = our_rules - their_rules
+        outcomes.append("kept more" if kept else "same")
+    return outcomes
+
+
+def release(engine, upgrade):
+    with engine.connect() as connection:
+        connection.exec_driver_sql("DROP TABLE IF EXISTS alembic_version")
+        connection.commit()
+        run_revisions(connection, [upgrade])
+        connection.commit()
+
+
+@pytest.mark.timeout(max(120, EXAMPLES))
+@pytest.mark.filterwarnings("ignore::UserWarning", "ignore::sqlalchemy.exc.SAWarning")
+def test_a_history_ends_as_on_sqlite(db, caplog):
+    caplog.set_level(logging.INFO, "alembic.runtime.migration.dqlite")
+    plain = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+    outcomes = Counter()
+    with closing(plain.raw_connection().driver_connection):
+        for seed in range(FIRST, FIRST + EXAMPLES):
+            try:
+                outcomes.update(try_history(seed, db, plain, caplog))
+            except BaseException:
+                print(f"FIRST_EXAMPLE={seed} EXAMPLES=1")
+                raise
+    print(dict(outcomes))
+    assert outcomes["same"] >= EXAMPLES // 2

@@ -185,6 +185,52 @@ def test_each_constraint_has_a_name_to_drop_it_by(site):
     assert site.sql() == 'CREATE TABLE "t" (a, b, CHECK (a > 0))'
 
 
+def test_postgresqls_default_names(site):
+    long = "x" * 70
+    site.script(
+        f"""CREATE TABLE t (a PRIMARY KEY, b UNIQUE CHECK (b > 0) CHECK (b < 9), c REFERENCES t,
+        {long} UNIQUE, UNIQUE (b, c), CHECK (a < b))"""
+    )
+    names = ["t_b_key", "t_b_check1", "t_c_fkey", "t_b_c_key", "t_check", f"t_{long[:57]}_key"]
+    site.batch(*map(drop, names))
+    site.migrate(lambda op: op.drop_constraint("t_pkey", "t", if_exists=True))
+    assert site.sql().split() == f'CREATE TABLE "t" (a, b CHECK (b > 0), c, {long} )'.split()
+
+
+def test_a_convention_finds_a_key_that_an_earlier_release_has_named(site):
+    site.script('CREATE TABLE t (a, b, CONSTRAINT "uq_t_a" UNIQUE (a))')
+    site.batch(drop("one_a"), naming_convention={"uq": "one_%(column_0_name)s"})
+    assert "UNIQUE" not in site.sql()
+
+
+def test_a_key_that_refers_to_another_table_becomes_bigint(site):
+    site.script("CREATE TABLE p (id INTEGER PRIMARY KEY)")
+    site.script("CREATE TABLE t (b INTEGER PRIMARY KEY REFERENCES p)")
+    site.batch(widen)
+    assert "b BIGINT" in site.sql()
+
+
+def test_a_default_that_the_server_has_too_needs_no_rebuild(site):
+    site.script("CREATE TABLE t (a, b); INSERT INTO t VALUES (1, 2)")
+    before, new = site.place(), sa.Column("n", sa.Integer, default=0, server_default="0")
+    site.batch(lambda batch: batch.add_column(new), lambda batch: batch.drop_column("a"))
+    assert (site.place(), site.rows("SELECT * FROM t")) == (before, [(2, 0)])
+
+
+def test_a_script_fills_in_a_default(site):
+    site.script("CREATE TABLE t (b INTEGER); INSERT INTO t VALUES (1)")
+
+    def run(default):
+        table = sa.Table("t", sa.MetaData(), sa.Column("b", sa.Integer), sa.Column("n", sa.Text))
+        new = sa.Column("n", sa.Text, default=default)
+        site.offline(lambda batch: batch.add_column(new), copy_from=table, recreate="always")
+
+    with pytest.raises(CommandError, match=r"cannot fill t\.n with --sql"):
+        run(lambda: "x")
+    run("it's")
+    assert site.rows("SELECT * FROM t") == [(1, "it's")]
+
+
 def test_what_goes_with_a_column(site, caplog):
     site.script(
         "CREATE TABLE t (a, b, c, PRIMARY KEY (a, b), UNIQUE (b, c), CHECK (b > c),"
@@ -308,7 +354,7 @@ def test_reflect_args_and_reflect_kwargs(site):
         reflect_kwargs={"listeners": [("column_reflect", retype)], "include_columns": list("abcd")},
     )
     assert " ".join(site.sql().split()) == (
-        'CREATE TABLE "t" (a BOOLEAN CONSTRAINT "uq_t_a" UNIQUE ON CONFLICT IGNORE NOT NULL,'
+        'CREATE TABLE "t" (a BOOLEAN /* uq_t_a */ UNIQUE ON CONFLICT IGNORE NOT NULL,'
         " b BIGINT, c, d TEXT, CONSTRAINT ck CHECK (a IN (0, 1)) )"
     )
 

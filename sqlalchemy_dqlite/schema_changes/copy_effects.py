@@ -1,0 +1,115 @@
+"""What Alembic's own rebuild does besides the operations of a batch. Revisions rely on it."""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import sqlalchemy as sa
+from alembic.util import CommandError
+from sqlalchemy.engine import Connection, Dialect
+
+from dqlite_dbapi.sql import quoted, single_tokens
+from dqlite_dbapi.sql.ddl import Column, Definition
+from dqlite_dbapi.sql.names import fold, names_in, unquoted
+
+from . import compiled
+from .catalog import Catalog
+from .change import Change
+from .columns import Operation
+
+
+def is_stray_index(name: object) -> bool:
+    """Whether an index exists only on SQLite, so that a revision may drop it in vain.
+
+    There, a rebuild that adds a `Column(index=True)` also indexes it for the temporary table.
+    """
+    return str(name).startswith("ix__alembic_tmp_")
+
+
+def default_values(
+    dialect: Dialect, connection: Connection | None, change: Change
+) -> dict[Column, str]:
+    """Return the SQL of the value that existing rows get from each new `Column(default=...)`.
+
+    As in Alembic, a function is called once for all rows.
+    """
+    values = {}
+    for column, item in change.new_columns.items():
+        default: Any = item.default
+        if default is None or default.is_sequence or column.find("AS"):
+            continue
+        if default.is_clause_element:
+            sql = f"({_text(dialect, default.arg)})"
+        elif connection is not None:
+            # The member writes the literal, so that it is what an INSERT would have stored.
+            value = sa.literal(connection.scalar(default), item.type)
+            sql = str(connection.scalar(sa.select(sa.func.quote(value, type_=sa.Text))))
+        elif default.is_scalar:
+            sql = _text(dialect, sa.literal(default.arg, item.type))
+        else:
+            raise CommandError(
+                f"cannot fill {change.table.name}.{column.name} with --sql: its default is a"
+                " function. Run this revision without --sql, or pass a value as default"
+            )
+        stored = [_bare(clause.text_from(1)) for clause in column.find("DEFAULT")]
+        if column in change.table.columns and [_bare(sql)] != (stored or [["NULL"]]):
+            values[column] = sql
+    return values
+
+
+def _text(dialect: Dialect, expression: Any) -> str:
+    element = expression.self_group()
+    return str(element.compile(dialect=dialect, compile_kwargs={"literal_binds": True}))
+
+
+def _bare(sql: str) -> list[str]:
+    """A value without parentheses, and a number without quotes: SQLAlchemy writes `DEFAULT '0'`."""
+    tokens = [token for token in single_tokens(sql) if token.text not in ("(", ")")]
+    return [unquoted(token) if unquoted(token).isdecimal() else token.text for token in tokens]
+
+
+def remove_added_again(
+    catalog: Catalog, table: Definition, stored: Definition | None, operations: Sequence[Operation]
+) -> None:
+    """Remove from `table` the columns that the batch adds, unless that would lose values.
+
+    Alembic's `add_column` replaces a column of that name. So `copy_from` may be today's model.
+    """
+    seen = set()
+    for operation in operations:
+        name = operation.column_name or ""
+        column = table.column(name)
+        is_first = fold(name) not in seen
+        seen.add(fold(name))
+        if operation.method != "add_column" or column is None or not is_first:
+            continue
+        if stored is not None and stored.column(name) is not None:
+            query = f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {quoted(name)} NOTNULL"
+            if operation.options.get("if_not_exists") or catalog.rows(f"{query} LIMIT 1"):
+                continue
+        table.columns.remove(column)
+
+
+def declare_key_as_integer(dialect: Dialect, catalog: Catalog, change: Change) -> None:
+    """Turn an `INT` primary key into an `INTEGER` one, for which SQLite assigns the values.
+
+    The keys then are the rowids. So this needs whole numbers, and no full-text table that refers
+    to the present rowids.
+    """
+    table = change.table
+    key = table.column(table.primary_key[0]) if len(table.primary_key) == 1 else None
+    if key is None or key.source is None or table.rowid_column or catalog.connection is None:
+        return
+    is_integer = type(compiled.reflected_type(dialect, key.type)) is sa.INTEGER
+    if not is_integer or "WITHOUT ROWID" in table.option_set:
+        return
+    other = f"typeof({quoted(key.source)}) NOT IN ('integer', 'null')"
+    if catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {other} LIMIT 1"):
+        return
+    virtual = [
+        found for found in catalog.objects("table") if found.sql.startswith("CREATE VIRTUAL")
+    ]
+    if not any(fold(table.name) in names_in(found.sql) for found in virtual):
+        key.type = "INTEGER"

@@ -1,0 +1,113 @@
+"""A rule that a revision restates goes, any other stays, and the log says which."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+import sqlalchemy as sa
+
+PARENT = "CREATE TABLE p (id INTEGER PRIMARY KEY, code UNIQUE);"
+
+
+def relax(batch):
+    batch.alter_column("b", nullable=True)
+
+
+@pytest.mark.parametrize("way", ["batch", "plain"])
+@pytest.mark.parametrize("old", ["a REFERENCES p", "a, FOREIGN KEY (a) REFERENCES p (id)"])
+def test_a_new_key_replaces_the_unnamed_one(site, caplog, old, way):
+    site.script(f"{PARENT} CREATE TABLE t ({old} ON DELETE RESTRICT)")
+    if way == "batch":
+        site.batch(lambda b: b.create_foreign_key("fk", "p", ["a"], ["id"], ondelete="CASCADE"))
+    else:
+        site.migrate(
+            lambda op: op.create_foreign_key("fk", "t", "p", ["a"], ["id"], ondelete="CASCADE")
+        )
+    found = sa.inspect(site.engine).get_foreign_keys("t")
+    assert [(key["name"], key["options"]) for key in found] == [("fk", {"ondelete": "CASCADE"})]
+    assert "RESTRICT" not in site.sql()
+    assert "ON DELETE CASCADE replaces" in caplog.text
+
+
+def test_other_keys_stay_beside_a_new_one(site):
+    site.script(f"{PARENT} CREATE TABLE t (a REFERENCES p (code), UNIQUE (a COLLATE NOCASE))")
+    site.batch(
+        lambda batch: batch.create_foreign_key("fk", "p", ["a"], ["id"]),
+        lambda batch: batch.create_unique_constraint("uq", ["a"]),
+    )
+    assert [site.sql().count(word) for word in ("REFERENCES", "UNIQUE")] == [2, 2]
+
+
+def test_the_old_key_may_be_dropped_after_the_new_one_is_created(site):
+    site.script(f"{PARENT} CREATE TABLE t (a REFERENCES p (id) ON DELETE CASCADE)")
+    site.batch(
+        lambda batch: batch.create_foreign_key("fk", "p", ["a"], ["id"]),
+        lambda batch: batch.drop_constraint("fk_t_a"),
+    )
+    assert [key["name"] for key in sa.inspect(site.engine).get_foreign_keys("t")] == ["fk"]
+
+
+def test_a_check_replaces_only_one_of_the_same_columns_and_only_in_a_batch(site, caplog):
+    site.script("CREATE TABLE t (a CHECK (a > 0), b CHECK (b > 0), CHECK (a < b))")
+    site.migrate(lambda op: op.create_check_constraint("small", "t", "b < 9"))
+    site.batch(lambda batch: batch.create_check_constraint("ck", "a >= 0"))
+    found = {check["sqltext"] for check in sa.inspect(site.engine).get_check_constraints("t")}
+    assert found == {"a >= 0", "b > 0", "b < 9", "a < b"}
+    assert caplog.messages == ["in t, CONSTRAINT ck CHECK (a >= 0) replaces CHECK (a > 0)"]
+
+
+def test_a_list_of_values_that_no_enum_has_made_stays(site):
+    site.script("CREATE TABLE t (b VARCHAR(10), CHECK (b IN ('x', 'y')))")
+    site.batch(lambda batch: batch.alter_column("b", type_=sa.String(20)))
+    assert "CHECK" in site.sql()
+
+
+def test_the_log_names_what_alembic_would_have_lost(site, caplog):
+    caplog.set_level(logging.INFO, "alembic.runtime.migration.dqlite")
+    site.script(
+        f"""{PARENT} CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, a VARCHAR(80) UNIQUE,
+        b TEXT NOT NULL COLLATE NOCASE, c INT UNIQUE REFERENCES p ON DELETE CASCADE,
+        CHECK (c > 0), CONSTRAINT ck CHECK (c < 9));
+        CREATE INDEX plain ON t (b); CREATE INDEX lowered ON t (lower(a));
+        CREATE TRIGGER tr AFTER INSERT ON t BEGIN SELECT 1; END"""
+    )
+    site.batch(relax)
+    assert (
+        "the batch of t keeps what Alembic's rebuild loses on SQLite: id PRIMARY KEY AUTOINCREMENT;"
+        " a UNIQUE; b COLLATE NOCASE; c REFERENCES p ON DELETE CASCADE; CHECK (c > 0);"
+        " index lowered; trigger tr"
+    ) in caplog.messages
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio"])
+def test_a_create_that_fails_leaves_its_namesake(site, caplog):
+    site.script("CREATE TABLE t (a); CREATE INDEX ix ON t (a + 1); INSERT INTO t VALUES (1), (1)")
+
+    def upgrade(op):
+        with pytest.raises(sa.exc.IntegrityError):
+            op.execute("CREATE UNIQUE INDEX ix ON t (a + 2)")
+
+    site.migrate(upgrade)
+    assert site.sql("ix") == "CREATE INDEX ix ON t (a + 1)"
+    assert not caplog.messages
+    site.migrate(lambda op: op.execute("CREATE INDEX IX ON T (a + 2)"))
+    assert caplog.messages == ["the new index IX replaces this one: CREATE INDEX ix ON t (a + 1)"]
+    with pytest.raises(sa.exc.OperationalError, match="already exists"):
+        site.script("CREATE INDEX ix ON t (a + 3)")  # outside a migration
+
+
+def test_a_column_with_values_is_not_added_again(site):
+    site.script("CREATE TABLE t (b, n); INSERT INTO t VALUES (1, 2)")
+    with pytest.raises(sa.exc.OperationalError, match="duplicate column name: n"):
+        site.batch(relax, lambda batch: batch.add_column(sa.Column("n", sa.Integer)))
+
+
+@pytest.mark.parametrize(
+    "rest",
+    ["INSERT INTO t VALUES ('x', 1)", "CREATE VIRTUAL TABLE words USING fts5 (b, content = t)"],
+)
+def test_an_int_key_stays_if_it_cannot_be_the_rowid(site, rest):
+    site.script(f"CREATE TABLE t (id INT PRIMARY KEY, b NOT NULL); {rest}")
+    site.batch(relax)
+    assert "id INT PRIMARY KEY" in site.sql()
