@@ -10,7 +10,7 @@ from alembic.ddl.base import AddColumn
 from alembic.ddl.impl import DefaultImpl
 from alembic.util import CommandError
 from sqlalchemy.engine import Dialect
-from sqlalchemy.exc import CompileError, InvalidRequestError
+from sqlalchemy.exc import CompileError, InvalidRequestError, NoReferenceError
 from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable
 from sqlalchemy.types import TypeEngine
 
@@ -92,8 +92,15 @@ def table(
     impl: DefaultImpl, item: sa.Table, more: Sequence[Any] = ()
 ) -> tuple[Definition, list[Index]]:
     """Compile a table, with `more` columns and constraints; also the indexes among those."""
-    # Alembic's copy has stand-ins for the tables that foreign keys refer to.
+    # Alembic's copy has stand-ins for the parents of the table's keys, but not for those in `more`.
     copy = internals.copied_table(impl, item, more)
+    for key in copy.foreign_keys:
+        try:
+            _ = key.column
+        except NoReferenceError:
+            *schema, parent, name = key.target_fullname.split(".")
+            stand_in = sa.Table(parent, copy.metadata, schema=".".join(schema) or None)
+            stand_in.append_column(sa.Column(name, sa.Integer))
     definition = Definition.parse(item.name, str(CreateTable(copy).compile(dialect=impl.dialect)))
     copy.name = item.name
     return definition, [index(impl.dialect, each) for each in copy.indexes]

@@ -113,6 +113,12 @@ def test_a_check_of_copy_from_stays_beside_a_new_one(site):
     assert [accepts(site, "b", value) for value in (0, 5, 9)] == [False, True, False]
 
 
+def test_table_args_has_a_foreign_key(site):
+    site.script(f"{PARENT} CREATE TABLE t (a INTEGER REFERENCES p (id), b INTEGER)")
+    site.batch(relax, table_args=[sa.ForeignKeyConstraint(["b"], ["p.id"], ondelete="CASCADE")])
+    assert sorted(keys(site)) == [("a", "NO ACTION"), ("b", "CASCADE")]
+
+
 def test_reflect_args_removes_the_key_of_a_column(site):
     site.script(
         f"{PARENT} CREATE TABLE t (a INTEGER REFERENCES p (id), b INTEGER REFERENCES p (id))"
