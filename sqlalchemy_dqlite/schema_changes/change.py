@@ -50,6 +50,8 @@ class Change:
     ) -> None:
         self._dialect = dialect
         self._options = options
+        #: Whether Alembic would reflect the table, and so lose each CHECK without a name.
+        self._loses_checks = options is not None and options.copy_from is None
         self._operations = operations
         self.columns = Columns(table.name, [column.name for column in table.columns], operations)
         self._indexes = {fold(index.name): index for index in indexes}
@@ -361,10 +363,9 @@ class Change:
 
     def _remove_restated(self) -> None:
         """Do this last: a later operation may drop the old constraint by its default name."""
-        loses_checks = self._options is not None and self._options.copy_from is None
         for clause in [clause for clause in self.added if clause in self.table.constraints]:
             restated.remove_keys(self.table, clause, self.added)
-            if clause.kind == "CHECK" and loses_checks:
+            if clause.kind == "CHECK" and self._loses_checks:
                 is_same = restated.used_by(clause).__eq__
                 restated.remove_checks(self.table, is_same, self.added, clause.text)
 
@@ -372,11 +373,10 @@ class Change:
         self, clause: Clause, column: Column | None, used: set[str], gone: dict[str, str]
     ) -> None:
         """Change or remove a clause that uses a dropped column."""
+        is_lost = self._loses_checks and clause.kind == "CHECK" and clause.name is None
         if clause.kind == "PRIMARY":
             self.table.exchange(clause, *_key_without(clause, gone))
-        elif used & gone.keys() <= self._replaced.keys() and (
-            clause.kind != "CHECK" or clause.name is not None
-        ):  # it now applies to the new column
+        elif used & gone.keys() <= self._replaced.keys() and not is_lost:  # it passes on
             self.table.exchange(clause, clause.renamed(self._replaced, self.table.name))
         elif clause.kind == "AS" and column is not None:
             self._give_up(f"computed column {column.name}", {*used, ""}, gone, False)

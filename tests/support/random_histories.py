@@ -116,7 +116,8 @@ class History:
     def _add_again(self) -> None:
         name = self._free[-1]
         self._drop_column()
-        self._add_column(name)
+        if len(self._calls) == 1:  # after other new columns, Alembic's order is an accident
+            self._add_column(name)
 
     def _rename(self) -> None:
         self._call("alter_column", self._free.pop(), new_column_name=self._name("c"))

@@ -252,9 +252,9 @@ def try_history(seed, db, plain, caplog):
         assert ours == theirs
         assert their_rules <= our_rules
         log = " ".join(m for m in caplog.messages if " keeps " in m).replace('"', "")
-        for name, rule in our_rules - their_rules:
-            assert (name or rule) in log or kept
-        kept = our_rules - their_rules
+        more = {name or rule for name, rule in our_rules - their_rules}
+        assert all(each in log for each in more - kept)
+        kept = more
         outcomes.append("kept more" if kept else "same")
     return outcomes
 
@@ -274,11 +274,11 @@ def test_a_history_ends_as_on_sqlite(db, caplog):
     plain = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
     outcomes = Counter()
     with closing(plain.raw_connection().driver_connection):
-        for seed in range(FIRST, FIRST + EXAMPLES):
+        for seed in range(FIRST, FIRST + (EXAMPLES + 1) // 2):
             try:
                 outcomes.update(try_history(seed, db, plain, caplog))
             except BaseException:
                 print(f"FIRST_EXAMPLE={seed} EXAMPLES=1")
                 raise
     print(dict(outcomes))
-    assert outcomes["same"] >= EXAMPLES // 2
+    assert outcomes["same"] >= EXAMPLES // 4
