@@ -116,8 +116,7 @@ class History:
     def _add_again(self) -> None:
         name = self._free[-1]
         self._drop_column()
-        if len(self._calls) == 1:  # after other new columns, Alembic's order is an accident
-            self._add_column(name)
+        self._add_column(name)
 
     def _rename(self) -> None:
         self._call("alter_column", self._free.pop(), new_column_name=self._name("c"))

@@ -203,8 +203,10 @@ def outline(engine):
     """The columns and rows of the table t, and its rules as plain SQLite reflects them."""
     with engine.connect() as connection:
         ask = connection.exec_driver_sql
-        found = [repr(row) for row in ask("SELECT * FROM t ORDER BY CAST(id AS integer)")]
-        columns = [tuple(row) for row in ask(ABOUT[0], ("t",))]
+        # By name: Alembic puts a new column anywhere if the batch then drops the last old one.
+        columns = sorted(row[1:] for row in ask(ABOUT[0], ("t",)))
+        listed = ", ".join(column[0] for column in columns)
+        found = [repr(row) for row in ask(f"SELECT {listed} FROM t ORDER BY CAST(id AS integer)")]
         own = "tbl_name = 't' AND name NOT GLOB 'ix__alembic_tmp_*'"  # duplicates, by accident
         stored = ask(f"SELECT sql FROM sqlite_master WHERE {own} AND sql NOTNULL").all()
     with sa.create_engine("sqlite://", poolclass=sa.NullPool).connect() as connection:
