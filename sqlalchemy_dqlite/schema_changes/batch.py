@@ -67,7 +67,7 @@ class Batch:
         self._aside = SetAside(self._catalog)
         #: Whether the definition is a guess, which is not enough for a rebuild.
         self._is_assumed = False
-        self._stored_names: dict[str, str] = {}
+        self._conventional: dict[str, str] = {}
         #: The SQL of the value that the existing rows get in a new column.
         self._defaults: dict[Column, str] = {}
 
@@ -111,7 +111,7 @@ class Batch:
         dialect, catalog, options = self._impl.dialect, self._catalog, self._options
         if options and not self._is_assumed:
             copy_effects.remove_added_again(catalog, table, stored, self._operations)
-        change = Change(dialect, table, indexes, self._operations, options, self._stored_names)
+        change = Change(dialect, table, indexes, self._operations, options, self._conventional)
         if options:
             arguments.extend(options, change)
             self._defaults = copy_effects.default_values(dialect, catalog.connection, change)
@@ -153,7 +153,7 @@ class Batch:
             arguments.override(options, table)
             self._operations[:0] = arguments.left_out(options, table, indexes)
             if options.naming_convention:
-                self._stored_names = apply_convention(
+                self._conventional = apply_convention(
                     table, options.naming_convention, self._key_of
                 )
         return table, indexes

@@ -33,7 +33,7 @@ class Change:
     """What a batch makes of a table: `table` is its new definition, with the final names.
 
     `options` has the arguments of `batch_alter_table`, if Alembic would rebuild the table.
-    `stored_names` has the real name for each further, folded name of a constraint.
+    `conventional` has a second name for some named constraints: see `apply_convention`.
 
     Raises `ValueError` for an unknown constraint, as Alembic does, and `CommandError` if a column
     is dropped that another part of the table needs.
@@ -46,7 +46,7 @@ class Change:
         indexes: Sequence[Index],
         operations: Sequence[Operation],
         options: BatchOperationsImpl | None,
-        stored_names: Mapping[str, str],
+        conventional: Mapping[str, str],
     ) -> None:
         self._dialect = dialect
         self._options = options
@@ -80,12 +80,10 @@ class Change:
         self._columns = dict(zip(old, self.table.columns, strict=True))
         pairs = list(zip(table.clauses(), (now for now, _ in self.table.clauses()), strict=True))
         self._aliases = {now: default_names(table, *before) for before, now in pairs}
-        in_postgresql = postgresql_names(table)
+        other_names = postgresql_names(table)
         self._other_names = {
-            now: [in_postgresql[clause]]
-            if clause in in_postgresql
-            else [name for name, stored in stored_names.items() if stored == clause.name]
-            for (clause, _), now in pairs
+            now: [name for name in (other_names.get(old), conventional.get(old.name or "")) if name]
+            for (old, _), now in pairs
         }
         for operation, slot in zip(operations, self.columns.subjects, strict=True):
             if slot is not None:
@@ -209,29 +207,19 @@ class Change:
         if wanted.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
             column.put("COLLATE", wanted.find("COLLATE"))
         is_changed = normalized(wanted.type) != normalized(column.type)
-        self._drop_checks_of_type(column, kind, options.get("existing_type"), is_changed)
+        types = [kind, to_instance(options.get("existing_type"))]
+        before = compiled.reflected_type(self._dialect, column.type)
+        is_of_type = any(isinstance(each, sa.Enum) for each in types) or (
+            is_changed and isinstance(before, sa.Boolean)
+        )
+        for check in restated.checks_of_type(self.table, column, is_certain=is_of_type):
+            if check not in self.added:
+                self.table.exchange(check)
+                if not getattr(kind, "create_constraint", False):
+                    _log.warning("%s is dropped with the column's former type", check.text)
         self.conversions.add(column, kind, wanted.type, options)
         if is_changed:
             column.type = wanted.type
-
-    def _drop_checks_of_type(
-        self, column: Column, kind: TypeEngine[Any], existing: Any, is_changed: bool
-    ) -> None:
-        """Drop `CHECK (column IN (...))` without a name, as a Boolean or an Enum has made it."""
-        was_boolean = isinstance(compiled.reflected_type(self._dialect, column.type), sa.Boolean)
-        is_enum = isinstance(kind, sa.Enum) or (
-            existing and isinstance(to_instance(existing), sa.Enum)
-        )
-        for clause in list(self.table.constraints):
-            values = None if clause in self.added else _allowed_values(clause, column)
-            if values is None:
-                continue
-            # Of an Enum, the database only knows that the column is as long as its longest value.
-            was_enum = normalized(column.type) == normalized(f"VARCHAR({max(map(len, values))})")
-            if is_enum or was_enum or (is_changed and was_boolean):
-                self.table.exchange(clause)
-                if not getattr(kind, "create_constraint", False):
-                    _log.warning("%s is dropped with the column's former type", clause.text)
 
     # -- constraints
 
@@ -394,16 +382,6 @@ class Change:
         if not may_go:
             raise CommandError(f"cannot drop {column}: {what} uses it. Drop that first")
         _log.warning("%s is dropped with %s", what, column)
-
-
-def _allowed_values(check: Clause, column: Column) -> list[str] | None:
-    """The values of `CHECK (column IN (...))` without a name; None for any other clause."""
-    listed = check.body[5:-2]
-    is_list = check.meaning[:5] == ("check", "(", fold(column.name), "in", "(")
-    if check.name is not None or not is_list or len(check.references) != 1:
-        return None
-    is_whole = listed and all(token.depth > 1 for token in listed)
-    return [unquoted(token) for token in listed] if is_whole else None
 
 
 def _key_without(key: Clause, gone: dict[str, str]) -> list[Clause]:

@@ -13,7 +13,7 @@ from sqlalchemy.exc import InvalidRequestError
 
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
-from dqlite_dbapi.sql.names import fold, unquoted
+from dqlite_dbapi.sql.names import unquoted
 
 _PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq", "CHECK": "ck", "PRIMARY": "pk"}
 _SUFFIXES = {"FOREIGN": "fkey", "UNIQUE": "key", "CHECK": "check", "PRIMARY": "pkey"}
@@ -86,7 +86,7 @@ def apply_convention(
 ) -> dict[str, str]:
     """Name the constraints that have no name. `key_of` returns the primary key of a table.
 
-    Earlier releases stored default names unasked. Return those, by the folded name that the
+    Earlier releases stored default names unasked. For each of those, return the name that the
     convention would have given instead.
     """
     stored = {}
@@ -94,7 +94,7 @@ def apply_convention(
         if clause.name is None or clause.name in _present_names(table, clause, column):
             name = _conventional_name(table, clause, column, convention, key_of)
             if name is not None and clause.name is not None:
-                stored[fold(name)] = clause.name
+                stored[clause.name] = name
             elif name is not None:
                 _give_name(table, clause, column, name)
     return stored

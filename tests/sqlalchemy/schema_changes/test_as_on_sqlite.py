@@ -106,6 +106,21 @@ def test_a_narrow_check_goes(site, how):
     assert accepts(site, "a", "parked")
 
 
+def test_an_enum_that_was_added_later_becomes_a_string(site):
+    site.script("CREATE TABLE t (b INTEGER)")
+    site.batch(add(sa.Enum("open", "done", create_constraint=True)))
+    assert not accepts(site, "n", "parked")
+    site.batch(lambda batch: batch.alter_column("n", type_=sa.String(9)))
+    assert accepts(site, "n", "parked")
+
+
+def test_a_new_column_has_its_own_check_and_a_named_one(site):
+    site.script("CREATE TABLE t (b INTEGER)")
+    own = sa.CheckConstraint("n > 0")
+    site.batch(add(sa.Integer, own), lambda batch: batch.create_check_constraint("ck", "n < 9"))
+    assert [accepts(site, "n", value) for value in (0, 5, 9)] == [False, True, False]
+
+
 def test_a_check_of_copy_from_stays_beside_a_new_one(site):
     site.script("CREATE TABLE t (b INTEGER)")
     table = sa.Table("t", sa.MetaData(), sa.Column("b", sa.Integer), sa.CheckConstraint("b > 0"))
