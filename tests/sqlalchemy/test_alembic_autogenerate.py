@@ -204,6 +204,14 @@ def test_a_change_of_a_key_that_the_program_assigns_is_noticed(migrations):
         command.check(migrations.config)
 
 
+def test_a_key_that_is_also_a_foreign_key_grows(migrations):
+    for kind in (sa.Integer, sa.BigInteger):
+        metadata = notes()
+        sa.Table("more", metadata, sa.Column("id", kind, sa.ForeignKey("p.id"), primary_key=True))
+        migrations.use(metadata)
+        change(migrations)
+
+
 def test_own_tables_are_nobodys_models(migrations, cluster, database):
     connection = dqlite_dbapi.connect(cluster.addresses, database)
     dqlite_dbapi.run_transaction(connection, lambda db: db.execute("CREATE TABLE mine (n)"))

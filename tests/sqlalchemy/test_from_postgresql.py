@@ -76,7 +76,7 @@ def columns(with_defaults=True):
     ]
 
 
-@pytest.mark.parametrize("way", ["create_table", "add_column"])
+@pytest.mark.parametrize("way", ["create_table", "add_column", "alter_column"])
 def test_defaults_keep_their_meaning(connection, op, caplog, way):
     first = [] if way == "add_column" else columns(way == "create_table")
     op.create_table("t", sa.Column("id", sa.Integer), *first)
