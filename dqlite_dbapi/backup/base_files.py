@@ -12,10 +12,10 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from dqlite_dbapi.backup.log_files import Damaged, read_mark, read_piece
-from dqlite_dbapi.errors import DAMAGED_PAGE, NotSupportedError, OperationalError
+from dqlite_dbapi.errors import DAMAGED_PAGE, Error, NotSupportedError, OperationalError
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Sleep
-from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire.log import (
     PAGE,
     Assembly,
@@ -63,6 +63,7 @@ class FileDownload:
         self._size = 0  # of the database, in bytes
         self._is_removed = False  # by the last transaction that was written over it
         self._oldest: int | None = None  # last entry that is in all parts
+        self._loan = membership.new_loan()
 
     def keep_only_of(self, address: str) -> None:
         """Begin again if another member was asked last: this one may lack what that one had."""
@@ -73,21 +74,29 @@ class FileDownload:
         """Copy what is left; False if the member has no files of it, as those of older versions."""
         self._session, self._address = session, session.address
         try:
-            return (yield from self._copy(session))
+            yield from membership.begin_loan(session, self._loan)
+        except NotSupportedError:
+            return False
+        try:
+            is_copied = yield from self._copy(session)
         except Damaged as error:
+            yield from membership.end_loan(session, self._loan)
             raise OperationalError(
                 f"the member's file {error}",
                 code=DAMAGED_PAGE,
                 address=session.address,
                 hint="copy another member; `dqlite-py cluster status` shows whether this one heals",
             ) from None
+        except Error as error:
+            if session.state is SessionState.READY and not error.is_disconnect:  # else it resumes
+                yield from membership.end_loan(session, self._loan)
+            raise
+        yield from membership.end_loan(session, self._loan)
+        return is_copied
 
     def _copy(self, session: Session) -> Flow[bool]:
-        try:
-            state = yield from read_mark(self)
-            files = yield from membership.files(session)
-        except NotSupportedError:
-            return False
+        state = yield from read_mark(self)
+        files = yield from membership.files(session)
         databases, index = state.get("databases", []), int(state.get("index", 0))
         closed = Segments.of(files).closed
         if self._database in databases:
@@ -108,7 +117,6 @@ class FileDownload:
         last = (yield from membership.inspect(session)).entries
         yield from self._apply(index + 1, last)
         self._sink.resize(self._size)
-        yield from membership.read_file(session, membership.DONE, 0, 1, self._sink.write)
         if self._is_removed:
             raise membership.unknown(session, self._database)
         return True

@@ -2,136 +2,238 @@
 
 The files of the databases may change while they are copied. So at least the steps that they have
 made meanwhile are undone, and then as many as it takes: see `dqlite_node.data.history`.
+
+Each file is read with its checksums. Damage is an error only if the wanted moment depends on it.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
-from functools import partial
-from itertools import chain
-from typing import Any, TypeVar
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from itertools import pairwise
+from typing import NamedTuple
 
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.wire.log import Transaction
+from dqlite_node.archive.checked_copy import CheckedCopy
 from dqlite_node.archive.copy import Copy, Period, Reached, Survey
+from dqlite_node.archive.moments import Stamp
+from dqlite_node.binding.libdqlite import checksum
+from dqlite_node.data.base_reader import read_mark
 from dqlite_node.data.clock import Tick, Timeline, jumps_in
-from dqlite_node.data.history import CLOCK, LIMIT, clock_of, landmarks
-from dqlite_node.data.history_room import BEFORE, LANDMARKS, LOG, PARTS, REMOVED, SEGMENT
-from dqlite_node.data.log_reader import HISTORY, Files, LogReader
+from dqlite_node.data.history import CLOCK, LIMIT, WITH_SUMS, clock_of, landmarks
+from dqlite_node.data.history_room import BEFORE, LANDMARKS, REMOVED
+from dqlite_node.data.log_reader import HISTORY, Files, LogReader, all_segments, read_part
 from dqlite_node.data.mark import Mark
-from dqlite_node.data.old_pages import read_step
-from dqlite_node.data.part import Landmark, Part, Seal
-from dqlite_node.errors import ArchiveError, LogCut
+from dqlite_node.data.old_pages import NotKept, read_step
+from dqlite_node.data.part import Landmark, Part
+from dqlite_node.data.whole_log import WholeLog, lost_entries
+from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 
-T = TypeVar("T")
 NEWEST = 2**58  #: later than every stamp
-AT_ONCE = 1 << 23  #: bytes that are read at a time
 TOO_OLD = "the history of this member does not reach back so far"
 SEE = "`dqlite-py history` shows from when on it does"
 _ATTEMPTS = 3
 _STEP = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{BEFORE}")
-_PART = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.(?:{LOG}|{SEGMENT}|{PARTS})")
-_LANDMARKS = re.compile(rf"{HISTORY}/\d+-\d+\.{LANDMARKS}")
+_NEEDED = re.compile(rf"base/(?:mark|\d+(?:\.sums)?)|{HISTORY}/[^.].*|\d+-\d+|open-\d+")
+_LANDMARKS = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{LANDMARKS}")
+
+_log = get_logger("dqlite_node")
+
+
+class _Step(NamedTuple):
+    """The file `name` leads from the state at entry `last` back to that at `first`."""
+
+    last: int
+    first: int
+    name: str
+
+
+class _State(NamedTuple):
+    """A copy has the state of `mark`, and the log leads from it to the stamps from `since` on."""
+
+    mark: Mark
+    since: int
+
+
+class _PassingOver(NamedTuple):
+    """Like `suppress(FileDamaged)`, but adds the error to `damage`."""
+
+    damage: list[FileDamaged]
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        if isinstance(error, FileDamaged):
+            self.damage.append(error)
+        return isinstance(error, FileDamaged)
 
 
 class MemberHistory:
-    """What a member can give back."""
+    """What a member can give back. `damage` has the errors of the files that it did without."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
-        self._seal = Seal()
-        self._log = LogReader(files)
+        self.damage: list[FileDamaged] = []
+
+    # --- restoring --------------------------------------------------------------------------------
 
     def restore(self, until: int, copy: Copy) -> None:
         """Put the databases together as they were at `until`, in microseconds since 1970.
 
-        ArchiveError if the history does not reach so far; see also `Copy.aim`.
+        ArchiveError if the history does not reach so far, FileDamaged if there is no way there
+        without a damaged file; see also `Copy.aim`.
         """
-        is_newest = until >= NEWEST  # then jumps do not matter, and the log is read only once
-        until = copy.aim(until, Timeline() if is_newest else self._scan()[0])
+        with self._reading():
+            is_newest = until >= NEWEST  # then jumps do not matter, and the log is read only once
+            until = copy.aim(until, Timeline() if is_newest else self._scan()[0])
+            checked = CheckedCopy(self._files, copy)
+            if damage := self._attempt(until, checked, from_oldest=False):
+                checked.restart()
+                try:  # older steps or the log may have what is damaged
+                    has_failed = bool(self._attempt(until, checked, from_oldest=True))
+                except ArchiveError:
+                    has_failed = True
+                if has_failed:
+                    raise damage
+                self.damage.append(damage)
+            copy.finish()
+
+    def _attempt(
+        self, until: int, checked: CheckedCopy, *, from_oldest: bool
+    ) -> FileDamaged | None:
+        """Restore; return the damage that another beginning may avoid, and raise any other."""
+        copy = checked.copy
         try:
-            state = self._begin(until, copy)
+            mark = self._begin(until, checked, from_oldest=from_oldest)
         except FileNotFoundError:  # the oldest files are deleted now and then
             raise self._too_old() from None
-        last_entry, last = self._files.last_entry(), state.index
-        while last < last_entry:
-            before = last
-            last, transactions = self._log.read(last, last_entry, AT_ONCE)
-            if not copy.apply(transactions, until) or last == before:
+        except FileDamaged as damage:
+            return damage
+        copy.begin(mark.databases, Reached(mark.transaction, mark.at))
+        try:
+            all(checked.apply(each, until) for each in WholeLog(self._files, mark.index))
+        except FileDamaged as damage:
+            if copy.reached.at != until:  # else whatever follows is later
+                raise _with_last_moment(damage, copy) from None
+        try:
+            checked.check(sorted(copy.databases))
+        except FileDamaged as damage:
+            return damage
+        return None
+
+    def _begin(self, until: int, checked: CheckedCopy, *, from_oldest: bool) -> Mark:
+        """Bring a copy to a state before `until`: the newest one, or the oldest."""
+        if from_oldest and self._begins_before(until):
+            return Mark()
+        found = None
+        for state in self._states(checked):
+            found = state.mark if state.since <= until else None
+            if found and not from_oldest:
                 break
-        copy.finish()
+        if found:
+            return found
+        if not self._begins_before(until):
+            raise next(iter(self._lost_files(steps_only=True)), None) or self._too_old()
+        checked.restart()
+        return Mark()
 
-    def _begin(self, until: int, copy: Copy) -> Mark:
-        """Copy the files, and undo what they have made since a moment before `until`."""
-        first = self._mark()
+    def _begins_before(self, until: int) -> bool:
+        """Whether the log still has its first entry, so that a copy can begin without files."""
+        first = self._first_transaction()
+        return first is not None and first.at <= until
+
+    def _states(self, checked: CheckedCopy) -> Iterator[_State]:
+        """Copy the files, and undo one step after the other; yield the states, newest first."""
+        first = read_mark(self._files)
         for name, place in first.places.items():
-            try:
-                self._load(f"base/{place}", name, copy)
-            except FileNotFoundError:
-                now = self._mark()
-                # It may have been removed meanwhile, which a step and the log have.
-                if now.places.get(name) == place and now.begun == now.index == first.index:
-                    raise
-        state = self._mark()
-        if state.begun == state.index and state.at <= until:
-            copy.begin(first.databases, Reached(first.transaction, first.at))
-            return first  # the log has what may be missing in some pages
-        entry = state.begun
-        steps = self._steps(entry)
-        while state.at > until or entry > first.index:
-            step = steps.pop() if steps else (0, 0, "")
-            if step[1] != entry:
-                return self._from_the_start(until, copy)
-            later, state, entry = state, self._undo(step[2], copy), step[0]
+            self._load(name, place, checked)
+        state = read_mark(self._files)
+        # The log has what the member has written over some pages meanwhile.
+        yield _State(first, state.at if state.begun == state.index else NEWEST)
+        for step in self._steps_back(state, self._files.names()):
+            later, state = state, self._undo(step.name, checked)
             for name in later.places.keys() - state.places.keys():  # created in this step
-                copy.remove(name)
-        copy.begin(state.databases, Reached(state.transaction, state.at))
-        return state
+                checked.remove(name)
+            if step.first <= first.index:
+                yield _State(state, state.at)
 
-    def _undo(self, step: str, copy: Copy) -> Mark:
+    def _load(self, database: str, place: int, checked: CheckedCopy) -> None:
+        file = f"base/{place}"
+        with suppress(FileNotFoundError):
+            return checked.load(file, database)
+        now = read_mark(self._files)
+        checked.remove(database)
+        if now.begun == now.index and now.places.get(database) == place:
+            try:  # it may have been removed and created again
+                return checked.load(file, database)
+            except FileNotFoundError:
+                if read_mark(self._files) == now:
+                    raise self._files.damaged(file, "it is missing") from None
+        # It was removed meanwhile, which a step and the log have.
+        return checked.note_wrong(file, database, [1])
+
+    def _undo(self, step: str, checked: CheckedCopy) -> Mark:
         """Write the old pages of a step; return the state before it."""
-        parts = self._parts_of(step)
-        head = next(parts)
-        for name, file in head.about.get(REMOVED, {}).items():
-            copy.remove(name)  # a later database may have had the name
-            self._load(f"{HISTORY}/{file}", name, copy)
-        copy.flush()  # or a later, smaller size could cut off pages that come before their own
-        for part in chain([head], parts):
-            for each in part.transactions:
-                copy.write(each)
-        return _mark_of(head)
-
-    def _parts_of(self, step: str) -> Iterator[Part]:
-        return read_step(step, partial(self._files.read, step))
+        about, pages = read_step(self._files, step)
+        for name, file in about.get(REMOVED, {}).items():
+            checked.remove(name)  # a later database may have had the name
+            try:
+                checked.load(f"{HISTORY}/{file}", name, has_sums=file in about.get(WITH_SUMS, ()))
+            except FileNotFoundError:
+                if step not in self._files.names():  # the member deletes that first
+                    raise
+                raise self._files.damaged(f"{HISTORY}/{file}", "it is missing") from None
+        checked.copy.flush()  # or a later, smaller size could cut off pages that come before theirs
+        for each in pages:
+            if isinstance(each, NotKept):
+                checked.note_not_kept(step, *each)
+            else:
+                checked.write(each)
+        return Mark.of(about["mark"])
 
     def _limit(self) -> str:
         """Return why the member has deleted older files; "" if it has recorded no reason."""
-        try:
-            return str(self._read(f"{HISTORY}/{LIMIT}").about["why"])
-        except (FileNotFoundError, ArchiveError):
-            return ""
+        with suppress(FileNotFoundError), self._passing_over():
+            return str(read_part(self._files, f"{HISTORY}/{LIMIT}").about["why"])
+        return ""
 
     def _too_old(self) -> ArchiveError:
         limit = self._limit()
         return ArchiveError(f"{TOO_OLD}: {limit}" if limit else TOO_OLD, hint=SEE)
 
-    def _load(self, file: str, database: str, copy: Copy) -> None:
-        """Copy a whole file, if its database is wanted."""
-        sink, at = copy.sink(database), 0
-        while sink is not None and (piece := self._files.read(file, at, AT_ONCE)):
-            sink.write(piece)
-            at += len(piece)
+    # --- looking at all of it ---------------------------------------------------------------------
 
-    def _from_the_start(self, until: int, copy: Copy) -> Mark:
-        """Begin without files, if the log still has its first entry."""
-        try:
-            _, transactions = self._log.read(0, self._files.last_entry(), 1)
-        except LogCut:
-            transactions = []
-        if not transactions or transactions[0].at > until:
-            raise self._too_old()
-        copy.begin((), Reached(0, 0))
-        return Mark()
+    def check(self) -> int:
+        """Read all that a restore of any moment needs; return the number of the member's files.
+
+        FileDamaged for the first file that is damaged or missing.
+        """
+        with self._reading():
+            self._period(NEWEST)
+            checked = CheckedCopy(self._files, Copy(lambda _: None, str), reads_all=True)
+            with suppress(FileNotFoundError):  # the oldest files are deleted now and then
+                for mark, since in self._states(checked):
+                    if since == mark.at:
+                        checked.check(mark.places)
+            for first, last, _ in all_segments(self._files.names()).closed:
+                with suppress(LogCut):
+                    self._read_segment(first, last)
+            if self.damage:
+                raise self.damage[0]
+            return sum(bool(_NEEDED.fullmatch(name)) for name in self._files.names())
+
+    def _read_segment(self, first: int, last: int) -> list[Transaction]:
+        """Return the transactions of a closed segment; FileDamaged or LogCut."""
+        reader, found = LogReader(self._files, checksum), list[Transaction]()
+        done, before = first - 1, -1
+        while before < done < last:
+            before = done
+            done, transactions = reader.read(done, last, NEWEST)
+            found += transactions
+        return found
 
     def survey(self, most: int) -> Survey:
         """Find out from when to when it reaches, and at least its `most` newest landmarks."""
@@ -139,105 +241,134 @@ class MemberHistory:
 
     def periods(self, most: int) -> list[Period]:
         """Do the same as `survey`, with stamps in place of times."""
-        while True:
-            try:
-                return [self._period(most)]
-            except FileNotFoundError:  # the oldest files are deleted now and then
-                continue
+        with self._reading():
+            return [self._period(most)]
 
     def _period(self, most: int) -> Period:
         timeline, last_at, found = self._scan()
         names = self._files.names()
         first_at = self._first_state(names)
-        for name in sorted(filter(_LANDMARKS.fullmatch, names), reverse=True):
+        for match in filter(None, map(_LANDMARKS.fullmatch, sorted(names, reverse=True))):
             if len(found) >= most:
                 break
             # The segment may have been in the log a moment ago.
-            found = list(dict.fromkeys([*found, *landmarks(self._read(name))]))
+            found = list(dict.fromkeys([*found, *self._landmarks(match)]))
+        self.damage += self._lost_files()
         return Period(first_at, max(first_at, last_at), found, timeline, self._limit())
+
+    def _landmarks(self, file: re.Match[str]) -> list[Landmark]:
+        with suppress(FileNotFoundError, LogCut):  # the oldest files are deleted now and then
+            with self._passing_over():
+                return list(landmarks(read_part(self._files, file[0])))
+            with self._passing_over():
+                return Landmark.of(self._read_segment(int(file[1]), int(file[2])))
+        return []
 
     def _scan(self) -> tuple[Timeline, int, list[Landmark]]:
         """Read the log that is not in the history yet: for all jumps, last stamp and landmarks."""
         for _ in range(_ATTEMPTS):
-            names = self._files.names()
-            kept = [int(match[2]) for name in names if (match := _PART.fullmatch(name))]
+            names, known = self._files.names(), None
+            with suppress(FileNotFoundError), self._passing_over():
+                known = read_part(self._files, f"{HISTORY}/{CLOCK}")
+            closed = all_segments(names).closed
+            kept = [each.last for each in closed if each.name.startswith(HISTORY)]
+            # Without the file of jumps, the kept log tells them.
+            after = max(kept) if kept and known else self._first_entry(names) - 1
             with suppress(LogCut):  # it was cut meanwhile
-                return self._scan_after(max(kept, default=self._first_entry(names) - 1))
-        return self._scan_after(self._mark().index)
+                return self._scan_after(after, known)
+        return self._scan_after(read_mark(self._files).index, known)
 
-    def _scan_after(self, last: int) -> tuple[Timeline, int, list[Landmark]]:
-        try:
-            known = self._read(f"{HISTORY}/{CLOCK}")
-        except FileNotFoundError:
-            known = Part(0, 0, [], {})
+    def _scan_after(self, last: int, known: Part | None) -> tuple[Timeline, int, list[Landmark]]:
+        known = known or Part(0, 0, [], {})
         jumps, tick = clock_of(known)
         if known.last < last:  # an earlier release has kept the log since then
             tick = Tick()
-        last_entry, found = self._files.last_entry(), list[Landmark]()
-        while last < last_entry:
-            before = last
-            last, transactions = self._log.read(last, last_entry, AT_ONCE)
-            found += Landmark.of(transactions)
-            new, tick = jumps_in((each for each in transactions if each.entry > known.last), tick)
-            jumps += new
-            if last == before:
+        log, found = WholeLog(self._files, last), list[Landmark]()
+        while True:
+            with self._passing_over():
+                for transactions in log:
+                    found += Landmark.of(transactions)
+                    new, tick = jumps_in((e for e in transactions if e.entry > known.last), tick)
+                    jumps += new
+                break
+            if not log.skip():
                 break
         return Timeline(jumps, tick), tick.at, found
 
     def _first_state(self, names: Mapping[str, int]) -> int:
         """Return the time of the first state to which the files and the log lead."""
-        try:
-            _, transactions = self._log.read(0, self._files.last_entry(), 1)
-        except LogCut:
-            transactions = []
-        if transactions and transactions[0].at:
-            return transactions[0].at
-        state, first = self._mark(), self._first_entry(names)
-        last, oldest = state.begun, ""
-        for index, entry, name in reversed(self._steps(last)):
-            if entry != last or index + 1 < first:
-                break
-            last, oldest = index, name
-        return _mark_of(next(self._parts_of(oldest))).at if oldest else state.at
+        with self._passing_over():
+            if (first := self._first_transaction()) and first.at:
+                return first.at
+        state = read_mark(self._files)
+        for step in reversed(self._steps_back(state, names)):
+            with suppress(FileNotFoundError), self._passing_over():
+                return Mark.of(read_step(self._files, step.name)[0]["mark"]).at
+        return state.at
+
+    # --- the files --------------------------------------------------------------------------------
+
+    def _first_transaction(self) -> Transaction | None:
+        """Return the first transaction of all, if the log still has it."""
+        with suppress(LogCut):
+            reader = LogReader(self._files, checksum)
+            return next(iter(reader.read(0, self._files.last_entry(), 1)[1]), None)
+        return None
 
     def _first_entry(self, names: Mapping[str, int]) -> int:
-        closed = [
-            name.removeprefix(f"{HISTORY}/").partition("-")
-            for name in names
-            if name[0].isdigit() or _PART.fullmatch(name)
+        closed = all_segments(names).closed
+        return closed[0].first if closed else read_mark(self._files).index + 1
+
+    def _steps_back(self, state: Mark, names: Mapping[str, int]) -> list[_Step]:
+        """Return the steps that lead back from `state` to where the log begins, newest first."""
+        entry, first, found = state.begun, self._first_entry(names), []
+        for step in sorted(_steps(names), reverse=True):
+            if step.last == entry and step.first + 1 >= first:
+                found.append(step)
+                entry = step.first
+        return found
+
+    def _lost_files(self, *, steps_only: bool = False) -> list[FileDamaged]:
+        """Return the errors for the gaps between steps, and between segments."""
+        files = self._files
+        # A listing may miss a file that the member moves meanwhile.
+        (steps, log), (steps_again, log_again) = (_gaps(files.names()) for _ in range(2))
+        found = [
+            files.damaged(f"{HISTORY}/{first:016}-{last:016}.{BEFORE}", "it is missing")
+            for first, last in sorted(steps & steps_again)
         ]
-        return min((int(first) for first, _, _ in closed), default=self._mark().index + 1)
+        lost = () if steps_only else sorted(log & log_again)
+        return found + [lost_entries(files, first, last) for first, last in lost]
 
-    def _steps(self, until: int) -> list[tuple[int, int, str]]:
-        """Return the steps that can be undone: first and last entry, and the file.
+    def _passing_over(self) -> _PassingOver:
+        return _PassingOver(self.damage)
 
-        `until`: up to where the files may have been changed. A later step may have begun since.
-        """
-        matches = map(_STEP.fullmatch, self._files.names())
-        found = [(int(match[1]), int(match[2]), match[0]) for match in matches if match]
-        return sorted((each for each in found if each[1] <= until), key=lambda each: each[1])
-
-    def _mark(self) -> Mark:
-        try:
-            return self._decoded("base/mark", Mark.from_json)
-        except FileNotFoundError:
-            return Mark()
-
-    def _read(self, name: str) -> Part:
-        return self._decoded(name, lambda content: Part.decode(self._seal.open(name, content)))
-
-    def _decoded(self, name: str, decode: Callable[[bytes], T]) -> T:
-        """Read a small file. One that the member replaces meanwhile may end like the new one."""
-        content = self._files.read(name)
-        while True:
-            try:
-                return decode(content)
-            except (ArchiveError, ValueError):
-                earlier, content = content, self._files.read(name)
-                if content == earlier:
-                    raise
+    @contextmanager
+    def _reading(self) -> Iterator[None]:
+        """Let the member keep its log during the block; then log the damage that it met."""
+        self.damage = []
+        with self._files.loan():
+            yield
+        for message in dict.fromkeys(each.message for each in self.damage):
+            _log.warning("going on without a damaged file: %s", message)
 
 
-def _mark_of(part: Part) -> Mark:
-    values: dict[str, Any] = part.about["mark"]
-    return Mark(**{**values, "databases": tuple(values["databases"])})
+def _steps(names: Mapping[str, int]) -> list[_Step]:
+    matches = filter(None, map(_STEP.fullmatch, names))
+    return [_Step(int(each[2]), int(each[1]), each[0]) for each in matches]
+
+
+def _gaps(names: Mapping[str, int]) -> tuple[set[tuple[int, int]], set[tuple[int, int]]]:
+    """Return the first and last entry of each missing step, and of each missing part of the log."""
+    steps, log = pairwise(sorted(_steps(names))), pairwise(all_segments(names).closed)
+    return (
+        {(one.last, other.first) for one, other in steps if one.last < other.first},
+        {(one.last + 1, other.first - 1) for one, other in log if one.last + 1 < other.first},
+    )
+
+
+def _with_last_moment(damage: FileDamaged, copy: Copy) -> FileDamaged:
+    """Add the last moment before damage in the log to its hint."""
+    if copy.reached.at:
+        damage.hint = f"{damage.hint}; --at {Stamp(copy.reached.at)} is the last moment before it"
+    return damage

@@ -21,8 +21,8 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.page_copy import PageCopy, Pages
 from dqlite_node.data.base import Base
+from dqlite_node.data.base_reader import SUM
 from dqlite_node.data.comparison import (
-    SUM,
     Damage,
     StoredDatabase,
     compare_at_start,

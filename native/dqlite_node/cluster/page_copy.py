@@ -11,13 +11,11 @@ from collections.abc import Sequence
 
 from dqlite_dbapi import Client, Error
 from dqlite_dbapi.errors import DAMAGED_PAGE
-from dqlite_dbapi.protocol.membership import MARK
 from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, read_entries, read_transaction
 from dqlite_node.binding.libdqlite import checksum, page_sums
-from dqlite_node.data.comparison import SUM
+from dqlite_node.data.base_reader import SUM, read_mark
 from dqlite_node.data.loan import loan
 from dqlite_node.data.log_reader import Files, RemoteFiles, piece_of
-from dqlite_node.data.mark import Mark
 from dqlite_node.errors import LogCut
 
 Pages = dict[int, bytes]
@@ -43,10 +41,10 @@ class PageCopy:
             return self._fetch(database, numbers, entry)
 
     def _fetch(self, database: str, numbers: Sequence[int], entry: int) -> Pages:
-        before = self._mark()
+        before = read_mark(self._theirs)
         place = before.places.get(database)
         pages = {} if place is None else self._stored(f"base/{place}", numbers)
-        after = self._mark()
+        after = read_mark(self._theirs)
         try:
             if before.index < entry:
                 pages |= self._written_since(before.index, database, numbers, entry)
@@ -64,14 +62,6 @@ class PageCopy:
             if self._theirs.last_entry() < last:
                 raise
             return written(self._theirs, database, numbers, after, last)
-
-    def _mark(self) -> Mark:
-        parts: list[bytes] = []
-        self._client.read_file(self._address, MARK, 0, 1, parts.append)
-        try:
-            return Mark.from_json(b"".join(parts)) if parts else Mark()
-        except (ValueError, TypeError, KeyError):
-            raise Error(f"its file {MARK} is damaged", address=self._address) from None
 
     def _stored(self, name: str, numbers: Sequence[int]) -> Pages:
         """Return those pages of a file that fit their checksums."""

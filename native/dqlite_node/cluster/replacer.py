@@ -18,7 +18,12 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.succession import Answers
 from dqlite_node.data.base import Base
 from dqlite_node.data.directory import MIB, disk_space
-from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
+from dqlite_node.data.replacement import (
+    Replacement,
+    damaged_mark,
+    read_replacement,
+    write_replacement,
+)
 from dqlite_node.settings import Settings
 
 RETRY = 2.0  #: seconds between two attempts, on average
@@ -44,6 +49,8 @@ class Replacer:
         """`announce` sets `Profile.is_replacing`. `ask` returns the profiles of the others."""
         self._directory = Path(settings.data_dir)
         self.pending = read_replacement(self._directory)
+        if self.pending is None and members.addresses:
+            self.pending = damaged_mark(self._directory)
         self._obstacle = ""
         self._settings = settings
         self._members = members

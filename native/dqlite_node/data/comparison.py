@@ -21,8 +21,7 @@ from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_dbapi.wire.log import PAGE, listed_pages
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.base import Base
-from dqlite_node.data.base_reader import SUM as SUM  # noqa: PLC0414
-from dqlite_node.data.base_reader import wrong_pages
+from dqlite_node.data.base_reader import SUM, wrong_pages
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.data.directory import damage_hint
 

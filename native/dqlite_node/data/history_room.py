@@ -23,6 +23,7 @@ BEFORE, LANDMARKS, LOG, SEGMENT = "before", "landmarks", "log", "segment"
 PARTS, REMOVED = "parts", "removed"
 _NAME = re.compile(
     rf"(\d+)-(\d+)\.(?:\d+\.)?({BEFORE}|{LANDMARKS}|{LOG}|{SEGMENT}|{PARTS}|{REMOVED})"
+    r"(?:\.sums)?"
 )
 NO_ROOM = "the member's disk had too little room; the history takes at most half of what is free"
 

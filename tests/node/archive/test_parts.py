@@ -449,10 +449,10 @@ def test_a_file_that_is_replaced_while_it_is_read(log, monkeypatch, name):
 def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp_path, monkeypatch):
     """With all buffers at a sixteenth, 16 MB stand for 256."""
     for name in (
-        "archive.copy.MOST_HELD", "archive.copy.TOGETHER", "archive.member.AT_ONCE",
+        "archive.copy.MOST_HELD", "archive.copy.TOGETHER", "data.whole_log.AT_ONCE",
         "archive.contents.MOST_AHEAD", "archive.writer.MOST", "data.base.AT_ONCE",
         "data.old_pages.TOGETHER", "data.old_pages._AT_ONCE", "data.old_pages.MOST_IN_ONE",
-        "data.history_room.LARGE_STEP", "data.log_reader._AT_ONCE",
+        "data.history_room.LARGE_STEP", "data.log_reader._AT_ONCE", "data.base_reader.AT_ONCE",
     ):  # fmt: skip
         module, _, constant = f"dqlite_node.{name}".rpartition(".")
         monkeypatch.setattr(
