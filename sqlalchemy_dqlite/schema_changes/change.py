@@ -207,19 +207,26 @@ class Change:
         if wanted.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
             column.put("COLLATE", wanted.find("COLLATE"))
         is_changed = normalized(wanted.type) != normalized(column.type)
-        types = [kind, to_instance(options.get("existing_type"))]
-        before = compiled.reflected_type(self._dialect, column.type)
-        is_of_type = any(isinstance(each, sa.Enum) for each in types) or (
-            is_changed and isinstance(before, sa.Boolean)
-        )
-        for check in restated.checks_of_type(self.table, column, is_certain=is_of_type):
-            if check not in self.added:
-                self.table.exchange(check)
-                if not getattr(kind, "create_constraint", False):
-                    _log.warning("%s is dropped with the column's former type", check.text)
+        self._drop_checks_of_type(column, kind, options.get("existing_type"), is_changed)
         self.conversions.add(column, kind, wanted.type, options)
         if is_changed:
             column.type = wanted.type
+
+    def _drop_checks_of_type(
+        self, column: Column, kind: TypeEngine[Any], existing: Any, is_changed: bool
+    ) -> None:
+        """Drop `CHECK (column IN (...))` without a name, as a Boolean or an Enum has made it."""
+        copy = self._options.copy_from if self._options else None
+        stated = [] if copy is None else [c.type for c in copy.columns if c.name == column.source]
+        is_enum = any(isinstance(each, sa.Enum) for each in (kind, to_instance(existing), *stated))
+        was_boolean = isinstance(compiled.reflected_type(self._dialect, column.type), sa.Boolean)
+        for check, longest in restated.lists_of_values(self.table, column):
+            # All that a database knows of an Enum: its column is as long as its longest value.
+            was_enum = copy is None and normalized(column.type) == normalized(f"VARCHAR({longest})")
+            if check not in self.added and (is_enum or was_enum or (is_changed and was_boolean)):
+                self.table.exchange(check)
+                if not getattr(kind, "create_constraint", False):
+                    _log.warning("%s is dropped with the column's former type", check.text)
 
     # -- constraints
 

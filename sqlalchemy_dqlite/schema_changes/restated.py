@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from itertools import dropwhile
 
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
-from dqlite_dbapi.sql.names import fold, normalized, unquoted
+from dqlite_dbapi.sql.names import fold, unquoted
 from dqlite_dbapi.util.escaping import get_logger
 
 _log = get_logger("alembic.runtime.migration.dqlite")
@@ -62,18 +62,13 @@ def remove_checks(
                 _log.warning("in %s, %s replaces %s", table.name, by, old.text)
 
 
-def checks_of_type(table: Definition, column: Column, *, is_certain: bool) -> list[Clause]:
-    """Return each `CHECK (column IN (...))` without a name that a Boolean or an Enum has made.
-
-    Unless `is_certain`, the sign of an Enum is a column that is as long as the longest value.
-    """
+def lists_of_values(table: Definition, column: Column) -> list[tuple[Clause, int]]:
+    """Return each `CHECK (column IN (...))` without a name, and the length of its longest value."""
     found = []
     for check, _ in table.clauses("CHECK"):
         listed = check.body[5:-2]
         is_list = check.meaning[:5] == ("check", "(", fold(column.name), "in", "(")
         is_whole = listed and len(check.references) == 1 and all(t.depth > 1 for t in listed)
         if check.name is None and is_list and is_whole:
-            longest = max(len(unquoted(token)) for token in listed)
-            if is_certain or normalized(column.type) == normalized(f"VARCHAR({longest})"):
-                found.append(check)
+            found.append((check, max(len(unquoted(token)) for token in listed)))
     return found

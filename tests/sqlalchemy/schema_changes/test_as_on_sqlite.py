@@ -121,6 +121,18 @@ def test_a_new_column_has_its_own_check_and_a_named_one(site):
     assert [accepts(site, "n", value) for value in (0, 5, 9)] == [False, True, False]
 
 
+@pytest.mark.parametrize("is_enum", [False, True])
+def test_copy_from_says_whether_a_check_belongs_to_an_enum(site, is_enum):
+    site.script(STATES)
+    if is_enum:
+        parts = [sa.Column("a", sa.Enum("open", "done", create_constraint=True))]
+    else:
+        parts = [sa.Column("a", sa.String(4)), sa.CheckConstraint("a IN ('open', 'done')")]
+    table = sa.Table("t", sa.MetaData(), *parts)
+    site.batch(lambda batch: batch.alter_column("a", type_=sa.String(9)), copy_from=table)
+    assert accepts(site, "a", "parked") is is_enum
+
+
 def test_a_check_of_copy_from_stays_beside_a_new_one(site):
     site.script("CREATE TABLE t (b INTEGER)")
     table = sa.Table("t", sa.MetaData(), sa.Column("b", sa.Integer), sa.CheckConstraint("b > 0"))
