@@ -336,6 +336,16 @@ def test_a_script_may_create_a_trigger_again(site):
     assert "words" in site.sql("feed")
 
 
+def test_a_later_script_replaces_a_trigger_and_an_index_on_expressions(site):
+    site.script(SEARCH)
+    site.offline(
+        lambda batch: batch.execute("CREATE TRIGGER feed DELETE ON t BEGIN SELECT 'new'; END"),
+        lambda batch: batch.create_index("lowered", [sa.text("upper(a)")]),
+    )
+    assert "'new'" in site.sql("feed")
+    assert "upper(a)" in site.sql("lowered")
+
+
 def test_reflect_args_and_reflect_kwargs(site):
     site.script("CREATE TABLE p (id INTEGER PRIMARY KEY)")
     site.script("CREATE TABLE t (a INT UNIQUE ON CONFLICT IGNORE, b INT, c REFERENCES p, d INT, e)")
