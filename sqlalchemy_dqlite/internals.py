@@ -38,7 +38,6 @@ NAMES = {
     "sqlalchemy.sql.schema": "(_type_bound) (_create_rule) (_column_flag)",
     "sqlalchemy.sql.selectable": "Select._for_update_arg Select._has_row_limiting_clause"
     " TableClause._deannotate",
-    "sqlalchemy.sql.type_api": "TypeEngine._type_affinity",
     "sqlalchemy.connectors.asyncio": "AsyncAdapt_dbapi_module AsyncAdapt_dbapi_ss_cursor"
     " AsyncAdapt_dbapi_connection._cursor_cls AsyncAdapt_dbapi_connection._ss_cursor_cls"
     " (_adapt_connection) (_connection) (_cursor) (_execute_mutex) (_rows)",
@@ -114,11 +113,6 @@ _check("sqlalchemy", ImportError)
 ANY_AUTOINCREMENT: Any = import_module(
     "sqlalchemy.sql.compiler"
 ).InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT
-
-
-def type_affinity(kind: Any) -> Any:
-    """Return the generic class of a type, such as `Integer` for `BIGINT`."""
-    return kind._type_affinity
 
 
 def resolve_type(dialect: Any, name: str) -> TypeEngine[Any]:
