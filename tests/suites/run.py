@@ -1,8 +1,8 @@
 """Test suites that others wrote, on a live member and beside SQLite (`make suites`).
 
-Here are those of SQLAlchemy and Alembic, for the dialects. `unchanged` has the others. Each part
-runs on a member and, the first time, on a SQLite file. What passes there must pass here, except for
-what README.md lists with its reason.
+Here are those of SQLAlchemy and Alembic, for the dialects. `unchanged` has the others, and
+`histories` the migrations of real applications. Each part runs on a member and, the first time, on
+a SQLite file. What passes there must pass here, except for what README.md lists with its reason.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 from dqlite_node import LocalCluster  # noqa: E402
+from tests.suites.histories.applications import APPLICATIONS  # noqa: E402
+from tests.suites.histories.replay import run_history  # noqa: E402
 from tests.suites.outcomes import Outcome, compare, read  # noqa: E402
 from tests.suites.sources import BUILD, from_pypi  # noqa: E402
 from tests.suites.unchanged import DJANGO_PIECES, SUITES, run_suite  # noqa: E402
@@ -55,6 +57,8 @@ PARTS = {
     "orm": Part("sqlalchemy", ("test/orm",), options=("--backend-only",)),
     "alembic": Part("alembic", ("tests",)),
 }
+#: Names for several parts.
+GROUPS = {"django": DJANGO_PIECES, "histories": APPLICATIONS}
 
 
 def tree(package: str) -> Path:
@@ -108,16 +112,17 @@ def on_sqlite(part: Part, label: str) -> dict[str, Outcome]:
 def main() -> int:
     """Run the parts that are named, or all; returns 0 if every difference is listed."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "parts", nargs="*", metavar="PART", help=f"of {', '.join([*PARTS, 'django', *SUITES])}"
-    )
-    arguments = parser.parse_args()
-    named = arguments.parts or [*PARTS, *SUITES]
-    chosen = [each for name in named for each in (DJANGO_PIECES if name == "django" else [name])]
+    known = [*PARTS, *SUITES, *APPLICATIONS]
+    parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join([*known, *GROUPS]))
+    named = parser.parse_args().parts or known
+    chosen = [each for name in named for each in GROUPS.get(name, [name])]
+    if unknown := [name for name in chosen if name not in known]:
+        parser.error(f"unknown part {unknown[0]!r}; choose from {', '.join([*known, *GROUPS])}")
     BUILD.mkdir(parents=True, exist_ok=True)
     unexplained = sum(run_suite(name) for name in chosen if name in SUITES)
+    unexplained += sum(run_history(name) for name in chosen if name in APPLICATIONS)
     with LocalCluster(1) as member:
-        for number, name in enumerate(each for each in chosen if each not in SUITES):
+        for number, name in enumerate(each for each in chosen if each in PARTS):
             part = PARTS[name]
             label = f"{name}-{version(part.package)}"
             theirs = on_sqlite(part, label)

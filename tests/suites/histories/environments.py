@@ -1,0 +1,58 @@
+"""Installs each application into an environment of its own, in build/suites/histories."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+
+from tests.suites.histories.applications import Application
+from tests.suites.sources import BUILD
+
+#: Later uploads are ignored, so each install chooses the same version of each dependency.
+CUTOFF = "2026-12-27T00:00:00Z"
+#: Replaces an application's own bounds: ZenML's exclude every version that the dialects support.
+ALEMBIC = "alembic==1.20.1"
+#: What this checkout needs. The checkout itself is not installed; `Migrator` puts it on the path.
+DEPENDENCIES = ("SQLAlchemy[asyncio]>=2.0.54,<2.2", ALEMBIC, "cffi", "click", "PyYAML")
+
+
+def folder_of(application: Application) -> Path:
+    """Return the folder with the application's environment, logs and recorded steps."""
+    return BUILD / "histories" / application.name
+
+
+def install(application: Application) -> Path:
+    """Return the Python of the application's environment, which is made if it is out of date."""
+    folder = folder_of(application)
+    venv, stamp = folder / "venv", folder / "installed.txt"
+    requirements = (*application.requirements, *DEPENDENCIES)
+    wanted = repr((sys.version, CUTOFF, requirements, application.excluded))
+    if not stamp.exists() or stamp.read_text(encoding="utf-8") != wanted:
+        folder.mkdir(parents=True, exist_ok=True)
+        stamp.unlink(missing_ok=True)
+        overrides, excludes = folder / "overrides.txt", folder / "excludes.txt"
+        overrides.write_text(ALEMBIC, encoding="utf-8")
+        excludes.write_text("\n".join(application.excluded), encoding="utf-8")
+        _uv("venv", "--clear", "--python", sys.executable, venv)
+        _uv(
+            "pip", "install", "--python", venv, "--only-binary", ":all:", "--exclude-newer", CUTOFF,
+            "--overrides", overrides, "--excludes", excludes, *requirements,
+        )  # fmt: skip
+        stamp.write_text(wanted, encoding="utf-8")
+    return venv / "bin" / "python"
+
+
+def _uv(*words: str | Path) -> None:
+    """Run uv, with the index that pip would use. pip cannot override or exclude a dependency."""
+    pip = [sys.executable, "-m", "pip"]
+    if find_spec("uv") is None:
+        subprocess.run([*pip, "install", "--quiet", "--only-binary", ":all:", "uv"], check=True)
+    ask = [*pip, "config", "get", "global.index-url"]
+    configured = subprocess.run(ask, capture_output=True, text=True, check=False).stdout.strip()
+    index = os.environ.get("PIP_INDEX_URL", configured)
+    environment = {"UV_SYSTEM_CERTS": "1", **({"UV_DEFAULT_INDEX": index} if index else {})}
+    command = [sys.executable, "-m", "uv", "--quiet", "--no-config", *words]
+    subprocess.run(command, check=True, env={**environment, **os.environ})
