@@ -241,7 +241,7 @@ class Contents:
     def put_jumps(self, generation: int, jumps: Iterable[Jump]) -> None:
         """Store jumps of the clock, before the part in which they are."""
         for each in jumps:
-            self._put_json(jump_name(generation, each.at), each)
+            self._put_json(f"{generation:06}/clock/{each.at:020}", each)
 
     def put_landmarks(self, generation: int, first: int, landmarks: Iterable[Landmark]) -> None:
         """Store the landmarks of the part that begins with entry `first`."""
@@ -260,11 +260,6 @@ class Contents:
 def part_name(generation: int, first: int) -> str:
     """Return the name of the part that begins with entry `first`."""
     return f"{generation:06}/log/{first:016}"
-
-
-def jump_name(generation: int, stamp: int) -> str:
-    """Return the name of the jump of the clock before the transaction with this stamp."""
-    return f"{generation:06}/clock/{stamp:020}"
 
 
 def index_of(name: str) -> int:

@@ -22,14 +22,13 @@ from dqlite_node.archive.contents import (
     ahead,
     decode_part,
     index_of,
-    jump_name,
     part_name,
 )
 from dqlite_node.data.clock import Jump, Tick, Timeline, jumps_in
 from dqlite_node.data.part import Landmark, Part, WrongKey
 from dqlite_node.errors import FileDamaged
 
-JUMPS = "jumps"  #: in `Part.about`: the stamps of the generation's last jumps of the clock
+JUMPS = "jumps"  #: in `Part.about`: the generation's last jumps of the clock, once more
 #: In place of a base, for a generation that has the log from its first entry on.
 EMPTY = StoredBase("", 0, 0, 0, 0, [], [], 0, 0)
 _KEY_ATTEMPTS = 3  #: objects
@@ -57,6 +56,7 @@ class Generation:
         self.previous = previous
         self.damage: dict[str, FileDamaged] = {}
         self.intact: set[str] = set()
+        self.near_end = 0  #: an entry from which on `tail` has to list the parts, if one is known
         self._prefix = f"{number:06}/"
 
     @classmethod
@@ -198,7 +198,7 @@ class Generation:
     @cached_property
     def tail(self) -> Tail:
         """Where its log ends."""
-        index = self.bases[-1].index + 1 if self.bases else 1
+        index = self.near_end or (self.bases[-1].index + 1 if self.bases else 1)
         names = self.contents.part_names(self.number, index)
         last = next(self._intact_parts(reversed(names)), None)
         if names and last is None:
@@ -244,30 +244,27 @@ class Generation:
 
     @cached_property
     def jumps(self) -> list[Jump]:
-        """The jumps of the clock that have an intact object."""
-        return [Jump(*json.loads(each)) for each in self._read_all(self.names("clock"))]
+        """The jumps of the clock that have an intact object, or are in the last part; in order."""
+        stored = [*map(json.loads, self._read_all(self.names("clock")))]
+        repeated = self.tail.part.about.get(JUMPS, []) if self.tail.part else []
+        found = {jump.at: jump for jump in map(Jump._make, (*repeated, *stored))}
+        return [found[at] for at in sorted(found)]
 
     @cached_property
     def timeline(self) -> Timeline:
         """What turns its stamps into times."""
-        part, last = self.tail.part, self.last_tick
-        jumps = {each.at: each for each in self.jumps}
-        for at in part.about.get(JUMPS, ()) if part else ():
-            name = jump_name(self.number, at)
-            if at not in jumps and (content := self.get_or_empty(name)):  # it is listed late
-                jumps[at] = Jump(*json.loads(content))
-            elif at not in jumps:
-                self.damage.setdefault(name, self.contents.missing(name))
-        known = sorted(jumps.values())
+        last, known = self.last_tick, self.jumps
         offsets = zip(known, [*(each.old for each in known[1:]), last.offset], strict=False)
         # A leader of an earlier release may have written parts, and no record of a jump in them.
         is_whole = all(old in (jump.new, None) for jump, old in offsets)
-        if not is_whole or any("/clock/" in name for name in self.damage):
+        damaged = {index_of(name) for name in self.damage if "/clock/" in name}
+        if not is_whole or damaged - {each.at for each in known}:
             parts = self._intact_parts(self.names("log"))
             transactions = (each for part in parts for each in part.transactions)
             before = Tick(self.start.transaction_at if self.start else 0)
-            jumps = {each.at: each for each in (*jumps_in(transactions, before)[0], *known)}
-        return Timeline(jumps.values(), last)
+            found = {each.at: each for each in (*jumps_in(transactions, before)[0], *known)}
+            return Timeline(found.values(), last)
+        return Timeline(known, last)
 
     @cached_property
     def begun_at(self) -> int:

@@ -47,7 +47,7 @@ class Peers:
     def cluster(self) -> Cluster:
         """Return what tells the cluster from others."""
         own = self._own_id()
-        ids = {own, *(each.id for each in self._others())} - {0}
+        ids = {own, *(each.id for each in self._members())} - {0}
         origin = read_origin(self._directory, own)
         return Cluster(tuple(sorted(ids)), origin.founder if origin else 0)
 
@@ -62,12 +62,11 @@ class Peers:
 
         A member that has stalled, or is cut off, does not know yet that it was replaced.
         """
-        if not self._others():
+        address, votes = self._settings.address, 0
+        voters = [each.address for each in self._members() if each.role == Role.VOTER]
+        if len(voters) <= 1:
             return
-        address = self._settings.address
         with self._client() as client:
-            voters = [each.address for each in client.cluster(address) if each.role == Role.VOTER]
-            votes = 0
             for voter in voters:
                 with suppress(Error):
                     votes += same(client.profile(voter).leader, address)
@@ -78,13 +77,14 @@ class Peers:
     def read(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
         """Do the same as `LogReader.read`; another member helps where the own log fails.
 
-        The entries must be committed. LogCut if no member has the next one.
+        Others give only what is committed. LogCut if no member has the next entry.
         """
         try:
             return self._local.read(after, until, most)
         except (LogCut, FileDamaged) as error:
             problem = error
-        for member in self._others():
+        address = self._settings.address
+        for member in (each for each in self._members() if not same(each.address, address)):
             with suppress(Error, OSError), self._client() as client:
                 state = client.inspect(member.address)
                 if state.id == member.id:  # another cluster may have the address by now
@@ -98,9 +98,11 @@ class Peers:
         identity = read_identity(self._directory)
         return identity.id if identity else 0
 
-    def _others(self) -> list[NodeInfo]:
-        address = self._settings.address
-        return [e for e in read_cluster(self._directory) if e.id and not same(e.address, address)]
+    def _members(self) -> list[NodeInfo]:
+        """Return the list that the member has; its file lags behind, but is there after a stop."""
+        with suppress(Error), self._client() as client:
+            return client.cluster(self._settings.address)
+        return [each for each in read_cluster(self._directory) if each.id]
 
     def _client(self) -> Client:
         own = self._settings

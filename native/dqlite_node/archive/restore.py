@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -19,7 +19,7 @@ from dqlite_node.addresses import check_advertised
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.copy import TOGETHER, Copy, Period, Survey
 from dqlite_node.archive.folder import Folder
-from dqlite_node.archive.member import SEE, MemberHistory
+from dqlite_node.archive.member import SEE, TOO_OLD, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
@@ -49,6 +49,9 @@ class History(Protocol):
 
     def periods(self, most: int) -> list[Period]:
         """Do the same as `survey`, with stamps in place of times."""
+
+    def check(self) -> int:
+        """Read all that any moment needs; return the number of files. ArchiveError for damage."""
 
 
 class Restored(NamedTuple):
@@ -94,8 +97,35 @@ def survey(source: Options | str, key_file: str | None = None, most: int = 20) -
 
 def periods(source: Options | str, key_file: str | None = None, most: int = 20) -> list[Period]:
     """Do the same as `survey`, with stamps in place of times, and with the jumps of the clock."""
+    incomplete: list[list[Period]] = []
+
+    def intact_periods(history: History) -> list[Period]:
+        found = history.periods(most)
+        if isinstance(history, MemberHistory) and history.damage:  # another member may have more
+            incomplete.append(found)
+            raise history.damage[0]
+        return found
+
     with open_histories(source, key_file) as histories:
-        return _first(histories, lambda history: history.periods(most))
+        try:
+            return _first(histories, intact_periods)
+        except Error:
+            if not incomplete:
+                raise
+            return incomplete[0]
+
+
+def check_all(source: Options | str, key_file: str | None = None) -> int:
+    """Read all that `source` needs for any moment; return the number of files or objects.
+
+    In a cluster, that of each voter and standby. ArchiveError for the first damage.
+    """
+    count = 0
+    with open_histories(source, key_file) as histories:
+        for history in histories:
+            with suppress(NotSupportedError):  # another program hosts it
+                count += history.check()
+    return count
 
 
 def restore_file(
@@ -182,7 +212,7 @@ def _restore_all(
         for place, name in enumerate(names):
             _write_sums(files.paths[name].rename(base / str(place)))
     if not set(names) - {MEMBERS_DATABASE}:
-        raise ArchiveError(NOTHING, hint=SEE)
+        raise _NoSuchDatabase(NOTHING, hint=SEE)
     identity = Identity(generate_id(), address, int(Role.VOTER))
     index = max(copy.reached.entry, 1)
     listed = encode_members([NodeInfo(identity.id, address, int(Role.VOTER), False)]).hex()
@@ -201,17 +231,29 @@ def _write_sums(path: Path) -> None:
     write_file(path.with_name(f"{path.name}.sums"), sums)
 
 
+class _NoSuchDatabase(ArchiveError):
+    """The moment was reached, so other members would say the same."""
+
+
 def _first(histories: list[History], call: Callable[[History], T]) -> T:
-    """Return what the first history gives that can; raises the last error if none can."""
-    problem: Error | None = None
+    """Return what the first history gives that can; if none can, raise the most telling error."""
+    problems: list[Error] = []
     for history in histories:
         try:
             return call(history)
-        except NotSupportedError as error:  # another program hosts it
-            problem = problem or error
+        except _NoSuchDatabase:
+            raise
         except Error as error:
-            problem = error
-    raise problem or ArchiveError("the cluster has no member with a history")
+            problems.append(error)
+    none = ArchiveError("the cluster has no member with a history")
+    raise max(reversed(problems), key=_weight, default=none)
+
+
+def _weight(error: Error) -> tuple[bool, bool, bool]:
+    """Damage says more than a short history, and that more than a member without an answer."""
+    is_answer = isinstance(error, ArchiveError)
+    is_ours = not isinstance(error, NotSupportedError)  # else another program hosts the member
+    return is_answer, is_answer and not error.message.startswith(TOO_OLD), is_ours
 
 
 def _chosen(copy: Copy, database: str | None) -> str:
@@ -220,12 +262,12 @@ def _chosen(copy: Copy, database: str | None) -> str:
     if database in names or (database is None and len(names) == 1):
         return database or names[0]
     if not names:
-        raise ArchiveError(NOTHING, hint=SEE)
+        raise _NoSuchDatabase(NOTHING, hint=SEE)
     more = f" and {len(names) - _MAX_NAMED:,} more" if len(names) > _MAX_NAMED else ""
     found = f"the databases at that time were: {', '.join(names[:_MAX_NAMED])}{more}"
     if database is None:
-        raise ArchiveError(f"name one database; {found}", hint="use database='NAME'")
-    raise ArchiveError(f"there was no database {database!r}; {found}")
+        raise _NoSuchDatabase(f"name one database; {found}", hint="use database='NAME'")
+    raise _NoSuchDatabase(f"there was no database {database!r}; {found}")
 
 
 def _moment(seconds: float) -> int:

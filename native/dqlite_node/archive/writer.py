@@ -14,7 +14,7 @@ from dqlite_dbapi import Error
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE, Transaction
 from dqlite_node.archive.checksums import ChecksumWriter, Progress
-from dqlite_node.archive.contents import Contents, Place, Previous, Start, Term, index_of, part_name
+from dqlite_node.archive.contents import Contents, Place, Previous, Start, Term, part_name
 from dqlite_node.archive.generation import JUMPS, Generation
 from dqlite_node.archive.moments import now
 from dqlite_node.archive.peers import Peers
@@ -22,7 +22,8 @@ from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.checkpointer import BaseKeeper
-from dqlite_node.data.clock import MOST_JUMPS, Tick, jumps_in
+from dqlite_node.data.clock import MOST_JUMPS, Jump, Tick, jumps_in
+from dqlite_node.data.log_reader import ALL
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.part import Landmark, Part, Seal, WrongKey
 from dqlite_node.errors import ArchiveError, LogCut, NodeStartError
@@ -58,7 +59,7 @@ class ArchiveWriter:
         self._looked = 0  # the last entry that was looked at; it may be none of a transaction
         self._stored_at = 0  # the time of the archive's last transaction
         self._tick = Tick()  # of the transaction before the next part
-        self._jumps: list[int] = []  # the stamps of the generation's last ones
+        self._jumps: list[Jump] = []  # the generation's last ones
         self._complete_stamp = 0  # up to which the archive had everything, in this term
         self._complete_at = time.monotonic()  # when the archive had everything
         self._upload_time = 0.0  # of the last part, in seconds
@@ -194,14 +195,14 @@ class ArchiveWriter:
         """Store a part; None if somebody else has stored one that begins there."""
         jumps, tick = jumps_in(part.transactions, self._tick)
         archive.put_jumps(place.generation, jumps)
-        stamps = [*self._jumps, *(each.at for each in jumps)][-MOST_JUMPS:]
-        about = {"bytes": place.bytes, "parts": place.parts, JUMPS: stamps}
+        jumps = [*self._jumps, *jumps][-MOST_JUMPS:]
+        about = {"bytes": place.bytes, "parts": place.parts, JUMPS: jumps}
         name = part_name(place.generation, part.first)
         size = archive.put(name, *part._replace(about=about).encode())
         if not size:
             return None
         archive.put_landmarks(place.generation, part.first, Landmark.of(part.transactions))
-        self._stored_at, self._tick, self._jumps = part.transactions[-1].at, tick, stamps
+        self._stored_at, self._tick, self._jumps = part.transactions[-1].at, tick, jumps
         total, parts = place.bytes + size, place.parts + 1
         return place._replace(next=part.last + 1, bytes=total, parts=parts)
 
@@ -217,6 +218,7 @@ class ArchiveWriter:
         if not numbers:
             return self._begin(archive, 1, Previous())
         newest = Generation.all(archive, numbers)[-1]
+        newest.near_end = libdqlite.committed()
         if newest.start is None:
             for error in newest.damage.values():
                 if isinstance(error, WrongKey):  # what it wrote would be of no use with the rest
@@ -240,16 +242,17 @@ class ArchiveWriter:
         known = self._last_term(generation)
         if known is None or known.number != self._term:
             self._record(archive, number, start, known.previous if known else Previous())
+        else:
+            self._recorded = number, known
         place, self._tick = Place(number, start, start.first), Tick(start.transaction_at)
-        self._jumps = [index_of(name) for name in generation.names("clock")][-MOST_JUMPS:]
+        self._jumps = generation.jumps[-MOST_JUMPS:]
         if (part := generation.tail.part) is not None:
             self._tick = jumps_in(part.transactions, self._tick)[1]
             self._stored_at = max(self._stored_at, generation.end)
             # Whoever stored the part may have failed before this.
             archive.put_landmarks(number, part.first, generation.tail.landmarks)
-            place = Place(
-                number, start, part.last + 1, part.about["bytes"], part.about["parts"] + 1
-            )
+            total, parts = part.about["bytes"], part.about["parts"]
+            place = Place(number, start, part.last + 1, total, parts + 1)
         self._looked = place.next - 1
         if not self._has_told:
             self._has_told = True
@@ -330,10 +333,10 @@ class ArchiveWriter:
         """
         if mark.at > self._stored_at:
             return mark.at
-        last, committed, before = mark.index, libdqlite.committed(), -1
-        while before < last < committed:
+        last, before = mark.index, -1
+        while before < last:  # a new leader does not know yet that all of its log is committed
             before = last
-            last, found = self._peers.read(last, committed, MOST)
+            last, found = self._peers.read(last, ALL, MOST)
             for each in found:
                 if each.at > self._stored_at:
                     return each.at

@@ -61,7 +61,7 @@ key_option = click.option(
     show_default=True,
     help="Number of large changes to show: the newest.",
 )
-@click.option("--check", is_flag=True, help="Read an archive as a whole, and check every part.")
+@click.option("--check", is_flag=True, help="Read everything; fail if a moment cannot be restored.")
 def history(url: Options | str, key: str | None, most: int, check: bool) -> None:
     """Show to which times you can go back, and large changes.
 
@@ -71,20 +71,17 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     front of each is the last moment before it, for `restore --at`. If the leader's clock has
     jumped, that is shown too.
     """
-    from dqlite_node.archive.archive import Archive
     from dqlite_node.archive.moments import show_stamp
-    from dqlite_node.archive.restore import periods
+    from dqlite_node.archive.restore import check_all, periods
 
+    place = url if isinstance(url, str) else "the cluster"
     if check:
-        if not isinstance(url, str):
-            raise click.UsageError("--check is for archives: name the folder or bucket")
-        contents = Archive(url, key).check()
+        contents = check_all(url, key)
         if not contents:
-            raise click.ClickException(f"{url} contains no archive")
+            raise click.ClickException(f"{place} contains no archive")
         say(f"{contents} contents are intact")
     found = periods(url, key, most)
     if not found:
-        place = url if isinstance(url, str) else "the cluster"
         raise click.ClickException(f"{place} has nothing to go back to yet")
     for period in found:
         first, last = (show_stamp(period.timeline, each) for each in (period.first, period.last))

@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.backup import copy_in, load_options
-from dqlite_dbapi.cli.formats import WRITERS
+from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_node.cli.history import Output, key_option, read_time, restore_at, source_argument
 
 
@@ -65,6 +66,16 @@ def _needed_file(
     return path
 
 
+def _note_load_options(options: dict[str, Any]) -> None:
+    """Refuse the options for a load beside `--at`; only warn of those that scripts may have."""
+    if options["extensions"]:
+        raise click.UsageError("--extension does not go with --at, which copies whole pages")
+    context = click.get_current_context()
+    for name in options:
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            say(f"dqlite-py: --{name} has no effect with --at", err=True)
+
+
 _FOR_BACK = ("database", "key", "address", "table", "sql", "no_verify", "style")
 
 
@@ -88,6 +99,7 @@ def restore(
     """
     back = {name: options.pop(name) for name in _FOR_BACK}
     if moment is not None:
+        _note_load_options(options)
         output = Output(*map(back.pop, Output._fields))
         restore_at(url, path, moment, check=check, output=output, **back)
         return

@@ -17,7 +17,7 @@ from dqlite_node.data import history as history_module
 from dqlite_node.data import old_pages, whole_log
 from dqlite_node.data.log import closed_segments
 from dqlite_node.errors import ArchiveError, FileDamaged
-from tests.node.archive.test_parts import Log, Pages, base_of, follow, member, restored
+from tests.node.archive.made_up import Log, Pages, base_of, follow, member, restored
 from tests.support.logs import page
 
 #: One file of each kind, by a pattern and its place among those that match.

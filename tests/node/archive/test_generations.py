@@ -1,0 +1,179 @@
+"""An archive knows whose log it has: clusters, deposed leaders, and gaps between generations."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+from dqlite_dbapi import Client, connect
+from dqlite_dbapi.cli.main import cli
+from dqlite_node import LocalCluster, Node
+from dqlite_node.archive import writer as writer_module
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import Cluster, Previous, Start, Term
+from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.restore import restore_file, restore_member
+from dqlite_node.binding import libdqlite
+from dqlite_node.errors import ArchiveError
+from tests.node.archive.made_up import check, follow, restored, store_base
+from tests.node.archive.test_archive import KEPT, SOON, begin, insert, last_number, numbers
+from tests.node.archive.test_damage import nearest, refusals, write
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_restored_cluster_begins_a_generation(make_node, folder, tmp_path, eventually):
+    """The archive's base lies behind entries without pages, whose numbers are used again."""
+    with make_node() as member:
+        begin([member.address])
+        with closing(connect([member.address], "app", autocommit=True)) as connection:
+            for _ in range(20):
+                with connection.lock("job"):
+                    pass
+    with make_node(archive=folder, archive_interval=SOON):
+        eventually(lambda: list(folder.glob("*/base/*")))
+    restore_member(str(folder), tmp_path / "new", member.address, time.time())
+    with Node(member.address, tmp_path / "new", archive=folder, archive_interval=SOON) as new:
+        new.wait_ready()
+        insert([new.address], 10)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 10)
+        founder = new.id
+    assert numbers(tmp_path / "then") == list(range(1, 11))
+    assert Generation(Archive(str(folder)), 2).term.cluster == Cluster((founder,), founder)
+
+
+def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventually):
+    """The leader has copied its data while the archive was away."""
+    options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT}
+    with LocalCluster(3, **options) as cluster, Client(cluster.addresses) as client:
+        begin(cluster.addresses)
+        insert(cluster.addresses, 1)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 1)
+        folder.rename(tmp_path / "away")
+        away = (cluster.leader_index() + 1) % 3
+        cluster.stop(away)
+        moment = insert(cluster.addresses, 9)
+        insert(cluster.addresses, 8, 900_000)
+        leader = cluster.members[cluster.leader_index()]
+        eventually(lambda: list(leader.data_dir.glob("history/*1-*.log")), 30)
+        cluster.restart(away)
+        eventually(lambda: client.health().is_healthy or client.verify().is_verified, 30)
+        shutil.rmtree(cluster.members[away].data_dir / "history", ignore_errors=True)
+        client.transfer(cluster.members[away].id)
+        (tmp_path / "away").rename(folder)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 18, 30)
+    assert Archive(str(folder)).generations() == [1]
+    restore_file(str(folder), "app", tmp_path / "then", moment)
+    assert len(numbers(tmp_path / "then")) == 10
+
+
+def test_only_the_leader_is_confirmed(folder):
+    with LocalCluster(3) as cluster:
+        leader = cluster.leader_index()
+        peers = [Peers(each._settings, each.data_dir) for each in cluster.members]
+        peers[leader].confirm_leadership()
+        with pytest.raises(ArchiveError, match="no majority"):
+            peers[leader - 1].confirm_leadership()
+        for other in {0, 1, 2} - {leader}:
+            cluster.kill(other)
+        with pytest.raises(ArchiveError, match="no majority"):
+            peers[leader].confirm_leadership()
+
+
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["new", "earlier release"])
+def test_moments_in_a_gap_are_refused(log, folder, make_writer, is_recorded):
+    write(log, make_writer())
+    end, archive = log.stamp, Archive(str(folder))
+    for _ in range(3):
+        log.commit("app", 9)
+        log.close()
+    writer = make_writer()
+    follow(writer._keeper.base, log)
+    writer._keeper.base.history.discard()
+    first = log.stamp
+    write(log, writer)
+    store_base(log, writer, follows=False)
+    assert Generation(archive, 2).term.previous == Previous(end, is_same_log=False, gap=end)
+    if not is_recorded:
+        archive.store.remove([*archive.names("000001/term/"), *archive.names("000002/term/")])
+    errors = refusals(archive, log)
+    assert list(errors) == [end + 10, end + 20]
+    assert all("has a gap" in each.message for each in errors.values())
+    assert all(nearest(each) == [end, first] for each in errors.values())
+    shown = CliRunner().invoke(cli, ["history", str(folder), "--check"])
+    assert (shown.exit_code, shown.stdout.count("from 20")) == (0, 2)
+
+
+def lead(writer, monkeypatch, term):
+    monkeypatch.setattr(libdqlite, "led_term", lambda: term)
+    writer._step()
+
+
+def test_a_member_that_no_longer_leads_begins_nothing(log, folder, make_writer, monkeypatch):
+    terms = iter([1, 0])
+    monkeypatch.setattr(libdqlite, "led_term", lambda: next(terms))
+    make_writer()._step()
+    assert Archive(str(folder)).generations() == []
+
+
+def test_a_leader_looks_again_in_another_term(log, folder, make_writer, monkeypatch):
+    """It has not seen that it was a follower, while another member began a generation."""
+    writer, archive = make_writer(), Archive(str(folder))
+    lead(writer, monkeypatch, 1)
+    archive.begin(2, Start(1, 1, 0, 0))
+    lead(writer, monkeypatch, 3)
+    assert writer._place.generation == 2
+    assert Generation(archive, 2).term.number == 3
+
+
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["new", "earlier release"])
+def test_the_generation_of_a_deposed_leader(log, folder, make_writer, monkeypatch, is_recorded):
+    """Readers pass over it at once, and the leader begins the next one."""
+    writer, archive = make_writer(), Archive(str(folder))
+    log.commit("app", 2)
+    log.close()
+    lead(writer, monkeypatch, 5)
+    monkeypatch.setattr(writer_module, "LOOK", -1)
+    write(log, writer)
+    start = Start(log.index + 1, log.stamp + 1, log.index, log.stamp)
+    write(log, writer)
+    if is_recorded:
+        archive.put_term(2, Term(4, Generation(archive, 1).term.cluster, start, Previous()))
+    archive.begin(2, start)
+    check(archive, log)
+    assert restored(archive, 2**57) == log.files
+    follow(writer._keeper.base, log)
+    writer._next_look = 0
+    write(log, writer)
+    store_base(log, writer, follows=False)
+    assert writer._place.generation == 3
+    check(archive, log)
+    assert archive.check()
+
+
+def test_a_restore_is_verified(folder, tmp_path):
+    """By checksums of a real member, whatever it has done to its databases."""
+    with LocalCluster(1, archive=folder, archive_interval=SOON, kept_log=KEPT) as cluster:
+        begin(cluster.addresses)
+        fill = "INSERT INTO t (b) SELECT randomblob(20000) FROM json_each('[1,2,3,4,5,6,7,8]')"
+        steps = [fill, fill, "DELETE FROM t", "VACUUM", "BEGIN", fill, "DELETE FROM t", "COMMIT"]
+        with closing(connect(cluster.addresses, "app", autocommit=True)) as connection:
+            for step in steps * 3:
+                connection.execute(step)
+        for name, statement in (("empty", "VACUUM"), ("gone", "CREATE TABLE t (a)")):
+            with closing(connect(cluster.addresses, name, autocommit=True)) as connection:
+                connection.execute(statement)
+        with Client(cluster.addresses) as client:
+            client.drop_database("gone")
+        insert(cluster.addresses, 3)
+        cluster.stop(0)
+    words = [str(folder), str(tmp_path / "new"), "--at", "now", "--address", "127.0.0.1:9001"]
+    shown = CliRunner().invoke(cli, ["restore", *words])
+    entry = Generation(Archive(str(folder)), 1).tail.part.last
+    assert f"reached entry {entry} of the log; verified by the members' checksums\n" in shown.stdout
+    assert Archive(str(folder)).check()
