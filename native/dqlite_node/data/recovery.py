@@ -12,6 +12,7 @@ import shutil
 import stat
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from dqlite_dbapi.util.durable import sync, sync_tree
 from dqlite_node.addresses import check_advertised, served
 from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.data.base import Base
+from dqlite_node.data.comparison import Damage, StoredDatabase
 from dqlite_node.data.directory import (
     LIBDQLITE_LOCK,
     DirectoryLock,
@@ -59,6 +61,8 @@ class Survivor:
 
     `last`: the highest term in its log, and the index of the last entry. `damaged`: names of the
     files whose end is lost. `differs`: the member has found that its copy differs from a majority.
+    `obstacle`: damage to pages or log with which a member cannot start; "" for none.
+    `damaged_segment`: damage to an older part of its log, which a start does not read.
     """
 
     directory: Path
@@ -67,6 +71,14 @@ class Survivor:
     last: tuple[int, int]
     damaged: tuple[str, ...] = ()
     differs: bool = False
+    obstacle: str = ""
+    damaged_segment: str = ""
+
+    @property
+    def rank(self) -> tuple[tuple[int, int], bool, bool, bool]:
+        """Greater for a better choice: the newest log counts most, since it has all writes."""
+        is_whole = not self.obstacle and not self.damaged
+        return self.last, not self.differs, is_whole, not self.damaged_segment
 
 
 class Recovery:
@@ -109,7 +121,7 @@ class Recovery:
         self._resources.close()
 
     def prepare(self) -> Survivor:
-        """Check that no member runs, and find the newest log; changes nothing."""
+        """Check that no member runs, and find the newest intact data; changes nothing."""
         if self._newest is not None and self._newest not in self._directories:
             raise RecoveryError(f"{self._newest} is not among the directories given")
         for directory in self._directories:
@@ -158,7 +170,7 @@ class Recovery:
         # Without a limit: only the member knows its `kept_history`, and applies it when it runs.
         history = History(chosen.directory, sys.maxsize, None)
         if self._drops_damaged:
-            self._read(chosen.identity, chosen.directory, history)
+            _read(chosen.identity, chosen.directory, history, drops_damaged=True)
         identity = Identity(self._id, self._address or chosen.identity.address, int(Role.VOTER))
         make_alone(chosen.directory, identity, chosen.last[0], self._origin(chosen), history)
         self._report(f"made member {identity.id} at {identity.address} the only one of its cluster")
@@ -206,55 +218,113 @@ class Recovery:
             )
 
     def _choose(self, survivors: Sequence[Survivor]) -> Survivor:
-        if self._newest is not None:
-            return next(each for each in survivors if each.directory == self._newest)
-        return max(survivors, key=lambda each: (each.last, not each.differs))
+        """Return the best or the named one; never an older one in place of a damaged one."""
+        best = sorted(survivors, key=lambda each: each.rank, reverse=True)
+        chosen = next(each for each in best if self._newest in (None, each.directory))
+        if not chosen.obstacle:
+            return chosen
+        intact = next((each for each in best if not each.obstacle), None)
+        other = (
+            f"use --newest {intact.directory}, which loses what only {chosen.directory} has"
+            if intact
+            else "recover another member's directory"
+        )
+        raise RecoveryError(
+            f"a member could not start in {chosen.directory}: {chosen.obstacle}",
+            hint=f"{other}; or use --drop-damaged to go on with what is left of it",
+        )
 
     def _survey(self, directory: Path) -> Survivor:
-        """Find out which member the directory belongs to, and how far its log goes."""
+        """Find out which member the directory belongs to, how far its log goes, and its damage."""
         identity = read_identity(directory)
         if identity is None or not (has_data(directory) or has_log(directory)):
             raise RecoveryError(f"{directory} has no member's data")
-        members = tuple(read_cluster(directory))
         # libdqlite may change the files when it reads the log, so it gets a copy.
         with _copied(directory) as copy:
             finish_exchange(copy)
+
+            def about_original(text: str) -> str:
+                return text.replace(str(copy), str(directory))
+
             try:
-                last, damaged = self._read(identity, copy)
+                last, damaged, obstacle = self._measure(identity, copy)
             except NodeError as error:
-                names = ", ".join(drop_damaged(copy)) or error.message
                 raise RecoveryError(
-                    f"the log in {directory} cannot be read: {names}",
-                    hint="if no other member has the data, use --drop-damaged to keep the part"
-                    " before the damage",
+                    f"the log in {directory} cannot be read: {about_original(error.message)}",
+                    hint="leave this directory out, or restore a backup into a new cluster",
                 ) from error
             if not last[1]:
                 raise RecoveryError(
                     f"{directory} has no intact data",
                     hint="choose another directory, or restore a backup into a new cluster",
                 )
-            term = last[0] if last[0] > 1 else _highest_term(copy)
-            differs = (replacement := read_replacement(copy)) is not None and replacement.differs
-            return Survivor(directory, identity, members, (term, last[1]), damaged, differs)
+            return Survivor(
+                directory,
+                identity,
+                tuple(read_cluster(directory)),
+                (last[0] if last[0] > 1 else _highest_term(copy), last[1]),
+                damaged,
+                (replacement := read_replacement(copy)) is not None and replacement.differs,
+                about_original(obstacle or _damaged_pages(copy)),
+                about_original(_damaged_segment(copy)),
+            )
 
-    def _read(
-        self, identity: Identity, directory: Path, history: History | None = None
-    ) -> tuple[tuple[int, int], tuple[str, ...]]:
-        """Return the last entry, and what was lost to read it if damaged files may be dropped."""
-        lost = drop_damaged(directory) if self._drops_damaged else []
-        dropped: list[tuple[int, Path]] = []
-        while True:
-            try:
-                with _handle(identity, directory, history) as handle:
-                    last = handle.last_entry()
-            except NodeError:
-                # The log usually has all entries since the snapshot before the newest one.
-                snapshot = drop_newest_snapshot(directory) if self._drops_damaged else None
-                if snapshot is None:
-                    raise
-                dropped.append(snapshot)
-            else:
-                return last, (*lost, *(path.name for index, path in dropped if index > last[1]))
+    def _measure(
+        self, identity: Identity, copy: Path
+    ) -> tuple[tuple[int, int], tuple[str, ...], str]:
+        """Return what `_read` does, and why the log can only be read with `drop_damaged`, or "".
+
+        Such a log counts as far as its files claim to go, so that no older one is preferred.
+        """
+        try:
+            return *_read(identity, copy, drops_damaged=self._drops_damaged), ""
+        except NodeError as error:
+            if self._drops_damaged:
+                raise
+            claimed, reason = Base(copy).last_entry, _damaged_segment(copy)
+            (term, index), lost = _read(identity, copy, drops_damaged=True)
+            reason = reason or ", ".join(lost) or error.message
+            return (term, max(index, claimed)), (), f"the log cannot be read: {reason}"
+
+
+def _read(
+    identity: Identity, directory: Path, history: History | None = None, *, drops_damaged: bool
+) -> tuple[tuple[int, int], tuple[str, ...]]:
+    """Return the last entry, and what was lost to read it if damaged files may be dropped."""
+    lost = drop_damaged(directory) if drops_damaged else []
+    dropped: list[tuple[int, Path]] = []
+    while True:
+        try:
+            with _handle(identity, directory, history) as handle:
+                last = handle.last_entry()
+        except NodeError:
+            # The log usually has all entries since the snapshot before the newest one.
+            snapshot = drop_newest_snapshot(directory) if drops_damaged else None
+            if snapshot is None:
+                raise
+            dropped.append(snapshot)
+        else:
+            return last, (*lost, *(path.name for index, path in dropped if index > last[1]))
+
+
+def _damaged_pages(directory: Path) -> str:
+    """Compare all pages of a base that has no step under way; describe the first damage."""
+    base = Base(directory)
+    for name, place in base.mark.places.items():
+        file = StoredDatabase(base.folder / str(place), name, bypasses_cache=False)
+        if damage := Damage.of(file.compare_all()):
+            return str(damage)
+    return ""
+
+
+def _damaged_segment(directory: Path) -> str:
+    """Describe the first damage in the closed segments, of which libdqlite reads the newest."""
+    try:
+        for segment in closed_segments(directory):
+            deque(read_segment(segment), maxlen=0)
+    except NodeError as error:
+        return error.message
+    return ""
 
 
 def _highest_term(directory: Path) -> int:
@@ -307,7 +377,8 @@ def describe(survivor: Survivor) -> str:
     who = f"member {survivor.identity.id} at {survivor.identity.address}"
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
     doubt = "; its copy differed from a majority of the voters" if survivor.differs else ""
-    return f"{who} in {survivor.directory}: log term {term}, index {index}{lost}{doubt}"
+    damage = "".join(f"; {it}" for it in (survivor.obstacle, survivor.damaged_segment) if it)
+    return f"{who} in {survivor.directory}: log term {term}, index {index}{lost}{doubt}{damage}"
 
 
 def next_steps(chosen: Survivor, identity: Identity) -> Iterator[str]:

@@ -157,6 +157,49 @@ def test_damage_to_what_is_there_twice(make_node, recover, pattern):
 
 
 @pytest.fixture
+def twins(library, make_node):
+    """Two equal directories, whose row is in a page of the base and in an older segment."""
+    for _ in range(2):
+        with make_node(node_id=None):
+            pass
+    return library, shutil.copytree(library, library.with_name("twin"))
+
+
+def spoil(directory, pattern):
+    (path,) = (each for each in directory.glob(pattern) if b"kept" in each.read_bytes())
+    path.write_bytes(path.read_bytes().replace(b"kept", b"lost"))
+    return path
+
+
+@pytest.mark.parametrize("pattern", ["base/*", "0*-*"])
+def test_an_intact_directory_is_chosen_over_a_damaged_one(twins, pattern):
+    damaged, intact = twins
+    path, lines = spoil(damaged, pattern), []
+    with Recovery(twins, lines.append) as recovery:
+        assert recovery.prepare().directory == intact
+    assert str(path) in lines[0]
+    assert " is damaged" in lines[0]
+    assert " is damaged" not in lines[1]
+
+
+@pytest.mark.parametrize(("pattern", "flags"), [("base/*", []), ("0*-*", ["--dry-run"])])
+def test_the_newest_directory_is_refused_if_it_is_damaged(
+    twins, make_node, recover, pattern, flags
+):
+    newest, older = twins
+    with make_node(node_id=None) as member:
+        member.open_db("other")
+        member.exec("CREATE TABLE later (a)")
+    path, before = spoil(newest, pattern), content(newest)
+    done = recover(*flags, *twins)
+    assert done.returncode == 1
+    assert str(path) in done.stderr
+    assert f"--newest {older}" in done.stderr
+    assert content(newest) == before
+    assert recover(*flags, "--newest", older, *twins).returncode == 0
+
+
+@pytest.fixture
 def library(make_node):
     """The directory of a member that was alone, with a row."""
     with make_node() as member:
