@@ -23,6 +23,7 @@ from dqlite_dbapi.nodestore import shared_store
 from dqlite_dbapi.options import Options, check_database
 from dqlite_dbapi.protocol.backoff import draw
 from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.sql.virtual_tables import is_virtual
 from dqlite_dbapi.util.durable import sync
 from dqlite_dbapi.util.escaping import get_logger
 
@@ -440,7 +441,7 @@ def _prepare_dump(database: sqlite3.Connection) -> None:
     Such a virtual table counts as empty: its shadow tables, which are dumped too, have its content.
     """
     found = stand_ins.definitions(database)
-    virtual = (each for each in found if stand_ins.is_virtual(each.sql or ""))
+    virtual = (each for each in found if is_virtual(each.sql or ""))
     unknown = {each.name for each in virtual if not stand_ins.can_read(database, each.name)}
     if unknown:
         database.execute("PRAGMA query_only = 0")
