@@ -10,14 +10,13 @@ import math
 import random
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
 from dqlite_dbapi import Client, Profile, Role
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.succession import Answers
 from dqlite_node.data.base import Base
-from dqlite_node.data.directory import MIB, disk_space
+from dqlite_node.data.directory import MIB, disk_space, folder_size
 from dqlite_node.data.replacement import (
     Replacement,
     damaged_mark,
@@ -103,10 +102,7 @@ class Replacer:
     def _missing_space(self) -> str:
         """Without room for the copy, the member would stay away and keep others from their turn."""
         space = disk_space(self._directory, self._settings.min_free)
-        size = 0
-        for path in Base(self._directory).folder.glob("*"):
-            with suppress(FileNotFoundError):
-                size += path.stat().st_size
+        size = folder_size(Base(self._directory).folder)
         if space.free - space.limit >= size:
             return ""
         return f"the copy needs about {size / MIB:,.0f} MiB of free disk space above min_free"

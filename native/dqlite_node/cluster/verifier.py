@@ -129,15 +129,20 @@ class Verifier:
                 return
         voters = {each.address for each in listed if each.role == Role.VOTER}
         finding = conclude(found, address, voters, self.finding)
-        if copies == self._copies and finding.trouble not in ("", self.finding.trouble):
-            _log.error("member %s, at entry %d: %s", address, found.entry, finding.trouble)
-        self._keep(finding, copies)
+        self._keep(finding, copies, found.entry)
 
-    def _keep(self, finding: Finding, copies: int) -> None:
-        """Make `finding` the member's, unless it has taken another copy since it had `copies`."""
+    def _keep(self, finding: Finding, copies: int, entry: int | None = None) -> None:
+        """Make `finding` the member's, unless it has taken another copy since it had `copies`.
+
+        `entry`: where the copies were compared, if they were; new trouble is logged then.
+        """
         with self._lock:
-            if copies == self._copies:
-                self.finding = finding
-                if finding != self._stored:
-                    write_finding(self._directory, finding)
-                    self._stored = finding
+            if copies != self._copies:
+                return
+            if entry is not None and finding.trouble not in ("", self.finding.trouble):
+                address = self._settings.address
+                _log.error("member %s, at entry %d: %s", address, entry, finding.trouble)
+            self.finding = finding
+            if finding != self._stored:
+                write_finding(self._directory, finding)
+                self._stored = finding

@@ -108,11 +108,16 @@ def _term(directory: Path, index: int) -> int:
     raise damaged(directory, f"no file of its log has the entry {index}")
 
 
+def is_unfinished(directory: Path) -> bool:
+    """Whether an exchange was interrupted."""
+    return (directory / _NEXT).exists()
+
+
 def finish_exchange(directory: Path) -> None:
     """Do what is left of an exchange, if there was one."""
-    new = directory / _NEXT
-    if not new.exists():
+    if not is_unfinished(directory):
         return
+    new = directory / _NEXT
     if (new / _OLD_IS_THERE).exists():
         sync(directory)  # for the name `next`, also if the member was killed after the renaming
         segments = closed_segments(new)

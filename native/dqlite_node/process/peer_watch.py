@@ -21,7 +21,7 @@ from dqlite_node.cluster.shared_settings import (
 )
 from dqlite_node.cluster.succession import Answers, Succession
 from dqlite_node.cluster.takers import Takers
-from dqlite_node.data.directory import MIB, DiskSpace
+from dqlite_node.data.directory import MIB, DiskSpace, folder_size
 from dqlite_node.data.finding import Finding
 from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.periodic import PeriodicTask
@@ -128,7 +128,7 @@ class PeerWatch:
             return
         size, free = self._history
         if abs(space.free - free) > MIB:
-            size = _size_of(Path(self._settings.data_dir, HISTORY))
+            size = folder_size(Path(self._settings.data_dir, HISTORY))
             self._history = size, space.free
         libdqlite.note_room(space.free, space.limit - size)  # the history gives way
         if self._exchange_takers():
@@ -224,12 +224,3 @@ def _conflict(addresses: list[str]) -> str:
         " which this member's list of the cluster names: correct the list, or keep the data of one"
         " cluster and start the other machines with empty directories (docs/how-to/recovery.md)"
     )
-
-
-def _size_of(folder: Path) -> int:
-    size = 0
-    with suppress(OSError):
-        for path in folder.iterdir():
-            with suppress(OSError):  # it was just removed
-                size += path.stat().st_size
-    return size

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.damage import LIMITS_HINT
-from dqlite_node.data.exchange import finish_exchange
 from dqlite_node.errors import NodeStartError
 from dqlite_node.process.engine import Engine
 
@@ -50,8 +49,6 @@ class Server:
             if self._engine is not None and self._engine.is_waiting is not waits:
                 self.close()
             if self._engine is None:
-                with self._keeper.lock:
-                    finish_exchange(self._keeper.directory)  # if a disk error has interrupted it
                 self._engine = self._prepare(waits)
             if not self._engine.is_running:
                 try:
