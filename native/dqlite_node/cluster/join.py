@@ -66,14 +66,15 @@ def _check_identity(settings: Settings, identity: Identity) -> None:
     wanted = settings.node_id
     if wanted not in (None, identity.id) and not (settings.cluster and wanted in BOOTSTRAP_IDS):
         raise NodeStartError(
-            f"data directory {settings.data_dir} belongs to member {identity.id}, not {wanted}",
+            f"data directory {settings.data_dir} belongs to member {identity.id}, not {wanted}"
+            f" (see its {INFO_FILE})",
             address=settings.address,
             hint="omit node_id (--node-id), or use another data directory",
         )
     if identity.address != settings.address:
         raise NodeStartError(
             f"data directory {settings.data_dir} belongs to member {identity.id} at"
-            f" {identity.address}, not at {settings.address}",
+            f" {identity.address}, not at {settings.address} (see its {INFO_FILE})",
             address=settings.address,
             hint=f"if the machine has a new address, remove {identity.address} from the cluster"
             " (dqlite-py cluster remove), move the data directory away and start again: see 'An"

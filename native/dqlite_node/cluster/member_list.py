@@ -21,7 +21,13 @@ from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node.addresses import same
 from dqlite_node.cluster.peer_client import PeerClient
-from dqlite_node.data.directory import read_cluster, write_cluster, write_role
+from dqlite_node.data.directory import (
+    INFO_FILE,
+    MEMBERS_FILE,
+    read_cluster,
+    write_cluster,
+    write_role,
+)
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
@@ -72,6 +78,15 @@ class MemberList:
     def has(self, member_id: int, address: str) -> bool:
         """Whether the list has a member with this id at this address."""
         return any(each.id == member_id and same(each.address, address) for each in self.members)
+
+    def mismatch(self, member_id: int) -> str:
+        """Return a sentence if the member is alone, and listed under another id; else no text."""
+        if self.addresses or not self.ids or member_id in self.ids:
+            return ""
+        return (
+            f"{self._directory / INFO_FILE} has the id {member_id}, but {MEMBERS_FILE} lists this"
+            f" member as {min(self.ids)}: if that file is damaged, correct it and restart"
+        )
 
     def is_conflict(self, address: str, peer: Profile) -> bool:
         """Whether another cluster serves at the address of a member, or at one of the given list.

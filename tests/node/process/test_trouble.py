@@ -93,3 +93,12 @@ def test_clients_see_no_credentials(tmp_path):
     peers = PeerWatch(settings, MemberList(settings), 1, threading.Event())
     peers.show_trouble("the archive s3://key:secret@bucket/a?sig=secret lacks rows; what now?")
     assert peers.profile().trouble == "the archive s3://bucket/a lacks rows; what now?"
+
+
+def test_a_sole_member_names_a_damaged_id(make_node, eventually):
+    with make_node(node_id=None) as member:
+        before = member.id
+    info = member.data_dir / "info.yaml"
+    info.write_text(info.read_text().replace(str(before), str(before + 4)))
+    with make_node(node_id=None) as member:
+        eventually(lambda: f"{info} has the id {before + 4}" in member.trouble)
