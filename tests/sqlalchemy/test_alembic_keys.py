@@ -189,7 +189,7 @@ def test_rows_that_break_keys_fail_the_migration(enforced, way):
 
 
 def test_rows_that_break_keys_which_are_off_are_told(make_engine, own_log):
-    engine = make_engine()
+    engine = make_engine("&foreign_keys=false")
     fill(engine)
     with engine.begin() as connection:
         connection.exec_driver_sql("INSERT INTO children0 VALUES (9, 9)")
@@ -247,7 +247,7 @@ def test_the_warning_is_heard_with_the_files_of_alembic_init(make_engine, url, t
 
 
 def orphan(make_engine, sql="INSERT INTO children0 VALUES (9, 9)"):
-    with make_engine().begin() as connection:
+    with make_engine("&foreign_keys=false").begin() as connection:
         connection.exec_driver_sql(sql)
 
 
