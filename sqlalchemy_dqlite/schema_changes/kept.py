@@ -12,14 +12,19 @@ from dqlite_dbapi.sql.names import fold
 from .. import internals
 from .catalog import Stored
 from .change import Change
+from .restated import is_same_key
 
 
 def kept_clauses(change: Change, *, is_copy: bool) -> Iterator[str]:
     """Describe the clauses that SQLAlchemy does not reflect; `is_copy` if there is `copy_from`."""
+    keys = [key for key in change.table.constraints if key.kind == "FOREIGN"]
     for clause, column in change.table.clauses():
         is_new = clause in change.added or (column is not None and column.source is None)
         is_stated = is_copy and clause.kind != "COLLATE" and not clause.has("AUTOINCREMENT")
-        if not is_new and not is_stated and _is_lost(clause, column):
+        # Of several foreign keys for the same columns and parent, it reflects one.
+        others = [key for key in keys if key is not clause]
+        is_repeated = any(is_same_key(clause, column, key) for key in others)
+        if not is_new and not is_stated and (is_repeated or _is_lost(clause, column)):
             yield clause.text if column is None else f"{column.name} {clause.text}"
 
 
@@ -53,5 +58,5 @@ def kept_objects(objects: Collection[Stored], copy_from: Any) -> Iterator[str]:
                 yield f"index {found.name}"
         elif Index(found.name, found.sql).has_expression:
             yield f"index {found.name}"
-        elif any(token.upper == "COLLATE" for token in single_tokens(found.sql)):
-            yield f"the collation of index {found.name}"
+        elif any(token.upper in ("COLLATE", "DESC") for token in single_tokens(found.sql)):
+            yield f"the order of index {found.name}"

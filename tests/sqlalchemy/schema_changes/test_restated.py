@@ -80,6 +80,14 @@ def test_the_log_names_what_alembic_would_have_lost(site, caplog):
     ) in caplog.messages
 
 
+def test_the_log_names_repeated_keys_and_the_order_of_an_index(site, caplog):
+    caplog.set_level(logging.INFO, "alembic.runtime.migration.dqlite")
+    keys = [f"CONSTRAINT {name} FOREIGN KEY (b) REFERENCES p (id)" for name in ("one", "two")]
+    site.script(f"{PARENT} CREATE TABLE t (b, {', '.join(keys)}); CREATE INDEX ix ON t (b DESC)")
+    site.batch(relax)
+    assert f"loses on SQLite: {'; '.join(keys)}; the order of index ix" in caplog.text
+
+
 @pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio"])
 def test_a_create_that_fails_leaves_its_namesake(site, caplog):
     site.script("CREATE TABLE t (a); CREATE INDEX ix ON t (a + 1); INSERT INTO t VALUES (1), (1)")
