@@ -238,7 +238,8 @@ def _check(generation: Generation, later: list[Generation]) -> None:
                 raise moment.refusal(error) from None
     for base in (each for each in generation.bases[:1] if each not in bases):
         raise _what_is_missing(generation, base)
-    for _ in generation.landmarks():
+    rest = (each for kind in ("term", "landmarks", "checksums") for each in generation.names(kind))
+    for _ in generation.read_all([each for each in rest if each not in generation.intact]):
         pass
     for damage in generation.damage.values():
         raise damage

@@ -81,8 +81,9 @@ class Cluster(NamedTuple):
 
     def is_same(self, earlier: Cluster) -> bool:
         """Whether this is what has become of the `earlier` one, without a restore or a recovery."""
-        has_common_member = not set(self.members).isdisjoint(earlier.members)
-        return self == earlier or (has_common_member and self.founder in (0, earlier.founder))
+        if self.founder:
+            return self.founder == earlier.founder
+        return self == earlier or not set(self.members).isdisjoint(earlier.members)
 
 
 class Previous(NamedTuple):

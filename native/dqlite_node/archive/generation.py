@@ -95,7 +95,8 @@ class Generation:
         prefix = f"{self._prefix}{kind}/"
         return self.contents.names(prefix, f"{prefix}{first - 1:016}" if first else "")
 
-    def _read_all(self, names: Iterable[str]) -> Iterator[bytes]:
+    def read_all(self, names: Iterable[str]) -> Iterator[bytes]:
+        """Yield the contents of those objects that are intact."""
         return filter(None, ahead(self.get_or_empty, names))
 
     def _newest_first(self, names: list[str]) -> Iterator[bytes]:
@@ -160,7 +161,7 @@ class Generation:
     @cached_property
     def bases(self) -> list[StoredBase]:
         """The complete bases, in order."""
-        return [StoredBase(**json.loads(each)) for each in self._read_all(self.names("base"))]
+        return [StoredBase(**json.loads(each)) for each in self.read_all(self.names("base"))]
 
     def parts(self, after: int) -> Iterator[Part]:
         """Read the parts after an entry, up to the last; FileDamaged where one is not intact."""
@@ -245,7 +246,7 @@ class Generation:
     @cached_property
     def jumps(self) -> list[Jump]:
         """The jumps of the clock that have an intact object, or are in the last part; in order."""
-        stored = [*map(json.loads, self._read_all(self.names("clock")))]
+        stored = [*map(json.loads, self.read_all(self.names("clock")))]
         repeated = self.tail.part.about.get(JUMPS, []) if self.tail.part else []
         found = {jump.at: jump for jump in map(Jump._make, (*repeated, *stored))}
         return [found[at] for at in sorted(found)]

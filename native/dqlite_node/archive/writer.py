@@ -271,12 +271,16 @@ class ArchiveWriter:
         self._recorded = generation, term
 
     def _is_own_cluster(self, generation: Generation) -> bool:
-        """Whether this cluster may have written a generation; earlier releases record no cluster.
+        """Whether this cluster may have written a generation, if it also has the same log.
 
-        After a restore or a recovery, the same entry may mean something else than before.
+        After a restore or a recovery, the same entry may mean something else than before. Earlier
+        releases record no cluster.
         """
         cluster, term = self._peers.cluster(), self._last_term(generation)
-        return cluster.is_same(term.cluster) if term else not cluster.founder
+        if term is not None and cluster.is_same(term.cluster):
+            return True
+        # All recorded members may have been replaced since; then a transaction has to tell.
+        return not cluster.founder and (term is None or generation.end > 0)
 
     def _has_log_of(self, generation: Generation) -> bool:
         """Whether the cluster's log has a generation's last transaction, and agrees with its bases.

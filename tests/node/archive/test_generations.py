@@ -109,6 +109,25 @@ def test_moments_in_a_gap_are_refused(log, folder, make_writer, is_recorded):
     assert (shown.exit_code, shown.stdout.count("from 20")) == (0, 2)
 
 
+@pytest.mark.parametrize(
+    ("recorded", "own", "goes_on"),
+    [
+        (Cluster((1,), 0), Cluster((2, 3), 0), True),
+        (Cluster((1,), 1), Cluster((2, 3), 1), True),
+        (Cluster((1, 2), 0), Cluster((2, 3), 3), False),
+        (Cluster((1, 2), 1), Cluster((2, 3), 3), False),
+    ],
+    ids=["members replaced", "founder replaced", "recovered", "recovered again"],
+)
+def test_which_cluster_goes_on(log, make_writer, monkeypatch, recorded, own, goes_on):
+    """Each has the archive's last transaction."""
+    for cluster in (recorded, own):
+        monkeypatch.setattr(Peers, "cluster", lambda _, cluster=cluster: cluster)
+        writer = make_writer()
+        write(log, writer)
+    assert writer._place.generation == (1 if goes_on else 2)
+
+
 def lead(writer, monkeypatch, term):
     monkeypatch.setattr(libdqlite, "led_term", lambda: term)
     writer._step()
