@@ -33,12 +33,12 @@ class WholeLog:
         self.last = after
         self._files = files
         self._reader = LogReader(files, checksum)
+        self._on_disk = self._known_entry()
         self._until = files.last_entry()
-        self._is_running = self._until != ALL
-        self._least = self._until if self._is_running else self._known_entry()
+        self._least = self._on_disk if self._until == ALL else self._until
 
     def _known_entry(self) -> int:
-        """Return the last entry that a directory is known to have had."""
+        """Return the last entry that is known to have been on the disk."""
         entry = read_committed(self._files)
         with suppress(FileDamaged):
             entry = max(entry, read_mark(self._files).begun)
@@ -82,7 +82,7 @@ class WholeLog:
 
     def _open_segments(self) -> Iterator[list[Transaction]]:
         first, held = self.last + 1, list[list[Transaction]]()
-        seen, deadline = None, time.monotonic() + PATIENCE * self._is_running
+        seen, deadline = None, time.monotonic() + PATIENCE
         while self.last < self._until:
             for transactions in self._up_to(self._until):
                 held.append(transactions)
@@ -97,8 +97,11 @@ class WholeLog:
             end = _End(piece)
             if end.is_clean and self.last >= self._least:
                 return
-            if piece != seen or (time.monotonic() < deadline and not end.is_damaged):
-                seen = piece
+            may_come = self._on_disk <= self.last < self._least and time.monotonic() < deadline
+            # Later writes would make up for lost entries, so a clean end gets no second look.
+            is_new = not end.is_clean and end.batch != seen
+            if is_new or (may_come and not end.is_damaged):
+                seen = end.batch
                 time.sleep(PAUSE)
             elif end.is_clean:
                 opened = all_segments(self._files.names()).opened
@@ -121,7 +124,7 @@ def _last_entry(piece: Piece) -> int:
 
 
 class _End:
-    """What an open segment has behind its intact entries.
+    """What an open segment has behind its intact entries, beginning with `batch`.
 
     `is_clean`: only zeros. `is_damaged`: a batch that has lost more than its last sectors, which
     are what a write lacks while it is under way, or if it was interrupted.
@@ -130,6 +133,7 @@ class _End:
     def __init__(self, piece: Piece) -> None:
         size, used = intact(piece.content, checksum)[0], len(piece.content.rstrip(b"\0"))
         end = batch_end(piece.content, size, checksum)
+        self.batch = piece.content[size : end or size + _HEADER]
         self.is_clean = used <= max(size, VERSION_SIZE)
         has_no_header = not piece.content[size : size + _HEADER].strip(b"\0")
         is_unfinished = used <= (end - 1) // _SECTOR * _SECTOR and end <= len(piece.content)
