@@ -26,11 +26,14 @@ from .conversion_rules import ColumnType, Kind, by_affinity, rule
 _log = get_logger("alembic.runtime.migration.dqlite")
 _MAX_SHOWN = 80  # bytes of a value in a message
 _REMEDY = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
+_UUID_LENGTH = 36  # with hyphens
 _TYPE = (
     r'(?:\w+ \. )?(?:\w+|"[^"]+")(?: varying| precision)?(?: \([\d, ]+\))?(?: with\w* time zone)?'
 )
 #: A `postgresql_using` that only casts the column `?`, with a space between its tokens.
 _CAST = re.compile(rf"(?:cast |\( )*\?(?: \)| (?:::|as) {_TYPE}| at time zone 'utc')*")
+#: The kinds of which PostgreSQL's `to_json()` makes the same document as our conversion.
+_LIKE_JSON = (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.JSON)
 
 
 class _Step(NamedTuple):
@@ -71,7 +74,7 @@ class Conversions:
         foreign = options.get("postgresql_using")
         if using is not None:
             step = _Step(None, after, rule(None, after) or "v", using=_expression(dialect, using))
-        elif foreign is not None and not _is_cast(str(foreign), column):
+        elif foreign is not None and not _is_cast(str(foreign), column, before, after):
             step = _Step(before, after, "v", postgresql_using=str(foreign))
         elif normalized(declared) == normalized(column.type) and after.kind is not Kind.UUID:
             return
@@ -198,6 +201,15 @@ class _Check:
             found = self._first(f"v IS NOT NULL AND {sql.DATE} IS NULL")
             if found is not None:
                 _log.warning("%s keeps only the date of values such as %s", self._place, found)
+        elif self._kinds == (Kind.UUID, Kind.TEXT):
+            has_room = (getattr(stores, "length", None) or _UUID_LENGTH) >= _UUID_LENGTH
+            if has_room and (found := self._first("length(v) = 32")) is not None:
+                _log.warning(
+                    "%s keeps UUIDs such as %s without hyphens. If the program looks them up"
+                    " with hyphens, add those with dqlite_using or an UPDATE",
+                    self._place,
+                    found,
+                )
         elif isinstance(stores, sa.Enum):
             found = self._first(
                 f"{self._step.rule} NOT IN ({', '.join(map(literal, stores.enums))})"
@@ -214,7 +226,7 @@ def _shown(value: bytes) -> str:
     return value[:_MAX_SHOWN].decode(errors="replace") + ("..." if len(value) > _MAX_SHOWN else "")
 
 
-def _is_cast(using: str, column: Column) -> bool:
+def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) -> bool:
     """Whether a `postgresql_using` only casts the column, which is what happens here anyway."""
     tokens = single_tokens(using.replace("::", " ; "))
     words = [fold(token.text).replace(";", "::") for token in tokens]
@@ -223,7 +235,10 @@ def _is_cast(using: str, column: Column) -> bool:
         if fold(unquoted(token)) in names and token.kind != "string":
             words[at] = "?"
             break
-    return _CAST.fullmatch(" ".join(words)) is not None
+    text = " ".join(words)
+    if before.kind in _LIKE_JSON and after.kind is Kind.JSON:
+        text = re.sub(r"\bto_jsonb? \( \? \)", "?", text)
+    return _CAST.fullmatch(text) is not None
 
 
 def _expression(dialect: Dialect, using: object) -> str:

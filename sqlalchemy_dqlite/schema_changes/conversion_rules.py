@@ -14,8 +14,6 @@ from dqlite_dbapi.sql.ddl import affinity
 
 from . import conversion_sql as sql
 
-_UUID_LENGTH = 36  # with hyphens
-
 
 class Kind(Enum):
     """Types that store their values in the same form."""
@@ -50,6 +48,7 @@ _TO = {
 _BETWEEN = {
     (Kind.BOOLEAN, Kind.JSON): sql.JSON_OF_BOOLEAN,
     (Kind.DATETIME, Kind.DATE): sql.DATE_OF_DATETIME,
+    (Kind.UUID, Kind.TEXT): sql.TEXT_OF_UUID,
     (Kind.UUID, Kind.BINARY): sql.BINARY_OF_UUID,
     # A UUID may happen to look like a number, but is none.
     **{(Kind.UUID, kind): "NULL" for kind in (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.JSON)},
@@ -97,9 +96,6 @@ def rule(before: ColumnType | None, after: ColumnType) -> str | None:
     if new is Kind.OTHER or (new is old and not is_suspect):
         return by_affinity(before.declared if before else None, after.declared)
     found = _BETWEEN.get((old, new), _TO[new]) if old else _TO[new]
-    length = getattr(after.stores, "length", None) or _UUID_LENGTH
-    if (old, new) == (Kind.UUID, Kind.TEXT) and length >= _UUID_LENGTH:
-        found = sql.TEXT_OF_UUID
     if new in (Kind.TEXT, Kind.JSON, Kind.UUID) and affinity(after.declared) != "TEXT":
         return sql.given(sql.AFFINITY[affinity(after.declared)], v=found)
     return found

@@ -108,9 +108,9 @@ UUID = given(
     v="CASE WHEN typeof(v) = 'blob' AND length(v) = 16 THEN lower(hex(v))"
     f" ELSE trim(replace(replace(lower({TEXT}), 'urn:uuid:', ''), '-', ''), '{{}}') END",
 )
-_GROUPS = ((1, 8), (9, 4), (13, 4), (17, 4), (21, 12))
-#: A UUID as `str()` writes it, and as its 16 bytes.
-TEXT_OF_UUID = given(" || '-' || ".join(f"substr(v, {at}, {n})" for at, n in _GROUPS), v=UUID)
+#: Without new hyphens: revisions for SQLite add them in their next statement. A number is what a
+#: column that is declared UUID has made of one.
+TEXT_OF_UUID = f"CASE WHEN typeof(v) IN ('text', 'blob') THEN {TEXT} END"
 BINARY_OF_UUID = f"unhex({UUID})"
 
 _MIDNIGHT = "00:00:00.000000"

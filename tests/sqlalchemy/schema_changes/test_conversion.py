@@ -91,9 +91,9 @@ VALUES = {
     "time": [(time(0, 0, 1), text("00:00:01.000000"))],
     "datetime": [(NOON, text("2024-02-29 12:30:05.250000") | {"date": DAY})],
     "uuid": [
-        (ID, {"text": str(ID), "binary": ID.bytes}),
-        (NUMERAL_ID, {"text": str(NUMERAL_ID), "binary": NUMERAL_ID.bytes}),
-        (uuid.UUID(int=16), {"text": str(uuid.UUID(int=16)), "binary": uuid.UUID(int=16).bytes}),
+        (ID, {"text": ID.hex, "binary": ID.bytes}),
+        (NUMERAL_ID, {"text": NUMERAL_ID.hex, "binary": NUMERAL_ID.bytes}),
+        (uuid.UUID(int=16), {"text": uuid.UUID(int=16).hex, "binary": uuid.UUID(int=16).bytes}),
     ],
     "json": [
         ({"a": 1}, text('{"a": 1}')),
@@ -203,10 +203,19 @@ def test_a_wider_type_leaves_stray_values_alone(site):
     assert site.rows("SELECT c FROM t") == [("n/a",), (1.5,)]
 
 
-def test_a_uuid_keeps_its_32_digits_in_a_short_text(site):
+@pytest.mark.parametrize("length", [32, 36])
+def test_a_uuid_keeps_its_32_digits_in_a_text(site, caplog, length):
     fill(site, sa.Uuid, ID)
-    alter(site, sa.String(32), existing_type=sa.Uuid)
+    alter(site, sa.String(length), existing_type=sa.Uuid)
     assert site.rows("SELECT c FROM t") == [(ID.hex,)]
+    assert ("without hyphens" in caplog.text) == (length == 36)
+
+
+def test_dqlite_using_gives_a_uuid_its_hyphens(site):
+    fill(site, sa.Uuid, ID)
+    using = "printf('%.8s-%.4s-%.4s-%.4s-%s', c, substr(c, 9), substr(c, 13), substr(c, 17), substr(c, 21))"  # noqa: E501
+    alter(site, sa.String(36), existing_type=sa.Uuid, dqlite_using=using)
+    assert site.rows("SELECT c FROM t") == [(str(ID),)]
 
 
 def test_a_uuid_loses_its_hyphens_although_the_declaration_stays(site):
@@ -392,6 +401,16 @@ def test_another_postgresql_using_is_refused(site, using):
     site.script(PRICES)
     with pytest.raises(CommandError, match=r"t\.c, which has the value 19\.99.*Add dqlite_using"):
         alter(site, sa.Float, postgresql_using=using)
+
+
+@pytest.mark.parametrize("using", ["to_json(c)", 'TO_JSONB("c")::json'])
+def test_to_json_is_a_plain_cast_for_a_number_but_not_for_a_text(site, using):
+    fill(site, sa.Float, 5800.77)
+    alter(site, sa.JSON, postgresql_using=using)
+    assert read(site, sa.JSON) == [5800.77]
+    fill(site, sa.Text, "5")
+    with pytest.raises(CommandError, match="Add dqlite_using"):
+        alter(site, sa.JSON, postgresql_using=using)
 
 
 def test_postgresql_using_only_warns_on_an_empty_table(site, caplog):
