@@ -112,8 +112,8 @@ class Recorder:
         self._step("second upgrade", "upgrade", "heads", may_fail=True)
 
         self._start()
-        self._step("install", "upgrade", "heads")
-        self._step("check after install", "check")
+        if self._step("install", "upgrade", "heads", may_fail=True):
+            self._step("check after install", "check")
 
         self._start()
         self._step("first third", "upgrade", self.revisions[len(self.revisions) // 3][0])

@@ -18,6 +18,7 @@ from tests.suites.histories.state import State, differences, read_state, restore
 from tests.suites.listed import matcher, rows
 
 PAGE = Path(__file__).with_name("README.md")
+FUNCTIONS = ["tests.suites.histories.functions:register"]
 
 
 def run_history(name: str) -> int:
@@ -38,7 +39,7 @@ def replay(application: Application, recording: Recording) -> dict[str, str]:
     """Return each difference as `application::table::subject`, with its first occurrence."""
     scheme = "sqlite+aiodqlite" if application.is_async else "sqlite+dqlite"
     found: dict[str, str] = {}
-    with LocalCluster(1) as member:
+    with LocalCluster(1, functions=FUNCTIONS) as member:
         place = f"{member.addresses[0]}/{application.name}"
         with (
             closing(dqlite_dbapi.connect(f"dqlite://{place}", isolation_level=None)) as connection,
