@@ -26,4 +26,9 @@ def in_lanes(run: Callable[[A], R], parts: Iterable[A], lanes: int) -> Iterator[
 
 def _exit_on_sigterm() -> None:
     """Leave by an exception, so that members are stopped and mounts are removed."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+
+    def leave(*_: object) -> None:
+        signal.signal(signal.SIGTERM, lambda *_: None)  # a second one would interrupt that
+        sys.exit(1)
+
+    signal.signal(signal.SIGTERM, leave)
