@@ -139,7 +139,7 @@ def read_members(path: Path) -> tuple[ListedMember, ...]:
         )
     except FileNotFoundError:
         return ()
-    except (OSError, ValueError, TypeError, KeyError, yaml.YAMLError) as error:
+    except (OSError, ValueError, TypeError, KeyError, InterfaceError, yaml.YAMLError) as error:
         raise InterfaceError(
             f"{path} cannot be read as a node store: {error!r}",
             hint="it must be a YAML list of mappings with ID, Address and Role",

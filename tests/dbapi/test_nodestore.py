@@ -79,7 +79,15 @@ def test_the_file_is_read_and_kept(tmp_path):
     assert FileNodeStore(str(path), ()).candidates() == ("c:1", "d:1")
 
 
-@pytest.mark.parametrize("text", ["nonsense", "- Address: 1", "- ID: x\n  Address: a\n  Role: 0"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "nonsense",
+        "- Address: 1",
+        "- ID: x\n  Address: a\n  Role: 0",
+        "- ID: 1\n  Address: 10.0. .1:9001\n  Role: 0",
+    ],
+)
 def test_a_damaged_file_is_an_error_that_names_it(tmp_path, text):
     path = tmp_path / "cluster.yaml"
     path.write_text(text, encoding="utf-8")
