@@ -20,8 +20,11 @@ SETUP = Setup(hosts=1)
 _OFTEN = 1e-6  #: an `archive_keep` with which the archive gets a base at each look
 
 
-def prepare(site: Site) -> list[tuple[str, Moment]]:
-    """Write, and kill the member. Return databases and moments that together need all files."""
+def prepare(site: Site, *, has_whole_log: bool) -> list[tuple[str, Moment]]:
+    """Write, and kill the member. Return databases and moments that together need all files.
+
+    `has_whole_log`: the history reaches back to the first entry, which is a way around most damage.
+    """
     (host,), application, chance = site.rig.members, site.application, Random(1)
     wanted = []
 
@@ -37,6 +40,9 @@ def prepare(site: Site) -> list[tuple[str, Moment]]:
         host.launcher = launcher
         site.start()
 
+    application.small("a", chance)
+    restart()
+    application.commit("a", "CREATE TABLE landmark (a)", "DROP TABLE landmark")
     write("small", "small")
     restart()
     write("large")  # in one entry
@@ -63,6 +69,8 @@ def prepare(site: Site) -> list[tuple[str, Moment]]:
     site.wait_archived()
     application.close()
     host.kill()
+    if not has_whole_log:
+        min(host.directory.glob("history/*.log")).unlink()  # as when it grows too large
     return wanted
 
 

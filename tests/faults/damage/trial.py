@@ -57,7 +57,7 @@ def run(share: Share) -> Result:
         tempfile.TemporaryDirectory(prefix="damage-") as folder,
         running_site(Path(folder), SETUP, share.seed) as site,
     ):
-        trial = Trial(site, prepare(site))
+        trial = Trial(site, prepare(site, has_whole_log=(share.seed + share.lane) % 3 == 0))
         trial.run(share)
     return trial.result
 
@@ -99,19 +99,19 @@ class Trial:
 
     def _reads(self, place: str, done: Damage | None) -> Iterator[tuple[str, str, str]]:
         """Yield what was read, the outcome, and what to say about it."""
-        site, is_refused = self._site, False
+        site, now = self._site, self._site.model.moments[-1].as_now
         source = site.archive if place == "archive" else Source(str(self._host.directory))
-        for name, moment in self._wanted:
-            outcome = source.restore(name, moment)
-            is_refused |= bool(outcome.refusal)
+        restores = [(name, at, source.restore(name, at)) for name, at in self._wanted]
+        restores.append(("a", now, source.restore_all("a", now)))
+        for name, moment, outcome in restores:
             yield f"restore of {name} at {moment}", *self._judged(outcome, name, moment, done)
-        if place == "directory":
-            for name, outcome in self._start():
-                yield f"start, {name}", *self._judged(outcome, name, site.model.moments[-1], done)
-        elif problem := source.check():
+        if problem := source.check():
             yield "history --check", _refusal(problem, done), problem
         else:
+            is_refused = any(outcome.refusal for _, _, outcome in restores)
             yield "history --check", UNNAMED if is_refused else RIGHT, "passes, but restores fail"
+        for name, outcome in self._start() if place == "directory" else ():
+            yield f"start, {name}", *self._judged(outcome, name, now, done)
 
     def _judged(
         self, outcome: Outcome, name: str, moment: Moment, done: Damage | None

@@ -16,6 +16,7 @@ from tests.faults.matrix.rig import PATIENCE, Rig
 T = TypeVar("T")
 NAMES, TICKS = ("a", "b", "c"), "ticks"
 KEYS = 120  #: rows in a table, at most
+_FULL = 13  #: SQLITE_FULL
 #: How often each method of `Application` is the work of a step.
 WORK = {"small": 5, "large": 6, "update": 3, "delete": 2, "ddl": 4, "vacuum": 2, "rollback": 1,
         "drop": 1, "recreate": 1, "reload": 1}  # fmt: skip
@@ -34,8 +35,8 @@ def patiently(attempt: Callable[[], T]) -> T:
 
 
 def is_transient(error: Error) -> bool:
-    """Whether a lost connection or a lost leader explains an error."""
-    return error.is_retryable or error.is_ambiguous or error.is_disconnect
+    """Whether a lost connection, a lost leader or a full disk explains an error."""
+    return error.is_retryable or error.is_ambiguous or error.is_disconnect or error.code == _FULL
 
 
 def _count_commits(connection: Any) -> int:

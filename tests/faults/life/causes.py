@@ -13,7 +13,8 @@ from tests.faults.matrix.rig import Host
 #: A member says that it has other data than before, and so no history.
 COPIED = "has copied|joins as a new member|begins anew"
 _TOO_OLD = "does not reach back"
-_GAP = "gap|lacks"
+_GAP = "has a gap|lacks a copy"
+_REMOVED = "is missing in the archive"  #: while the restore was reading
 _UNREACHABLE = "exit status 3|lacks the newest"
 
 
@@ -52,15 +53,13 @@ class Causes:
 
     def in_archive(self, moment: Moment, refusal: str, location: str) -> str:
         """Return why the archive need not give a moment."""
-        if self._names_damage(refusal):
+        if self.names_damage(refusal):
             return "damage"
-        if moment.at <= max(self.expired, time.time() - self.keep) and re.search(
-            f"{_TOO_OLD}|{_GAP}", refusal
-        ):
+        is_expired = moment.at <= max(self.expired, time.time() - self.keep)
+        if is_expired and re.search(f"{_TOO_OLD}|{_GAP}|{_REMOVED}", refusal):
             return "expiry"
-        if any(first <= moment.at <= last for first, last in self.gaps) and re.search(
-            f"{_GAP}|{_TOO_OLD}", refusal
-        ):
+        is_in_gap = any(first <= moment.at <= last for first, last in self.gaps)
+        if is_in_gap and re.search(f"{_GAP}|{_TOO_OLD}", refusal):
             return "gap"
         return "outage" if self.is_store_troubled and location in refusal else ""
 
@@ -70,19 +69,20 @@ class Causes:
         if self.is_cluster_troubled and re.search(f"{_UNREACHABLE}|{_TOO_OLD}", refusal):
             return "outage"
         is_damaged = [any(each.folder == host.directory for each in self.damage) for host in hosts]
-        if _TOO_OLD not in refusal and not self._names_damage(refusal):
+        if _TOO_OLD not in refusal and not self.names_damage(refusal):
             return ""
         if "kept_history" in refusal or (
             "too little room" in refusal and moment.at < self.disk_full
         ):
             return "expiry"
         lacks = [self._has_copied(host, moment) for host in hosts]
-        if self._names_damage(refusal) or (len(hosts) > 1 and any(is_damaged)):
+        if self.names_damage(refusal) or (len(hosts) > 1 and any(is_damaged)):
             return "damage" if all(map(max, is_damaged, lacks)) else ""
         return "new copy" if all(lacks) else ""
 
-    def _names_damage(self, refusal: str) -> bool:
-        return any(each.is_named_in(refusal) for each in self.damage)
+    def names_damage(self, message: str) -> bool:
+        """Whether a message names a file that is damaged now."""
+        return any(each.is_named_in(message) for each in self.damage)
 
     def _has_copied(self, host: Host, moment: Moment) -> bool:
         messages = self._no_history.items()

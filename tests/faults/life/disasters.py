@@ -6,7 +6,6 @@ import shutil
 import time
 from random import Random
 
-from dqlite_node.cli.moment import show_moment
 from tests.faults.life.application import NAMES
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.restores import command
@@ -69,7 +68,7 @@ class RestoreEarlier(Restore):
     def before(self) -> str:
         moment = self.site.model.note()
         self.write_in_vain()
-        return show_moment(moment.at)
+        return moment.time
 
 
 class Recover(Disaster):

@@ -33,7 +33,8 @@ class Judge:
 
     def look(self, chance: Random) -> None:
         """Restore an earlier moment, whatever else is going on."""
-        if chance.random() < 0.6:
+        # A restore from members takes many connections, and so much longer with TLS.
+        if chance.random() > (0.1 if self._site.setup.tls else 0.35):
             self._from_archive(_pick(self._site.model.moments[: self._archived], chance), chance)
         else:
             self._from_cluster(_pick(self._since_founding(), chance), chance)
@@ -48,24 +49,24 @@ class Judge:
         site.wait_archived()
         moments = site.model.moments
         new, self._archived = moments[self._archived :], len(moments)
-        listed = site.archive.listed(moments)
-        tried = [moments[-1], chance.choice(new), *listed[:1], _pick(moments, chance)]
+        now, listed = moments[-1].as_now, site.archive.listed(moments)
+        tried = [now, chance.choice(new), *listed[:1], _pick(moments, chance)]
         refused = [each for each in tried if not self._from_archive(each, chance)]
-        if reads_all or refused:
-            self._check_archive([each for each in refused if each in site.archive.listed(listed)])
-        self._from_cluster(_pick(self._since_founding(), chance), chance)
+        self._check_history(site.archive, refused, reads_all=reads_all)
+        self._from_cluster(_pick([*self._since_founding(), now], chance), chance)
         damaged = {each.folder for each in self._causes.damage}
-        lucky = chance.choice(site.rig.members)
+        chosen = chance.choice(site.rig.members)
         for host in site.rig.members:
-            if host is lucky or host.directory in damaged:
-                self.from_directory(host, moments[-1], chance)
-                self.from_directory(host, _pick(self._since_founding(), chance), chance)
+            if host is chosen or host.directory in damaged:
+                tried = [chance.choice([now, moments[-1]]), _pick(self._since_founding(), chance)]
+                refused = [each for each in tried if not self._from_directory(host, each, chance)]
+                self._check_history(Source(str(host.directory)), refused, reads_all=reads_all)
 
-    def from_directory(self, host: Host, moment: Moment, chance: Random) -> None:
-        """Restore a moment from the directory of a member that has got it."""
+    def _from_directory(self, host: Host, moment: Moment, chance: Random) -> bool:
         if refusal := self._restore(Source(str(host.directory)), "a directory", moment, chance):
             cause = self._causes.in_members(moment, refusal, [host])
             self._refused(host.directory, moment, refusal, cause)
+        return not refusal
 
     def _from_cluster(self, moment: Moment, chance: Random) -> None:
         rig = self._site.rig
@@ -100,14 +101,17 @@ class Judge:
     def _since_founding(self) -> list[Moment]:
         return [each for each in self._site.model.moments if each.at > self._causes.founded]
 
-    def _check_archive(self, refused: list[Moment]) -> None:
-        """`history --check` has to fail if listed moments are `refused`, and only for a reason."""
-        problem = self._site.archive.check()
+    def _check_history(self, source: Source, refused: list[Moment], *, reads_all: bool) -> None:
+        """`history --check` has to fail if listed moments were refused, and only for damage."""
+        refused = refused and source.listed(refused)
+        if not refused and not reads_all:
+            return
+        problem, what = source.check(), f"history --check of {source.url}"
         self._counts["runs of history --check"] += 1
         if refused and not problem:
-            self._findings.append(f"history --check passes, but {refused[0]} is listed and refused")
-        if problem and not any(each.is_named_in(problem) for each in self._causes.damage):
-            self._findings.append(f"history --check fails without a reason: {problem}")
+            self._findings.append(f"{what} passes, but {refused[0]} is listed and refused")
+        if problem and not self._causes.names_damage(problem):
+            self._findings.append(f"{what} fails without a reason: {problem}")
 
     def _check_copies(self) -> None:
         """The leader and each member have the model's rows, and no database that was removed."""

@@ -7,11 +7,11 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from dqlite_node.cli.moment import show_moment
+from dqlite_node.cli.moment import NEWEST, show_moment
 from tests.faults.replicas import content_of
 
 #: SQL, or SQL with the parameters for `executemany`.
@@ -53,8 +53,18 @@ class Moment:
     at: float
     contents: dict[str, Content]
 
+    @property
+    def as_now(self) -> Moment:
+        """The same as `--at now`, for the last moment. Restores take another path for that."""
+        return replace(self, at=NEWEST)
+
+    @property
+    def time(self) -> str:
+        """The value for `--at`."""
+        return "now" if self.at == NEWEST else show_moment(self.at)
+
     def __str__(self) -> str:
-        return f"moment {self.number} ({show_moment(self.at)})"
+        return f"moment {self.number} ({self.time})"
 
 
 class Model:

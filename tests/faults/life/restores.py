@@ -6,6 +6,7 @@ import logging
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -16,9 +17,8 @@ from click.testing import CliRunner
 from dqlite_dbapi import Error, Options
 from dqlite_dbapi.cli.exit_status import explain
 from dqlite_dbapi.cli.main import cli
-from dqlite_node.archive.restore import restore_file, survey
+from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.cli.history import read_source
-from dqlite_node.cli.moment import show_moment
 from tests.faults.life.model import Content, Moment, read_file
 from tests.faults.matrix.rig import PATIENCE, Rig
 
@@ -65,24 +65,37 @@ class Source:
         return read_source(self.url)
 
     def restore(self, name: str, moment: Moment, *, by_command: bool = False) -> Outcome:
-        """Restore one database."""
+        """Restore one database to a file."""
         with tempfile.TemporaryDirectory(prefix="restored-") as folder:
-            path, refusal = Path(folder, "then.db"), ""
+            path = Path(folder, "then.db")
             if by_command:
-                flags = ["--at", show_moment(moment.at), "--database", name]
+                flags = ["--at", moment.time, "--database", name]
                 refusal = command("dqlite_dbapi", "restore", *self.words, path, *flags)
             else:
-                try:
-                    restore_file(self._parsed, name, path, moment.at, key_file=self.key)
-                except (Error, OSError) as error:
-                    text, status = explain(error)
-                    refusal = f"exit status {status}: {text}"
-                except Exception as error:
-                    refusal = _unexpected(error)
+                refusal = self._call(restore_file, name, path, moment.at)
             if not refusal:
                 return Outcome(read_file(path))
             assert not path.exists(), f"a restore that failed has left a file: {refusal}"
             return Outcome() if _NO_DATABASE in refusal else Outcome(refusal=refusal)
+
+    def restore_all(self, name: str, moment: Moment) -> Outcome:
+        """Make the directory of a new member, and read one database from that."""
+        with tempfile.TemporaryDirectory(prefix="restored-") as folder:
+            refusal = self._call(restore_member, Path(folder), "127.0.0.1:9001", moment.at)
+            return (
+                Outcome(refusal=refusal) if refusal else Source(folder).restore(name, moment.as_now)
+            )
+
+    def _call(self, restore: Callable[..., object], *arguments: object) -> str:
+        """Return the message that the command would print for an error; "" without one."""
+        try:
+            restore(self._parsed, *arguments, key_file=self.key)
+        except (Error, OSError) as error:
+            text, status = explain(error)
+            return f"exit status {status}: {text}"
+        except Exception as error:
+            return _unexpected(error)
+        return ""
 
     def listed(self, moments: list[Moment]) -> list[Moment]:
         """Return those of the moments that `history` offers; none if it fails."""
