@@ -46,6 +46,7 @@ def replay(application: Application, recording: Recording) -> dict[str, str]:
             migrator(application, f"{scheme}://{place}") as call,
         ):
             connection.execute("PRAGMA foreign_keys = OFF")
+            call("models")  # As on SQLite: env.py may draw random values when it first runs.
             state: State = {}
             for step in recording.steps:
                 if step.reset is not None:

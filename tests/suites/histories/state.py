@@ -195,8 +195,10 @@ def _row_differences(theirs: Table, ours: Table, since: date) -> Iterator[tuple[
     if theirs.columns == ours.columns and repr(theirs.rows) == repr(ours.rows):
         return
     if len(theirs.rows) != len(ours.rows):
-        yield "number of rows", f"{len(theirs.rows)} on SQLite, {len(ours.rows)} here"
-        return
+        subject = "more rows" if len(ours.rows) > len(theirs.rows) else "fewer rows"
+        yield subject, f"{len(theirs.rows)} on SQLite, {len(ours.rows)} here"
+        if subject == "fewer rows":
+            return
     there, here = (
         {
             column: [comparable(row[index], since) for row in table.rows]
@@ -207,11 +209,13 @@ def _row_differences(theirs: Table, ours: Table, since: date) -> Iterator[tuple[
     equal = []
     for column in (column for column in there if column in here):
         expected, found = Counter(there[column]), Counter(here[column])
-        if expected == found:
+        if expected <= found:
             equal.append(column)
         else:
             lost, new = min(expected - found), min(found - expected)
             yield f"values of {column}", f"{lost:.80} on SQLite, {new:.80} here"
-    rows = [sorted(zip(*(side[column] for column in equal), strict=True)) for side in (there, here)]
-    if rows[0] != rows[1]:
+    expected, found = (
+        Counter(zip(*(side[column] for column in equal), strict=True)) for side in (there, here)
+    )
+    if expected - found:
         yield "rows", "the same values are in other rows"

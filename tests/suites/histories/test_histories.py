@@ -55,11 +55,17 @@ def subjects(connection, theirs, ours):
         ("SELECT 1", "SELECT 2", "player::trigger touch"),
         ("7)", "7.0)", "player::values of score"),
         ("7), ('y', 1, 'right', 8)", "8), ('y', 1, 'right', 7)", "player::rows"),
-        ("(1, 'a')", "(1, 'a'), (2, 'b')", "team::number of rows"),
+        ("(1, 'a')", "(1, 'a'), (2, 'b')", "team::more rows"),
+        (", ('y', 1, 'right', 8)", "", "player::fewer rows"),
     ],
 )
 def test_a_difference_is_found(connection, old, new, subject):
     assert subjects(connection, SCRIPT, SCRIPT.replace(old, new)) == [subject]
+
+
+def test_more_rows_do_not_hide_a_changed_value(connection):
+    ours = SCRIPT.replace("(1, 'a')", "(1, 'b'), (2, 'c')")
+    assert subjects(connection, SCRIPT, ours) == ["team::more rows", "team::values of name"]
 
 
 def test_spelling_is_no_difference(connection):

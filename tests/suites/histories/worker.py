@@ -148,6 +148,7 @@ def main() -> None:
         print(">", line, end="", file=sys.stderr, flush=True)
         method, *arguments = json.loads(line)
         UUIDS.seed(line)
+        random.seed(line)
         try:
             answer = {"result": getattr(history, method)(*arguments)}
         except Exception as error:
