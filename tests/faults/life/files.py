@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 
 _NUMBER = re.compile(r"\b(\d+|[0-9a-f]{8,})\b")
+_CLOSED_SEGMENT = re.compile(r"\d{16}-\d{16} is damaged")
 
 
 def kinds_in(folder: Path) -> dict[str, list[str]]:
@@ -38,6 +39,8 @@ class Damage:
 
     def is_named_in(self, text: str) -> bool:
         """Whether a message names the file. Nothing tells a page's damage from its checksum's."""
+        if self.name.startswith("open-") and _CLOSED_SEGMENT.search(text):
+            return True  # it gets that name when it is closed
         return self.name.removesuffix(".sums") in text
 
     def undo(self) -> None:
