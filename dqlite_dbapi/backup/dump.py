@@ -73,6 +73,8 @@ class Fetch:
 
     `patience`: seconds that the copy may stall. A large one goes on after a lost connection.
     `progress` is called with the bytes received so far and those of the whole answer.
+    `needs_content`: a member sends an empty database for any name that a client has open, also one
+    that was removed or never written. This makes it an unknown one.
     """
 
     view: MemberView
@@ -83,6 +85,7 @@ class Fetch:
     random: Callable[[], float]
     patience: float
     progress: Callable[[int, int], object] | None = None
+    needs_content: bool = False
 
     def __post_init__(self) -> None:
         self._file = FileDownload(self.database, self.sink, self._tell)
@@ -246,8 +249,7 @@ class _Download:
         header = yield from self._file(0, size)
         log = yield from self._file(1, size)
         session.to(SessionState.READY)
-        # A member sends an empty database for any name that a client has open, also a removed one.
-        if not log and not _has_content(header):
+        if not (log or (_has_content(header) if self._fetch.needs_content else header)):
             raise membership.unknown(session, self._fetch.database)
 
     def _file(self, index: int, max_size: int) -> Flow[bytes]:

@@ -407,11 +407,21 @@ class Copying(NamedTuple):
     timeout: float = 30.0
     progress: Progress | None = None
 
-    def into(self, sink: Sink) -> Flow[Origin]:
-        """Copy the database, by default with all that was committed before."""
+    def into(self, sink: Sink, *, needs_content: bool = False) -> Flow[Origin]:
+        """Copy the database, by default with all that was committed before; see `Fetch`."""
         store = shared_store(self.options.addresses, self.options.node_store, self.options.uses_tls)
         name, limit = check_database(self.database), time.monotonic() + self.timeout
-        fetch = Fetch(store, name, sink, limit, time.monotonic, draw, self.timeout, self.progress)
+        fetch = Fetch(
+            store,
+            name,
+            sink,
+            limit,
+            time.monotonic,
+            draw,
+            self.timeout,
+            self.progress,
+            needs_content,
+        )
         origin = yield from fetch.at(self.address) if self.address else fetch.complete()
         if origin.may_lack_writes:
             text = "there is no leader: the copy of %r from %s may lack the newest writes"

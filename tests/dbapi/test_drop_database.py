@@ -77,18 +77,31 @@ def test_no_backup_is_replaced_by_a_name_that_is_only_open(
             lambda: dump(application, backup, check=True),
             lambda: dump(application, backup, address=client.leader()),
             lambda: snapshot(application, path=backup),
-            lambda: client.dump(database),
+            lambda: dump(application, tmp_path / "new.db"),
         ):
             with pytest.raises(OperationalError, match=f"no database '{database}'"):
                 make_backup()
         url = f"dqlite://{client.leader()}/{database}"
-        with closing(drop_in.connect(url)) as source:
-            with closing(sqlite3.connect(backup)) as file:
-                with pytest.raises(OperationalError, match=f"no database '{database}'"):
-                    source.backup(file)
-                assert file.execute("SELECT * FROM t").fetchall() == [("good",)]
-            with closing(sqlite3.connect(":memory:")) as empty:
-                source.backup(empty)  # as with sqlite3
+        with closing(drop_in.connect(url)) as source, closing(sqlite3.connect(backup)) as file:
+            with pytest.raises(OperationalError, match=f"no database '{database}'"):
+                source.backup(file)
+            assert file.execute("SELECT * FROM t").fetchall() == [("good",)]
+
+
+def test_a_database_that_is_not_yet_written_has_empty_copies(cluster, client, database, tmp_path):
+    with closing(connect(cluster.addresses, database)) as application:
+        for path in (None, tmp_path / "new.db"):
+            with snapshot(application, path=path) as copy:
+                assert copy.execute("SELECT * FROM sqlite_master").fetchall() == []
+        assert list(application.iterdump()) == ["BEGIN TRANSACTION;", "COMMIT;"]
+        assert client.dump(database)[0][1].startswith(b"SQLite format 3")
+    with closing(drop_in.connect(f"dqlite://{client.leader()}/{database}")) as source:
+        with closing(sqlite3.connect(tmp_path / "other.db")) as file:
+            source.backup(file)
+        with closing(sqlite3.connect(":memory:")) as memory:
+            create(memory, "scratch")
+            source.backup(memory)
+            assert memory.execute("SELECT * FROM sqlite_master").fetchall() == []
 
 
 @pytest.mark.parametrize("mark", ["user_version", "application_id"])
