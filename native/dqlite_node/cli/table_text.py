@@ -6,6 +6,8 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Any
 
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.names import literal
 from dqlite_dbapi.util.escaping import printable
 
 _TOGETHER = 1 << 16  #: characters of rows after which a statement ends
@@ -45,9 +47,9 @@ def _unless_there(sql: str) -> str:
 
 
 def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
-    name = _quoted(table)
+    name = quoted(table)
     columns = database.execute(f"PRAGMA table_xinfo({name})").fetchall()
-    names = [_quoted(column[1]) for column in columns if column[6] not in _GENERATED]
+    names = [quoted(column[1]) for column in columns if column[6] not in _GENERATED]
     if not any(column[5] for column in columns):  # without a primary key, rows have only numbers
         taken = {column[1].lower() for column in columns}
         names += [each for each in ("rowid", "_rowid_", "oid") if each not in taken][:1]
@@ -73,7 +75,7 @@ def _literal(value: Any) -> str:
     if not isinstance(value, str):
         return repr(value).replace("inf", "9e999")  # SQL has no name for infinity
     if printable(value, keep="\n\t") == value:
-        return "'" + value.replace("'", "''") + "'"
+        return literal(value)
     return f"CAST(x'{value.encode(errors='surrogateescape').hex()}' AS TEXT)"
 
 
@@ -85,7 +87,3 @@ def _sequence(database: sqlite3.Connection, table: str) -> Iterator[str]:
         ):
             change = f"SET seq = max(seq, {last}) WHERE name = {_literal(name)}"
             yield f"UPDATE sqlite_sequence {change};"
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
