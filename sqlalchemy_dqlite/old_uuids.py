@@ -7,12 +7,12 @@ into a number, from which it cannot be recovered.
 from __future__ import annotations
 
 import re
-from collections.abc import MutableMapping
+from collections.abc import Iterator, MutableMapping
 from contextlib import closing
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import BindParameter, Uuid, exc
+from sqlalchemy import Alias, BinaryExpression, BindParameter, Case, Uuid, exc
 from sqlalchemy.sql import visitors
 
 from dqlite_dbapi import DataError
@@ -41,7 +41,8 @@ def refuse_lost_uuids(context: Any) -> None:
     }
     if not suspects:
         return
-    table = written_table(compiled).name
+    target = written_table(compiled)
+    table = (target.element if isinstance(target, Alias) else target).name
     with closing(context.root_connection.exec_driver_sql(_DECLARED_UUID, (table,))) as found:
         columns = found.scalars().all()
     for column in columns:
@@ -56,13 +57,33 @@ def refuse_lost_uuids(context: Any) -> None:
 
 def _uuid_parameters(compiled: Any) -> dict[str, str | None]:
     """The parameters that a statement stores as UUIDs, each with its column if that is known."""
-    where = getattr(compiled.statement, "whereclause", None)
-    compared = {each.key for each in visitors.iterate(where) if isinstance(each, BindParameter)}
+    uuids = {
+        name: parameter.key
+        for parameter, name in compiled.bind_names.items()
+        if isinstance(stored_type(parameter.type, compiled.dialect), Uuid)
+    }
+    if not uuids:
+        return {}
+    compared = {
+        each.key
+        for condition in _conditions(compiled.statement)
+        for each in visitors.iterate(condition)
+        if isinstance(each, BindParameter)
+    }
     columns = {key: column.name.lower() for key, column in written_table(compiled).c.items()}
     return {
         # The rows of a multi-row VALUES have the suffixes _m0, _m1 and so on.
         name: columns.get(name) or columns.get(re.sub(r"_m\d+$", "", name))
-        for parameter, name in compiled.bind_names.items()
-        if parameter.key not in compared
-        and isinstance(stored_type(parameter.type, compiled.dialect), Uuid)
+        for name, key in uuids.items()
+        if key not in compared
     }
+
+
+def _conditions(statement: Any) -> Iterator[Any]:
+    """Yield the parts of a statement whose UUIDs are only compared, also in its subqueries."""
+    for part in visitors.iterate(statement):
+        yield getattr(part, "whereclause", None)
+        if isinstance(part, BinaryExpression):
+            yield part
+        elif isinstance(part, Case):
+            yield from (when for when, _ in part.whens)

@@ -74,7 +74,7 @@ class Document(sa.types.UserDefinedType):
         return "DOCUMENT"
 
 
-@pytest.fixture(params=["dqlite", "sqlite+aiodqlite"])
+@pytest.fixture(params=["dqlite", "dqlite+aio", "sqlite+dqlite", "sqlite+aiodqlite"])
 def scheme(request):
     return request.param
 
@@ -148,6 +148,7 @@ def test_a_column_declared_uuid_refuses_what_it_would_destroy(connection, kind):
             (table.insert(), [{"a": None}, {"a": value}]),
             (table.insert().values([{"a": None}, {"a": value}]),),
             (table.update().values(a=sa.bindparam("new")), {"new": value}),
+            (sa.update(table.alias()).values(a=value),),
             (insert(table).values(a=PLAIN).on_conflict_do_update(["a"], set_={"a": value}),),
         ):
             with pytest.raises(sa.exc.DataError, match=rf"{value} in t\.a.*alter_column"):
@@ -156,6 +157,20 @@ def test_a_column_declared_uuid_refuses_what_it_would_destroy(connection, kind):
     Operations(MigrationContext.configure(connection)).alter_column("t", "a", type_=sa.Uuid)
     connection.execute(table.insert(), [{"a": value} for value in NUMBERS])
     assert set(connection.scalars(table.select())) == {PLAIN, *NUMBERS}
+
+
+def test_a_uuid_that_is_only_compared_is_not_refused(connection):
+    connection.exec_driver_sql("CREATE TABLE t (a UUID, b CHAR(32))")
+    table = table_of(sa.Uuid, sa.Uuid)
+    connection.execute(table.insert(), {"a": PLAIN, "b": NUMBERS[0]})
+    found = sa.select(table.c.a).where(table.c.b == NUMBERS[0])
+    for statement in (
+        table.update().values(a=found.correlate(None).scalar_subquery()),
+        table.update().values(a=sa.case({NUMBERS[0]: table.c.a}, value=table.c.b)),
+        table.insert().from_select(["a"], found),
+    ):
+        connection.execute(statement)
+    assert connection.scalars(sa.select(table.c.a)).all() == [PLAIN, PLAIN]
 
 
 def test_a_type_that_the_program_registers_later(connection, monkeypatch):
