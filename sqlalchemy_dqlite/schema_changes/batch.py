@@ -100,6 +100,7 @@ class Batch:
             self._rename(change.target(), late)
             self._aside.restore(late)
             self._log_what_is_kept(change)
+            change.conversions.warn_of_leftovers(catalog, change.table)
             for index, may_exist in change.new_indexes:
                 if self._impl.as_sql and self._options and self._options.copy_from is not None:
                     self._drop_index(index.name, True)  # Alembic's script would have lost it
@@ -209,7 +210,7 @@ class Batch:
             change.remember_default_names()
         new = change.target()
         columns = dict(zip(change.table.columns, new.columns, strict=True))
-        values = change.conversions.values(self._catalog, old, columns, change.renames[0])
+        values = change.conversions.values(self._catalog, old, new, columns, change.renames[0])
         values |= {columns[column].name: sql for column, sql in self._defaults.items()}
         rebuild(self._catalog, old, new, indexes, values)
 

@@ -21,17 +21,17 @@ from ..defaults import translated
 from . import compiled
 from . import conversion_sql as sql
 from .catalog import Catalog
+from .conversion_leftovers import warn_of_default, warn_of_values
 from .conversion_rules import ColumnType, Kind, by_affinity, rule
 
 _log = get_logger("alembic.runtime.migration.dqlite")
-_MAX_SHOWN = 80  # bytes of a value in a message
 _REMEDY = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
 _UUID_LENGTH = 36  # with hyphens
 _TYPE = (
     r'(?:\w+ \. )?(?:\w+|"[^"]+")(?: varying| precision)?(?: \([\d, ]+\))?(?: with\w* time zone)?'
 )
 #: A `postgresql_using` that only casts the column `?`, with a space between its tokens.
-_CAST = re.compile(rf"(?:cast |\( )*\?(?: \)| (?:::|as) {_TYPE}| at time zone 'utc')*")
+_CAST = re.compile(rf"(?:cast |\( )*(?:\S+ \. )?\?(?: \)| (?:::|as) {_TYPE}| at time zone 'utc')*")
 #: The kinds of which PostgreSQL's `to_json()` makes the same document as our conversion.
 _LIKE_JSON = (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.JSON)
 
@@ -52,6 +52,7 @@ class Conversions:
     def __init__(self, dialect: Dialect) -> None:
         self._dialect = dialect
         self._steps: dict[Column, list[_Step]] = {}
+        self._types: dict[Column, tuple[TypeEngine[Any], ColumnType]] = {}
 
     def add(
         self, column: Column, kind: TypeEngine[Any] | None, declared: str, options: dict[str, Any]
@@ -69,6 +70,8 @@ class Conversions:
         if options.get("existing_type") is not None:  # only that tells a UUID from a text
             existing = ColumnType.of(dialect, column.type, to_instance(options["existing_type"]))
             before = existing if existing.kind is Kind.UUID else before
+        if kind is not None:
+            self._types[column] = kind, after
         if after.kind is not before.kind:
             _convert_default(column, after.stores)
         foreign = options.get("postgresql_using")
@@ -80,8 +83,7 @@ class Conversions:
             return
         else:
             step = _Step(before, after, rule(before, after) or "v")
-        is_enum = isinstance(after.stores, sa.Enum)
-        if has_values and (step.rule != "v" or step.using or step.postgresql_using or is_enum):
+        if has_values and (step.rule != "v" or step.using or step.postgresql_using):
             self._steps.setdefault(column, []).append(step)
 
     def converts(self, column: Column) -> bool:
@@ -92,12 +94,13 @@ class Conversions:
         self,
         catalog: Catalog,
         old: Definition,
+        table: Definition,
         new: Mapping[Column, Column],
         renames: Mapping[str, str],
     ) -> dict[str, str]:
         """Return the SQL of the value for each converted column; it selects from the table `old`.
 
-        `new` maps the columns that `add` got to those of the new table, and `renames` has the
+        `new` maps the columns that `add` got to those of the new `table`, and `renames` has the
         columns of `old` that have just got another name. Raises `CommandError` if a value does not
         survive. In an offline script, the SQL fails instead.
         """
@@ -111,10 +114,21 @@ class Conversions:
             for step in steps:
                 if step.using is not None:
                     value = _in_row(step.using, old, renames)
-                value = _Check(catalog, old.name, added.name, step, value).converted()
+                check = _Check(catalog, old.name, added.name, step, value)
+                value = check.converted()
+                if step is steps[-1] and column is table.rowid_column:
+                    check.warn_of_new_keys()
             if steps:
                 values[column.name] = value
         return values
+
+    def warn_of_leftovers(self, catalog: Catalog, table: Definition) -> None:
+        """Log values and defaults that the new types cannot read, once `table` has been changed."""
+        for column in table.columns:
+            if column in self._types:
+                given, after = self._types[column]
+                warn_of_values(catalog, table.name, column, given, after)
+                warn_of_default(catalog, table.name, column, after)
 
     def _implied(self, source: Column, column: Column) -> list[_Step]:
         """The step for a type that only an argument of the batch, such as `copy_from`, changes."""
@@ -161,9 +175,8 @@ class _Check:
 
     def _first(self, condition: str) -> str | None:
         """Show a value `v` of which `condition` is true, if there is one."""
-        shown = f"substr(CAST(quote(v) AS BLOB), 1, {_MAX_SHOWN + 1})"
-        for (found,) in self._catalog.rows(f"{self._select(condition, shown)} LIMIT 1"):
-            return _shown(found)
+        for (found,) in self._catalog.rows(f"{self._select(condition, sql.SHOWN)} LIMIT 1"):
+            return sql.shown(found)
         return None
 
     def _invalid_utf8(self) -> str | None:
@@ -179,7 +192,7 @@ class _Check:
                 try:
                     blob.decode()
                 except UnicodeDecodeError:
-                    return _shown(f"X'{blob[:_MAX_SHOWN].hex().upper()}'".encode())
+                    return sql.shown(f"X'{blob[: sql.MAX_SHOWN].hex().upper()}'".encode())
         return None
 
     def _refuse_postgresql_using(self) -> None:
@@ -195,7 +208,7 @@ class _Check:
         )
 
     def _warn(self) -> None:
-        """Log what the new type is meant to do, or a later step may mend, with a value."""
+        """Log what the new type is meant to do, with a value."""
         stores = self._step.after.stores
         if self._kinds == (Kind.DATETIME, Kind.DATE):
             found = self._first(f"v IS NOT NULL AND {sql.DATE} IS NULL")
@@ -210,20 +223,11 @@ class _Check:
                     self._place,
                     found,
                 )
-        elif isinstance(stores, sa.Enum):
-            found = self._first(
-                f"{self._step.rule} NOT IN ({', '.join(map(literal, stores.enums))})"
-            )
-            if found is not None:
-                _log.warning(
-                    "%s has values that its Enum cannot read, such as %s; update them",
-                    self._place,
-                    found,
-                )
 
-
-def _shown(value: bytes) -> str:
-    return value[:_MAX_SHOWN].decode(errors="replace") + ("..." if len(value) > _MAX_SHOWN else "")
+    def warn_of_new_keys(self) -> None:
+        """Log that SQLite makes up a key where an INTEGER PRIMARY KEY gets NULL."""
+        if self._first("v IS NULL") is not None:
+            _log.warning("%s gets a new number in each row where it would be NULL", self._place)
 
 
 def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) -> bool:
@@ -238,6 +242,8 @@ def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) 
     text = " ".join(words)
     if before.kind in _LIKE_JSON and after.kind is Kind.JSON:
         text = re.sub(r"\bto_jsonb? \( \? \)", "?", text)
+    if (before.kind, after.kind) == (Kind.INTEGER, Kind.BOOLEAN):  # only 0 and 1 are converted
+        text = re.sub(r"\? (?:(?:< ?>|! ?=|>) 0|= 1)(?= \)|$)", "?", text)
     return _CAST.fullmatch(text) is not None
 
 

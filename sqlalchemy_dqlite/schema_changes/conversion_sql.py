@@ -12,6 +12,15 @@ from dqlite_dbapi.sql.names import literal
 
 from ..defaults import FALSE_WORDS, TRUE_WORDS
 
+MAX_SHOWN = 80  # bytes of a value in a message
+#: The argument for `shown`.
+SHOWN = f"substr(CAST(quote(v) AS BLOB), 1, {MAX_SHOWN + 1})"
+
+
+def shown(value: bytes) -> str:
+    """Return the beginning of a quoted value, for a message."""
+    return value[:MAX_SHOWN].decode(errors="replace") + ("..." if len(value) > MAX_SHOWN else "")
+
 
 def given(body: str, **values: str) -> str:
     """Return the expression `body`, in which each keyword stands for its value."""

@@ -251,6 +251,47 @@ def test_the_log_names_a_value_that_an_enum_lacks(site, caplog):
     assert "cannot read, such as 'old'" in caplog.text
 
 
+def test_an_enum_of_the_same_length_is_checked_without_a_rebuild(site, caplog):
+    fill(site, sa.Enum("new", "old"), "new", "old", None)
+    place = site.place()
+    alter(site, sa.Enum("old", "new", "odd"))
+    assert "cannot read" not in caplog.text
+    alter(site, sa.Enum("new", "odd"), new_column_name="state")
+    assert "t.state has values that its Enum cannot read, such as 'old'" in caplog.text
+    assert site.place() == place
+
+
+def test_the_log_names_a_value_that_is_no_pickle(site, caplog):
+    fill(site, sa.PickleType, {"a": 1}, None)
+    alter(site, sa.PickleType)
+    assert "cannot read" not in caplog.text
+    fill(site, sa.JSON, {"a": 1})
+    alter(site, sa.PickleType)
+    assert "its PickleType cannot read" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("kind", "bad", "good"),
+    [(sa.JSON, "", "{}"), (sa.Integer, "", "0"), (sa.Date, "2024-02-29 00:00:00", "2024-02-29")],
+)
+def test_the_log_names_a_default_that_the_new_type_cannot_read(site, caplog, kind, bad, good):
+    create = f"DROP TABLE IF EXISTS t; CREATE TABLE t (c TEXT DEFAULT '{bad}')"
+    site.script(create)
+    alter(site, kind, server_default=good)
+    assert "has the default" not in caplog.text
+    site.script(create)
+    alter(site, kind)
+    assert f"t.c has the default '{bad}'" in caplog.text
+
+
+@pytest.mark.parametrize("key", ["NULL", "'6'"])
+def test_the_log_says_that_a_null_key_gets_a_number(site, caplog, key):
+    site.script(f"CREATE TABLE t (c TEXT PRIMARY KEY); INSERT INTO t VALUES ('5'), ({key})")
+    alter(site, sa.Integer)
+    assert site.rows("SELECT c FROM t") == [(5,), (6,)]
+    assert ("t.c gets a new number" in caplog.text) == (key == "NULL")
+
+
 def test_a_default_becomes_a_boolean_too(site):
     site.script("CREATE TABLE t (c TEXT DEFAULT 'false')")
     alter(site, sa.Boolean)
@@ -382,6 +423,7 @@ def test_dqlite_using_cannot_follow_another_change_of_its_column(site):
     [
         "c",
         "c::integer",
+        "t.c::integer",
         '"c"::text::public."Kind"',
         "CAST(c AS numeric(10, 0))",
         "(c)::double precision",
@@ -411,6 +453,18 @@ def test_to_json_is_a_plain_cast_for_a_number_but_not_for_a_text(site, using):
     fill(site, sa.Text, "5")
     with pytest.raises(CommandError, match="Add dqlite_using"):
         alter(site, sa.JSON, postgresql_using=using)
+
+
+@pytest.mark.parametrize("using", ["c <> 0", "(c != 0)::boolean", "c = 1"])
+def test_a_comparison_is_a_plain_cast_for_0_and_1(site, using):
+    fill(site, sa.Integer, 0, 1, 2)
+    with pytest.raises(CommandError, match="the value 2,"):
+        alter(site, sa.Boolean, postgresql_using=using)
+    site.script("DELETE FROM t WHERE c = 2")
+    with pytest.raises(CommandError, match="Add dqlite_using"):
+        alter(site, sa.Boolean, postgresql_using=f"NOT {using}")
+    alter(site, sa.Boolean, postgresql_using=using)
+    assert read(site, sa.Boolean) == [False, True]
 
 
 def test_postgresql_using_only_warns_on_an_empty_table(site, caplog):
