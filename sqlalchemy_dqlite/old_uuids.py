@@ -12,7 +12,7 @@ from contextlib import closing
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Alias, BinaryExpression, BindParameter, Case, Uuid, exc
+from sqlalchemy import BinaryExpression, BindParameter, Case, Uuid, exc
 from sqlalchemy.sql import visitors
 
 from dqlite_dbapi import DataError
@@ -42,7 +42,7 @@ def refuse_lost_uuids(context: Any) -> None:
     if not suspects:
         return
     target = written_table(compiled)
-    table = (target.element if isinstance(target, Alias) else target).name
+    table = getattr(target, "element", target).name  # of an alias, the table
     with closing(context.root_connection.exec_driver_sql(_DECLARED_UUID, (table,))) as found:
         columns = found.scalars().all()
     for column in columns:
