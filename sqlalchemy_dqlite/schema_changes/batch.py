@@ -101,9 +101,9 @@ class Batch:
             self._aside.restore(late)
             self._log_what_is_kept(change)
             change.conversions.warn_of_leftovers(catalog, change.table)
+            if self._impl.as_sql and self._options and self._options.copy_from is not None:
+                self._impl.copied_tables.add(fold(self._name))
             for index, may_exist in change.new_indexes:
-                if self._impl.as_sql and self._options and self._options.copy_from is not None:
-                    self._drop_index(index.name, True)  # Alembic's script would have lost it
                 head = "INDEX IF NOT EXISTS " if may_exist else "INDEX "
                 catalog.create(index.sql.replace("INDEX ", head, 1))
 

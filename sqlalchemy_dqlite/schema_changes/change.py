@@ -363,6 +363,7 @@ class Change:
             if clause.kind == "CHECK" and self._loses_checks:
                 is_same = restated.used_by(clause).__eq__
                 restated.remove_checks(self.table, is_same, self.added, clause.text)
+                restated.remove_widened(self.table, clause, self.added)
 
     def _adapt(
         self, clause: Clause, column: Column | None, used: set[str], gone: dict[str, str]

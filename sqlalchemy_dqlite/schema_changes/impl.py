@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import DDL, PrimaryKeyConstraint, TextClause
 from sqlalchemy.schema import CreateIndex
 
+from dqlite_dbapi.util.escaping import get_logger
+
 from .autogenerate import AutogenerateImpl
 from .batch import Batch
 from .catalog import Verbatim
@@ -19,6 +21,13 @@ from .recreated import offline_drop
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
     from sqlalchemy import Column, Constraint, Index
+
+_log = get_logger("alembic.runtime.migration.dqlite")
+_LIBRARIES = ("alembic.ddl.", "sqlalchemy_dqlite.")
+_CALLED_BY_REBUILD = {
+    *("prep_table_for_batch", "cast_for_batch_migrate", "create_index"),
+    *("create_table", "drop_table", "rename_table"),
+}
 
 
 class SchemaImpl(AutogenerateImpl):
@@ -32,6 +41,8 @@ class SchemaImpl(AutogenerateImpl):
         super().__init__(*args, **kwargs)
         _wrap_batch_mode()
         self._added_with_column: list[Constraint] = []
+        #: The folded names of the tables that an offline script has changed with `copy_from`.
+        self.copied_tables: set[str] = set()
 
     def before_rebuild(self, table: str) -> None:
         """Prepare for the DROP of a table that is about to be rebuilt; not called offline."""
@@ -79,10 +90,31 @@ class SchemaImpl(AutogenerateImpl):
             sql = (
                 construct if isinstance(construct, str) else construct.compile(dialect=self.dialect)
             )
-            drop = offline_drop(str(sql))
+            drop = offline_drop(str(sql), self.copied_tables)
             if drop is not None:
                 super()._exec(Verbatim(drop))
         return super()._exec(construct, *args, **kwargs)
+
+
+def _calls_overrides(batch: BatchOperationsImpl) -> bool:
+    """Whether to pass the operations one by one to the user's own class, as Alembic would.
+
+    It does that only without a rebuild. Otherwise this warns of the methods that are not called.
+    """
+    classes = type(batch.impl).mro()
+    own = [cls for cls in classes if not cls.__module__.startswith(_LIBRARIES)]
+    names = {name for cls in own for name in vars(cls)}
+    overridden = names & {method for method, _, _ in batch.batch}
+    if batch.recreate != "always" and not batch.impl.requires_recreate_in_batch(batch):
+        return bool(overridden)
+    if unused := sorted(overridden | (names & _CALLED_BY_REBUILD)):
+        _log.warning(
+            "the batch of %s does not call %s of %s. Make such changes outside the batch",
+            batch.table_name,
+            ", ".join(unused),
+            type(batch.impl).__name__,
+        )
+    return False
 
 
 @cache
@@ -97,7 +129,7 @@ def _wrap_batch_mode() -> None:
 
     @wraps(own_flush)
     def flush(self: BatchOperationsImpl, *args: Any, **kwargs: Any) -> None:
-        if not isinstance(self.impl, SchemaImpl):
+        if not isinstance(self.impl, SchemaImpl) or _calls_overrides(self):
             own_flush(self, *args, **kwargs)
             return
         operations = [Operation(*each) for each in self.batch]

@@ -8,6 +8,7 @@ the batch is long forgotten. So in a migration, a CREATE replaces its namesake o
 from __future__ import annotations
 
 import re
+from collections.abc import Container
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -64,10 +65,13 @@ def replacing(sql: str) -> Steps[None]:
         _log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
 
 
-def offline_drop(sql: str) -> str | None:
-    """Return the DROP that precedes `sql` in a script, which cannot look for a namesake."""
+def offline_drop(sql: str, copied_tables: Container[str]) -> str | None:
+    """Return the DROP that precedes `sql` in a script, which cannot look for a namesake.
+
+    Of `copied_tables`, Alembic's script would have lost each index that `copy_from` lacks.
+    """
     new = _creation(sql)
-    if new is None or not new.is_always_lost:
+    if new is None or not (new.is_always_lost or fold(new.table) in copied_tables):
         return None
     prefix = f"{quoted(new.schema)}." if new.schema else ""
     return f"DROP {new.kind.upper()} IF EXISTS {prefix}{quoted(new.name)}"

@@ -7,7 +7,7 @@ revisions state the new rule and do not mention the old one, which must not stay
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from itertools import dropwhile
+from itertools import dropwhile, groupby
 
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.names import fold, unquoted
@@ -60,6 +60,21 @@ def remove_checks(
             table.exchange(old)
             if all(old.meaning != clause.meaning for clause in added):
                 _log.warning("in %s, %s replaces %s", table.name, by, old.text)
+
+
+def remove_widened(table: Definition, new: Clause, added: Collection[Clause]) -> None:
+    """Remove each CHECK without a name whose condition `new` repeats as one side of an OR."""
+    sides = _alternatives(new)
+    for old, _ in list(table.clauses("CHECK")):
+        if old.name is None and old not in added and _alternatives(old) < sides:
+            table.exchange(old)
+            _log.warning("in %s, %s replaces %s", table.name, new.text, old.text)
+
+
+def _alternatives(check: Clause) -> set[tuple[str, ...]]:
+    """The words of a CHECK's condition between its ORs, without parentheses."""
+    words = (word for word in check.meaning[1:] if word not in ("(", ")"))
+    return {tuple(side) for is_or, side in groupby(words, "or".__eq__) if not is_or}
 
 
 def lists_of_values(table: Definition, column: Column) -> list[tuple[Clause, int]]:

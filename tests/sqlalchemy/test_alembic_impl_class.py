@@ -51,6 +51,32 @@ def test_both_classes_take_effect(make_engine, base):
     assert created == ["p"]
 
 
+def test_a_batch_calls_the_methods_that_alembics_would_or_warns(db, own_log):
+    added = []
+
+    class Own(SQLiteImpl):
+        __dialect__ = db.dialect.name
+
+        def add_column(self, table_name, column, **kw):
+            added.append(column.name)
+            super().add_column(table_name, column, **kw)
+
+        def prep_table_for_batch(self, batch_impl, table):
+            raise AssertionError
+
+    def revision(op):
+        op.execute("CREATE TABLE t (a INTEGER)")
+        for name, recreate in (("b", "auto"), ("c", "always")):
+            with op.batch_alter_table("t", recreate=recreate) as batch:
+                batch.add_column(sa.Column(name, sa.Text))
+
+    with db.connect() as connection:
+        run_revisions(connection, [revision])
+    assert [column["name"] for column in sa.inspect(db).get_columns("t")] == ["a", "b", "c"]
+    assert added == ["b"]
+    assert "does not call add_column, prep_table_for_batch of Own" in own_log.messages[-1]
+
+
 @pytest.mark.slow
 def test_a_class_that_is_defined_before_ours():
     assert output(

@@ -289,3 +289,9 @@ def test_a_hook_for_add_column(site):
     finally:
         compiles(AddColumn)(visit_add_column)
     assert "n TEXT COLLATE NOCASE" in site.sql()
+
+
+def test_a_check_that_another_column_widens_replaces_the_narrow_one(site):
+    site.script("CREATE TABLE t (is_refund INTEGER DEFAULT 1, b INTEGER, CHECK (b > 0))")
+    site.batch(lambda batch: batch.create_check_constraint("c", "(b > 0) OR is_refund"))
+    assert accepts(site, "b", -1)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import logging
 
 import pytest
 import sqlalchemy as sa
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
 
 PARENT = "CREATE TABLE p (id INTEGER PRIMARY KEY, code UNIQUE);"
 
@@ -119,3 +122,16 @@ def test_an_int_key_stays_if_it_cannot_be_the_rowid(site, rest):
     site.script(f"CREATE TABLE t (id INT PRIMARY KEY, b NOT NULL); {rest}")
     site.batch(relax)
     assert "id INT PRIMARY KEY" in site.sql()
+
+
+def test_an_offline_script_creates_an_index_again_that_copy_from_lacks(site):
+    site.script("CREATE TABLE t (a INTEGER, b INTEGER); CREATE INDEX ix ON t (a)")
+    table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Integer), sa.Column("b", sa.Integer))
+    output = io.StringIO()
+    options = {"as_sql": True, "output_buffer": output}
+    op = Operations(MigrationContext.configure(dialect=site.engine.dialect, opts=options))
+    with op.batch_alter_table("t", copy_from=table) as batch:
+        batch.drop_column("b")
+    op.create_index("ix", "t", ["a"], unique=True)
+    site.script(output.getvalue())
+    assert site.sql("ix") == "CREATE UNIQUE INDEX ix ON t (a)"
