@@ -165,7 +165,8 @@ def _wrap_migration_context() -> None:
         connection = _connection_to_migrate(self)
         if connection is None or _run_of(self) or internals.hooks_of(self)[0] is None:
             return begin(self, *args, **kwargs)
-        callers_transaction.leave_to_caller(self, connection)
+        if callers_transaction.leave_to_caller(self, connection):
+            return callers_transaction.committing_on_close(connection)
         with DriverConnection(connection).deferring_begin():
             return begin(self, *args, **kwargs)
 

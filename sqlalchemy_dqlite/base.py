@@ -29,7 +29,7 @@ from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
-from .open_runs import run_on_database_of, warn_of_second_connection
+from .open_runs import note_second_connection, run_on_database_of
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import connect_arguments, timezone_option
@@ -190,7 +190,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         engine's first transaction looks for foreign keys that are off.
         """
         driver = driver_connection(dbapi_connection)
-        warn_of_second_connection(driver)
+        note_second_connection(driver)
         if self._watches_keys and not self._has_looked and not driver.in_transaction:
             self._has_looked = True  # events of the program have run by now
             self._watches_keys = check_foreign_keys(self, driver)

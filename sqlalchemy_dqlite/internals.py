@@ -43,7 +43,8 @@ NAMES = {
     " (_adapt_connection) (_connection) (_cursor) (_execute_mutex) (_rows)",
     "sqlalchemy.dialects.sqlite.base": "SQLiteDialect._get_table_sql"
     " SQLiteDialect._resolve_type_affinity",
-    "sqlalchemy.engine.base": "Connection._autobegin Transaction.rollback",
+    "sqlalchemy.engine.base": "Connection._autobegin Connection._trans_context_manager"
+    " Connection.close Transaction.rollback",
     "sqlalchemy.engine.default": "DefaultDialect._get_server_version_info (_dbapi_connection)"
     " (_rowcount)",
     "sqlalchemy.engine.reflection": "Inspector._operation_context",
@@ -200,6 +201,16 @@ def is_in_autobegin() -> bool:
 def is_in_rollback() -> bool:
     """In the event `rollback`: whether `rollback()` was called, and not `close()`."""
     return _is_called_by(import_module("sqlalchemy.engine").Transaction.rollback)
+
+
+def is_in_close() -> bool:
+    """In the event `rollback`: whether the connection is being closed."""
+    return _is_called_by(import_module("sqlalchemy.engine").Connection.close)
+
+
+def is_in_with(connection: Connection) -> bool:
+    """Whether a `with` statement is going to end the connection's transaction."""
+    return connection._trans_context_manager is not None
 
 
 def _is_called_by(function: Any) -> bool:

@@ -5,7 +5,7 @@ A run is one transaction, so unlike on SQLite these do not see the tables that i
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -29,6 +29,8 @@ class OpenRun:
     version_table: str
     is_in_callers_transaction: bool  #: whether env.py or its caller is going to end the transaction
     has_warned: bool = False
+    #: Makes the commit that an `autocommit_block()` has put off, in the caller's transaction.
+    commit_for_block: Callable[[], None] | None = None
 
     @contextmanager
     def entered(self) -> Iterator[None]:
@@ -53,12 +55,14 @@ def _database(driver: Any) -> tuple[str, str]:
     return driver.executor.session.address, driver.options.database
 
 
-def warn_of_second_connection(driver: Any) -> None:
-    """Warn, once in a run, if a connection that begins its work cannot see the run's changes."""
+def note_second_connection(driver: Any) -> None:
+    """Let a connection that begins its work see the run's changes, or warn once in a run."""
     run = run_on_database_of(driver)
-    if run is None or run.has_warned or run.driver.executor is driver.executor:
+    if run is None or run.driver.executor is driver.executor:
         return
-    if run.driver.has_written:
+    if run.commit_for_block is not None:
+        run.commit_for_block()
+    elif run.driver.has_written and not run.has_warned:
         run.has_warned = True
         _log.warning(
             "a revision uses a second connection, which does not see what the migration has"

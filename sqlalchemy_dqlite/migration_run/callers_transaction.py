@@ -1,29 +1,45 @@
-"""Keeps Alembic from ending a transaction that env.py has begun after `context.configure()`.
+"""Leaves a transaction that env.py or its caller has begun to them: it may be a dry run.
 
-Alembic leaves only an earlier one alone. It takes a later one for SQLAlchemy's autobegin, and
-commits it, even if it was begun for a dry run.
+Alembic does that only for one that was begun before `context.configure()`. It takes a later one for
+SQLAlchemy's autobegin, and commits it.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from sqlalchemy import event
 
+from dqlite_dbapi.sql import Kind, classify
+
 from .. import internals
+from .connection import DriverConnection
+from .lock import log
 
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
-    from sqlalchemy.engine import Connection
+    from sqlalchemy.engine import Connection, Transaction
 
-#: The watched connections whose last transaction was begun by a call of `begin()`.
+    from ..open_runs import OpenRun
+
+#: The watched connections whose last transaction was begun by `begin()` or a BEGIN statement.
 _begun_explicitly: WeakSet[Connection] = WeakSet()
+#: The transactions that Alembic would have ended, had they not been left to the caller.
+_left: WeakSet[Transaction] = WeakSet()
+#: Those of them around a `context.begin_transaction()`, which asks for a commit.
+_to_commit: WeakSet[Transaction] = WeakSet()
+_BEGIN = re.compile(r"\s*BEGIN\b", re.IGNORECASE)
 
 
 def watch(connection: Connection) -> None:
     """Note from now on how the connection's transactions begin."""
     event.listen(connection, "begin", _note_begin)
+    event.listen(connection, "before_cursor_execute", _note_statement)
 
 
 def _note_begin(connection: Connection) -> None:
@@ -33,10 +49,97 @@ def _note_begin(connection: Connection) -> None:
         _begun_explicitly.add(connection)
 
 
-def leave_to_caller(context: MigrationContext, connection: Connection) -> None:
-    """If `begin()` or `begin_nested()` has begun the open transaction, tell Alembic so."""
+def _note_statement(connection: Connection, _: object, sql: str, *__: object) -> None:
+    if _BEGIN.match(sql):
+        _note_begin(connection)
+
+
+def leave_to_caller(context: MigrationContext, connection: Connection) -> bool:
+    """If the open transaction was begun on purpose after `configure()`, tell Alembic so."""
     transaction = connection.get_transaction()
     if transaction is None or transaction is internals.own_transaction(context):
-        return
-    if connection in _begun_explicitly or connection.in_nested_transaction():
-        internals.set_in_external_transaction(context)
+        return False
+    is_theirs = connection in _begun_explicitly or connection.in_nested_transaction()
+    if not is_theirs or internals.is_in_external_transaction(context):
+        return False
+    internals.set_in_external_transaction(context)
+    _left.add(transaction)
+    return True
+
+
+@contextmanager
+def committing_on_close(connection: Connection) -> Iterator[None]:
+    """Stand in for `context.begin_transaction()` in a transaction that was left to the caller.
+
+    Alembic would commit at the end of the block, and an env.py may rely on that. So the commit
+    still comes if the connection is closed with neither a commit nor a rollback, nor an error.
+    """
+    transaction, handled = connection.get_transaction(), sys.exc_info()[1]
+    yield
+
+    def on_rollback(_: Connection) -> None:
+        if internals.is_in_close() and sys.exc_info()[1] is handled:
+            commit_if_asked(connection)
+
+    if transaction is not None and transaction.is_active and not connection.in_nested_transaction():
+        _to_commit.add(transaction)
+        event.listen(connection, "rollback", on_rollback, once=True)
+
+
+def commit_if_asked(connection: Connection) -> None:
+    """Make the commit that `committing_on_close` has put off, if there is one."""
+    driver = DriverConnection(connection)
+    if connection.get_transaction() in _to_commit and driver.is_usable and driver.in_transaction:
+        log.warning("env.py has not ended the transaction that it began, so it is committed")
+        connection.connection.commit()
+
+
+@contextmanager
+def block(
+    run: OpenRun, autocommit: AbstractContextManager[None], *, has_keys: bool
+) -> Iterator[None]:
+    """Run an `autocommit_block()` in the caller's transaction, until it needs `autocommit`.
+
+    It never gets that after `trial = connection.begin()`, the manual's dry run.
+    """
+    connection = run.connection
+    is_dry_run = connection.get_transaction() in _left and not internals.is_in_with(connection)
+    writes: set[str] = set()
+
+    def commit() -> None:
+        if run.commit_for_block is not None:
+            run.commit_for_block = None
+            log.warning("autocommit_block() has to commit the transaction of env.py or its caller")
+            stack.enter_context(autocommit)
+
+    def on_statement(_: object, __: object, sql: str, *___: Any) -> None:
+        if run.commit_for_block is not None and _needs_commit(sql, writes, has_keys=has_keys):
+            commit()
+
+    with ExitStack() as stack:
+        run.commit_for_block = None if is_dry_run else commit
+        event.listen(connection, "before_cursor_execute", on_statement)
+        try:
+            yield
+        finally:
+            event.remove(connection, "before_cursor_execute", on_statement)
+            if is_dry_run or run.commit_for_block is not None:
+                log.warning(
+                    "autocommit_block() has committed nothing: its statements are part of the"
+                    " transaction that env.py or its caller has begun"
+                )
+            run.commit_for_block = None
+
+
+def _needs_commit(sql: str, writes: set[str], *, has_keys: bool) -> bool:
+    """Whether a statement of a block would act otherwise in a transaction. Adds to `writes`."""
+    statement = classify(sql)
+    if statement.pragma is not None:
+        return statement.pragma.name == "foreign_keys" and statement.pragma.value is not None
+    if statement.kind is Kind.WRITE:
+        shape = re.sub(r"\d+", "", sql)
+        is_repeated = shape in writes  # a backfill in steps, which lets other writers in
+        writes.add(shape)
+        return is_repeated or (has_keys and not sql.lstrip().upper().startswith("INSERT INTO"))
+    # A plain VACUUM follows the caller's commit.
+    return statement.kind is Kind.BEGIN or (statement.kind is Kind.VACUUM and "INTO" in sql.upper())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
@@ -21,6 +21,7 @@ from dqlite_dbapi.options import Options
 from .. import internals
 from ..open_runs import OpenRun, run_on_database_of
 from ..schema_changes.dependents import Dependents
+from . import callers_transaction
 from .connection import DriverConnection, run_on
 from .lock import MigrationLock, log
 
@@ -34,10 +35,6 @@ _OTHER_CONNECTION = (
     "this statement ran on a second connection, which cannot write while the migration holds the"
     " write lock, and does not see what it has changed: use op.get_bind(), as in"
     " Session(bind=op.get_bind()), or put it into op.get_context().autocommit_block()"
-)
-_BLOCK_IN_TRANSACTION = (
-    "autocommit_block() commits nothing, and its statements are part of the transaction that env.py"
-    " or its caller has begun. For commits, give Alembic a connection that is in no transaction"
 )
 
 
@@ -96,12 +93,11 @@ class Run:
             event.remove(self._connection, "before_cursor_execute", self._require_same_connection)
             internals.set_hooks(context, plan, callbacks)
 
-    @contextmanager
-    def autocommit_block(self) -> Iterator[None]:
+    def autocommit_block(self) -> AbstractContextManager[None]:
         """Commit, and run a block in autocommit mode. SQLAlchemy's transaction goes on.
 
         Alembic's own block ends that one, so it fails unless Alembic has begun it itself.
-        In a transaction of the caller, who may still roll back, the block commits nothing.
+        In a transaction of the caller, who may still roll back, it commits only if it must.
         """
         connection = self._connection
         if connection.in_nested_transaction():
@@ -110,9 +106,13 @@ class Run:
                 f" {self._supervisor.progress.summary()}"
             )
         if self._open.is_in_callers_transaction:
-            log.warning(_BLOCK_IN_TRANSACTION)
-            yield
-            return
+            has_keys = bool(self._supervisor.enforces_keys)
+            return callers_transaction.block(self._open, self._autocommit(), has_keys=has_keys)
+        return self._autocommit()
+
+    @contextmanager
+    def _autocommit(self) -> Iterator[None]:
+        connection = self._connection
         dialect, dbapi_connection = connection.dialect, connection.connection.dbapi_connection
         assert dbapi_connection is not None  # noqa: S101 - else `connection` has raised an error
         level = dialect.get_isolation_level(dbapi_connection)
@@ -229,6 +229,8 @@ class Run:
         is_last_chance = hasattr(config.cmd_opts, "cmd") and not config.attributes
 
         def check() -> None:
+            if is_last_chance and sys.exc_info()[1] is handled:
+                callers_transaction.commit_if_asked(self._connection)
             is_lost = progress.lost and not supervisor.is_rollback_wanted
             has_failed = sys.exc_info()[1] is not handled
             if (is_lost or (progress.pending and is_last_chance)) and not has_failed:

@@ -254,7 +254,91 @@ def test_an_autocommit_block_does_not_commit_a_dry_run(db, own_log):
         run_revisions(connection, [table("a"), in_block, table("b")])
         trial.rollback()
     assert stored(db) == (None, {})
-    assert own_log.messages[0].startswith("autocommit_block() commits nothing")
+    assert own_log.messages[0].startswith("autocommit_block() has committed nothing")
+
+
+def cascade(op, _):
+    op.execute("DELETE FROM a")
+
+
+def backfill(op, _):
+    for n in (1, 2):
+        op.execute(f"INSERT INTO a VALUES ({n + 1})")
+    assert not op.get_bind().connection.in_transaction
+
+
+def switch_keys(op, _):
+    op.execute("PRAGMA foreign_keys = OFF")
+    assert op.get_bind().exec_driver_sql("PRAGMA foreign_keys").scalar() == 0
+
+
+def own_transaction(op, _):
+    for sql in ("BEGIN", "DELETE FROM c", "ROLLBACK"):
+        op.execute(sql)
+
+
+def second_connection(op, db):
+    use_session(db, "INSERT INTO a VALUES (2)")(op)
+
+
+def family(db, work):
+    def revision(op):
+        op.execute("CREATE TABLE c (n REFERENCES a ON DELETE CASCADE)")
+        op.execute("INSERT INTO a VALUES (1)")
+        op.execute("INSERT INTO c VALUES (1)")
+        with op.get_context().autocommit_block():
+            work(op, db)
+
+    return [table("a"), revision]
+
+
+@pytest.mark.parametrize(
+    ("work", "a", "c"),
+    [
+        *((cascade, 0, 0), (backfill, 3, 1), (switch_keys, 1, 1)),
+        *((own_transaction, 1, 1), (second_connection, 2, 1)),
+    ],
+)
+def test_a_block_that_needs_a_commit_gets_it_from_the_caller(make_engine, own_log, work, a, c):
+    db = make_engine("&foreign_keys=true&busy_timeout=0.05")
+    with db.begin() as connection:
+        run_revisions(connection, family(db, work))
+    assert stored(db) == ("2", {"a": a, "c": c})
+    assert "has to commit" in own_log.messages[0]
+
+
+@blocking
+def test_no_block_commits_a_dry_run_that_begins_after_configure(make_engine):
+    db = make_engine("&foreign_keys=true")
+    with db.connect() as connection:
+        context = configure(connection, family(db, lambda op, _: op.execute("DELETE FROM c")))
+        trial = connection.begin()
+        context.run_migrations()
+        trial.rollback()
+    assert stored(db) == (None, {})
+
+
+@blocking
+def test_a_dry_run_with_a_begin_statement(db):
+    with db.connect() as connection:
+        context = configure(connection, [table("a")])
+        connection.exec_driver_sql("BEGIN")
+        with context.begin_transaction():
+            context.run_migrations()
+        connection.rollback()
+    assert stored(db) == (None, {})
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_begin_transaction_commits_what_env_py_has_begun_and_never_ends(db, fails):
+    with suppress(RuntimeError), db.connect() as connection:
+        context = configure(connection, [table("a")])
+        connection.begin()
+        with context.begin_transaction():
+            context.run_migrations()
+        if fails:
+            raise RuntimeError
+    assert stored(db) == ((None, {}) if fails else ("1", {"a": 0}))
 
 
 @blocking
@@ -317,7 +401,7 @@ def test_a_statement_after_configure_does_not_keep_the_run_from_committing(db, o
 @blocking
 def test_env_py_that_begins_and_never_commits_fails(migrations, db):
     migrations.add('op.execute("CREATE TABLE a (n)")')
-    edit_env(migrations, "with context.begin_", "connection.begin()\n        with context.begin_")
+    edit_env(migrations, "with context.begin_transaction():", "if connection.begin():")
     with pytest.raises(CommandError, match=r"env\.py has not committed.*begin\(\)"):
         command.upgrade(migrations.config, "head")
     assert stored(db) == (None, {})
