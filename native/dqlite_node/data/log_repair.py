@@ -11,8 +11,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_dbapi.wire.log import batch_end
-from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.log import closed_segments, intact, open_segments
 from dqlite_node.data.snapshots import newest_snapshot
@@ -23,14 +21,10 @@ _log = get_logger("dqlite_node")
 
 
 class _Torn(NamedTuple):
-    """An open segment that has something else than zeros after its `size` intact bytes.
-
-    `was_growing`: it ends within a batch for which it had to become longer.
-    """
+    """An open segment that has something else than zeros after its `size` intact bytes."""
 
     path: Path
     size: int
-    was_growing: bool
 
     def error(self) -> Exception:
         return damaged(self.path, f"it has no intact entry after byte {self.size}")
@@ -55,7 +49,7 @@ def repair_log(directory: Path, saved: int, acknowledged: int) -> None:
     count, torn = _read_open_segments(directory)
     if count:
         last = (closed[-1].last if closed else saved) + count
-    needed = max(saved, 0 if torn and torn.was_growing else acknowledged)
+    needed = max(saved, acknowledged)
     if 0 < last < needed:
         raise torn.error() if torn else _lost(directory, last + 1, needed)
     if torn:
@@ -98,16 +92,12 @@ def _drop_twins(directory: Path, saved: int) -> None:
 def _read_open_segments(directory: Path) -> tuple[int, _Torn | None]:
     """Return the number of their entries, and where a write seems not to have ended."""
     entries, torn = 0, None
-    paths = open_segments(directory)
-    for path in paths:
+    for path in open_segments(directory):
         content = read_whole(path)
         size, count = intact(content)
         if count and torn:  # the next write begins when the last one has ended
             raise torn.error()
         entries += count
         if not torn and (content[size:] if count else content.removeprefix(_VERSION)).strip(b"\0"):
-            # libdqlite makes them ahead, all of one size.
-            room = min((each.stat().st_size for each in paths if each != path), default=0)
-            was_growing = batch_end(content, size, checksum) > max(room, len(content))
-            torn = _Torn(path, size if count else 0, was_growing)
+            torn = _Torn(path, size if count else 0)
     return entries, torn

@@ -12,7 +12,10 @@ import pytest
 
 from dqlite_dbapi import Error, connect
 from dqlite_node import LocalCluster, NodeError, NodeStartError
+from dqlite_node.data.base import Base
+from dqlite_node.data.base_reader import read_committed
 from dqlite_node.data.log import closed_segments, intact, open_segments
+from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.log_repair import repair_log
 from tests.faults.replicas import content, replicas_agree
 from tests.support.pools import wait_until
@@ -155,3 +158,17 @@ def test_a_large_write_that_did_not_end(make_node, tear):
             file.truncate(5_000_000) if tear == "end" else file.write(bytes(4096))
         member.start()
         assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
+
+
+def test_a_large_write_that_was_acknowledged_is_cut(make_node):
+    member = make_node(kept_log=4 << 20)
+    with member, closing(connect(member.address, autocommit=True)) as connection:
+        connection.execute("CREATE TABLE t (a)")
+        connection.execute("INSERT INTO t VALUES (randomblob(6000000))")
+        files = LocalFiles(member.data_dir)
+        wait_until(lambda: read_committed(files) == Base(member.data_dir).last_entry, 30)
+        member.kill()
+        large = max(open_segments(member.data_dir), key=os.path.getsize)
+        os.truncate(large, 5_000_000)
+        with pytest.raises(NodeStartError, match=f"{large} is damaged"):
+            member.start()
