@@ -8,8 +8,10 @@ are seen to reach an entry that the member is known to have had.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import dropwhile
+from typing import NamedTuple
 
 from dqlite_dbapi.backup.log_files import Piece
 from dqlite_dbapi.wire.log import VERSION_SIZE, Transaction, batch_end, intact
@@ -22,7 +24,14 @@ AT_ONCE = 1 << 23  #: bytes of pages that are yielded at a time
 PATIENCE = 5.0  #: seconds for a running member to write an entry that it has applied
 PAUSE = 0.05  #: seconds between two looks at a segment that may be being written
 _HEADER = 16  #: bytes at the beginning of a batch: its checksums, and its number of entries
-_SECTOR = 512  #: bytes that a disk writes as a whole
+_SECTOR, _BLOCK = 512, 4096  #: bytes that any disk writes as a whole, and that most do
+
+
+class _OpenSegment(NamedTuple):
+    """The size of its file in bytes, and whether anything was written to it."""
+
+    size: int
+    is_begun: bool
 
 
 class WholeLog:
@@ -91,10 +100,11 @@ class WholeLog:
                     held = []
             if self.last >= self._until:
                 return
+            opened = self._list_open()
             piece = piece_of(self._files, self.last + 1, find=all_segments, checksum=checksum)
             if piece is None or piece.last is not None or _last_entry(piece) > self.last:
                 continue  # the member has written or closed it meanwhile
-            end = _End(piece)
+            end = _End(piece, opened)
             if end.is_clean and self.last >= self._least:
                 return
             may_come = self._on_disk <= self.last < self._least and time.monotonic() < deadline
@@ -104,13 +114,20 @@ class WholeLog:
                 seen = end.batch
                 time.sleep(PAUSE)
             elif end.is_clean:
-                opened = all_segments(self._files.names()).opened
-                raise lost_entries(self._files, first, self._least, opened)
+                raise lost_entries(self._files, first, self._least, list(opened))
             elif end.is_damaged or self.last < self._least:
                 yield from held  # the damage explains why the log is short
                 raise self._files.damaged(piece.name, piece.damaged(self.last).how)
             else:
                 return  # a write that never ended, and so was not acknowledged
+
+    def _list_open(self) -> dict[str, _OpenSegment]:
+        sizes, found = self._files.names(), {}
+        for name in all_segments(sizes).opened:
+            with suppress(FileNotFoundError):  # it was closed meanwhile
+                version = self._files.read(name, 0, VERSION_SIZE)[:VERSION_SIZE]
+                found[name] = _OpenSegment(sizes[name], any(version))
+        return found
 
 
 def lost_entries(files: Files, first: int, last: int, opened: Sequence[str] = ()) -> FileDamaged:
@@ -126,15 +143,42 @@ def _last_entry(piece: Piece) -> int:
 class _End:
     """What an open segment has behind its intact entries, beginning with `batch`.
 
-    `is_clean`: only zeros. `is_damaged`: a batch that has lost more than its last sectors, which
-    are what a write lacks while it is under way, or if it was interrupted.
+    `is_clean`: only zeros. `is_damaged`: a batch that no interrupted write can explain.
     """
 
-    def __init__(self, piece: Piece) -> None:
-        size, used = intact(piece.content, checksum)[0], len(piece.content.rstrip(b"\0"))
-        end = batch_end(piece.content, size, checksum)
-        self.batch = piece.content[size : end or size + _HEADER]
-        self.is_clean = used <= max(size, VERSION_SIZE)
-        has_no_header = not piece.content[size : size + _HEADER].strip(b"\0")
-        is_unfinished = used <= (end - 1) // _SECTOR * _SECTOR and end <= len(piece.content)
-        self.is_damaged = not (self.is_clean or has_no_header or is_unfinished)
+    def __init__(self, piece: Piece, opened: Mapping[str, _OpenSegment]) -> None:
+        """`opened`: all open segments, in order, as they were before `piece` was read."""
+        content = piece.content
+        start = intact(content, checksum)[0]
+        end = batch_end(content, start, checksum)
+        self.batch = content[start : end or start + _HEADER]
+        self.is_clean = len(content.rstrip(b"\0")) <= max(start, VERSION_SIZE)
+        later = list(dropwhile(lambda name: name != piece.name, opened))[1:]
+        if end > len(content):
+            # libdqlite makes them ahead, all of one size; only a large write makes one longer.
+            sizes = (each.size for name, each in opened.items() if name != piece.name)
+            is_torn = len(content) % _SECTOR == 0 and min(sizes, default=end) <= len(content)
+        else:
+            is_torn = _lacks_sectors(content, start, end)
+        is_last = not any(opened[name].is_begun for name in later)
+        self.is_damaged = not (self.is_clean or (is_torn and is_last))
+
+
+def _lacks_sectors(content: bytes, start: int, end: int) -> bool:
+    """Whether a batch has zeros where a disk has stored only some sectors of it, in any order.
+
+    `end`: 0 if its header is not intact. Pages often have a sector of zeros, but seldom a block, so
+    only that counts in the middle.
+    """
+
+    def is_empty(first: int, last: int | None) -> bool:
+        return not content[first:last].strip(b"\0")
+
+    second = (start // _SECTOR + 1) * _SECTOR
+    last = (end - 1) // _SECTOR * _SECTOR if end else second
+    blocks = range((start // _BLOCK + 1) * _BLOCK, end or second + 1, _BLOCK)
+    return (
+        is_empty(start, min(second, start + _HEADER))
+        or is_empty(last, None)
+        or any(is_empty(at, at + _BLOCK) for at in blocks)
+    )

@@ -16,7 +16,8 @@ from dqlite_node.data import base as base_module
 from dqlite_node.data import history as history_module
 from dqlite_node.data import old_pages, whole_log
 from dqlite_node.data.log import closed_segments
-from dqlite_node.errors import ArchiveError, FileDamaged
+from dqlite_node.data.log_repair import repair_log
+from dqlite_node.errors import ArchiveError, FileDamaged, NodeStartError
 from tests.node.archive.made_up import Log, Pages, base_of, follow, member, restored
 from tests.support.logs import page
 
@@ -214,6 +215,45 @@ def test_the_end_of_a_log_that_is_not_known_to_be_committed(killed, is_torn):
         flip(path, end - 1)
         with pytest.raises(FileDamaged, match="open-2 is damaged"):
             restored(member(killed), NEWEST)
+
+
+def zeroed(content, first, last):
+    return content[:first] + bytes(len(content[first:last])) + content[last:]
+
+
+#: What a power cut leaves of a write that begins 24 bytes before the end of a block.
+TEARS = {
+    "only half of its header": lambda content, border: zeroed(content, border, len(content)),
+    "not its first sector": lambda content, border: zeroed(content, border - 24, border),
+    "not its second block": lambda content, border: zeroed(content, border, border + PAGE),
+    "not a later block": lambda content, border: zeroed(content, border + PAGE, border + 2 * PAGE),
+    "the file has not grown": lambda content, border: content[: border + 2 * PAGE],
+}
+
+
+@pytest.mark.parametrize("goes_on", [False, True])
+@pytest.mark.parametrize("tear", TEARS)
+def test_a_restore_takes_the_end_of_a_log_as_a_start_does(log, base, tear, goes_on):
+    """The next segment begins only when a write has ended, so then it was damaged later."""
+    log.commit("app", 12, 1)
+    before, [(term, _, data)] = log.files, log._entries
+    log._entries = [(term, COMMAND, data.ljust(2 * PAGE - 24 - 8 - 32, b"\0"))]
+    log.commit("app", 12, 6)
+    leave_open(log, "open-1")
+    path = log.directory / "open-1"
+    path.write_bytes(TEARS[tear](path.read_bytes(), 2 * PAGE))
+    (log.directory / "open-3").write_bytes(bytes(4 * PAGE))
+    if goes_on:
+        write(log)
+        leave_open(log, "open-2")
+        with pytest.raises(FileDamaged, match="open-1 is damaged"):
+            restored(member(log), NEWEST)
+        with pytest.raises(NodeStartError, match="open-1 is damaged"):
+            repair_log(log.directory, base.mark.index, 0)
+    else:
+        assert restored(member(log), NEWEST) == before
+        repair_log(log.directory, base.mark.index, 0)
+        assert restored(member(log), NEWEST) == before
 
 
 def test_zeros_within_a_transaction_do_not_end_an_open_segment(log, base):
