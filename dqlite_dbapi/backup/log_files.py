@@ -68,6 +68,15 @@ class Piece(NamedTuple):
         if self.last not in (None, place.entry - 1):
             raise self.damaged(place.entry - 1)
 
+    def entries(self, checksum: log.Checksum = log.checksum) -> Iterator[Entry]:
+        """Yield the entries of `batches`."""
+        for _, entries in self.batches(checksum):
+            yield from entries
+
+    def end(self, checksum: log.Checksum = log.checksum) -> Place:
+        """Return the place behind the last of `batches`."""
+        return max((place for place, _ in self.batches(checksum)), default=self.place)
+
     def damaged(self, last: int) -> Damaged:
         """Return the error for a segment whose intact entries end too early, with `last`."""
         return Damaged(self.name, f"it has no intact entry after {last}")

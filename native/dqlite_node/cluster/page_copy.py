@@ -7,16 +7,17 @@ it is ahead, it has written over that version, and cannot help.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from dqlite_dbapi import Client, Error
+from dqlite_dbapi.backup.log_files import Damaged
 from dqlite_dbapi.errors import DAMAGED_PAGE
-from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, read_entries, read_transaction
+from dqlite_dbapi.wire.log import PAGE, Assembly, Entry, MissingParts, read_transaction
 from dqlite_node.binding.libdqlite import checksum, page_sums
 from dqlite_node.data.base_reader import SUM, read_mark
 from dqlite_node.data.loan import loan
 from dqlite_node.data.log_reader import Files, RemoteFiles, piece_of
-from dqlite_node.errors import LogCut
+from dqlite_node.errors import FileDamaged, LogCut
 
 Pages = dict[int, bytes]
 _UNUSED = bytes(PAGE)  #: a page that was cut off, and that SQLite has not written since
@@ -50,14 +51,14 @@ class PageCopy:
                 pages |= self._written_since(before.index, database, numbers, entry)
             for number in written(self._theirs, database, numbers, entry, after.begun):
                 pages.pop(number, None)
-        except (LogCut, MissingParts):
+        except (FileDamaged, LogCut, MissingParts):
             pages = {}
         return pages
 
     def _written_since(self, after: int, database: str, numbers: Sequence[int], last: int) -> Pages:
         try:
             return written(self._own, database, numbers, after, last)
-        except LogCut:
+        except (FileDamaged, LogCut):
             # What the other member has not applied may be of a leader that was deposed.
             if self._theirs.last_entry() < last:
                 raise
@@ -93,33 +94,43 @@ class PageCopy:
 def written(files: Files, database: str, numbers: Sequence[int], after: int, last: int) -> Pages:
     """Return what the committed entries behind `after`, up to `last`, have made of some pages.
 
-    Pages that they leave as they are do not appear. LogCut if the files lack one of the entries.
+    Pages that they leave as they are do not appear. Errors as for `_entries`.
     """
     found: Pages = {}
     parts: dict[int, Pages] = {}  # by entry
     wanted, assembly = set(numbers), Assembly()
+    for entry in _entries(files, after, last):
+        assembly.note_term(entry.term)
+        if (transaction := read_transaction(entry)) is None:
+            continue
+        completed = assembly.add(transaction)
+        if transaction.database != database:
+            continue
+        if transaction.place <= 1:  # earlier parts were abandoned
+            parts.clear()
+        parts[entry.index] = {
+            at: bytes(transaction.pages[at]) for at in wanted & {*transaction.pages}
+        }
+        if completed is not None:
+            for index in (*completed.parts, entry.index):
+                found |= parts.pop(index)
+            if (size := completed.last.size) is not None and size < numbers[-1]:
+                found |= {at: _UNUSED for at in numbers if at > size}
+    return found
+
+
+def _entries(files: Files, after: int, last: int) -> Iterator[Entry]:
+    """Yield the entries behind `after`, up to `last`; LogCut or FileDamaged if one is lost."""
     while after < last:
         piece, before = piece_of(files, after + 1, checksum=checksum), after
-        for entry in read_entries(piece.content, piece.first, checksum) if piece else ():
-            if not after < entry.index <= last:
-                continue
-            after = entry.index
-            assembly.note_term(entry.term)
-            if (transaction := read_transaction(entry)) is None:
-                continue
-            completed = assembly.add(transaction)
-            if transaction.database != database:
-                continue
-            if transaction.place <= 1:  # earlier parts were abandoned
-                parts.clear()
-            parts[after] = {
-                at: bytes(transaction.pages[at]) for at in wanted & {*transaction.pages}
-            }
-            if completed is not None:
-                for index in (*completed.parts, after):
-                    found |= parts.pop(index)
-                if (size := completed.last.size) is not None and size < numbers[-1]:
-                    found |= {at: _UNUSED for at in numbers if at > size}
+        try:
+            for entry in piece.entries(checksum) if piece else ():
+                if entry.index > after:
+                    yield entry
+                    after = entry.index
+                if after == last:
+                    return
+        except Damaged as error:
+            raise files.damaged(error.file, error.how) from None
         if after == before:
             raise LogCut(f"the log does not have the entry {after + 1}")
-    return found

@@ -228,3 +228,12 @@ def test_a_list_misses_the_segment_that_is_being_closed(copy, segment):
     after = {**before, name(2, 3): segment(2, 3)}
     _, found = copied(copy, Scripted(before, 4, {"open-5": (after, 4)}))
     assert found == entries(segment(1, 2, 3, 4))
+
+
+@pytest.mark.parametrize("file", [name(1, 3), "open-1"])
+def test_a_damaged_segment_is_named(copy, segment, monkeypatch, file):
+    monkeypatch.setattr(base_copy, "PATIENCE", 0)
+    content = segment(1, 2, 3)
+    source = Scripted({file: content[:-1] + bytes([content[-1] ^ 1])}, 3, {})
+    with pytest.raises(OperationalError, match=f"the file {file} is damaged"):
+        copied(copy, source)
