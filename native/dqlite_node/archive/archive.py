@@ -144,7 +144,8 @@ class _Moment:
                     self.reached = max(self.reached, replay.reached)
                 mismatches += isinstance(error, Mismatch)
                 # Older bases need the same part; and if two differ, neither is the cause.
-                if mismatches > 1 or (isinstance(error, FileDamaged) and replay.is_loaded):
+                is_final = mismatches > 1 or (isinstance(error, FileDamaged) and replay.is_loaded)
+                if is_final and replay.reached:  # else an older base shows how far one can get
                     break
             else:
                 return True
@@ -203,10 +204,8 @@ class _Moment:
 
     def refusal(self, error: ArchiveError) -> ArchiveError:
         """Return `error` with the nearest moments that can be restored."""
-        generation, until = self._generation, self._until
+        generation, until, reached = self._generation, self._until, self.reached
         bases, first = generation.usable_bases, generation.first_at
-        # Times before a base that leads nowhere come from the one before it.
-        reached = self.reached or max([0, *(each.at - 1 for each in bases[1:] if each.at <= until)])
         before = (generation, reached) if first is not None and first <= reached else None
         intact = (each for each in bases if each.at > until and _has_parts(generation, each))
         after = next(((generation, each.at) for each in intact), None) or _first_of(self._later)
@@ -238,7 +237,8 @@ def _check(generation: Generation, later: list[Generation]) -> None:
                 raise moment.refusal(error) from None
     for base in (each for each in generation.bases[:1] if each not in bases):
         raise _what_is_missing(generation, base)
-    rest = (each for kind in ("term", "landmarks", "checksums") for each in generation.names(kind))
+    kinds = ("term", "log", "landmarks", "checksums")
+    rest = (each for kind in kinds for each in generation.names(kind))
     for _ in generation.read_all([each for each in rest if each not in generation.intact]):
         pass
     for damage in generation.damage.values():

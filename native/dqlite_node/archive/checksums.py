@@ -80,6 +80,8 @@ class ChecksumWriter:
         if self._pending is None or progress is None or progress.entry < self._pending[0]:
             return
         (entry, databases), (contents, place, _) = self._pending, progress
+        # The state is that of the last transaction. After a restore, later numbers are used again.
+        entry = min(entry, place.next - 1)
         if entry >= place.start.first - 1:  # else they are older than the generation
             contents.put_checksums(place.generation, Checksums(entry, place.next - 1, databases))
             self._stored = place.generation, entry

@@ -150,11 +150,13 @@ class Generation:
         own, before = self.term, self.previous
         if before is None or self.start is None:
             return False
-        if own is None:  # an earlier release: only the other's later transactions show it
-            return not self.usable_bases and before.end > max(self.start.at, self.end)
-        if before.term is None or not own.cluster.is_same(before.term.cluster):
-            return False
-        return own.number < before.term.number and self.end <= before.end
+        if own and before.term:
+            if not own.cluster.is_same(before.term.cluster):
+                return False
+            if own.number < before.term.number:
+                return self.end <= before.end
+        # Leaders of earlier releases record no terms: only the other's later transactions show it.
+        return self.usable_bases in ([], [EMPTY]) and before.end > max(self.start.at, self.end)
 
     # --- its log ----------------------------------------------------------------------------------
 
@@ -165,20 +167,27 @@ class Generation:
 
     def parts(self, after: int) -> Iterator[Part]:
         """Read the parts after an entry, up to the last; FileDamaged where one is not intact."""
-        stored = self._last_stored  # first: the leader stores it after the parts
-        last, names = after, self.contents.part_names(self.number, after + 1)
+        # These first: the leader stores them after the parts, so they show how far those reached.
+        stored, base = self._last_stored, self.bases[-1] if self.bases else EMPTY
+        last, at = after, base.transaction_at
         following = after + 1  # the first entry of the next part
+        for part in self._consecutive_parts(after):
+            last, following = max(last, part.last), part.last + 1
+            at = max([at, *(each.at for each in part.transactions)])
+            yield part
+        if last < max(stored, base.transaction) or at < base.at:
+            raise self._lacks(following, f"the entries from {last + 1} on")
+
+    def _consecutive_parts(self, after: int) -> Iterator[Part]:
+        last, following = after, after + 1
+        names = self.contents.part_names(self.number, following)
         for name, content in zip(names, ahead(self.get, names), strict=True):
             if index_of(name) > last + 1:
                 raise self._lacks(following, f"the entries {last + 1} to {index_of(name) - 1}")
             part = decode_part(name, content)
             last, following = max(last, part.last), part.last + 1
             yield part
-        for part in self._unlisted(following):
-            last, following = max(last, part.last), part.last + 1
-            yield part
-        if last < stored:
-            raise self._lacks(following, f"the entries from {last + 1} on")
+        yield from self._unlisted(following)
 
     def _lacks(self, first: int, what: str) -> FileDamaged:
         return self.contents.missing(part_name(self.number, first), f"therefore lacks {what}")
@@ -193,7 +202,7 @@ class Generation:
     @cached_property
     def _last_stored(self) -> int:
         """The entry up to which the parts have reached, by the newest checksums; 0 without any."""
-        names = self.names("checksums", self.bases[-1].index if self.bases else 0)
+        names = self.names("checksums", self.bases[-1].transaction if self.bases else 0)
         return next((Checksums.of(each).stored for each in self._newest_first(names)), 0)
 
     @cached_property

@@ -6,6 +6,7 @@ import json
 import random
 import re
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
@@ -116,6 +117,34 @@ def test_the_only_base_is_damaged(archive, log, folder):
             with pytest.raises(FileDamaged, match=path.relative_to(folder).as_posix()):
                 call()
         path.write_bytes(content)
+
+
+def test_a_base_reveals_that_the_last_parts_are_missing(log, folder, make_writer):
+    """It was copied while the files changed, so it is no state at all without them."""
+    writer, archive = make_writer(), Archive(str(folder))
+    write(log, writer)
+    intact, index = log.stamp, log.index
+    write(log, writer)
+    store_base(log, writer)
+    (base,) = Generation(archive, 1).bases
+    name = archive.names("000001/log/")[-1]
+    archive.store.remove(
+        [name, *archive.names("000001/checksums/"), *archive.names("000001/base/")]
+    )
+    archive.put_base(1, replace(base, index=index, transaction=index, transaction_at=intact))
+    errors = refusals(archive, log)
+    assert list(errors) == [each for each in log.states if each > intact]
+    assert all(name in each.message for each in errors.values())
+    with pytest.raises(FileDamaged, match=name):
+        archive.check()
+
+
+def test_a_check_reads_parts_that_no_moment_needs(archive, log, folder):
+    first, second, *_ = archive.names("000001/log/")
+    archive.store.remove([first])
+    (folder / second).write_bytes(b"")
+    with pytest.raises(FileDamaged, match=second):
+        archive.check()
 
 
 def test_a_leader_goes_on_past_a_damaged_last_part(archive, log, folder, make_writer):

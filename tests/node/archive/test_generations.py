@@ -18,11 +18,12 @@ from dqlite_node.archive.contents import Cluster, Previous, Start, Term
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.restore import restore_file, restore_member
+from dqlite_node.archive.upkeep import KEPT_TERMS, remove_older
 from dqlite_node.binding import libdqlite
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.made_up import check, follow, restored, store_base
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, last_number, numbers
-from tests.node.archive.test_damage import nearest, refusals, write
+from tests.node.archive.test_damage import checksum, nearest, refusals, write
 
 pytestmark = pytest.mark.slow
 
@@ -173,6 +174,50 @@ def test_the_generation_of_a_deposed_leader(log, folder, make_writer, monkeypatc
     assert writer._place.generation == 3
     check(archive, log)
     assert archive.check()
+
+
+@pytest.mark.parametrize("earlier", ["deposed", "successor"])
+def test_a_deposed_leader_that_needs_no_base(log, folder, make_writer, monkeypatch, earlier):
+    """It has the log from the first entry on. One of the two leaders records no term."""
+    writer, archive = make_writer(), Archive(str(folder))
+    log.commit("app", 2)
+    log.close()
+    lead(writer, monkeypatch, 4)
+    write(log, writer)
+    start = Start(1, log.stamp + 1, 0, 0)
+    if earlier == "successor":
+        archive.put_term(2, Generation(archive, 1).term._replace(start=start))
+    archive.begin(2, start)
+    write(log, writer)
+    check(archive, log)
+
+
+def test_checksums_claim_no_entry_after_the_last_transaction(log, make_writer, monkeypatch):
+    """A restored cluster of an earlier release goes on in the generation with those entries."""
+    writer = make_writer()
+    log.commit("app", 2)
+    log.close()
+    writer._write()
+    writer._progress = writer._progress._replace(entry=log.index + 5)
+    sums = {"app": checksum(log.files["app"])}
+    monkeypatch.setattr(Peers, "checksums", lambda _: (log.index + 5, sums))
+    writer._checksums._step()
+    log.commit("app", 3)
+    log.close()
+    writer._write()
+    archive = Archive(writer._location)
+    assert archive.names("000001/checksums/")
+    check(archive, log)
+    assert archive.check()
+
+
+def test_elections_of_an_idle_cluster_leave_few_records(log, folder, make_writer, monkeypatch):
+    writer, archive = make_writer(), Archive(str(folder))
+    for term in range(1, KEPT_TERMS + 3):
+        lead(writer, monkeypatch, term)
+    remove_older(archive, time.time())
+    assert len(archive.names("000001/term/")) == KEPT_TERMS
+    assert Generation(archive, 1).term.number == term
 
 
 def test_a_restore_is_verified(folder, tmp_path):
