@@ -385,7 +385,7 @@ class MigrationSupervisor:
             raise IntegrityError(
                 broken,
                 hint=f"{self.progress.summary()}; have the revision repair or delete these rows"
-                " (ON DELETE CASCADE does not run in it), or set foreign_keys=false in the URL",
+                " (ON DELETE CASCADE does not run in it), or connect with foreign keys off",
             )
 
 
