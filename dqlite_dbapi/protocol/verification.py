@@ -161,9 +161,10 @@ class Comparison:
         return (yield from self._judge(entry, checksums))
 
     def checksums(self) -> Flow[tuple[int, Checksums]]:
-        """Return an entry, and the checksums of all databases at it; `Error` if a member fails."""
+        """Return an entry, and the checksums of all databases at it; `Error` if none answers."""
         entry, checksums = yield from self._at_one_entry(lists_all=True)
-        for address, reason in self._skipped.items():
+        if not checksums:
+            address, reason = next(iter(self._skipped.items()))
             raise Error(reason, address=address)
         return entry, checksums
 

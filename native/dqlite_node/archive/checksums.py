@@ -1,6 +1,6 @@
 """Stores the checksums by which members compare their copies, so that a restore can prove itself.
 
-The member computes them from the pages that it serves, not from the log that the archive gets.
+The voters compute them from the pages that they serve, not from the log that the archive gets.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ docs/explanation/archive.md says why it is so.
 | `N/log/FIRST` | a part of the log, from entry FIRST on; the next one begins where it ends |
 | `N/landmarks/FIRST` | the large changes in that part |
 | `N/clock/STAMP` | a jump of the clock before the transaction with this stamp |
-| `N/checksums/ENTRY` | the checksum of each database at this entry, as the leader had it |
+| `N/checksums/ENTRY` | the checksum of each database at this entry, as the voters had it |
 | `N/data/INDEX-ATTEMPT/PLACE-NUMBER` | a piece of a database's file |
 | `N/base/INDEX` | which pieces there are, and from when on they can be used |
 

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from dqlite_dbapi import Client, Error, NodeInfo, Role
-from dqlite_dbapi.protocol.verification import Comparison
+from dqlite_dbapi.protocol.verification import Checksums, Comparison
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node.addresses import same
@@ -25,11 +25,10 @@ CHECKSUMS_TIMEOUT = 600.0  #: seconds; the first ones after a start read 1 GB fo
 
 
 class _ChecksumClient(Client):
-    def checksums(self, member: ListedMember) -> tuple[int, dict[str, int]]:
+    def checksums(self, members: list[ListedMember]) -> tuple[int, Checksums]:
         token = secrets.randbits(56)
-        comparison = Comparison([member], token, time.monotonic, CHECKSUMS_TIMEOUT, quick=True)
-        entry, found = self._run(comparison.checksums())
-        return entry, {name: int(each, 16) for name, each in found[member.address].items()}
+        comparison = Comparison(members, token, time.monotonic, CHECKSUMS_TIMEOUT, quick=True)
+        return self._run(comparison.checksums())
 
 
 class Peers:
@@ -52,10 +51,25 @@ class Peers:
         return Cluster(tuple(sorted(ids)), origin.founder if origin else 0)
 
     def checksums(self) -> tuple[int, dict[str, int]]:
-        """Return a recent entry, and the checksum of each of the member's databases at it."""
+        """Return a recent entry, and the checksum of each database at it.
+
+        A member with a damaged file gives wrong ones. So ArchiveError unless most of the voters
+        that answer have the same.
+        """
         address, options = self._settings.address, self._settings.client_options
+        voters = [ListedMember(self._own_id(), address, Role.VOTER)]
+        voters += [
+            ListedMember(each.id, each.address, Role.VOTER)
+            for each in self._members()
+            if each.role == Role.VOTER and each.id != voters[0].id
+        ]
         with closing(_ChecksumClient(address, timeout=ANSWER_TIMEOUT, **options)) as client:
-            return client.checksums(ListedMember(self._own_id(), address, Role.VOTER))
+            entry, found = client.checksums(voters)
+        answers = list(found.values())
+        agreed = max(answers, key=answers.count)
+        if 2 * answers.count(agreed) <= len(answers):
+            raise ArchiveError(f"the voters' checksums differ at entry {entry}")
+        return entry, {name: int(each, 16) for name, each in agreed.items()}
 
     def confirm_leadership(self) -> None:
         """Raise ArchiveError unless a majority of the voters takes this member for the leader.

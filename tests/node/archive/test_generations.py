@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 from click.testing import CliRunner
@@ -84,6 +84,24 @@ def test_only_the_leader_is_confirmed(folder):
             cluster.kill(other)
         with pytest.raises(ArchiveError, match="no majority"):
             peers[leader].confirm_leadership()
+
+
+def test_a_damaged_leader_is_outvoted_on_the_checksums(eventually):
+    with LocalCluster(3, kept_log=KEPT) as cluster:
+        begin(cluster.addresses)
+        insert(cluster.addresses, 8, 900_000)
+        index = cluster.leader_index()
+        leader = cluster.members[index]
+        peers, base = Peers(leader._settings, leader.data_dir), leader.data_dir / "base"
+        eventually(lambda: any(each.stat().st_size > 2048 for each in base.glob("*.sums")), 30)
+        right = peers.checksums()[1]
+        with max(base.glob("*.sums"), key=lambda each: each.stat().st_size).open("r+b") as file:
+            file.seek(1200)
+            file.write(b"harm")
+        assert peers.checksums()[1] == right
+        cluster.kill(index - 1)
+        with suppress(ArchiveError):  # one against one, unless the leader has healed by now
+            assert peers.checksums()[1] == right
 
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["new", "earlier release"])
