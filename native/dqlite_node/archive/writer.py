@@ -98,6 +98,7 @@ class ArchiveWriter:
         """Store what is missing, if this member still leads, and stop; gives up after a while."""
         self._task.finish()
         self._task.join(FINISH)
+        self._upkeep.finish()
         self._checksums.finish()
 
     @property

@@ -48,6 +48,17 @@ def test_a_restored_cluster_begins_a_generation(make_node, folder, tmp_path, eve
     assert Generation(Archive(str(folder)), 2).term.cluster == Cluster((founder,), founder)
 
 
+def test_a_restored_member_that_stops_at_once_leaves_its_writes(make_node, folder, tmp_path):
+    """Its new generation is of no use without a base."""
+    with make_node(archive=folder) as member:
+        begin([member.address])
+    restore_member(str(folder), tmp_path / "new", member.address, time.time())
+    with Node(member.address, tmp_path / "new", archive=folder) as new:
+        new.wait_ready()
+        insert([new.address], 1)
+    assert last_number(folder, tmp_path / "then") == 1
+
+
 def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventually):
     """The leader has copied its data while the archive was away."""
     options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT}
