@@ -16,7 +16,7 @@ from sqlalchemy.engine import Connection, reflection
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.names import fold, items, parentheses, unquoted
-from dqlite_dbapi.sql.virtual_tables import TableKinds, is_virtual
+from dqlite_dbapi.sql.virtual_tables import TableKinds
 
 _MANY = 20  #: scans of sqlite_master, after which its rows are listed
 _KNOWN = "dqlite rows of sqlite_master"  #: key in `Connection.info`
@@ -123,10 +123,7 @@ def table_kinds(connection: Connection, schema: str | None) -> TableKinds:
     prefix = quoted(schema or "main")
     query = f"SELECT name, sql FROM {prefix}.sqlite_master WHERE type = 'table'"  # noqa: S608
     tables = [(name, sql) for name, sql in connection.exec_driver_sql(query)]
-    if not any(is_virtual(sql) for _, sql in tables):
-        return TableKinds.of(tables)
-    listed = connection.exec_driver_sql(f"PRAGMA {prefix}.table_list")
-    return TableKinds.of(tables, [name for _, name, kind, *_ in listed if kind == "shadow"])
+    return TableKinds.of(tables, lambda: connection.exec_driver_sql(f"PRAGMA {prefix}.table_list"))
 
 
 def _expressions(sql: str) -> Iterator[tuple[str, str]]:

@@ -29,6 +29,7 @@ from dqlite_dbapi.protocol.near import NearestMember, greet
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import responses
 from dqlite_dbapi.wire.constants import Request, Response, Role
+from dqlite_dbapi.wire.log import listed_pages
 from dqlite_dbapi.wire.requests import HEADER, encode
 from dqlite_dbapi.wire.values import U64
 
@@ -43,7 +44,6 @@ _AGAIN = 0.2  #: seconds until a member whose connection was lost is asked again
 _LONGEST_NAME = 4096
 _LONGEST_FAILURE = 1 << 16
 _HEADER_SIZE = 100  #: bytes of a database's header
-_PAGE_COUNT = slice(28, 32)
 #: Schema cookie, `user_version` and `application_id`, which are 0 in a new database.
 _MARKS = (slice(40, 44), slice(60, 64), slice(68, 72))
 
@@ -214,8 +214,7 @@ class Fetch:
 
 def _has_content(header: bytes) -> bool:
     """Whether a database with this header was ever written; members list databases by this rule."""
-    pages = int.from_bytes(header[_PAGE_COUNT], "big")
-    return pages > 1 or any(any(header[each]) for each in _MARKS)
+    return listed_pages(header) > 1 or any(any(header[each]) for each in _MARKS)
 
 
 class _Download:

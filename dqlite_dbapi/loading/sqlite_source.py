@@ -264,10 +264,7 @@ class Source:
 
     def _read_tables(self) -> list[Table]:
         found = [(name, sql) for kind, name, sql in self._schema if kind == "table"]
-        listed = (
-            self._rows("PRAGMA main.table_list") if any(is_virtual(sql) for _, sql in found) else []
-        )
-        kinds = TableKinds.of(found, (row[1] for row in listed if row[2] == "shadow"))
+        kinds = TableKinds.of(found, lambda: self._rows("PRAGMA main.table_list"))
         # Shadow tables are not copied: the virtual table in the target makes and fills its own.
         shadows = set(kinds.shadows)
         for name, sql in found:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dqlite_dbapi.sql.tokenizer import fold, quoted, single_tokens
 
@@ -112,16 +112,21 @@ class TableKinds(NamedTuple):
     possible_shadows: frozenset[str]
 
     @classmethod
-    def of(cls, tables: Iterable[tuple[str, str]], declared: Iterable[str] = ()) -> TableKinds:
+    def of(
+        cls,
+        tables: Iterable[tuple[str, str]],
+        table_list: Callable[[], Iterable[Sequence[Any]]] = tuple,
+    ) -> TableKinds:
         """Sort the names and definitions of all tables.
 
-        `declared` are those that `PRAGMA table_list` calls shadow tables.
+        `table_list` returns the rows of that PRAGMA; it is called only if a table is virtual.
         """
         found = {fold(name): (name, sql) for name, sql in tables}
         virtual = {
             key: VirtualTable.of(*each) for key, each in found.items() if is_virtual(each[1])
         }
-        named = set(map(fold, declared))
+        listed = table_list() if virtual else ()
+        named = {fold(name) for _, name, kind, *_ in listed if kind == "shadow"}
         shadows, possible = set(), set()
         for name in found.keys() - virtual.keys():
             answers = [table.owns(name) for table in virtual.values()]

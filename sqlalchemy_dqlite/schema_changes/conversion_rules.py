@@ -8,10 +8,11 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 from sqlalchemy.engine import Dialect
-from sqlalchemy.types import TypeDecorator, TypeEngine
+from sqlalchemy.types import TypeEngine
 
 from dqlite_dbapi.sql.ddl import affinity
 
+from ..column_types import stored_type
 from . import conversion_sql as sql
 
 
@@ -65,9 +66,7 @@ class ColumnType(NamedTuple):
     @classmethod
     def of(cls, dialect: Dialect, declared: str, given: TypeEngine[Any]) -> ColumnType:
         """Look through variants and decorators."""
-        stores = given.dialect_impl(dialect)
-        while isinstance(stores, TypeDecorator):
-            stores = stores.impl_instance.dialect_impl(dialect)
+        stores = stored_type(given, dialect)
         kind = next((k for base, k in _KINDS.items() if isinstance(stores, base)), Kind.OTHER)
         if kind in _SAMPLES:
             bind = stores.bind_processor(dialect)

@@ -13,6 +13,7 @@ from sqlalchemy.engine import Connection, Dialect
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Column, Definition
 from dqlite_dbapi.sql.names import fold, names_in, unquoted
+from dqlite_dbapi.sql.virtual_tables import is_virtual
 
 from . import compiled
 from .catalog import Catalog
@@ -108,8 +109,6 @@ def declare_key_as_integer(dialect: Dialect, catalog: Catalog, change: Change) -
     other = f"typeof({quoted(key.source)}) NOT IN ('integer', 'null')"
     if catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {other} LIMIT 1"):
         return
-    virtual = [
-        found for found in catalog.objects("table") if found.sql.startswith("CREATE VIRTUAL")
-    ]
+    virtual = [found for found in catalog.objects("table") if is_virtual(found.sql)]
     if not any(fold(table.name) in names_in(found.sql) for found in virtual):
         key.type = "INTEGER"

@@ -46,10 +46,6 @@ class Archive(Contents):
     def _newest_first(self) -> Iterator[Generation]:
         return (each for each in reversed(Generation.all(self)) if not each.is_superseded)
 
-    def first_at(self, generation: int) -> int | None:
-        """Return the first stamp to which a generation leads; None if it has no base yet."""
-        return Generation(self, generation).first_at
-
     def survey(self, most: int) -> Survey:
         """Find out from when to when it reaches, and at least its `most` newest landmarks."""
         return Survey.of(self.periods(most))

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dqlite_dbapi.backup.base_files import PagedSink
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.binding.libdqlite import combine_sums, page_sums
+from dqlite_node.data.base_reader import SUM
 
-_CRC = 4  #: bytes for each page; those of a page of zeros are zeros
 _CHUNK = 256  #: pages whose share of the checksum is computed together
 
 
@@ -18,7 +18,7 @@ class Summing:
 
     def __init__(self, sink: PagedSink | None = None) -> None:
         self._sink = sink
-        self._crcs = bytearray()
+        self._crcs = bytearray()  # those of a page of zeros are zeros
         self._shares: dict[int, int] = {}  # by chunk
         self._changed: set[int] = set()  # chunks
         self._total = 0
@@ -26,14 +26,14 @@ class Summing:
     @property
     def pages(self) -> int:
         """The size of the database."""
-        return len(self._crcs) // _CRC
+        return len(self._crcs) // SUM
 
     @property
     def checksum(self) -> int:
         """The checksum of the database."""
         while self._changed:
             chunk = self._changed.pop()
-            crcs = self._crcs[chunk * _CHUNK * _CRC : (chunk + 1) * _CHUNK * _CRC]
+            crcs = self._crcs[chunk * _CHUNK * SUM : (chunk + 1) * _CHUNK * SUM]
             share = combine_sums(crcs, chunk * _CHUNK + 1)
             self._total += share - self._shares.get(chunk, 0)
             self._shares[chunk] = share
@@ -70,16 +70,16 @@ class Summing:
             self._sink.resize(size)
 
     def _put(self, start: int, crcs: bytes | bytearray) -> None:
-        end = start + len(crcs) // _CRC
+        end = start + len(crcs) // SUM
         if end > self.pages:
             self._set_size(end)
-        self._crcs[start * _CRC : end * _CRC] = crcs
+        self._crcs[start * SUM : end * SUM] = crcs
         self._note(start, end)
 
     def _set_size(self, pages: int) -> None:
         self._note(*sorted((pages, self.pages)))
-        del self._crcs[pages * _CRC :]
-        self._crcs += bytes((pages - self.pages) * _CRC)
+        del self._crcs[pages * SUM :]
+        self._crcs += bytes((pages - self.pages) * SUM)
 
     def _note(self, start: int, end: int) -> None:
         self._changed.update(range(start // _CHUNK, -(-end // _CHUNK)))

@@ -7,7 +7,8 @@ from dqlite_dbapi.sql.virtual_tables import TableKinds, VirtualTable
 
 def kinds(using, *names, declared=()):
     tables = [(name, f'CREATE TABLE "{name}" (a)') for name in names]
-    return TableKinds.of([("Ä", f"CREATE VIRTUAL TABLE Ä USING {using}"), *tables], declared)
+    listed = [("main", name, "shadow") for name in declared]
+    return TableKinds.of([("Ä", f"CREATE VIRTUAL TABLE Ä USING {using}"), *tables], lambda: listed)
 
 
 def test_a_module_of_sqlite_has_only_its_own_shadow_tables():

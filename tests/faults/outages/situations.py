@@ -20,6 +20,7 @@ from typing import Any
 
 from dqlite_dbapi import Error, Role
 from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.data.base import Base
 from dqlite_node.data.log import closed_segments
@@ -528,7 +529,7 @@ class Restoring(Situation):
     def play(self, stage: Stage) -> None:
         stage.start(0, archive=stage.disks / "1")
         _cut_logs(stage)
-        wait_until(lambda: Archive(str(stage.disks / "1")).first_at(1))
+        wait_until(lambda: Generation(Archive(str(stage.disks / "1")), 1).first_at)
         stage.stop(0)
         shutil.rmtree(stage.directory(0))
         run("sync", "--file-system", *stage.disks.iterdir())
