@@ -19,18 +19,23 @@ _REMEDIES = {
     "on_commit": "the rows stay after a commit. Delete them yourself",
     "partition_by": "the table is not partitioned. Use one table, with an index on the key",
 }
+#: How MySQL stores a table. Libraries set these in models that their users cannot change.
+_STORAGE = ("engine", "charset", "default_charset", "row_format")
 _GENERAL_REMEDY = "SQLite has no such option. Remove it, unless another database needs it"
 
 
-def warn_of_options(dialect: Dialect, item: Any) -> None:
+def warn_of_options(dialect: Dialect, item: Any, *, in_revision: bool = False) -> None:
     """Warn of other dialects' keywords on a table, column, index or constraint.
 
     A keyword that changes the rules gets a warning for each object, any other one for each engine.
+    Options of MySQL's storage get one only `in_revision`.
     """
     given = {key: value for key, value in item.dialect_kwargs.items() if _is_set(value)}
     for key in given:
         prefix, _, option = key.partition("_")
         if prefix in _OWN or any(f"{own}_{option}" in dict(item.dialect_kwargs) for own in _OWN):
+            continue
+        if option in _STORAGE and not in_revision:
             continue
         message = f"{key} of {_label(item)} has no effect: {_REMEDIES.get(option, _GENERAL_REMEDY)}"
         warn_once(dialect, message, key=None if option in _REMEDIES else key)

@@ -11,6 +11,7 @@ from sqlalchemy.schema import CreateIndex
 
 from dqlite_dbapi.util.escaping import get_logger
 
+from ..other_dialects import warn_of_options
 from .autogenerate import AutogenerateImpl
 from .batch import Batch
 from .catalog import Verbatim
@@ -20,7 +21,7 @@ from .recreated import offline_drop
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
-    from sqlalchemy import Column, Constraint, Index
+    from sqlalchemy import Column, Constraint, Index, Table
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 _LIBRARIES = ("alembic.ddl.", "sqlalchemy_dqlite.")
@@ -46,6 +47,11 @@ class SchemaImpl(AutogenerateImpl):
 
     def before_rebuild(self, table: str) -> None:
         """Prepare for the DROP of a table that is about to be rebuilt; not called offline."""
+
+    def create_table(self, table: Table, **kw: Any) -> None:
+        """Create a table, and warn of each of its keywords that has no effect."""
+        warn_of_options(self.dialect, table, in_revision=True)
+        super().create_table(table, **kw)
 
     def add_column(self, table_name: str, column: Column[Any], **kw: Any) -> None:
         """Add a column, with its constraints."""

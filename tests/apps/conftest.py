@@ -13,8 +13,8 @@ def scheme(request):
 
 @pytest.fixture(scope="session")
 def make_url(scheme, single):
-    """Make the URL of a database. SQLite's name needs a word about foreign keys, or it warns."""
-    options = "?foreign_keys=true" if scheme.startswith("sqlite") else ""
+    """Make the URL of a database. It needs a word about foreign keys, or the dialect warns."""
+    options = "?foreign_keys=true" if scheme.startswith("sqlite") else "?foreign_keys=false"
     return lambda database: f"{scheme}://{single.addresses[0]}/{database}{options}"
 
 
