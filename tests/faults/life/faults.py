@@ -24,6 +24,7 @@ class SiteFault(Fault):
     def __init__(self, site: Site, causes: Causes, seed: int) -> None:
         super().__init__(site.rig, seed)
         self.site, self.causes = site, causes
+        self._checked = site.model.moments[-1]  # the archive has all commits up to it
 
     def repair(self) -> None:
         """Undo what had to last until the checks of the round were done."""
@@ -33,11 +34,13 @@ class SiteFault(Fault):
         with self.rig.client() as client, suppress(Error):
             client.transfer(host.node.id) if host else client.transfer()
 
-    def replace_disk(self, host: Host) -> None:
-        """Let a member join again with an empty directory."""
-        host.kill()
-        host.wipe()
-        self.site.start()
+    def allow_gap(self) -> None:
+        """Let the archive refuse the moments from its last check until it is complete again.
+
+        That includes the moment of the check: nothing shows that no commit came just before it.
+        """
+        self.site.wait_archived()
+        self.causes.gaps.append((self._checked.at, time.time()))
 
 
 class ArchiveAbsent(SiteFault):
@@ -54,6 +57,12 @@ class ArchiveAbsent(SiteFault):
 
     def heal(self) -> None:
         self.site.store.set_trouble("")
+
+    def replace_disk(self, host: Host) -> None:
+        """Let a member join again with an empty directory, while the archive stays away."""
+        host.kill()
+        host.wipe()
+        self.site.start(expected="the archive")
 
 
 class ArchiveSlow(ArchiveAbsent):
@@ -93,7 +102,6 @@ class ArchiveGap(ArchiveAbsent):
     hold = (0.0, 0.5)
 
     def inflict(self) -> str:
-        self._began = time.time()
         super().inflict()
         time.sleep(2.0)
         for host in self.rig.members:
@@ -102,8 +110,7 @@ class ArchiveGap(ArchiveAbsent):
 
     def settle(self) -> None:
         super().settle()
-        self.site.wait_archived()
-        self.causes.gaps.append((self._began - 1.0, time.time()))
+        self.allow_gap()
 
 
 class Expiry(SiteFault):
@@ -139,15 +146,13 @@ class FlipInArchive(_Damaging):
     name = "flip in archive"
 
     def inflict(self) -> str:
-        self._began = time.time()
         self._damage = self.damage_one(self.site.store.folder)
         self.transfer()
         return f"{self.name}: {self._damage}"
 
     def settle(self) -> None:
         super().settle()
-        self.site.wait_archived()
-        self.causes.gaps.append((self._began - 1.0, time.time()))  # until there is a new base
+        self.allow_gap()  # until there is a new base
 
     def repair(self) -> None:
         self._damage.undo()

@@ -50,10 +50,10 @@ class Site:
     model: Model
     application: Application
 
-    def start(self) -> None:
-        """Start the hosts that are down, and wait until the cluster is well."""
+    def start(self, *, expected: str = "") -> None:
+        """Start the hosts that are down, and wait until the cluster is well; see `Rig.trouble`."""
         self.rig.together(Host.start, self.rig.present)
-        self.rig.wait_well()
+        self.rig.wait_well(expected=expected)
 
     def wait_archived(self) -> None:
         """Wait until the leader says that the archive has all commits."""

@@ -217,8 +217,11 @@ class Rig:
         for each in pending:
             each.result()
 
-    def trouble(self) -> str:
-        """What keeps the cluster from being well; "" if nothing does."""
+    def trouble(self, *, expected: str = "") -> str:
+        """What keeps the cluster from being well; "" if nothing does.
+
+        `expected`: words of a trouble that members may report.
+        """
         hosts = self.members
         found = [f"{host.address} {trouble}" for host in hosts if (trouble := host.trouble())]
         if found:
@@ -230,7 +233,9 @@ class Rig:
             return repr(error)
         voters = [member for member in health.members if member.role == Role.VOTER]
         followed = {member.follows for member in voters}  # standbys do not tell
-        if not health.is_healthy or len(health.members) != len(hosts):
+        reports = [member.trouble for member in health.members if member.trouble]
+        is_excused = expected and health.is_complete and all(expected in e for e in reports)
+        if not (health.is_healthy or is_excused) or len(health.members) != len(hosts):
             return f"not healthy: {health.warnings}, members {len(health.members)}"
         if followed != {health.leader}:
             return f"they follow {followed}"
@@ -250,10 +255,10 @@ class Rig:
             if host.trouble() or host.address not in taking_part
         ]
 
-    def wait_well(self, timeout: float = PATIENCE) -> None:
+    def wait_well(self, timeout: float = PATIENCE, *, expected: str = "") -> None:
         """Wait until all hosts serve, follow one leader and have their roles; else NotWell."""
         deadline = monotonic() + timeout
-        while trouble := self.trouble():
+        while trouble := self.trouble(expected=expected):
             if monotonic() > deadline:
                 raise NotWell(f"not well after {timeout:g} s: {trouble}")
             sleep(0.1)
