@@ -47,6 +47,7 @@ from dqlite_dbapi.errors import (
     PoolTimeout,
     ProgrammingError,
     ProtocolViolation,
+    Rollback,
     Timeout,
     Warning,  # noqa: A004 - the name is PEP 249's
 )
@@ -65,6 +66,7 @@ from dqlite_dbapi.rowfactory import (
     tuple_row,
 )
 from dqlite_dbapi.tls import tls_context
+from dqlite_dbapi.transaction import Transaction
 from dqlite_dbapi.types import (
     BINARY,
     DATETIME,
@@ -150,6 +152,7 @@ __all__ = [
     "ProgrammingError",
     "ProtocolViolation",
     "Role",
+    "Rollback",
     "Row",
     "RowFactory",
     "RunningStatement",
@@ -158,6 +161,7 @@ __all__ = [
     "Timeout",
     "Timestamp",
     "TimestampFromTicks",
+    "Transaction",
     "Usage",
     "Verification",
     "Warning",

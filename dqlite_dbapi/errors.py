@@ -29,6 +29,17 @@ class Warning(standard.Warning):  # noqa: A001 - the name is PEP 249's
     """Required by PEP 249; the driver never raises it."""
 
 
+class Rollback(Exception):
+    """Raise this in a `transaction()` block to roll it back; the program goes on after the block.
+
+    `transaction`: an enclosing block to leave, with all blocks inside it; None: the innermost one.
+    """
+
+    def __init__(self, transaction: object = None) -> None:
+        super().__init__()
+        self.transaction = transaction
+
+
 class Error(standard.Error):
     """Base class of all errors of this distribution (PEP 249).
 

@@ -34,9 +34,11 @@ PRIVATE_ACCESSES = 10
 #: Imports that close a circle and may stay, as (importer, imported). None of them runs while the
 #: importer is loaded: it is for annotations, or stands in a function.
 BACK_IMPORTS = {
-    # A connection makes cursors and copies, which in turn use a connection.
+    # A connection makes cursors, transaction blocks and copies, which in turn use a connection.
     ("dqlite_dbapi.cursor", "dqlite_dbapi.connection"),
+    ("dqlite_dbapi.transaction", "dqlite_dbapi.connection"),
     ("dqlite_dbapi.connection", "dqlite_dbapi.snapshot"),
+    ("dqlite_dbapi.aio.transaction", "dqlite_dbapi.aio.connection"),
     ("dqlite_dbapi.aio.cursor", "dqlite_dbapi.aio.connection"),
     ("dqlite_dbapi.aio.connection", "dqlite_dbapi.aio.snapshot"),
     ("dqlite_dbapi.aio.awaitables", "dqlite_dbapi.aio.connection"),

@@ -12,12 +12,14 @@ from dqlite_dbapi.aio.retry import (
     run_transaction,
     was_applied,
 )
+from dqlite_dbapi.aio.transaction import AsyncTransaction
 
 __all__ = [
     "AsyncClient",
     "AsyncConnection",
     "AsyncConnectionPool",
     "AsyncCursor",
+    "AsyncTransaction",
     "AsyncWatch",
     "begin_transaction",
     "commit_transaction",

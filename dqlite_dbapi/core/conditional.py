@@ -33,10 +33,13 @@ def is_conditional(leader: LeaderSession, statement: Statement) -> bool:
         and statement.verb.upper().startswith(("CREATE", "DROP"))
         and _EXISTS.search(statement.encoded) is not None
         and not (leader.has_own_schema or is_temporary(statement))
-        and (
-            "query_only" not in leader.kept or _IS_OFF.search(leader.kept["query_only"]) is not None
-        )
+        and not is_read_only(leader)
     )
+
+
+def is_read_only(leader: LeaderSession) -> bool:
+    """Whether PRAGMA query_only is on, so that the connection cannot take the write lock."""
+    return "query_only" in leader.kept and _IS_OFF.search(leader.kept["query_only"]) is None
 
 
 def schema_version(session: Session) -> Flow[object]:

@@ -18,6 +18,8 @@ from dqlite_dbapi.errors import (
     Error,
     IntegrityError,
     Interrupted,
+    OperationalError,
+    ProgrammingError,
     ProtocolViolation,
     Timeout,
 )
@@ -58,6 +60,7 @@ def implied_by(
 _ORGANIZES = frozenset(
     {Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO}
 )
+_LEAVE_BLOCK = "leave the outermost transaction() block, and run it again"
 _LOCKS = re.compile(rb"\s(immediate|exclusive)\b", re.IGNORECASE)
 
 
@@ -82,7 +85,7 @@ class Transaction:
     __slots__ = (
         *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
-        *("is_assumed", "is_implicit", "lost_commit"),
+        *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new"),
     )
 
     def __init__(self) -> None:
@@ -91,6 +94,10 @@ class Transaction:
         self.deadline: float | None = None  #: monotonic time at which `transaction_timeout` ends
         self.opening: Statement | None = None  #: the BEGIN or SAVEPOINT that began it
         self.savepoints: list[str] = []  #: names of the open ones, the outermost first
+        #: The `transaction()` blocks that the program is in, the outermost first. They may outlast
+        #: the transaction, which SQLite rolls back after some errors.
+        self.blocks: list[object] = []
+        self.is_new = False  #: whether the driver has begun it for the call that is running
         self.may_have_written = False
         self.has_work = False  #: the same, apart from its token
         self.has_write_lock = False  #: whether its BEGIN or a write is known to have taken that
@@ -188,6 +195,23 @@ class Transaction:
         if self.is_open:
             self.state = TransactionState.LOST
 
+    def call_interrupted(self) -> None:
+        """Record that Ctrl-C or a cancellation has ended a call.
+
+        If that call has both begun and lost the transaction, no earlier work is gone with it. So
+        the program need not call rollback().
+        """
+        if self.is_new and self.state is TransactionState.LOST and not self.is_committing:
+            self.ended()
+
+    def require_no_block(self, action: str) -> None:
+        """Raise `ProgrammingError` inside a `transaction()` block; `action` names what is tried."""
+        if self.blocks:
+            raise ProgrammingError(
+                f"{action} is not allowed inside a transaction() block",
+                hint="the block commits at its end; raise dqlite_dbapi.Rollback to roll it back",
+            )
+
     def may_be_gone(self, error: Error) -> bool:
         """True if SQLite may have rolled back the whole transaction because of `error`."""
         if not self.is_open or error.code is None or error.is_disconnect:
@@ -212,8 +236,14 @@ class Transaction:
     def require_usable(self) -> None:
         """Raise an error if the transaction was lost and rollback() was not called yet.
 
-        `CommitUnknown` if a COMMIT was interrupted, else `ConnectionLost`.
+        `CommitUnknown` if a COMMIT was interrupted, else `ConnectionLost`. `OperationalError` in a
+        `transaction()` block whose transaction has ended.
         """
+        if self.blocks and self.state is TransactionState.IDLE:
+            raise OperationalError(
+                "an earlier error has rolled back the whole transaction of this block",
+                hint=_LEAVE_BLOCK,
+            )
         if self.state is TransactionState.LOST:
             if self.is_committing:
                 raise CommitUnknown(
@@ -223,7 +253,9 @@ class Transaction:
                 )
             raise ConnectionLost(
                 "the connection broke during the transaction, and nothing of it was applied",
-                hint="call rollback() and run the transaction again",
+                hint=_LEAVE_BLOCK
+                if self.blocks
+                else "call rollback() and run the transaction again",
             )
 
 

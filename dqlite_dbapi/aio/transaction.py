@@ -1,0 +1,142 @@
+"""The block of `transaction()`: a transaction, or a savepoint if one is open already."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from dqlite_dbapi.core.conditional import is_read_only
+from dqlite_dbapi.core.retry import Policy, keep_token
+from dqlite_dbapi.core.transaction import TransactionState
+from dqlite_dbapi.errors import Error, ProgrammingError, Rollback
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.statement import lookup
+
+if TYPE_CHECKING:
+    from dqlite_dbapi.aio.connection import AsyncConnection
+
+
+class AsyncTransaction:
+    """One block of a connection's `transaction()`. `Rollback` takes it as its target."""
+
+    def __init__(
+        self,
+        connection: AsyncConnection[Any],
+        savepoint_name: str | None = None,
+        force_rollback: bool = False,
+        *,
+        begin: str = "immediate",
+    ) -> None:
+        """The arguments are those of `transaction()`."""
+        if not isinstance(savepoint_name, str | None):
+            raise ProgrammingError(
+                f"savepoint_name must be a str or None, not {type(savepoint_name).__name__}"
+            )
+        self.connection = connection  #: the connection that the block runs on
+        #: Name of the block's savepoint. None for the outermost block, unless it was given one.
+        self.savepoint_name = savepoint_name or None
+        self.force_rollback = force_rollback  #: True: roll back at the end; may be set in the block
+        self._mode = Policy(begin=begin).begin
+        self._executor = connection.executor
+        self._state = connection.executor.transaction
+        self._is_used = self._is_outermost = False
+
+    async def __aenter__(self) -> AsyncTransaction:
+        if self._is_used:
+            raise ProgrammingError(
+                "a transaction block can be entered only once", hint="call transaction() again"
+            )
+        self._is_used = True
+        try:
+            await self.connection._run(self._begin())
+        except BaseException:
+            if self in self._state.blocks:
+                await self._roll_back()
+            raise
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        if self._state.blocks[-1] is not self:
+            # The savepoints of the later blocks are inside of ours, so neither can be kept.
+            self._is_outermost = True
+            await self._roll_back()
+            if error is not None and not isinstance(error, Exception):
+                return None  # a cancellation has to go on
+            raise ProgrammingError(
+                "a transaction block has ended before one that began later, so the whole"
+                " transaction was rolled back",
+                hint="give each thread or task its own connection, for example from a pool",
+            )
+        if error is not None or self.force_rollback:
+            await self._roll_back()
+            return isinstance(error, Rollback) and error.transaction in (None, self)
+        try:
+            await self.connection._run(self._commit())
+        except BaseException as failure:
+            if self._state.is_committing:  # interrupted by Ctrl-C or a cancellation
+                keep_token(failure, None)
+            await self._roll_back()
+            raise
+        return None
+
+    async def _roll_back(self) -> None:
+        """Undo the block's work and leave the block. If that fails, give up the transaction."""
+        is_undone = False
+        try:
+            with suppress(Error):  # the error of the block is the one to show
+                await self.connection._run(self._undo())
+                is_undone = True
+        finally:
+            if not is_undone and self._state.is_open:
+                # Else a later COMMIT would store the work. The member rolls back with the socket.
+                self._executor.interrupted(anywhere=True)
+                self.connection._io.cancel()
+                self.connection._io.close()
+            if not is_undone and self._is_outermost:
+                self._state.ended()
+            if self in self._state.blocks:
+                self._state.blocks.remove(self)
+
+    # -- flows, which run while no other call does
+
+    def _begin(self) -> Flow[None]:
+        self._is_outermost = self._state.state is TransactionState.IDLE
+        if self._is_outermost:
+            mode = "deferred" if is_read_only(self._executor) else self._mode
+            yield from self._send(f"BEGIN {mode}")
+            self._state.blocks.append(self)
+        elif self.savepoint_name is None:
+            self.savepoint_name = f"dqlite_block_{len(self._state.blocks) + 1}"
+        if self.savepoint_name is not None:
+            yield from self._send_savepoint("SAVEPOINT")
+        if not self._is_outermost:
+            self._state.blocks.append(self)
+
+    def _commit(self) -> Flow[None]:
+        if self._is_outermost:
+            self._executor.require_transaction_usable()
+            self._state.blocks.remove(self)
+            yield from self._executor.commit()
+        else:
+            yield from self._send_savepoint("RELEASE")
+            self._state.blocks.remove(self)
+
+    def _undo(self) -> Flow[None]:
+        if self._is_outermost:
+            yield from self._executor.rollback()
+        else:
+            yield from self._send_savepoint("ROLLBACK TO")
+            yield from self._send_savepoint("RELEASE")
+
+    def _send_savepoint(self, verb: str) -> Flow[object]:
+        return self._send(f"{verb} {quoted(self.savepoint_name or '')}")
+
+    def _send(self, sql: str) -> Flow[object]:
+        return self._executor.perform(lookup(sql), ())
