@@ -24,6 +24,7 @@ from dqlite_dbapi.sql import Kind, classify
 
 from . import internals
 from .base import driver_connection
+from .execution_options import CHARACTERISTICS
 
 _ORGANIZES = (Kind.BEGIN, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO, Kind.ROLLBACK)
 
@@ -82,12 +83,26 @@ class Attempt:
         """Note what was committed, and close the connections that the attempt has opened."""
         self._at_end.close()
 
-    def connect(self, engine: Engine) -> Connection:
-        """Open the only connection of an attempt without a session."""
-        connection = self._open(engine)
-        if _is_dqlite(engine):
-            connection.execution_options(**self._control(Participant(connection)))
-        return connection
+    def connect(self, bind: Engine | Connection) -> Connection:
+        """Return the only connection of an attempt without a session: a new one, or `bind`."""
+        if isinstance(bind, Engine):
+            connection = self._open(bind)
+            if _is_dqlite(bind):
+                connection.execution_options(**self._control(Participant(connection)))
+            return connection
+        if not _is_dqlite(bind):
+            return bind
+        if bind.in_transaction() or self._borrow(bind).get_isolation_level() == "AUTOCOMMIT":
+            raise InvalidRequestError(
+                "run_transaction needs a connection without a transaction and without AUTOCOMMIT."
+                " Any statement, even a SELECT, begins one: call commit() or rollback() first"
+            )
+        # Not by `execution_options`, which would add to the connection's state with each call.
+        participant = Participant(bind)
+        for name, value in self._control(participant).items():
+            if name in CHARACTERISTICS:
+                CHARACTERISTICS[name].set_characteristic(bind.dialect, participant.driver, value)
+        return bind
 
     def watch(self, session: Session) -> None:
         """Provide all connections of a new session until `end`, whichever binds it chooses."""

@@ -18,15 +18,16 @@ from contextlib import (
 )
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, overload
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, finalize, ref
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
-from sqlalchemy.exc import ArgumentError, DBAPIError
+from sqlalchemy.exc import ArgumentError, DBAPIError, InvalidRequestError
 from sqlalchemy.orm import Session
 
 from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
+from dqlite_dbapi.core.locks import must_be_kept
 from dqlite_dbapi.errors import lock_lost, lock_timeout
 from dqlite_dbapi.util.escaping import get_logger
 
@@ -34,7 +35,7 @@ from . import internals
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
-    from sqlalchemy.pool import ConnectionPoolEntry
+    from sqlalchemy.pool import ConnectionPoolEntry, PoolProxiedConnection
 
 _log = get_logger("sqlalchemy_dqlite.locks")
 
@@ -46,6 +47,7 @@ class _Held:
     driver: Any
     engine: Engine
     session: ref[Session] | None  #: that has opened the `Connection`, and will replace it
+    keeper: finalize[..., Any]  #: runs if Python frees the `Connection`
     counts: Counter[str] = field(default_factory=Counter)
 
     def guard(self, connection: Connection) -> None:
@@ -76,6 +78,7 @@ def lock(bind: Any, name: str, *, timeout: float | None = None) -> Any:
 
     `bind` is a connection, or an engine that lends one for the block. Do the work on that
     connection, for example with `Session(connection)`, and commit it: the block commits nothing.
+    With an engine, its end raises `InvalidRequestError` if writes are still uncommitted.
 
     Errors are SQLAlchemy's, with the driver's as `orig`: `LockTimeout` if the lock is not acquired
     within `timeout` seconds (None: no limit). If the lock is lost, each statement of the connection
@@ -123,7 +126,9 @@ def acquire_lock(
         return False
     held = _held.get(connection)
     if held is None or not held.counts:
-        held = _Held(driver, connection.engine, _session_of(connection))
+        keeper = finalize(connection, _detach_if_locked, connection.connection, driver)
+        keeper.atexit = False
+        held = _Held(driver, connection.engine, _session_of(connection), keeper)
         held.guard(connection)
         if held.session is not None:
             event.listen(held.session(), "after_begin", held.guard_next)
@@ -146,8 +151,10 @@ def release_lock(connection: Any, name: str) -> Any:
     if held is None or name not in held.counts:
         raise _wrapped(ProgrammingError(f"this connection does not hold the lock {name!r}"))
     held.counts -= Counter([name])
-    if not held.counts and held.session is not None and (session := held.session()) is not None:
-        event.remove(session, "after_begin", held.guard_next)
+    if not held.counts:
+        held.keeper.detach()
+        if held.session is not None and (session := held.session()) is not None:
+            event.remove(session, "after_begin", held.guard_next)
     if held.driver.closed:
         raise _lost([name])
     return _call(connection, held.driver.release_lock, name)
@@ -164,6 +171,22 @@ def close_if_locked(driver: Any, entry: ConnectionPoolEntry) -> None:
         entry.invalidate()
 
 
+def _detach_if_locked(lent: PoolProxiedConnection, driver: Any) -> None:
+    """Take a forgotten connection out of its pool, which would close it: the driver keeps it."""
+    if must_be_kept(driver.executor):
+        lent.detach()
+
+
+def _require_committed(connection: Connection, name: str) -> None:
+    """Raise an error if closing the connection that an engine has lent would discard writes."""
+    if _held[connection].driver.has_written:
+        raise InvalidRequestError(
+            f"the block of the lock {name!r} has ended with uncommitted writes, which are rolled"
+            " back. Call commit() or rollback() on the lock's connection. If that connection has"
+            " run a statement before a Session uses it, the session's commit() is not enough"
+        )
+
+
 @contextmanager
 def _block(
     bind: Engine | Connection, name: str, timeout: float | None, *, is_required: bool
@@ -178,6 +201,8 @@ def _block(
                     release_lock(connection, name)
                 raise
             release_lock(connection, name)
+            if connection is not bind:
+                _require_committed(connection, name)
             return
     if is_required:
         raise _wrapped(lock_timeout(name, timeout))
@@ -197,6 +222,8 @@ async def _async_block(
                     await release_lock(connection, name)
                 raise
             await release_lock(connection, name)
+            if connection is not bind:
+                await connection.run_sync(_require_committed, name)
             return
     if is_required:
         raise _wrapped(lock_timeout(name, timeout))

@@ -97,7 +97,9 @@ class RetryState:
 
 @overload
 def run_transaction(
-    target: Engine, function: Callable[[Connection], T], **options: Unpack[RetryOptions]
+    target: Engine | Connection,
+    function: Callable[[Connection], T],
+    **options: Unpack[RetryOptions],
 ) -> T: ...
 @overload
 def run_transaction(
@@ -107,7 +109,7 @@ def run_transaction(
 ) -> T: ...
 @overload
 def run_transaction(
-    target: AsyncEngine,
+    target: AsyncEngine | AsyncConnection,
     function: Callable[[AsyncConnection], Awaitable[T]],
     **options: Unpack[RetryOptions],
 ) -> Awaitable[T]: ...
@@ -122,9 +124,9 @@ def run_transaction(
 ) -> Any:
     """Run `function` in a transaction, commit it and return the function's result.
 
-    `target` is an engine or a sessionmaker. The function gets a connection of that engine, or a new
-    session for each attempt. With an `AsyncEngine` or an `async_sessionmaker`, pass an `async def`
-    and await the call. The function must not commit.
+    `target` is an engine, a connection without an open transaction, or a sessionmaker. The function
+    gets a connection, or a new session for each attempt. With their asyncio classes, pass an
+    `async def` and await the call. The function must not commit.
 
     The function runs again after a database error that `is_retryable`: at most `retries` times
     (default None: no limit) and for at most `deadline` seconds (60). `on_retry(error, failures)` is
@@ -146,20 +148,25 @@ def run_transaction(
     """
     if isinstance(target, scoped_session):
         target = target.session_factory
-    if isinstance(target, Engine | sessionmaker):
+    if isinstance(target, Engine | Connection | sessionmaker):
         return _run(target, function, RetryState(**options))
     # Imported here, so that `import sqlalchemy_dqlite` does not load SQLAlchemy's asyncio support.
-    from sqlalchemy.ext.asyncio import AsyncEngine, async_scoped_session, async_sessionmaker
+    from sqlalchemy.ext.asyncio import (
+        AsyncConnection,
+        AsyncEngine,
+        async_scoped_session,
+        async_sessionmaker,
+    )
 
     if isinstance(target, async_scoped_session):
         target = target.session_factory
-    if isinstance(target, AsyncEngine | async_sessionmaker):
+    if isinstance(target, AsyncEngine | AsyncConnection | async_sessionmaker):
         return _run_async(target, function, RetryState(**options))
-    raise ArgumentError(f"{target!r} is neither an engine nor a sessionmaker")
+    raise ArgumentError(f"{target!r} is neither an engine nor a connection or a sessionmaker")
 
 
 def _run(target: Any, function: Callable[[Any], T], state: RetryState) -> T:
-    run = _with_connection if isinstance(target, Engine) else _with_session
+    run = _with_session if isinstance(target, sessionmaker) else _with_connection
     while True:
         attempt = state.attempt()
         try:
@@ -174,8 +181,10 @@ def _run(target: Any, function: Callable[[Any], T], state: RetryState) -> T:
         time.sleep(pause)
 
 
-def _with_connection(engine: Engine, function: Callable[[Any], T], attempt: Attempt) -> T:
-    connection = attempt.connect(engine)
+def _with_connection(
+    bind: Engine | Connection, function: Callable[[Any], T], attempt: Attempt
+) -> T:
+    connection = attempt.connect(bind)
     with connection.begin():
         return function(connection)
 
@@ -215,7 +224,7 @@ def _require_intact(session: Session) -> None:
 async def _run_async(target: Any, function: Callable[[Any], Awaitable[T]], state: RetryState) -> T:
     from asyncio import sleep
 
-    run = _with_async_connection if hasattr(target, "connect") else _with_async_session
+    run = _with_async_connection if hasattr(target, "sync_engine") else _with_async_session
     while True:
         attempt = state.attempt()
         try:
@@ -231,11 +240,17 @@ async def _run_async(target: Any, function: Callable[[Any], Awaitable[T]], state
 
 
 async def _with_async_connection(
-    engine: AsyncEngine, function: Callable[[AsyncConnection], Awaitable[T]], attempt: Attempt
+    bind: AsyncEngine | AsyncConnection,
+    function: Callable[[AsyncConnection], Awaitable[T]],
+    attempt: Attempt,
 ) -> T:
     from sqlalchemy.ext.asyncio import AsyncConnection
 
-    connection = AsyncConnection(engine, await greenlet_spawn(attempt.connect, engine.sync_engine))
+    if isinstance(bind, AsyncConnection):
+        connection = bind
+        await connection.run_sync(attempt.connect)
+    else:
+        connection = AsyncConnection(bind, await greenlet_spawn(attempt.connect, bind.sync_engine))
     async with connection.begin():
         return await function(connection)
 

@@ -26,6 +26,7 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.protocol.backoff import StatementRetries
 from dqlite_dbapi.protocol.effects import SILENCE, Flow, Sleep
 from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.constants import LockOperation, Request
 from dqlite_dbapi.wire.requests import encode
 from dqlite_dbapi.wire.responses import decode_result
@@ -35,6 +36,10 @@ MAX_NAME = 255  #: bytes of UTF-8
 #: both sides notice when the other one has gone. Below `SILENCE`, after which a leader is suspect.
 _LONGEST_REQUEST = 0.8 * SILENCE
 _PING = lookup("SELECT 1")
+_log = get_logger("dqlite_dbapi.connection")
+#: What keeps the locks of freed connections. The same locks can be acquired again only after they
+#: were lost, and then replace their entry.
+_forgotten: dict[object, tuple[Executor, object]] = {}
 
 
 def check_name(name: object) -> None:
@@ -126,6 +131,30 @@ def release(executor: Executor, name: str) -> Flow[None]:
         if isinstance(error, (ConnectionLost, Timeout)):
             raise executor.lock_lost([name], error) from error
         raise
+
+
+def must_be_kept(executor: Executor) -> bool:
+    """Whether a connection has to stay connected for its locks when Python frees it.
+
+    Not in a transaction: that could never end, and would block all writers.
+    """
+    is_held = bool(executor.locks) and not executor.closed and executor.session.is_connected
+    return is_held and not executor.transaction.is_open
+
+
+def keep_forgotten(executor: Executor, runner: object) -> None:
+    """Keep the locks of a connection that Python has freed; `runner` has its socket."""
+    names = sorted(executor.locks)
+    if must_be_kept(executor):
+        options = executor.options
+        _forgotten[options.addresses, options.database, tuple(names)] = (executor, runner)
+        _log.info("a forgotten connection keeps the locks %s until the process ends", names)
+    elif names and not executor.closed:
+        _log.warning(
+            "the locks %s have ended: their connection was forgotten, and was lost or had an open"
+            " transaction",
+            names,
+        )
 
 
 def _connect(executor: Executor, deadline: float) -> Flow[None]:

@@ -16,6 +16,7 @@ from dqlite_dbapi.drop_in.links import find_database
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, check_isolation_level
 
 _LONGEST_WAIT = 1e6  #: seconds
+_LOCK_METHODS = ("lock", "acquire_lock", "release_lock")
 
 
 class _Shell:
@@ -143,6 +144,14 @@ class Connection(_Shell, metaclass=_Kind):
             real.take_backup(self._real)
         else:
             self._real.backup(real, **options)
+
+    def __getattr__(self, name: str) -> Any:
+        # Not on the class: programs for files may use these names for attributes of their own.
+        if name not in _LOCK_METHODS:
+            return super().__getattr__(name)
+        if not isinstance(vars(self).get("_real"), ClusterConnection):
+            raise AttributeError(f"{name}() is for databases of a cluster; this one is a file")
+        return getattr(self._real, name)
 
     def __enter__(self) -> Connection:
         self._real.__enter__()

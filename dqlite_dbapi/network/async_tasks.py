@@ -82,17 +82,17 @@ async def end(worker: Worker | None, timeout: float) -> None:
         await asyncio.wait({worker}, timeout=timeout)
 
 
-def close_if_forgotten(owner: Any) -> None:
+def close_if_forgotten(owner: Any, unless: Callable[[], bool] = lambda: False) -> None:
     """Close the socket of `owner` when the program drops it: the event loop would keep it.
 
     With it, the member would keep an open transaction, and nobody else could write.
     """
-    weakref.finalize(owner, _close, owner._io).atexit = False
+    weakref.finalize(owner, _close, owner._io, unless).atexit = False
 
 
-def _close(io: Any) -> None:
+def _close(io: Any, unless: Callable[[], bool]) -> None:
     loop = io.loop
-    if loop is not None:
+    if loop is not None and not unless():
         with suppress(RuntimeError):  # the loop has closed
             loop.call_soon_threadsafe(io.close)
 

@@ -97,9 +97,101 @@ def test_a_session_does_not_go_on_after_its_commit_has_ended_the_lock(db):
         assert not session.dispatch.after_begin
 
 
-def test_a_forgotten_connection_releases_its_lock(cluster, url_for):
-    engine = sa.create_engine(url_for(cluster.addresses))
+def test_a_forgotten_connection_keeps_its_lock_and_leaves_the_pool(cluster, url_for):
+    url = url_for(cluster.addresses)
+    engine = sa.create_engine(url)
     acquire_lock(engine.connect(), "job")
+
+    async def forget():
+        other = create_async_engine(sa.make_url(url).set(drivername="dqlite+aio"))
+        await acquire_lock(await other.connect(), "other")
+        gc.collect()
+        assert other.pool.checkedout() == 0
+        await other.dispose()
+
+    asyncio.run(forget())
+    gc.collect()
+    assert engine.pool.checkedout() == 0
+    for name in ("job", "other"):
+        with try_lock(engine, name, timeout=0.1) as connection:
+            assert connection is None
+    engine.dispose()
+
+
+def test_the_block_does_not_discard_writes_in_silence(db):
+    create = sa.text("CREATE TABLE t (a)")
+    refused = pytest.raises(sa.exc.InvalidRequestError, match="uncommitted writes")
+    with refused, lock(db, "job") as connection, Session(connection) as session:
+        connection.execute(SELECT)
+        session.execute(create)
+        session.commit()
+    assert is_free(db)
+    with lock(db, "job") as connection:
+        connection.execute(SELECT)  # which leaves nothing to commit
+    with db.begin() as connection, lock(connection, "job"):  # whose owner commits
+        connection.execute(create)
+    assert sa.inspect(db).has_table("t")
+
+
+def test_run_transaction_takes_the_connection_of_a_lock(db):
+    def work(connection):
+        connection.exec_driver_sql("CREATE TABLE t (a)")
+        return connection
+
+    with lock(db, "job") as connection:
+        connection.execute(SELECT)
+        with pytest.raises(sa.exc.InvalidRequestError, match="even a SELECT"):
+            run_transaction(connection, work)
+        connection.commit()
+        assert run_transaction(connection, work) is connection
+        assert connection.exec_driver_sql("SELECT count(*) FROM dqlite_transactions").scalar() == 1
+        assert not connection.connection.in_transaction  # it begins as before
+        assert not is_free(db)
+    assert sa.inspect(db).has_table("t")
+
+
+def test_run_transaction_on_a_connection_survives_a_failover_unless_it_has_a_lock(
+    create, url_for, victims, scheme, kill_leader
+):
+    attempts = []
+
+    def work(connection):
+        attempts.append(connection)
+        if len(attempts) == 1:
+            kill_leader()
+        connection.exec_driver_sql("CREATE TABLE t (a)")
+
+    engine = create(url_for(victims.addresses, scheme))
+    with engine.connect() as connection:
+        run_transaction(connection, work)
+        assert len(attempts) == 2
+        acquire_lock(connection, "job")
+        connection.invalidate()
+        with raises(LockLost):
+            run_transaction(connection, work)
+    assert sa.inspect(engine).has_table("t")
+
+
+def test_run_transaction_takes_an_async_connection(cluster, url_for):
+    async def main():
+        engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+        with pytest.raises(sa.exc.InvalidRequestError, match="uncommitted writes"):  # noqa: PT012
+            async with lock(engine, "job") as connection:
+                await run_transaction(connection, lambda c: c.exec_driver_sql("CREATE TABLE t (a)"))
+                await connection.exec_driver_sql("INSERT INTO t VALUES (1)")
+        async with engine.connect() as connection:
+            assert (await connection.exec_driver_sql("SELECT a FROM t")).all() == []
+        await engine.dispose()
+
+    asyncio.run(main())
+
+
+def test_a_connection_that_is_forgotten_in_a_transaction_releases_its_lock(cluster, url_for):
+    engine = sa.create_engine(url_for(cluster.addresses))
+    forgotten = engine.connect()
+    acquire_lock(forgotten, "job")
+    forgotten.exec_driver_sql("CREATE TABLE t (a)")
+    del forgotten
     gc.collect()
     assert engine.pool.checkedout() == 0
     with engine.connect() as first, engine.connect() as second:

@@ -274,11 +274,27 @@ def test_closing_releases(connect, connection):
     assert connect().acquire_lock("job")
 
 
-def test_a_forgotten_connection_releases(driver_connect, single, database, connection):
+def test_a_forgotten_connection_keeps_its_lock(
+    driver_connect, single, database, connection, caplog
+):
+    caplog.set_level("INFO", "dqlite_dbapi.connection")
+    assert driver_connect(single.addresses, database).acquire_lock("job")
+    wait_until(lambda: (gc.collect(), "keeps the locks ['job']" in caplog.text)[1])
+    assert not connection.acquire_lock("job", timeout=0.1)
+
+
+def test_a_connection_that_is_forgotten_in_a_transaction_releases(
+    driver_connect, single, database, connection, caplog
+):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
-        assert driver_connect(single.addresses, database).acquire_lock("job")
+        forgotten = driver_connect(single.addresses, database)
+        forgotten.acquire_lock("job")
+        forgotten.execute("CREATE TABLE t (a)")
+        del forgotten
         wait_until(lambda: (gc.collect(), is_free(connection))[1])
+    connection.execute("CREATE TABLE t (a)")
+    assert "the locks ['job'] have ended" in caplog.text
 
 
 FORKS = """

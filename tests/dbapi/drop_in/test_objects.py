@@ -1,4 +1,4 @@
-"""`dqlite_dbapi.sqlite3` on files, where Python's own module does the work."""
+"""`dqlite_dbapi.sqlite3` on files, where Python's own module does the work; its named locks."""
 
 from __future__ import annotations
 
@@ -83,3 +83,15 @@ def test_type_checkers_see_sqlite3(tmp_path):
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert "sqlite3.Cursor" in done.stdout
     assert done.returncode == 0, done.stdout
+
+
+def test_only_connections_to_a_cluster_have_named_locks(linked):
+    with closing(sqlite3.connect(linked)) as first, closing(sqlite3.connect(linked)) as second:
+        with first.lock("job"):
+            assert not second.acquire_lock("job", blocking=False)
+        assert second.acquire_lock("job", blocking=False)
+        second.release_lock("job")
+        first.lock = "the program's own"
+        assert first.lock == "the program's own"
+    with closing(sqlite3.connect(":memory:")) as file:
+        assert not hasattr(file, "lock")
