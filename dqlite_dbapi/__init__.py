@@ -49,6 +49,7 @@ from dqlite_dbapi.errors import (
     ProtocolViolation,
     Rollback,
     Timeout,
+    TooManyRequests,
     Warning,  # noqa: A004 - the name is PEP 249's
 )
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, Event, Options
@@ -161,6 +162,7 @@ __all__ = [
     "Timeout",
     "Timestamp",
     "TimestampFromTicks",
+    "TooManyRequests",
     "Transaction",
     "Usage",
     "Verification",

@@ -276,6 +276,10 @@ class PoolTimeout(OperationalError):
     is_retryable = True
 
 
+class TooManyRequests(PoolTimeout):
+    """As many requests as `max_waiting` allows already wait for a connection of the pool."""
+
+
 class PoolClosed(OperationalError):
     """The pool was closed, or not opened yet."""
 

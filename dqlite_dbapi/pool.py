@@ -7,11 +7,11 @@ from __future__ import annotations
 import math
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import TracebackType
 from typing import Any, Generic, overload
 
-from dqlite_dbapi.connection import Connection, connect
+from dqlite_dbapi.connection import Connection
 from dqlite_dbapi.core.executor import LAST_CHANCE
 from dqlite_dbapi.core.pool import (
     BasePool,
@@ -25,7 +25,7 @@ from dqlite_dbapi.core.pool import (
     restore,
 )
 from dqlite_dbapi.core.rows import R
-from dqlite_dbapi.errors import details_of
+from dqlite_dbapi.errors import InterfaceError, details_of
 from dqlite_dbapi.network import sync_tasks as tasks
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.rowfactory import RowFactory
@@ -93,6 +93,11 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         check: Hook | None = None,
         configure: Hook | None = None,
         reset: Hook | None = None,
+        reconnect_failed: Callable[[ConnectionPool[Any]], object] | None = None,
+        num_workers: int = 1,
+        close_returns: bool = False,
+        connection_class: type[Connection[Any]] = Connection,
+        kwargs: Mapping[str, Any] | None = None,
         name: str | None = None,
         open: bool = True,
         **options: object,
@@ -103,22 +108,30 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         database: str | None = None,
         *,
         open: bool = True,  # noqa: A002 - the name is psycopg_pool's
+        connection_class: type[Connection[Any]] = Connection,
         **settings: Any,
     ) -> None:
-        """Make a pool. `target`, `database` and further options are those of `connect`.
+        """Make a pool. `target`, `database`, further options and `kwargs` are those of `connect`.
 
         `min_size`: connections that are kept open; `max_size`: maximum under load (default: the
         same). `timeout`: seconds that a request waits for a connection (to set the timeout of
-        calls, put it into the URL). `max_waiting`: requests that may wait, 0 for any number.
+        calls, put it into `kwargs`). `max_waiting`: requests that may wait, 0 for any number.
 
         A connection is replaced after `max_lifetime` seconds, and closed after `max_idle` seconds
         without use, if there are more than `min_size`. If connections cannot be opened, the pool
-        tries again for `reconnect_timeout` seconds, and after that only for a new request.
+        tries again for `reconnect_timeout` seconds, and after that only for a new request; it
+        calls `reconnect_failed(pool)` then. `num_workers`: connections that it opens at a time.
 
         `configure(connection)` is called for each new connection, `check` before each use, and
         `reset` after it. If one raises an error, the connection is replaced. `open=False`: do
-        nothing until `open()` is called.
+        nothing until `open()` is called. `close_returns`: `close()` returns a connection of
+        `getconn` to the pool. `connection_class`: a subclass for the connections.
         """
+        if not (isinstance(connection_class, type) and issubclass(connection_class, Connection)):
+            raise InterfaceError(
+                f"connection_class is {connection_class!r}, not a subclass of Connection"
+            )
+        self._connection_class = connection_class
         self._begin_anew()
         super().__init__(target, database, settings)
         self._state.closed = not open
@@ -179,10 +192,10 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
             if connection is None:
                 connection = self._wait_for_one(started, give_up)
             connection.executor.is_returned = False
-            if self._hooks.check is None:
-                return connection
-            failure = self._failure_of_check(connection, give_up)
+            has_check = self._hooks.check is not None
+            failure = self._failure_of_check(connection, give_up) if has_check else None
             if failure is None:
+                connection._pool = weakref.ref(self) if self.close_returns else None
                 return connection
             if time.monotonic() >= max(give_up, started + LAST_CHANCE):
                 with self._lock:
@@ -251,6 +264,14 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
             self._give_back(connection, keep=False)
             raise
         self._give_back(connection, keep=keep)
+
+    def _takes_back(self, connection: Connection[R]) -> bool:
+        """Do what `close` means with `close_returns`; False if the connection has left the pool."""
+        with self._lock:
+            if not self._state.is_lent(connection):
+                return self._state.is_idle(connection)
+        self.putconn(connection)
+        return True
 
     def _is_clean(self, connection: Connection[R]) -> bool:
         if connection.closed:
@@ -398,8 +419,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         """
         with self._lock:
             now = time.monotonic()
-            # One at a time, because this worker opens them itself.
-            closing, opening = self._state.due(now, 1)
+            closing, opening = self._state.due(now, self._state.limits.num_workers)
             if not closing and not opening:
                 pause = self._state.pause(now)
                 if pause is None:
@@ -409,7 +429,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         for connection in closing:
             connection.close()
         if opening:
-            self._open_one()
+            tasks.run_together(self._open_one, self._name, opening)
         return 0
 
     def _open_one(self) -> None:
@@ -417,7 +437,7 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
         state, start = self._state, time.monotonic()
         connection: Any = None
         try:
-            connection = connect(self._options)
+            connection = self._connection_class(self._options)
             if self._hooks.configure is not None:
                 self._hooks.configure(connection)
                 require_quiet(connection, "configure")
@@ -429,9 +449,13 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
                 if not isinstance(error, Exception):  # the pool or the program ends
                     state.abandoned()
                     raise
+                had_given_up = state.has_given_up
                 state.failed(error, now, now - start, is_final=is_final(error))
+                gives_up = state.has_given_up and not had_given_up
             if not state.closed:  # else nobody wants it any more
                 log.warning("%s: could not open a connection: %s", self._name, details_of(error))
+                if gives_up:
+                    self._tell_failure()
             return
         now = time.monotonic()
         # The pool may have been closed or filled meanwhile.
@@ -439,6 +463,14 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
             stays = state.opened(connection, now, now - start, baseline(connection))
         if not stays:
             connection.close()
+
+    def _tell_failure(self) -> None:
+        """Call `reconnect_failed`, whose errors are only logged."""
+        try:
+            result = self._hooks.reconnect_failed and self._hooks.reconnect_failed(self)
+            tasks.finish(result)
+        except Exception:
+            log.exception("%s: the function `reconnect_failed` raised an error", self._name)
 
     def _start_anew(self) -> None:
         self._begin_anew()
@@ -457,6 +489,7 @@ class Lease(Generic[R]):
 
     def __enter__(self) -> Connection[R]:
         self._connection = self._pool.getconn(self._timeout)
+        self._connection._pool = None  # the block returns it, and must not find it lent to another
         return self._connection
 
     def __exit__(

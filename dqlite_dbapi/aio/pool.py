@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 import time
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, overload
 
-from dqlite_dbapi.aio.connection import AsyncConnection, connect
+from dqlite_dbapi.aio.awaitables import Connecting
+from dqlite_dbapi.aio.connection import AsyncConnection
 from dqlite_dbapi.core.executor import LAST_CHANCE
 from dqlite_dbapi.core.pool import (
     BasePool,
@@ -23,7 +24,7 @@ from dqlite_dbapi.core.pool import (
     restore,
 )
 from dqlite_dbapi.core.rows import R
-from dqlite_dbapi.errors import details_of
+from dqlite_dbapi.errors import InterfaceError, details_of
 from dqlite_dbapi.network import async_tasks as tasks
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.rowfactory import RowFactory
@@ -91,6 +92,11 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         check: Hook | None = None,
         configure: Hook | None = None,
         reset: Hook | None = None,
+        reconnect_failed: Callable[[AsyncConnectionPool[Any]], object] | None = None,
+        num_workers: int = 1,
+        close_returns: bool = False,
+        connection_class: type[AsyncConnection[Any]] = AsyncConnection,
+        kwargs: Mapping[str, Any] | None = None,
         name: str | None = None,
         open: bool = True,
         **options: object,
@@ -101,22 +107,32 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         database: str | None = None,
         *,
         open: bool = True,  # noqa: A002 - the name is psycopg_pool's
+        connection_class: type[AsyncConnection[Any]] = AsyncConnection,
         **settings: Any,
     ) -> None:
-        """Make a pool. `target`, `database` and further options are those of `connect`.
+        """Make a pool. `target`, `database`, further options and `kwargs` are those of `connect`.
 
         `min_size`: connections that are kept open; `max_size`: maximum under load (default: the
         same). `timeout`: seconds that a request waits for a connection (to set the timeout of
-        calls, put it into the URL). `max_waiting`: requests that may wait, 0 for any number.
+        calls, put it into `kwargs`). `max_waiting`: requests that may wait, 0 for any number.
 
         A connection is replaced after `max_lifetime` seconds, and closed after `max_idle` seconds
         without use, if there are more than `min_size`. If connections cannot be opened, the pool
-        tries again for `reconnect_timeout` seconds, and after that only for a new request.
+        tries again for `reconnect_timeout` seconds, and after that only for a new request; it
+        calls `reconnect_failed(pool)` then. `num_workers`: connections that it opens at a time.
 
         `configure(connection)` is called for each new connection, `check` before each use, and
         `reset` after it. If one raises an error, the connection is replaced. `open=False`: do
-        nothing until `open()` is called.
+        nothing until `open()` is called. `close_returns`: `close()` returns a connection of
+        `getconn` to the pool. `connection_class`: a subclass for the connections.
         """
+        if not (
+            isinstance(connection_class, type) and issubclass(connection_class, AsyncConnection)
+        ):
+            raise InterfaceError(
+                f"connection_class is {connection_class!r}, not a subclass of AsyncConnection"
+            )
+        self._connection_class = connection_class
         self._begin_anew()
         super().__init__(target, database, settings)
         self._state.closed = not open
@@ -179,10 +195,10 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             if connection is None:
                 connection = await self._wait_for_one(started, give_up)
             connection.executor.is_returned = False
-            if self._hooks.check is None:
-                return connection
-            failure = await self._failure_of_check(connection, give_up)
+            has_check = self._hooks.check is not None
+            failure = await self._failure_of_check(connection, give_up) if has_check else None
             if failure is None:
+                connection._pool = weakref.ref(self) if self.close_returns else None
                 return connection
             if time.monotonic() >= max(give_up, started + LAST_CHANCE):
                 with self._lock:
@@ -251,6 +267,14 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             self._give_back(connection, keep=False)
             raise
         self._give_back(connection, keep=keep)
+
+    async def _takes_back(self, connection: AsyncConnection[R]) -> bool:
+        """Do what `close` means with `close_returns`; False if the connection has left the pool."""
+        with self._lock:
+            if not self._state.is_lent(connection):
+                return self._state.is_idle(connection)
+        await self.putconn(connection)
+        return True
 
     async def _is_clean(self, connection: AsyncConnection[R]) -> bool:
         if connection.closed:
@@ -400,8 +424,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         """
         with self._lock:
             now = time.monotonic()
-            # One at a time, because this worker opens them itself.
-            closing, opening = self._state.due(now, 1)
+            closing, opening = self._state.due(now, self._state.limits.num_workers)
             if not closing and not opening:
                 pause = self._state.pause(now)
                 if pause is None:
@@ -411,7 +434,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         for connection in closing:
             connection.terminate()
         if opening:
-            await self._open_one()
+            await tasks.run_together(self._open_one, self._name, opening)
         return 0
 
     async def _open_one(self) -> None:
@@ -419,7 +442,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         state, start = self._state, time.monotonic()
         connection: Any = None
         try:
-            connection = await connect(self._options)
+            connection = await Connecting(self._connection_class(self._options))
             if self._hooks.configure is not None:
                 await self._hooks.configure(connection)
                 require_quiet(connection, "configure")
@@ -431,9 +454,13 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 if not isinstance(error, Exception):  # the pool or the program ends
                     state.abandoned()
                     raise
+                had_given_up = state.has_given_up
                 state.failed(error, now, now - start, is_final=is_final(error))
+                gives_up = state.has_given_up and not had_given_up
             if not state.closed:  # else nobody wants it any more
                 log.warning("%s: could not open a connection: %s", self._name, details_of(error))
+                if gives_up:
+                    await self._tell_failure()
             return
         now = time.monotonic()
         # The pool may have been closed or filled meanwhile.
@@ -441,6 +468,14 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             stays = state.opened(connection, now, now - start, baseline(connection))
         if not stays:
             connection.terminate()
+
+    async def _tell_failure(self) -> None:
+        """Call `reconnect_failed`, whose errors are only logged."""
+        try:
+            result = self._hooks.reconnect_failed and self._hooks.reconnect_failed(self)
+            await tasks.finish(result)
+        except Exception:
+            log.exception("%s: the function `reconnect_failed` raised an error", self._name)
 
     def _start_anew(self) -> None:
         self._begin_anew()
@@ -459,6 +494,7 @@ class AsyncLease(Generic[R]):
 
     async def __aenter__(self) -> AsyncConnection[R]:
         self._connection = await self._pool.getconn(self._timeout)
+        self._connection._pool = None  # the block returns it, and must not find it lent to another
         return self._connection
 
     async def __aexit__(

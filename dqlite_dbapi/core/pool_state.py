@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields, replace
 from typing import Any, Generic, TypeVar
 
-from dqlite_dbapi.errors import Error, InterfaceError, PoolClosed, PoolTimeout
+from dqlite_dbapi.errors import Error, InterfaceError, PoolClosed, PoolTimeout, TooManyRequests
 from dqlite_dbapi.protocol.backoff import delays
 
 _TOO_LATE = "could not get a connection from the pool within {:.3g} s (its `timeout`)"
@@ -33,6 +33,7 @@ class Limits:
     max_lifetime: float = 3600.0
     max_idle: float = 600.0
     reconnect_timeout: float = 300.0
+    num_workers: int = 1
 
     @classmethod
     def of(cls, min_size: int = 4, max_size: int | None = None, **others: Any) -> Limits:
@@ -46,6 +47,8 @@ class Limits:
                 f"a pool cannot have min_size={self.min_size} and max_size={self.max_size}",
                 hint="max_size must be at least 1, and min_size from 0 to max_size",
             )
+        if not isinstance(self.num_workers, int) or self.num_workers < 1:
+            raise InterfaceError(f"num_workers is {self.num_workers!r}; it must be 1 or more")
         for item in fields(self):
             if getattr(self, item.name) < 0:
                 raise InterfaceError(f"the pool's option {item.name} must not be negative")
@@ -135,6 +138,12 @@ class PoolState(Generic[C]):
         """True if at least `min_size` connections are open."""
         return len(self._idle) + len(self._leased) >= self.limits.min_size
 
+    @property
+    def has_given_up(self) -> bool:
+        """True if opening has failed for so long that the next attempt is past its time limit."""
+        since = self._failing_since
+        return since is not None and self._next_try > since + self.limits.reconnect_timeout
+
     def held(self) -> list[C]:
         """All connections, idle or lent."""
         lent = [entry.reference() for entry in list(self._leased.values())]
@@ -169,14 +178,14 @@ class PoolState(Generic[C]):
     def queue(self, now: float, wake: Callable[[], object]) -> Waiter[C]:
         """Add a request to the queue; call it only after `take` has returned None.
 
-        Raises `PoolClosed`, and `PoolTimeout` if `max_waiting` requests wait already.
+        Raises `PoolClosed`, and `TooManyRequests` if `max_waiting` requests wait already.
         """
         self.require_open()
         counters, limit = self.counters, self.limits.max_waiting
         counters.requests_num += 1
         if limit and len(self._waiting) >= limit:
             counters.requests_errors += 1
-            raise PoolTimeout(f"{limit} requests already wait for a connection (max_waiting)")
+            raise TooManyRequests(f"{limit} requests already wait for a connection (max_waiting)")
         counters.requests_queued += 1
         waiter: Waiter[C] = Waiter(wake, now)
         self._waiting.append(waiter)
@@ -215,12 +224,20 @@ class PoolState(Generic[C]):
             self._waiting.remove(waiter)
             self.counters.requests_wait_ms += (now - waiter.since) * 1000
 
+    def is_lent(self, connection: object) -> bool:
+        """Whether the connection belongs to the pool, and is lent."""
+        entry = self._leased.get(id(connection))
+        return entry is not None and entry.reference() is connection
+
+    def is_idle(self, connection: object) -> bool:
+        """Whether the connection belongs to the pool, and waits for a request."""
+        return any(idle is connection for idle, _ in self._idle)
+
     def lease(self, connection: C) -> Entry:
         """Return the entry of a lent connection; `InterfaceError` for any other connection."""
-        entry = self._leased.get(id(connection))
-        if entry is None or entry.reference() is not connection:
+        if not self.is_lent(connection):
             raise InterfaceError("the connection is not from this pool, or was already returned")
-        return entry
+        return self._leased[id(connection)]
 
     def give_back(self, connection: C, now: float, *, keep: bool, is_check: bool = False) -> bool:
         """Take a lent connection back. False: the pool does not keep it, and the caller closes it.
@@ -306,9 +323,7 @@ class PoolState(Generic[C]):
             return 0
         wanted = len(self._waiting) - self._opening
         # After `reconnect_timeout` of failures, only requests that wait cause further attempts.
-        if self._failing_since is None or self._next_try <= (
-            self._failing_since + self.limits.reconnect_timeout
-        ):
+        if not self.has_given_up:
             wanted = max(wanted, self.limits.min_size - self.size)
         return max(min(wanted, self.limits.max_size - self.size), 0)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
@@ -68,6 +69,28 @@ class Home:
 def begin(function: Callable[..., Coroutine[Any, Any, None]], name: str, *arguments: Any) -> Worker:
     """Run a function in the background."""
     return asyncio.get_running_loop().create_task(function(*arguments), name=name)
+
+
+async def run_together(
+    function: Callable[[], Coroutine[Any, Any, None]], name: str, count: int
+) -> None:
+    """Call a function `count` times at once, and wait for all calls."""
+    others = [begin(function, name) for _ in range(count - 1)]
+    try:
+        await function()
+        for other in others:
+            await other
+    except BaseException:
+        for other in others:
+            other.cancel()
+        await asyncio.gather(*others, return_exceptions=True)
+        raise
+
+
+async def finish(result: object) -> None:
+    """Await the result of a callback, if that was a coroutine function."""
+    if inspect.isawaitable(result):
+        await result
 
 
 def is_running(worker: Worker | None) -> bool:

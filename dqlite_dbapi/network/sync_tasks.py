@@ -36,6 +36,18 @@ def begin(function: Callable[..., None], name: str, *arguments: Any) -> Worker:
     return worker
 
 
+def run_together(function: Callable[[], None], name: str, count: int) -> None:
+    """Call a function `count` times at once, and wait for all calls."""
+    others = [begin(function, name) for _ in range(count - 1)]
+    function()
+    for other in others:
+        other.join()
+
+
+def finish(result: object) -> None:
+    """Do nothing: a callback has ended when it returns."""
+
+
 def is_running(worker: Worker | None) -> bool:
     """Whether there is a worker that has not ended."""
     return worker is not None and worker.is_alive()
