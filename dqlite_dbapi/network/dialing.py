@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import math
-import os
 import socket
 import time
 from collections.abc import Callable
@@ -14,7 +13,7 @@ from contextlib import closing
 
 from dqlite_dbapi.errors import Timeout
 from dqlite_dbapi.network.names import GRACE, LookUp, Name, Target, literal, name_of, unreachable
-from dqlite_dbapi.network.sockets import AutoResetEvent, is_tcp, settled
+from dqlite_dbapi.network.sockets import AutoResetEvent, error_of, is_tcp, settled
 from dqlite_dbapi.protocol.effects import timed_out
 
 #: Seconds for one address, before the next one is tried beside it.
@@ -128,7 +127,7 @@ class Dial:
         """Return a socket that has connected, and close those that have failed."""
         for each in settled(self.sockets, 0):
             if code := each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                self._fail(each, OSError(code, os.strerror(code)))
+                self._fail(each, error_of(code))
                 continue
             target = self._pending.pop(each)
             if self._name is not None:

@@ -1,7 +1,9 @@
 """The addresses of host names, and what this process has learnt about them.
 
 Each connection looks its name up again, in a thread, so that a member may move. While the name
-servers are slow or down, the last known addresses serve.
+servers are slow or down, the last known addresses serve. They also do if the name seems to be
+unknown, because many systems report name servers that are down in that way. Such an address may be
+another machine's by now, so clients and members check which cluster answers there.
 
 There is no lock here: it could be held during a fork, or be older than gevent's patch. At worst,
 two threads look the same name up.
@@ -26,8 +28,6 @@ from dqlite_dbapi.options import split_address
 GRACE = 0.1
 #: Seconds after which nobody waits for a look-up any more: its greenlet may never run again.
 _STALLED = 60.0
-#: The name servers work, and say that there is no such host.
-_UNKNOWN = {getattr(socket, name, None) for name in ("EAI_NONAME", "EAI_NODATA")} - {None}
 
 
 class Target(NamedTuple):
@@ -74,6 +74,7 @@ class Name:
         self._passed_over: tuple[Target, ...] = ()  # the most recent one at the end
         self._look_up: LookUp | None = None
         self.is_slow = False  #: whether the last look-up took longer than `GRACE`
+        self.is_stale = False  #: whether the last look-up failed
 
     def targets(self) -> list[Target]:
         """Return the last known addresses, in the order in which to try them.
@@ -126,8 +127,7 @@ class Name:
             self._known = tuple(dict.fromkeys(Target(each[0], each[4]) for each in found))
         except Exception as error:  # also ValueError: a member has sent an impossible name
             look_up.error = error.with_traceback(None)
-            if isinstance(error, socket.gaierror) and error.errno in _UNKNOWN:
-                self._known = ()  # its addresses may be another machine's by now
+        self.is_stale = look_up.error is not None
         self.is_slow = time.monotonic() > look_up.began + GRACE
         look_up.is_done = True
         for wake in tuple(look_up.waiters):
@@ -144,6 +144,11 @@ def pass_over(address: str) -> None:
     """Do `Name.pass_over`, if `address` has a name; call it before you connect there again."""
     if not literal(address):
         name_of(address).pass_over()
+
+
+def is_stale(address: str) -> bool:
+    """Whether `address` has a name that does not resolve now, so that old addresses serve."""
+    return not literal(address) and name_of(address).is_stale
 
 
 def resolve(address: str) -> list[Target]:
@@ -163,4 +168,6 @@ def resolve(address: str) -> list[Target]:
 def unreachable(error: Exception | None, address: str) -> ConnectionLost:
     """Return the error for a failed attempt to connect; `error` None: the name has no address."""
     reason = getattr(error, "strerror", None) or error or "the host name has no address"
+    if is_stale(address) and name_of(address).targets():
+        reason = f"{reason} (at its last known address: the host name does not resolve)"
     return ConnectionLost(f"cannot connect: {reason}", address=address)

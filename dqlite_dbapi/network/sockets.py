@@ -11,6 +11,7 @@ import errno
 import os
 import select
 import socket
+import sys
 import threading
 import time
 import weakref
@@ -24,11 +25,22 @@ from typing import Any, Protocol
 from dqlite_dbapi.protocol.effects import SILENCE
 
 _QUICKACK = getattr(socket, "TCP_QUICKACK", None)
+#: Seconds by which a socket's timeout may come early. The clock of Windows ticks every 16 ms.
+_EARLY = 0.05 if sys.platform == "win32" else 0.0
 
 
 def is_tcp(family: int) -> bool:
     """Whether a socket of this family is one of TCP, and not of the machine itself."""
     return family in (socket.AF_INET, socket.AF_INET6)
+
+
+def error_of(code: int) -> OSError:
+    """Return the exception for a value of SO_ERROR."""
+    if sys.platform == "win32":  # `os.strerror` does not know the codes of Winsock
+        import ctypes
+
+        return ctypes.WinError(code)
+    return OSError(code, os.strerror(code))
 
 
 _GLANCE = 0.2
@@ -41,8 +53,13 @@ def limit(connected: socket.socket, seconds: float) -> None:
     is shorter, so that a signal which comes just before it is heard soon.
     """
     glance = _interval(min(seconds, _GLANCE))
-    connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, glance)
-    connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _interval(seconds))
+    try:
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, glance)
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _interval(seconds))
+    except OSError as error:
+        # macOS and the BSDs refuse options after a reset. The next exchange reports the loss.
+        if error.errno not in (errno.EINVAL, errno.ECONNRESET):
+            raise
 
 
 @lru_cache(maxsize=64)
@@ -131,7 +148,8 @@ def _cooperatively(
 
 def is_early(error: OSError, due: float) -> bool:
     """Whether a signal handler has raised `error`: that of a socket comes not before `due`."""
-    return isinstance(error, TimeoutError) and error.errno is None and time.monotonic() < due
+    is_bare = isinstance(error, TimeoutError) and error.errno is None
+    return is_bare and time.monotonic() < due - _EARLY
 
 
 def acknowledge(connected: socket.socket) -> None:

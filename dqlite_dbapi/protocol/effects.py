@@ -34,7 +34,10 @@ class Into:
 
 @dataclass(frozen=True)
 class Open:
-    """Dial `address` within `timeout` seconds, which then limits each exchange as well."""
+    """Dial `address` within `timeout` seconds, which then limits each exchange as well.
+
+    The answer is True if the host name does not resolve, and its last known address was used.
+    """
 
     address: str
     timeout: float

@@ -8,6 +8,7 @@
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <stdlib.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <sys/time.h>
 #include <time.h>
@@ -24,7 +25,9 @@
  * GLANCE: milliseconds after which Python's signal handlers have their turn. A signal that comes just
  * before the thread begins to wait does not end that. recv() ends so early by itself: see sockets.limit().
  * SILENCE: milliseconds without an answer after which `watch` is called, and between two calls.
+ * SMALL: so many bytes always fit into a socket that is idle, or that poll() has found writable.
  */
+enum { SMALL = 2048 };
 enum { ROOM = 32768, MORE = 131072, LONG = 262144, LAZINESS = 1, PATIENCE = 2, GLANCE = 200, SILENCE = 1000 };
 
 struct talk {
@@ -110,10 +113,8 @@ static ssize_t receive(struct talk *t)
 	}
 }
 
-/* Send the message, then receive. Returns what receive() does. After a signal it can be called again,
- * and goes on where it was.
- */
-static ssize_t talk(struct talk *t)
+/* Send the rest of the message. Returns -1 for an error; with EAGAIN if the member takes nothing for a while. */
+static int send_all(struct talk *t)
 {
 	while (t->left) {
 		ssize_t sent = send(t->socket, t->message, t->left, MSG_NOSIGNAL | MSG_DONTWAIT);
@@ -128,6 +129,31 @@ static ssize_t talk(struct talk *t)
 		}
 		t->message += sent;
 		t->left -= (size_t)sent;
+	}
+	return 0;
+}
+
+/* The same for a message that may not fit: macOS ignores MSG_DONTWAIT in send(), and would wait there
+ * for the whole time limit, without a call of the watch.
+ */
+static int send_large(struct talk *t)
+{
+	int on = 1, off = 0;
+	ioctl(t->socket, FIONBIO, &on);
+	int result = send_all(t);
+	int error = errno;
+	ioctl(t->socket, FIONBIO, &off);
+	errno = error;
+	return result;
+}
+
+/* Send the message, then receive. Returns what receive() does. After a signal it can be called again,
+ * and goes on where it was.
+ */
+static ssize_t talk(struct talk *t)
+{
+	if ((t->left > SMALL ? send_large(t) : send_all(t)) < 0) {
+		return -1;
 	}
 	if (t->continues && t->filled == 0 && acknowledge(t) < 0) {
 		return -1;

@@ -15,7 +15,9 @@ from dqlite_dbapi.network import dialing, names
 from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.protocol import health
+from dqlite_node import App
 from tests.support.pools import sockets, wait_until
+from tests.support.ports import reserve_port
 
 pytestmark = pytest.mark.slow
 
@@ -118,10 +120,12 @@ def test_a_name_for_all_members_of_which_the_first_hangs(server, reach, single, 
     reach(connect_timeout=30)
 
 
-def test_the_last_known_addresses_serve_while_the_name_server_fails(server, listener):
+# With `hosts: files dns myhostname`, glibc reports a name server that is down as an unknown name.
+@pytest.mark.parametrize("error", [DOWN, UNKNOWN], ids=["down", "unknown"])
+def test_the_last_known_addresses_serve_while_the_name_server_fails(server, listener, error):
     server.answer = [listener]
     assert dialled(server) == listener
-    server.answer = DOWN
+    server.answer = error
     assert [dialled(server), dialled(server)] == [listener, listener]
     assert names.resolve(server.address)
 
@@ -145,10 +149,31 @@ def test_a_host_that_has_moved_is_followed(server, full, listener):
     assert server.order() == [listener]
 
 
-def test_a_name_that_is_gone_has_no_addresses(server, listener):
-    server.answer = [listener]
-    dialled(server)
+def test_the_error_says_that_the_address_is_an_old_one(server):
+    server.answer = ["127.0.0.1:1"]
+    names.resolve(server.address)
     server.answer = UNKNOWN
+    names.resolve(server.address)
+    with pytest.raises(ConnectionLost, match=r"refused .*the host name does not resolve"):
+        dialled(server)
+
+
+def test_another_cluster_at_the_old_address_of_a_name_is_not_used(server, reach, tmp_path):
+    with reserve_port() as reserved:
+        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+    server.answer = [address]
+    with App(tmp_path / "first", address, [address]):
+        reach()
+    server.answer = UNKNOWN
+    names.resolve(server.address)
+    with App(tmp_path / "second", address, [address]):
+        with pytest.raises(NoLeader, match="its last address is another cluster's"):
+            reach(connect_timeout=2)
+        server.answer = [address]
+        reach()
+
+
+def test_a_name_that_was_never_found_has_no_addresses(server):
     with pytest.raises(ConnectionLost, match="not known"):
         names.resolve(server.address)
     with pytest.raises(ConnectionLost, match="not known"):

@@ -1,9 +1,13 @@
 from __future__ import annotations
 
+import errno
 import threading
+import time
+from unittest.mock import Mock
 
 import pytest
 
+from dqlite_dbapi.network import sockets
 from dqlite_dbapi.network.sockets import AutoResetEvent
 
 
@@ -26,3 +30,18 @@ def test_set_twice_it_wakes_once():
     event.set()
     assert event.wait(0.0)
     assert not event.wait(0.0)
+
+
+def test_a_limit_for_a_socket_that_was_reset_is_no_error():
+    """macOS refuses it with EINVAL; the next exchange reports the loss."""
+    reset = Mock(**{"setsockopt.side_effect": OSError(errno.EINVAL, "Invalid argument")})
+    sockets.limit(reset, 1.0)
+    reset.setsockopt.side_effect = OSError(errno.EBADF, "Bad file descriptor")
+    with pytest.raises(OSError, match="Bad file"):
+        sockets.limit(reset, 1.0)
+
+
+def test_a_timeout_that_a_coarse_clock_lets_seem_early_is_the_sockets(monkeypatch):
+    monkeypatch.setattr(sockets, "_EARLY", 100)
+    assert not sockets.is_early(TimeoutError(), time.monotonic() + 50)
+    assert sockets.is_early(TimeoutError(), time.monotonic() + 1000)
