@@ -135,8 +135,7 @@ class FileSink(Sink):
         if check:
             with reading("copy"), closing(sqlite3.connect(self.path, isolation_level=None)) as copy:
                 check_integrity(copy)
-        with self.path.open("rb") as finished:
-            os.fsync(finished.fileno())
+        sync(self.path)
         # A program that was killed may have left these beside an earlier copy. SQLite would apply
         # them to the new one.
         for suffix in ("-journal", "-wal", "-shm"):

@@ -40,6 +40,8 @@ def explain(error: Exception) -> tuple[str, int]:
     if isinstance(error, Error):
         return _in_words_of_the_shell(error) or type(error).__name__, status_of(error)
     if isinstance(error, ModuleNotFoundError):
+        if sys.platform == "win32" and error.name in sys.stdlib_module_names:
+            return f"this command needs Linux: Windows has no module {error.name}", USAGE
         return f"{error.name} is missing: pip install 'dqlite-python[cli]'", USAGE
     assert isinstance(error, OSError)  # noqa: S101 - nothing else is caught
     reason = str(error.strerror or error)

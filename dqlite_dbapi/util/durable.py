@@ -16,10 +16,11 @@ if TYPE_CHECKING:
 
 def sync(path: Path) -> None:
     """Write the content of a file to disk, or the names in a folder."""
-    if os.name == "nt":  # it cannot open folders, and syncs only what is open for writing
+    # Windows cannot open folders, and syncs only what is open for writing.
+    if os.name == "nt" and path.is_dir():
         return
     try:
-        descriptor = os.open(path, os.O_RDONLY)
+        descriptor = os.open(path, os.O_RDWR if os.name == "nt" else os.O_RDONLY)
         try:
             os.fsync(descriptor)
         finally:

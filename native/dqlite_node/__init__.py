@@ -6,6 +6,7 @@ that pytest can load the plugin quickly.
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -43,6 +44,11 @@ else:
 
         if name not in __all__:
             raise AttributeError(f"module 'dqlite_node' has no attribute {name!r}")
+        if name in ("App", "LocalCluster", "Node") and sys.platform == "win32":
+            raise __getattr__("NodeError")(
+                f"dqlite_node.{name} is not available on Windows: members run only on Linux",
+                hint="run them in containers or in WSL, and connect to their addresses",
+            )
         value = getattr(import_module(_MODULES.get(name, "dqlite_node.errors")), name)
         globals()[name] = value
         return value

@@ -7,6 +7,9 @@ from importlib.metadata import version
 
 import click
 
+if sys.platform == "win32":  # the imports would fail
+    sys.exit("Error: members run only on Linux: use containers or WSL")
+
 from dqlite_node import engine_version
 from dqlite_node.cli import commands
 from dqlite_node.cli.certificates import certs

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 import platform
-import resource
 import socket
 import sqlite3
 import stat
@@ -42,13 +42,18 @@ def versions() -> Iterator[Fact]:
     yield Fact("dqlite-python", dqlite_dbapi.__version__)
     yield Fact("python", f"{platform.python_implementation()} {platform.python_version()}")
     yield Fact("system", f"{platform.system()} {platform.release()} {platform.machine()}")
-    yield Fact("C library", " ".join(platform.libc_ver()))
+    yield Fact("C library", " ".join(platform.libc_ver()).strip())
     yield Fact("sqlite3 module", sqlite3.sqlite_version)
     for name in _PACKAGES:
         try:
             yield Fact(name, metadata.version(name))
         except metadata.PackageNotFoundError:
             yield Fact(name, "not installed")
+    if os.name == "nt":  # it has no C extension, and no limit of open sockets
+        yield Fact("row decoder", dqlite_dbapi.accelerator)
+        return
+    import resource
+
     is_slow = dqlite_dbapi.accelerator == "python"
     advice = (
         "decoding is slow without the C extension: install a build that has it" if is_slow else ""
@@ -60,6 +65,9 @@ def versions() -> Iterator[Fact]:
 
 def engine() -> Iterator[Fact]:
     """The version of libdqlite, and the memory, that members started from here would have."""
+    if platform.system() != "Linux":  # nothing that the user could mend
+        yield Fact("libdqlite", "none: members run only on Linux")
+        return
     from dqlite_node import NodeError, engine_version
     from dqlite_node.process.memory import divide, total_memory
 
@@ -151,20 +159,20 @@ def _quorum_advice(health: Health) -> str:
 def directory(path: Path) -> Iterator[Fact]:
     """The state of a member's data directory; nothing in it is changed."""
     from dqlite_node import NodeError
-    from dqlite_node.data.directory import check_damage, disk_space, read_identity
+    from dqlite_node.data.directory import UNLIMITED, check_damage, disk_space, read_identity
 
     if not path.is_dir():
         yield Fact("directory", "not there", f"there is no directory {path}")
         return
-    mode = stat.S_IMODE(path.stat().st_mode)
-    readable = "other users may read it: chmod 700" if mode & 0o077 else ""
-    yield Fact("mode", f"{mode:o}", readable)
+    yield _mode(path.stat())
     space = disk_space(path, None)
     sizes = [entry.stat().st_size for entry in path.iterdir() if entry.is_file()]
     low = (
         f"the member stops if less than {space.limit // _MIB} MiB are free" if space.is_low else ""
     )
-    yield Fact("free on disk", f"{space.free // _MIB} MiB", low)
+    yield Fact(
+        "free on disk", "unknown" if space.free == UNLIMITED else f"{space.free // _MIB} MiB", low
+    )
     many = "many log segments: look in the member's log for why" if len(sizes) > _MANY_FILES else ""
     yield Fact("files", f"{len(sizes)}, {sum(sizes) // _MIB} MiB", many)
     older = [entry.stat().st_size for entry in path.glob("older-copy/**/*") if entry.is_file()]
@@ -184,6 +192,18 @@ def directory(path: Path) -> Iterator[Fact]:
         yield Fact("member", f"{identity.id} at {identity.address}")
         yield Fact("port", _listener(identity.address))
         yield from lineage
+
+
+def _mode(found: os.stat_result) -> Fact:
+    """The permissions of a data directory."""
+    mode = stat.S_IMODE(found.st_mode)
+    # Kubernetes' `fsGroup` gives a volume to a group of the pod in this way, at each start.
+    if mode & stat.S_ISGID and found.st_gid in (os.getegid(), *os.getgroups()):
+        can_close = mode & stat.S_IRWXO and found.st_uid == os.geteuid()
+        advice = "other users may read it: chmod o=" if can_close else ""
+    else:
+        advice = "other users may read it: chmod 700" if mode & 0o077 else ""
+    return Fact("mode", f"{mode:o}", advice)
 
 
 def _lineage(path: Path, member_id: int) -> Iterator[Fact]:

@@ -84,7 +84,7 @@ def measure() -> Iterator[tuple[int, int]]:
     try:
         lines = [line.split() for line in Path("/proc/meminfo").read_text().splitlines()]
         sizes = {name: int(size) * KIB for name, size, *_ in lines}
-        yield sizes["MemTotal:"], sizes["MemAvailable:"]
+        yield sizes["MemTotal:"], sizes["MemAvailable:"] + _zfs_cache()
     except FileNotFoundError:  # hidden, as by systemd's ProcSubset: what is free is not known
         total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         yield total, total
@@ -92,10 +92,20 @@ def measure() -> Iterator[tuple[int, int]]:
         yield from _group_memory(Path("/proc/self/cgroup").read_text(), Path("/sys/fs/cgroup"))
 
 
+def _zfs_cache() -> int:
+    """Return the bytes that ZFS gives back when they are needed; Linux counts them as used."""
+    with suppress(*_HIDDEN):
+        lines = Path("/proc/spl/kstat/zfs/arcstats").read_text().splitlines()
+        sizes = {words[0]: words[-1] for words in map(str.split, lines) if words}
+        return max(int(sizes["size"]) - int(sizes["c_min"]), 0)
+    return 0
+
+
 def _group_memory(groups: str, root: Path) -> Iterator[tuple[int, int]]:
     """Yield limit and free bytes of the control groups, of version 2 or 1, that have a limit.
 
-    The system's cache of files counts as free: it grows to any limit, and gives way when needed.
+    The system's caches of files and their names count as free: they grow to any limit, and give way
+    when needed.
     """
     for _, controllers, own in (line.split(":", 2) for line in groups.splitlines()):
         if not controllers:
@@ -103,9 +113,17 @@ def _group_memory(groups: str, root: Path) -> Iterator[tuple[int, int]]:
             for group in (below, *below.parents):  # such as a service, and its slice
                 yield from _version_2(root / group)
         elif "memory" in controllers.split(","):
-            group = root / "memory" / own.lstrip("/")
-            # A container has only its own group there.
-            yield from _version_1(group if group.is_dir() else root / "memory")
+            yield from _version_1(root / "memory" / _below(root / "memory", own))
+
+
+def _below(mount: Path, group: str) -> Path:
+    """Return the folder of a control group, relative to the place where the groups are mounted.
+
+    A container has only its own part of the tree there: `/docker/ID/service` is then `service`.
+    """
+    names = group.strip("/").split("/")
+    ends = (Path(*names[start:]) for start in range(len(names)))
+    return next((each for each in ends if os.path.isdir(mount / each)), Path())
 
 
 #: The root group has no limit, and a sandbox may show only some of the files and values.
@@ -120,6 +138,7 @@ def _version_2(group: Path) -> Iterator[tuple[int, int]]:
                 details = _statistics(group)
                 used = int((group / "memory.current").read_text())
                 cached = details["inactive_file"] + details["active_file"]
+                cached += details.get("slab_reclaimable", 0)
                 yield int(limit), int(limit) - used + cached
 
 
@@ -128,6 +147,8 @@ def _version_1(group: Path) -> Iterator[tuple[int, int]]:
         details = _statistics(group)
         most = details["hierarchical_memory_limit"]  # huge if there is none
         used = int((group / "memory.usage_in_bytes").read_text())
+        with suppress(*_HIDDEN):  # mostly caches; version 1 does not say how much of it
+            used -= int((group / "memory.kmem.usage_in_bytes").read_text())
         yield most, most - used + details["total_inactive_file"] + details["total_active_file"]
 
 

@@ -63,6 +63,12 @@ def test_advice_on_a_directory(run, tmp_path, state):
     assert ("older-copy: 3 MiB" in done.stdout) == (state == "put aside")
 
 
+@pytest.mark.parametrize(("mode", "is_open"), [(0o2770, False), (0o2775, True), (0o770, True)])
+def test_a_volume_that_belongs_to_the_group_of_a_pod(run, tmp_path, mode, is_open):
+    tmp_path.chmod(mode)
+    assert ("chmod" in advice(run("doctor", "--data-dir", tmp_path))) == is_open
+
+
 def test_a_name_is_no_markup(run, tmp_path):
     directory = tmp_path / "__init__<b>"
     assert f"there is no directory `{directory}`" in advice(run("doctor", "--data-dir", directory))

@@ -184,6 +184,11 @@ def test_a_start_must_leave_enough_room(tmp_path):
     assert disk_space(tmp_path, None).limit == MOST_RESERVED
 
 
+def test_a_file_system_that_reports_no_size_is_not_full(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, *[0] * 8)))
+    assert disk_space(tmp_path, None).is_enough
+
+
 def leads(client, member):
     """Offer leadership to the member, which may come too early; returns whether it leads."""
     with suppress(OperationalError):

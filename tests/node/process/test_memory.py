@@ -62,13 +62,34 @@ def write_group(folder, **files):
         ("0::/\n", "", "max"),
         ("4:memory:/books\n1:cpu:/\n0::/\n", "memory/books", "max"),
         ("4:memory:/docker/1234\n", "memory", "max"),
+        ("4:memory:/docker/1234/books\n", "memory/books", "max"),
     ],
-    ids=["service", "MemoryHigh", "slice", "container", "version 1", "version 1 in a container"],
+    ids=[
+        *("service", "MemoryHigh", "slice", "container", "version 1", "version 1 in a container"),
+        "version 1, a service in a container",
+    ],
 )
 def test_the_limit_of_a_control_group(tmp_path, groups, folder, limit):
     write_group(tmp_path / folder, **{"max": "max", "high": "max", limit: "1000"})
     assert list(memory._group_memory(groups, tmp_path)) == [(1000, 150)]
     assert not list(memory._group_memory(groups, tmp_path / "elsewhere"))
+
+
+def test_the_kernels_caches_in_a_control_group_are_free(tmp_path):
+    stat = "inactive_file 30\nactive_file 20\nslab_reclaimable 700\n"
+    write_group(tmp_path, max="1000", stat=stat)
+    write_group(tmp_path / "memory", **{"kmem.usage_in_bytes": "700"})
+    assert list(memory._group_memory("4:memory:/\n0::/\n", tmp_path)) == [(1000, 850)] * 2
+
+
+def test_the_cache_of_zfs_is_free_down_to_its_minimum(monkeypatch, tmp_path):
+    (tmp_path / "proc/spl/kstat/zfs").mkdir(parents=True)
+    (tmp_path / "proc/meminfo").write_text("MemTotal: 100 kB\nMemAvailable: 1 kB\n")
+    (tmp_path / "proc/spl/kstat/zfs/arcstats").write_text(
+        "9 1 0x01 147 39984 1 2\nname type data\nc_min 4 1024\nsize 4 51200\n"
+    )
+    monkeypatch.setattr(memory, "Path", lambda name: tmp_path / name.lstrip("/"))
+    assert list(memory.measure()) == [(102400, 51200)]
 
 
 def test_a_sandbox_that_hides_the_files_of_the_system(monkeypatch, tmp_path):
