@@ -189,7 +189,7 @@ class LeaderSearch:
             tried.add(address)
             session, began = Session(address, self._clock, patience), self._clock()
             try:
-                is_stale = yield Open(address, patience)
+                session.is_stale = yield Open(address, patience)
             except Timeout:
                 self._has_contact = True  # a host that is slow, or has not started yet
                 raise
@@ -197,22 +197,22 @@ class LeaderSearch:
             try:
                 yield from self._opening(session)
             except NotLeader:
-                self._refuse_reused(session, is_stale)
+                self._refuse_reused(session)
                 self._note_list(session.members)
                 target = session.leader
                 if not target or target in tried or target in follow or len(tried) > _MAX_HOPS:
                     raise
                 address = target
             else:
-                self._refuse_reused(session, is_stale)
+                self._refuse_reused(session)
                 if self._is_stranger(session):
                     raise NotLeader("it leads another cluster", address=address)
                 self._took = self._clock() - began
                 return session
 
-    def _refuse_reused(self, session: Session, is_stale: bool) -> None:
+    def _refuse_reused(self, session: Session) -> None:
         """Never follow another cluster that was reached at the old address of a host name."""
-        if is_stale and are_strangers(self._known, session.members):
+        if session.is_stale and are_strangers(self._known, session.members):
             reason = "the host name does not resolve, and its last address is another cluster's"
             raise NotLeader(reason, address=session.address) from None
 
