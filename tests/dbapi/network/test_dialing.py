@@ -160,13 +160,15 @@ def test_the_error_says_that_the_address_is_an_old_one(server):
 
 def test_another_cluster_at_the_old_address_of_a_name_is_not_used(server, reach, tmp_path):
     with reserve_port() as reserved:
-        address = f"127.0.0.1:{reserved.getsockname()[1]}"
+        port = reserved.getsockname()[1]
+    # The member lists itself by this name, which its own process can always resolve.
+    server.address, address = f"localhost:{port}", f"127.0.0.1:{port}"
     server.answer = [address]
-    with App(tmp_path / "first", address, [address]):
+    with App(tmp_path / "first", server.address, [server.address], bind_address=address):
         reach()
     server.answer = UNKNOWN
     names.resolve(server.address)
-    with App(tmp_path / "second", address, [address]):
+    with App(tmp_path / "second", server.address, [server.address], bind_address=address):
         with pytest.raises(NoLeader, match="its last address is another cluster's"):
             reach(connect_timeout=2)
         server.answer = [address]
