@@ -154,6 +154,8 @@ class ArchiveWriter:
             try:
                 last, transactions = self._peers.read(self._looked, committed, MOST)
             except LogCut:
+                if self._keeper.base.mark.index <= self._looked:
+                    raise  # a new generation would begin before the entry, and lack it too
                 _log.warning("member %s begins the archive again: %s", self._settings.address,
                              "the log was cut before it was stored")  # fmt: skip
                 place = self._begin(self._archive, place.generation + 1, self._own_end())

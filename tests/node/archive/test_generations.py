@@ -139,6 +139,35 @@ def test_moments_in_a_gap_are_refused(log, folder, make_writer, is_recorded):
     assert (shown.exit_code, shown.stdout.count("from 20")) == (0, 2)
 
 
+def test_no_generation_begins_before_damage_in_the_log(log, folder, make_writer, monkeypatch):
+    """The base cannot follow either, so each new generation would end at the same entry."""
+    writer, archive = make_writer(), Archive(str(folder))
+    write(log, writer)
+    log.commit("app", 9)
+    log.close()
+    follow(writer._keeper.base, log)
+    writer._keeper.base.history.discard()
+    log.commit("app", 9)
+    log.close()
+    segment = max(log.directory.glob("0*-0*"))
+    content = segment.read_bytes()
+    segment.write_bytes(content[:-1])
+
+    def confirm_leadership(_peers):
+        assert len(archive.generations()) < 2, "it begins one generation after the other"
+
+    monkeypatch.setattr(Peers, "confirm_leadership", confirm_leadership)
+    for _ in range(2):
+        with pytest.raises(ArchiveError, match=segment.name) as failure:
+            writer._write()
+        writer._note_failure(failure.value)
+    segment.write_bytes(content)
+    writer._write()
+    store_base(log, writer)
+    assert archive.generations() == [1, 2]
+    assert restored(archive, log.stamp) == log.files
+
+
 @pytest.mark.parametrize(
     ("recorded", "own", "goes_on"),
     [
