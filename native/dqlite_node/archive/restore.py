@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -22,12 +21,13 @@ from dqlite_node.archive.folder import Folder
 from dqlite_node.archive.member import SEE, TOO_OLD, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
-from dqlite_node.data.directory import Identity, generate_id, has_log, prepare_directory
+from dqlite_node.data.directory import Identity, generate_id, has_log
 from dqlite_node.data.lineage import restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
 from dqlite_node.data.mark import Mark
-from dqlite_node.data.recovery import make_alone, own_files
+from dqlite_node.data.recovery import make_alone
+from dqlite_node.data.restoring import restoring
 from dqlite_node.errors import ArchiveError
 
 T = TypeVar("T")
@@ -181,16 +181,8 @@ def restore_member(
         return _restore_all(history, directory, address, until, verify=verify)
 
     check_advertised(address)
-    if directory.exists() and own_files(directory):
-        raise ArchiveError(f"{directory} is not empty")
-    prepare_directory(directory)
-    try:
-        with open_histories(source, key_file) as histories:
-            return _first(histories, restore)
-    except BaseException:
-        for path in own_files(directory):
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
-        raise
+    with restoring(directory), open_histories(source, key_file) as histories:
+        return _first(histories, restore)
 
 
 def _copy(history: History, until: float, files: Folder, *, verify: bool) -> Copy:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import shutil
+import signal
 import sqlite3
+import subprocess
 import sys
 import time
 from contextlib import closing
@@ -407,6 +409,29 @@ def test_older_parts_are_removed(folder, tmp_path, eventually, monkeypatch):
     with pytest.raises(ArchiveError, match="does not reach back"):
         restore_file(str(folder), "app", tmp_path / "then", first)
     shutil.rmtree(folder)
+
+
+KILLED_RESTORE = """
+import pathlib, signal, sys, time
+from dqlite_node.archive import restore
+setattr(restore, sys.argv[1], lambda *_: signal.raise_signal(signal.SIGKILL))
+restore.restore_member(sys.argv[2], pathlib.Path(sys.argv[3]), sys.argv[4], time.time())
+"""
+
+
+@pytest.mark.parametrize("step", ["_write_sums", "make_alone"])
+def test_no_member_starts_after_a_killed_restore(make_node, folder, tmp_path, step):
+    """It would serve an empty cluster, and make that the newest state of the archive."""
+    with make_node(archive=folder) as member:
+        begin([member.address])
+    directory = tmp_path / "new"
+    command = [sys.executable, "-c", KILLED_RESTORE, step, folder, directory, member.address]
+    assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
+    with pytest.raises(NodeStartError, match="has not finished"), Node(member.address, directory):
+        pass
+    with pytest.raises(ArchiveError, match="not empty") as refusal:
+        restore_member(str(folder), directory, member.address, time.time())
+    assert "interrupted" in refusal.value.hint
 
 
 def test_a_moment_before_there_was_a_database(folder, tmp_path, eventually):

@@ -1,0 +1,46 @@
+"""The file `restoring`, which keeps a member out of a directory until a restore has filled it.
+
+Without it, a member would start an empty cluster in what a killed restore has left.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from dqlite_dbapi.util.durable import clear_flag, set_flag
+from dqlite_node.data.directory import prepare_directory
+from dqlite_node.data.recovery import own_files
+from dqlite_node.errors import ArchiveError, NodeStartError
+
+_FLAG = "restoring"
+_HINT = "wait for `dqlite-py restore`; if it was interrupted, empty the directory and run it again"
+
+
+@contextmanager
+def restoring(directory: Path) -> Iterator[None]:
+    """Mark a directory as incomplete during the block, and empty it again if the block fails.
+
+    ArchiveError unless the directory is missing or empty.
+    """
+    flag = directory / _FLAG
+    if directory.exists() and own_files(directory):
+        raise ArchiveError(f"{directory} is not empty", hint=_HINT if flag.exists() else None)
+    prepare_directory(directory)
+    try:
+        set_flag(flag)
+        yield
+    except BaseException:
+        for path in set(own_files(directory)) - {flag}:
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        clear_flag(flag)
+        raise
+    clear_flag(flag)
+
+
+def check_restore_finished(directory: Path) -> None:
+    """Raise NodeStartError if a restore is filling the directory, or was interrupted there."""
+    if (directory / _FLAG).exists():
+        raise NodeStartError(f"the restore into {directory} has not finished", hint=_HINT)
