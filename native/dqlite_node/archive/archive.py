@@ -12,8 +12,8 @@ from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_node.archive.contents import Contents, StoredBase, part_name
 from dqlite_node.archive.copy import Copy, Period, Survey
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.moments import Stamp, show_stamp
-from dqlite_node.archive.replay import NEWEST, Mismatch, Replay
+from dqlite_node.archive.moments import NEWEST, Stamp, show_stamp
+from dqlite_node.archive.replay import Mismatch, Replay
 from dqlite_node.archive.summing import Summing
 from dqlite_node.data.part import Landmark
 from dqlite_node.errors import ArchiveError, FileDamaged

@@ -221,10 +221,6 @@ class Contents:
                 return names[max(earlier - 1, 0) :][:most]
             back *= FARTHER
 
-    def part(self, name: str) -> Part:
-        """Return a part of the log."""
-        return decode_part(name, self.get(name))
-
     def begin(self, generation: int, start: Start) -> bool:
         """Begin a generation; False if somebody else has."""
         return bool(self._put_json(f"generation/{generation:06}", start))

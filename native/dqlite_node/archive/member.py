@@ -18,7 +18,7 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.archive.checked_copy import CheckedCopy
 from dqlite_node.archive.copy import Copy, Period, Reached, Survey
-from dqlite_node.archive.moments import Stamp
+from dqlite_node.archive.moments import NEWEST, Stamp
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base_reader import read_mark
 from dqlite_node.data.clock import Tick, Timeline, jumps_in
@@ -31,7 +31,6 @@ from dqlite_node.data.part import Landmark, Part
 from dqlite_node.data.whole_log import WholeLog, lost_entries
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 
-NEWEST = 2**58  #: later than every stamp
 TOO_OLD = "the history of this member does not reach back so far"
 SEE = "`dqlite-py history` shows from when on it does"
 _ATTEMPTS = 3

@@ -9,6 +9,7 @@ from dqlite_node.data.clock import Ambiguous, Timeline
 from dqlite_node.errors import ArchiveError
 
 PREFIX = "stamp:"
+NEWEST = 2**58  #: later than every stamp, but not than the time that `--at now` stands for
 _UNITS = (("days", 86400), ("h", 3600), ("min", 60))
 
 

@@ -17,7 +17,7 @@ from dqlite_dbapi import Client, connect
 from dqlite_node import LocalCluster, Node, NodeStartError
 from dqlite_node.archive import contents as contents_module
 from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.contents import Start
+from dqlite_node.archive.contents import Start, decode_part
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.archive.upkeep import remove_older
@@ -66,7 +66,7 @@ def check_chain(folder):
     archive = Archive(str(folder))
     for generation in archive.generations():
         names = archive.store.names(f"{generation:06}/log/")
-        parts = [archive.part(name) for name in names]
+        parts = [decode_part(name, archive.get(name)) for name in names]
         assert all(part.last + 1 == later.first for part, later in pairwise(parts))
         found = [each.entry for part in parts for each in part.transactions]
         assert len(found) == len(set(found))

@@ -208,7 +208,8 @@ def test_a_part_that_differs_from_the_checksums(archive, log):
     name = archive.names("000001/log/")[-1]
     spoil(archive, name)
     errors = refusals(archive, log)
-    first_commit = next(each for each in archive.part(name).transactions if each.commits)
+    part = Part.decode(archive.get(name))
+    first_commit = next(each for each in part.transactions if each.commits)
     assert list(errors) == [each for each in log.states if each >= first_commit.at]
     assert isinstance(errors[log.stamp], Mismatch)
     assert "database 'other'" in errors[log.stamp].message

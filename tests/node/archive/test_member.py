@@ -10,8 +10,7 @@ import pytest
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE, Entry, encode_segment
 from dqlite_node.archive.copy import Copy
-from dqlite_node.archive.member import NEWEST
-from dqlite_node.archive.moments import Stamp
+from dqlite_node.archive.moments import NEWEST, Stamp
 from dqlite_node.data import base as base_module
 from dqlite_node.data import history as history_module
 from dqlite_node.data import old_pages, whole_log
