@@ -43,6 +43,7 @@ def csv_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--no-quotes", is_flag=True, help="CSV: quotation marks belong to the values."
         ),
+        click.option("--pad", is_flag=True, help="CSV: rows may lack their last, empty values."),
         click.option("--decimal-comma", is_flag=True, help="CSV: 1,5 is a number."),
         click.option("--null", metavar="TEXT", help="CSV: text that stands for NULL, such as NA."),
         click.option(
@@ -75,7 +76,7 @@ encoding_option = click.option(
     "--encoding", help="Encoding of the file, such as cp1252.  [default: UTF-8]"
 )
 _FOR_CSV = ("table", "skip", "separator", "types", "null", "decimal_comma", "no_quotes",
-            "no_resume")  # fmt: skip
+            "no_resume", "pad")  # fmt: skip
 
 
 def csv_wanted(*, no_resume: bool, no_quotes: bool, **others: Any) -> CsvOptions:

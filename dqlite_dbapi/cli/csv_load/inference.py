@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from enum import Enum, auto
 from math import isfinite
@@ -37,6 +37,8 @@ _SIGNED = re.compile(
 _WITH_COMMA = re.compile(r"-?(?:[0-9]+|[0-9]{1,3}(?:\.[0-9]{3})+)(?:,[0-9]+)?").fullmatch
 #: A number, perhaps with commas, such as 1,5 or 1,234.50 or, in French, 1 234,50.
 _MAYBE_COMMA = re.compile(r"-?[0-9]+(?:[.,\s][0-9]{3})*(?:[.,][0-9]+)?").fullmatch
+#: A comma that cannot separate thousands.
+_DECIMAL_COMMA = re.compile(r",(?:[0-9]{1,2}|[0-9]{4,})(?![0-9,])").search
 #: Numbers whose thousands are separated by points. `192.168.100.101` is none.
 _GROUPED = re.compile(r"-?[1-9][0-9]{0,2}(?:(?:\.[0-9]{3})+,[0-9]+|(?:\.[0-9]{3}){1,2})").fullmatch
 #: Numbers whose thousands are separated by blanks. Without a comma, `552 100 554` may be a key.
@@ -45,7 +47,9 @@ _SPACED = re.compile(
 ).fullmatch
 _UNIT = (
     r"(?:[A-Z]{0,2}[$\xa2-\xa5\u20a0-\u20c0\u5143\u5186]|%|USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD"
-    r"|SEK|NOK|DKK|PLN|CZK|BRL|kr\.?|z\u0142|K\u010d|Fr\.|Rs\.?|[CD][Rr])"
+    r"|SEK|NOK|DKK|PLN|CZK|BRL|kr\.?|z\u0142|K\u010d|Fr\.|Rs\.?"
+    # Credit and debit: behind a number, or before one with cents. DR-1 and CR7 are names.
+    r"|[CD][Rr](?![^.,]*[0-9][^.,]*\Z))"
 )
 _DIGITS = r"[0-9]+(?:[.,'\u2019\s][0-9]{2,3})*(?:[.,][0-9]+)?"
 #: Numbers as they are printed: with a currency or a percent sign, or with groups of digits.
@@ -178,8 +182,10 @@ def with_point(value: str, is_grouped: bool = True) -> str:
     return number.replace(",", ".") if "." not in number and _WITH_COMMA(number) else value
 
 
-def is_grouped(column: Iterable[str]) -> bool:
+def is_grouped(column: Sequence[str]) -> bool:
     """Whether no number has a point that cannot separate thousands, as in 52.5201."""
+    if "." not in "".join(column):  # faster than the loop
+        return True
     return all(_GROUPED(value) for value in column if "." in value and _REAL(value))
 
 
@@ -195,6 +201,7 @@ class Survey:
         self.first: dict[Form, str] = {}  #: the first value of each form but SHORT
         self.number = ""  #: the first number or amount
         self.too_long: str | None = None  #: the first integer that no float has
+        self.has_decimal_comma = False  #: whether there is a number such as 3,45
         self._fewest = _LONGEST  # decimals of a fraction
         self._padded = (0, "")  # the most decimals that end with a zero, and a value with them
         self._has_whole = False
@@ -212,6 +219,8 @@ class Survey:
             form = form_of(value)
             counts[form] += count
             self.first.setdefault(form, value)
+            if form is Form.COMMA and _DECIMAL_COMMA(value):
+                self.has_decimal_comma = True
             if form is Form.LONG and self.too_long is None and float(value) != int(value):
                 self.too_long = value
         if not is_text:

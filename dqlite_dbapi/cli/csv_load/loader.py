@@ -54,7 +54,7 @@ class CsvOptions(NamedTuple):
     `types`: declared types of new columns by name. `null`: a text that stands for NULL.
     `decimal_comma`: 1,5 is a number. `resume`: go on with an interrupted load of the file; False:
     insert all of its rows. `has_quotes`: False if quotation marks belong to the values. `skip`:
-    number of lines above the table.
+    number of lines above the table. `pad`: rows may lack their last values, which are then empty.
     """
 
     separator: str | None = None
@@ -65,6 +65,7 @@ class CsvOptions(NamedTuple):
     resume: bool = True
     has_quotes: bool = True
     skip: int = 0
+    pad: bool = False
 
 
 class Imported(NamedTuple):
@@ -92,7 +93,15 @@ def import_csv(
     `ClickException` names a line that is wrong; nothing was inserted then. The errors of the driver
     name the lines that a member refuses, and say how many rows before them are in the table.
     """
-    file = CsvFile(path, wanted.separator, wanted.encoding, report, wanted.has_quotes, wanted.skip)
+    file = CsvFile(
+        path,
+        wanted.separator,
+        wanted.encoding,
+        report,
+        wanted.has_quotes,
+        wanted.skip,
+        pad=wanted.pad,
+    )
     steady = dqlite_dbapi.parse_options(
         options, autocommit=True, consistency="leader", transaction_timeout=None
     )
@@ -151,7 +160,7 @@ class _Import:
         self._header = 0  # rows before the first to be inserted
         self._taken = 0  # rows of the last batch before the one that a member has refused
         self._notes: list[str] = []
-        self._grouped: list[bool] = []  # whether points separate thousands, for each column
+        self._grouped: list[bool] = []  # for each column: whether its points may separate thousands
 
     def run(self) -> Imported:
         """Check the file, make the table if it is missing, and insert what it lacks."""
@@ -198,9 +207,13 @@ class _Import:
         is_chosen = [is_new and not column.declared for column in columns]
         if is_new:
             columns = self._create(columns, surveys, line)
+        # Where the decimal sign is a comma, semicolons usually separate the values.
+        has_commas = self._file.separator == ";" or any(each.has_decimal_comma for each in surveys)
         targets = [
-            Target(column, survey, is_new, chosen, self._wanted.decimal_comma, has_groups)
-            for column, survey, chosen, has_groups in zip(
+            Target(
+                column, survey, is_new, chosen, self._wanted.decimal_comma, has_commas and grouped
+            )
+            for column, survey, chosen, grouped in zip(
                 columns, surveys, is_chosen, self._grouped, strict=True
             )
         ]
@@ -213,8 +226,7 @@ class _Import:
     ) -> list[Survey]:
         """Look at the values of each column, and for a second line with the names."""
         surveys = [Survey(column.converts) for column in columns]
-        # Where the decimal sign is a comma, semicolons separate the values.
-        self._grouped = [self._wanted.decimal_comma or self._file.separator == ";"] * len(columns)
+        self._grouped = [True] * len(columns)
         for piece in pieces:
             if header in piece:
                 rows = islice(self._file.numbered_rows(), 1, None)

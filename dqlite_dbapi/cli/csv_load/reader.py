@@ -117,7 +117,7 @@ class CsvFile:
     `separator` and `encoding`: None to recognise them. `has_quotes`: False if quotation marks
     belong to the values. `skip`: lines above the table. `ClickException` if the separator is not
     clear, and for a pipe. `report` is called with the number of bytes that were read, that of all,
-    and a title.
+    and a title. `pad`: rows may lack their last values, which are then empty.
     """
 
     def __init__(
@@ -128,6 +128,8 @@ class CsvFile:
         report: Report = lambda done, total, title: None,
         has_quotes: bool = True,
         skip: int = 0,
+        *,
+        pad: bool = False,
     ) -> None:
         self._size = path.stat().st_size
         if not (path.is_file() or path.is_dir()):
@@ -135,6 +137,7 @@ class CsvFile:
         self.path = path
         self._encoding = encoding
         self._report = report
+        self._pad = pad
         self._quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
         with opened_text(path, encoding) as file:
             for _ in islice(file, skip):
@@ -214,7 +217,7 @@ class CsvFile:
                 if not width or set(map(len, rows)) != {width}:
                     found = [row for row in rows if row and not _is_blank(row, width)]
                     width = width or len(next(iter(found), ()))
-                    found = [_cut(row, width) for row in found]
+                    found = [self._fitted(row, width) for row in found]
                     is_right = is_right and all(len(row) == width for row in found)
                 if not is_right or "\0" in "".join(map("".join, found)):
                     deque(self.numbered_rows(), 0)  # raises an error that names the line
@@ -222,6 +225,12 @@ class CsvFile:
                     self._joined = next(filter(self._may_be_several, found), None)
                 if found:
                     yield found
+
+    def _fitted(self, values: list[str], width: int) -> list[str]:
+        """Leave out empty values that the first line lacks, as some banks write; or pad a row."""
+        if len(values) < width and self._pad:
+            return values + [""] * (width - len(values))
+        return values if len(values) <= width or any(values[width:]) else values[:width]
 
     def _may_be_several(self, values: list[str]) -> bool:
         """Whether a row has several lines, each with as many separators as a row needs."""
@@ -248,7 +257,7 @@ class CsvFile:
                     if values and not _is_blank(values, width):
                         if not width:
                             width, first = len(values), begin
-                        row = Row(begin, _cut(values, width))
+                        row = Row(begin, self._fitted(values, width))
                         if len(row.values) != width:
                             raise csv.Error(_wrong_width(row, width, first))
                         if "\0" in "".join(values):
@@ -321,16 +330,11 @@ def _widths(lines: Iterable[str], separator: str, quoting: Any) -> list[int]:
     return found
 
 
-def _cut(values: list[str], width: int) -> list[str]:
-    """Leave out separators at the end of a line that the first one lacks, as some banks write."""
-    return values if len(values) <= width or any(values[width:]) else values[:width]
-
-
 def _wrong_width(row: Row, width: int, first: int) -> str:
     """Say what is wrong with a row: the `first` line of the table has `width` values."""
     wrong = f"{len(row.values)} values instead of {width}, as in line {first}"
     if len(row.values) < width:
-        return wrong
+        return f"{wrong}; if rows leave out empty values at their end, use --pad"
     return f"{wrong}; name all columns there, or use --skip {row.line - 1} if the table begins here"
 
 

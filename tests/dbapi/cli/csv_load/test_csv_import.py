@@ -277,6 +277,48 @@ def test_points_between_thousands(run, url, tmp_path):
         run("sql", url, "DELETE FROM city")
 
 
+@pytest.mark.parametrize(("price", "is_noted"), [("3,45", True), ("3,450", False)])
+def test_points_beside_a_decimal_comma_get_a_note(run, url, tmp_path, price, is_noted):
+    file = tmp_path / "stock.tsv"
+    file.write_text(f"price\tcount\n{price}\t1.200\n2\t3.400\n", encoding="utf-8")
+    done = run("load", url, file)
+    assert done.exit_code == exit_status.DONE
+    assert ("column count has numbers such as 1.500" in done.stderr) == is_noted
+
+
+@pytest.mark.parametrize(
+    ("value", "is_amount"), [("DR-1", False), ("CR7", False), ("12 CR", True), ("DR 1.50", True)]
+)
+def test_credit_and_debit_are_told_from_names(run, url, tmp_path, value, is_amount):
+    file = tmp_path / "entry.csv"
+    file.write_text(f"id,entry\n1,{value}\n2,{value}\n", encoding="utf-8")
+    assert ("formatted amounts" in run("load", url, file).stderr) == is_amount
+    assert read(url, "SELECT entry FROM entry") == [(value,), (value,)]
+
+
+def test_short_rows_are_padded_on_request(run, url, tmp_path):
+    file = tmp_path / "count.csv"
+    file.write_text("day;north;south;note\n1;2;3;shut\n2;4;5\n\n3;6\n4\n", encoding="utf-8")
+    refused = run("load", url, file)
+    assert refused.exit_code == exit_status.FAILED
+    assert "--pad" in refused.stderr
+    done = run("load", url, file, "--pad")
+    assert done.exit_code == exit_status.DONE, done.stderr
+    rows = [(1, 2, 3, "shut"), (2, 4, 5, ""), (3, 6, None, ""), (4, None, None, "")]
+    assert read(url, "SELECT * FROM count") == rows
+    file.write_text("day;north\n1\n2;3;4\n", encoding="utf-8")
+    assert "3 values instead of 2" in run("load", url, file, "--pad").stderr
+
+
+@pytest.mark.parametrize("separator", [",", ";", "\t"])
+def test_the_separator_is_found_if_all_rows_are_short(run, url, tmp_path, separator):
+    file = tmp_path / "count.csv"
+    file.write_text("a,b,c\n1,2\n3,4\n5\n".replace(",", separator), encoding="utf-8")
+    assert "--pad" in run("load", url, file).stderr
+    assert run("load", url, file, "--pad").exit_code == exit_status.DONE
+    assert read(url, "SELECT a, b FROM count") == [(1, 2), (3, 4), (5, None)]
+
+
 def test_numbers_with_blanks_and_signs_as_programs_write_them(run, url, tmp_path):
     """As in French spreadsheets, and in tables that SAP exports."""
     file = tmp_path / "account.csv"
