@@ -241,11 +241,12 @@ def _first(histories: list[History], call: Callable[[History], T]) -> T:
     raise max(reversed(problems), key=_weight, default=none)
 
 
-def _weight(error: Error) -> tuple[bool, bool, bool]:
-    """Damage says more than a short history, and that more than a member without an answer."""
+def _weight(error: Error) -> tuple[bool, ...]:
+    """Damage says most, then a short history with its reason, one without, and no answer."""
     is_answer = isinstance(error, ArchiveError)
     is_ours = not isinstance(error, NotSupportedError)  # else another program hosts the member
-    return is_answer, is_answer and not error.message.startswith(TOO_OLD), is_ours
+    is_damage = is_answer and not error.message.startswith(TOO_OLD)
+    return is_answer, is_damage, is_answer and error.message != TOO_OLD, is_ours
 
 
 def _chosen(copy: Copy, database: str | None) -> str:

@@ -17,8 +17,9 @@ from dqlite_node.archive.contents import Start
 from dqlite_node.archive.copy import Copy
 from dqlite_node.archive.folder import Folder
 from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.member import TOO_OLD
 from dqlite_node.archive.moments import Stamp
-from dqlite_node.archive.restore import survey
+from dqlite_node.archive.restore import _first, survey
 from dqlite_node.archive.upkeep import remove_older
 from dqlite_node.cli.history import history as history_command
 from dqlite_node.data import base as base_module
@@ -199,6 +200,19 @@ def test_the_default_keeps_a_migration(small, log, monkeypatch):
         log.close()
         follow(base, log)
     assert sum(each.stat().st_size for each in log.directory.glob("history/*")) < 5 * PAGE
+
+
+@pytest.mark.parametrize("place", range(3))
+def test_a_cluster_names_the_limit_of_any_member(place):
+    """Members that were copied later have no reason to give; the remedy is with the third."""
+    refusals = [TOO_OLD, TOO_OLD]
+    refusals.insert(place, f"{TOO_OLD}: it is limited by kept_history")
+
+    def refuse(message):
+        raise ArchiveError(message)
+
+    with pytest.raises(ArchiveError, match="kept_history"):
+        _first(refusals, refuse)
 
 
 def test_a_limit_that_is_too_small(small, log, caplog):
