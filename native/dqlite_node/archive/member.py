@@ -33,6 +33,10 @@ from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 
 TOO_OLD = "the history of this member does not reach back so far"
 SEE = "`dqlite-py history` shows from when on it does"
+_TORN = (
+    "the log file %s ends in an incomplete write, as after a power cut; the result ends with entry"
+    " %d (another member or the archive may have later ones)"
+)
 _ATTEMPTS = 3
 _STEP = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{BEFORE}")
 _NEEDED = re.compile(rf"base/(?:mark|\d+(?:\.sums)?)|{HISTORY}/[^.].*|\d+-\d+|open-\d+")
@@ -112,11 +116,14 @@ class MemberHistory:
         except FileDamaged as damage:
             return damage
         copy.begin(mark.databases, Reached(mark.transaction, mark.at))
+        log = WholeLog(self._files, mark.index)
         try:
-            all(checked.apply(each, until) for each in WholeLog(self._files, mark.index))
+            all(checked.apply(each, until) for each in log)
         except FileDamaged as damage:
             if copy.reached.at != until:  # else whatever follows is later
                 raise _with_last_moment(damage, copy) from None
+        if log.torn:
+            _log.warning(_TORN, log.torn, log.last)
         try:
             checked.check(sorted(copy.databases))
         except FileDamaged as damage:

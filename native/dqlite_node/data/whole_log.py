@@ -35,11 +35,15 @@ class _OpenSegment(NamedTuple):
 
 
 class WholeLog:
-    """One pass over a log. `last` is the last entry that was read."""
+    """One pass over a log.
+
+    `last` is the last entry that was read; `torn` the segment, if it ends in an interrupted write.
+    """
 
     def __init__(self, files: Files, after: int) -> None:
         """`after`: the entry before the first one to read."""
         self.last = after
+        self.torn: str | None = None
         self._files = files
         self._reader = LogReader(files, checksum)
         self._on_disk = self._known_entry()
@@ -119,7 +123,8 @@ class WholeLog:
                 yield from held  # the damage explains why the log is short
                 raise self._files.damaged(piece.name, piece.damaged(self.last).how)
             else:
-                return  # a write that never ended, and so was not acknowledged
+                self.torn = piece.name  # a write that never ended, and so was not acknowledged
+                return
 
     def _list_open(self) -> dict[str, _OpenSegment]:
         sizes, found = self._files.names(), {}

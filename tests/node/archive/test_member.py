@@ -201,7 +201,7 @@ def test_damage_in_a_log_that_the_base_has_stops_no_later_moment(killed, caplog)
 
 
 @pytest.mark.parametrize("is_torn", [False, True])
-def test_the_end_of_a_log_that_is_not_known_to_be_committed(killed, is_torn):
+def test_the_end_of_a_log_that_is_not_known_to_be_committed(killed, is_torn, caplog):
     """An interrupted write lacks its last sectors, and was never acknowledged."""
     (killed.directory / "base" / "committed").unlink()
     path = killed.directory / "open-2"
@@ -210,6 +210,7 @@ def test_the_end_of_a_log_that_is_not_known_to_be_committed(killed, is_torn):
     if is_torn:
         path.write_bytes(content[: (end - 1) // 512 * 512].ljust(len(content), b"\0"))
         assert restored(member(killed), NEWEST) == list(killed.states.values())[-2]
+        assert "open-2 ends in an incomplete write" in caplog.text
     else:
         flip(path, end - 1)
         with pytest.raises(FileDamaged, match="open-2 is damaged"):
