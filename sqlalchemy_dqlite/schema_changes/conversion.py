@@ -210,11 +210,7 @@ class _Check:
     def _warn(self) -> None:
         """Log what the new type is meant to do, with a value."""
         stores = self._step.after.stores
-        if self._kinds == (Kind.DATETIME, Kind.DATE):
-            found = self._first(f"v IS NOT NULL AND {sql.DATE} IS NULL")
-            if found is not None:
-                _log.warning("%s keeps only the date of values such as %s", self._place, found)
-        elif self._kinds == (Kind.UUID, Kind.TEXT):
+        if self._kinds == (Kind.UUID, Kind.TEXT):
             has_room = (getattr(stores, "length", None) or _UUID_LENGTH) >= _UUID_LENGTH
             if has_room and (found := self._first("length(v) = 32")) is not None:
                 _log.warning(

@@ -25,8 +25,10 @@ def warn_of_values(
     catalog: Catalog, table: str, column: Column, given: TypeEngine[Any], after: ColumnType
 ) -> None:
     """Warn of a value that an `Enum` does not list, or that is no pickle."""
-    if isinstance(after.stores, sa.Enum):
-        name, condition = "Enum", f"v NOT IN ({', '.join(map(literal, after.stores.enums))})"
+    # For PostgreSQL, a revision may give only the name of an Enum.
+    if isinstance(after.stores, sa.Enum) and after.stores.enums:
+        listed = ", ".join(map(literal, after.stores.enums))
+        name, condition = "Enum", f"v COLLATE BINARY NOT IN ({listed})"
     elif isinstance(given, sa.PickleType) and given.pickler is pickle:
         name, condition = "PickleType", "substr(v, -1) != x'2e'"  # each pickle ends with a dot
     else:

@@ -48,7 +48,6 @@ _TO = {
 }  # fmt: skip
 _BETWEEN = {
     (Kind.BOOLEAN, Kind.JSON): sql.JSON_OF_BOOLEAN,
-    (Kind.DATETIME, Kind.DATE): sql.DATE_OF_DATETIME,
     (Kind.UUID, Kind.TEXT): sql.TEXT_OF_UUID,
     (Kind.UUID, Kind.BINARY): sql.BINARY_OF_UUID,
     # A UUID may happen to look like a number, but is none.

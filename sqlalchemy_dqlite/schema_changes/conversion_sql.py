@@ -149,4 +149,3 @@ DATETIME = given(
     v=_ISO_TEXT,
 )
 DATE = given(f"CASE WHEN substr(v, 12) = '{_MIDNIGHT}' THEN substr(v, 1, 10) END", v=DATETIME)
-DATE_OF_DATETIME = f"substr({DATETIME}, 1, 10)"

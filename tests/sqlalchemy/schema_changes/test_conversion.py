@@ -89,7 +89,10 @@ VALUES = {
     "boolean": [(True, text("1") | whole(1) | {"json": True})],
     "date": [(DAY, text("2024-02-29") | {"datetime": MIDNIGHT})],
     "time": [(time(0, 0, 1), text("00:00:01.000000"))],
-    "datetime": [(NOON, text("2024-02-29 12:30:05.250000") | {"date": DAY})],
+    "datetime": [
+        (NOON, text("2024-02-29 12:30:05.250000")),
+        (MIDNIGHT, text("2024-02-29 00:00:00.000000") | {"date": DAY}),
+    ],
     "uuid": [
         (ID, {"text": ID.hex, "binary": ID.bytes}),
         (NUMERAL_ID, {"text": NUMERAL_ID.hex, "binary": NUMERAL_ID.bytes}),
@@ -239,16 +242,26 @@ def test_a_date_column_may_have_times_already(site):
     assert read(site, sa.DateTime) == [NOON]
 
 
-def test_the_log_says_that_a_date_drops_the_time(site, caplog):
+def test_a_time_of_day_is_dropped_only_on_request(site):
     fill(site, sa.DateTime, MIDNIGHT, NOON)
-    alter(site, sa.Date)
-    assert "t.c keeps only the date of values such as '2024-02-29 12:30:05.250000'" in caplog.text
+    with pytest.raises(CommandError, match=r"t\.c to DATE: it has the value '2024-02-29 12:30"):
+        alter(site, sa.Date)
+    alter(site, sa.Date, dqlite_using="substr(c, 1, 10)")
+    assert read(site, sa.Date) == [DAY, DAY]
 
 
-def test_the_log_names_a_value_that_an_enum_lacks(site, caplog):
-    fill(site, sa.Text, "new", "old")
+@pytest.mark.parametrize("value", ["old", "NEW"])
+def test_the_log_names_a_value_that_an_enum_lacks(site, caplog, value):
+    fill(site, sa.Text(collation="NOCASE"), "new", value)
     alter(site, sa.Enum("new", "done"))
-    assert "cannot read, such as 'old'" in caplog.text
+    assert f"cannot read, such as '{value}'" in caplog.text
+    assert read(site, sa.Text) == ["new", value]
+
+
+def test_an_enum_that_has_only_a_name_lacks_no_value(site, caplog):
+    fill(site, sa.Text, "old")
+    alter(site, sa.Enum(name="state"))
+    assert "cannot read" not in caplog.text
 
 
 def test_an_enum_of_the_same_length_is_checked_without_a_rebuild(site, caplog):
