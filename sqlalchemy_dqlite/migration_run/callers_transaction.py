@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from sqlalchemy import event
-
-from dqlite_dbapi.sql import Kind, classify
 
 from .. import internals
 from .connection import DriverConnection
@@ -96,7 +94,7 @@ def commit_if_asked(connection: Connection) -> None:
 
 @contextmanager
 def block(
-    run: OpenRun, autocommit: AbstractContextManager[None], *, has_keys: bool
+    run: OpenRun, autocommit: AbstractContextManager[None], needs_commit: Callable[[str], bool]
 ) -> Iterator[None]:
     """Run an `autocommit_block()` in the caller's transaction, until it needs `autocommit`.
 
@@ -104,7 +102,6 @@ def block(
     """
     connection = run.connection
     is_dry_run = connection.get_transaction() in _left and not internals.is_in_with(connection)
-    writes: set[str] = set()
 
     def commit() -> None:
         if run.commit_for_block is not None:
@@ -113,7 +110,7 @@ def block(
             stack.enter_context(autocommit)
 
     def on_statement(_: object, __: object, sql: str, *___: Any) -> None:
-        if run.commit_for_block is not None and _needs_commit(sql, writes, has_keys=has_keys):
+        if run.commit_for_block is not None and needs_commit(sql):
             commit()
 
     with ExitStack() as stack:
@@ -126,20 +123,7 @@ def block(
             if is_dry_run or run.commit_for_block is not None:
                 log.warning(
                     "autocommit_block() has committed nothing: its statements are part of the"
-                    " transaction that env.py or its caller has begun"
+                    " transaction that env.py or its caller has begun. To let other writers in"
+                    " between them, give Alembic a connection that is in no transaction"
                 )
             run.commit_for_block = None
-
-
-def _needs_commit(sql: str, writes: set[str], *, has_keys: bool) -> bool:
-    """Whether a statement of a block would act otherwise in a transaction. Adds to `writes`."""
-    statement = classify(sql)
-    if statement.pragma is not None:
-        return statement.pragma.name == "foreign_keys" and statement.pragma.value is not None
-    if statement.kind is Kind.WRITE:
-        shape = re.sub(r"\d+", "", sql)
-        is_repeated = shape in writes  # a backfill in steps, which lets other writers in
-        writes.add(shape)
-        return is_repeated or (has_keys and not sql.lstrip().upper().startswith("INSERT INTO"))
-    # A plain VACUUM follows the caller's commit.
-    return statement.kind is Kind.BEGIN or (statement.kind is Kind.VACUUM and "INTO" in sql.upper())

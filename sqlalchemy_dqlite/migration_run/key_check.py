@@ -23,7 +23,7 @@ Orphans = Counter[tuple[str, str, tuple[str, ...]]]
 
 _DEFINITIONS = "SELECT type, tbl_name, sql FROM sqlite_master WHERE type IN ('table', 'trigger')"
 _KEYS = (
-    'SELECT child.name, key.id, key."table", key."from"'
+    'SELECT child.name, key.id, key."table", key."from", key.on_delete, key.on_update'
     " FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key"
     " WHERE child.type = 'table' ORDER BY child.name, key.id, key.seq"
 )
@@ -34,6 +34,7 @@ _BEFORE_TARGET = frozenset(
 )
 #: Without these words, a statement only adds rows, so it breaks no key that refers to its table.
 _REMOVES = frozenset({"UPDATE", "DELETE", "REPLACE", "DROP", "ALTER"})
+_NO_ACTION = ("NO ACTION", "RESTRICT")
 
 
 class _Schema:
@@ -46,6 +47,8 @@ class _Schema:
         #: Parent and columns of each key, by child and number.
         self.keys: dict[str, dict[int, tuple[str, list[str]]]] = defaultdict(dict)
         self.children: dict[str, set[str]] = defaultdict(set)
+        #: By parent, the words of the statements on which a key changes its children.
+        self.actions: dict[str, set[str]] = defaultdict(set)
 
     def read(self) -> Steps[None]:
         for kind, table, sql in (yield _DEFINITIONS):
@@ -55,20 +58,30 @@ class _Schema:
             self.names[fold(table)] = table
             if "REPLACE" in sql.upper():
                 self.replacing.add(fold(table))
-        for child, number, parent, column in (yield _KEYS):
+        for child, number, parent, column, on_delete, on_update in (yield _KEYS):
             self.keys[fold(child)].setdefault(number, (fold(parent), []))[1].append(column)
             self.children[fold(parent)].add(fold(child))
+            if on_delete not in _NO_ACTION:
+                self.actions[fold(parent)] |= {"DELETE", "REPLACE"}
+            if on_update not in _NO_ACTION:
+                self.actions[fold(parent)].add("UPDATE")
 
     def affected_by(self, sql: str) -> set[str]:
         """Return the tables in which a statement, with its triggers, may leave orphans."""
+        changed, words = self.changed_by(sql)
+        return changed.union(*(self.children.get(name, ()) for name in changed if words & _REMOVES))
+
+    def changed_by(self, sql: str) -> tuple[set[str], set[str]]:
+        """Return the tables that a statement and its triggers may change, and their bare words."""
         changed: set[str] = set()
-        removes, texts = False, [sql]
+        words: set[str] = set()
+        texts = [sql]
         while texts:
-            targets, words = _read(texts.pop())
-            removes |= bool(words & _REMOVES or targets & self.replacing)
+            targets, found = _read(texts.pop())
             texts += [text for name in targets - changed for text in self.triggers.get(name, ())]
             changed |= targets
-        return changed.union(*(self.children.get(name, ()) for name in changed if removes))
+            words |= found
+        return changed, words | ({"REPLACE"} if changed & self.replacing else set())
 
 
 class KeyCheck:
@@ -94,6 +107,12 @@ class KeyCheck:
                 self._tables.add(table)
         if statement.kind is not Kind.WRITE:
             self.forget_schema()
+
+    def may_cascade(self, statement: Statement) -> Steps[bool]:
+        """Return whether a write may set off an action of a key, such as ON DELETE CASCADE."""
+        schema = yield from self._read_schema()
+        changed, words = schema.changed_by(statement.text)
+        return any(schema.actions.get(name, set()) & words for name in changed)
 
     def forget_schema(self) -> None:
         """Read the schema again when it is needed, since it may have changed."""

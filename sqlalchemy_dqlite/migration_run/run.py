@@ -17,6 +17,7 @@ from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Busy, Error, IntegrityError
 from dqlite_dbapi.options import Options
+from dqlite_dbapi.sql import classify
 
 from .. import internals
 from ..open_runs import OpenRun, run_on_database_of
@@ -105,10 +106,13 @@ class Run:
                 "autocommit_block() commits, so it cannot run inside a savepoint;"
                 f" {self._supervisor.progress.summary()}"
             )
-        if self._open.is_in_callers_transaction:
-            has_keys = bool(self._supervisor.enforces_keys)
-            return callers_transaction.block(self._open, self._autocommit(), has_keys=has_keys)
+        if self._open.is_in_callers_transaction and not self._supervisor.has_committed:
+            return callers_transaction.block(self._open, self._autocommit(), self._needs_autocommit)
         return self._autocommit()
+
+    def _needs_autocommit(self, sql: str) -> bool:
+        with self._wrapped_errors():
+            return self._driver.run_steps(self._supervisor.needs_autocommit(classify(sql)))
 
     @contextmanager
     def _autocommit(self) -> Iterator[None]:

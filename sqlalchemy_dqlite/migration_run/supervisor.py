@@ -108,6 +108,18 @@ class MigrationSupervisor:
         self.progress.end()
         self._must_be_kept |= bool(self.progress.pending)
 
+    def needs_autocommit(self, statement: Statement) -> Steps[bool]:
+        """Return whether a statement would fail or have another result in the open transaction."""
+        kind, pragma = statement.kind, statement.pragma
+        if self._transaction.savepoints:  # which are a transaction in autocommit mode too
+            return False
+        if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
+            return self._are_keys_on and not _is_true(pragma.value)
+        if kind is Kind.WRITE and self._wants_keys and not self._are_keys_on:
+            return (yield from self._check.may_cascade(statement))
+        # A plain VACUUM follows the commit.
+        return kind is Kind.BEGIN or (kind is Kind.VACUUM and "INTO" in statement.text.upper())
+
     def finish(self) -> Steps[None]:
         """End a run whose revisions have succeeded. An open transaction stays open."""
         yield from self._catch_up()
@@ -365,7 +377,7 @@ class MigrationSupervisor:
 
     def _want_keys(self, value: str) -> Steps[None]:
         """Carry out the program's `PRAGMA foreign_keys`, once no transaction is open."""
-        self._wants_keys = value in _TRUE or (value.isdecimal() and int(value) != 0)
+        self._wants_keys = _is_true(value)
         if not self.is_running:
             self.enforces_keys = self._wants_keys
         yield from self._catch_up()
@@ -387,6 +399,10 @@ class MigrationSupervisor:
                 hint=f"{self.progress.summary()}; have the revision repair or delete these rows"
                 " (ON DELETE CASCADE does not run in it), or connect with foreign keys off",
             )
+
+
+def _is_true(value: str) -> bool:
+    return value in _TRUE or (value.isdecimal() and int(value) != 0)
 
 
 def _begin_alone() -> Steps[None]:

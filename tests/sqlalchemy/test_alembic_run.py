@@ -264,12 +264,19 @@ def cascade(op, _):
 def backfill(op, _):
     for n in (1, 2):
         op.execute(f"INSERT INTO a VALUES ({n + 1})")
-    assert not op.get_bind().connection.in_transaction
+    op.execute("UPDATE a SET n = n")
+    op.execute("DELETE FROM c")
+
+
+def rebuild(op, _):
+    op.alter_column("c", "n", type_=sa.Text)
 
 
 def switch_keys(op, _):
     op.execute("PRAGMA foreign_keys = OFF")
     assert op.get_bind().exec_driver_sql("PRAGMA foreign_keys").scalar() == 0
+    op.execute("DELETE FROM a WHERE n = 2")
+    op.execute("PRAGMA foreign_keys = ON")
 
 
 def own_transaction(op, _):
@@ -292,12 +299,45 @@ def family(db, work):
     return [table("a"), revision]
 
 
+@pytest.mark.parametrize("work", [backfill, rebuild, switch_keys])
+def test_a_block_that_needs_no_commit_can_be_rolled_back(make_engine, work):
+    db = make_engine("&foreign_keys=true")
+    with db.connect() as connection, connection.begin() as trial:
+        run_revisions(connection, family(db, work))
+        trial.rollback()
+    assert stored(db) == (None, {})
+
+
+def test_a_block_that_switches_keys_on_gets_their_actions(db):
+    def work(op, _):
+        op.execute("PRAGMA foreign_keys = ON")
+        op.execute("DELETE FROM a")
+
+    with db.begin() as connection:
+        run_revisions(connection, family(db, work))
+    assert stored(db) == ("2", {"a": 0, "c": 0})
+
+
+def test_a_block_switches_off_the_keys_that_the_callers_writes_have_left_on(make_engine):
+    db = make_engine("&foreign_keys=true")
+    with db.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE theirs (n)")
+        run_revisions(connection, family(db, switch_keys))
+    assert stored(db) == ("2", {"a": 1, "c": 1, "theirs": 0})
+
+
+def test_a_block_commits_once_a_revision_has_ended_the_callers_transaction(db):
+    def work(op, _):
+        assert not op.get_bind().connection.in_transaction
+
+    first, second = family(db, work)
+    with db.begin() as connection:
+        run_revisions(connection, [first, lambda op: op.execute("COMMIT"), second])
+    assert stored(db) == ("3", {"a": 1, "c": 1})
+
+
 @pytest.mark.parametrize(
-    ("work", "a", "c"),
-    [
-        *((cascade, 0, 0), (backfill, 3, 1), (switch_keys, 1, 1)),
-        *((own_transaction, 1, 1), (second_connection, 2, 1)),
-    ],
+    ("work", "a", "c"), [(cascade, 0, 0), (own_transaction, 1, 1), (second_connection, 2, 1)]
 )
 def test_a_block_that_needs_a_commit_gets_it_from_the_caller(make_engine, own_log, work, a, c):
     db = make_engine("&foreign_keys=true&busy_timeout=0.05")
