@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from alembic.util import CommandError
 from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
 
 from dqlite_dbapi import errors
+from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Column, Definition, Index
-from dqlite_dbapi.sql.names import fold
+from dqlite_dbapi.sql.names import fold, names_in
 from dqlite_dbapi.util.escaping import get_logger
 
 from .. import internals
@@ -112,7 +113,9 @@ class Batch:
         dialect, catalog, options = self._impl.dialect, self._catalog, self._options
         if options and not self._is_assumed:
             copy_effects.remove_added_again(catalog, table, stored, self._operations)
-        change = Change(dialect, table, indexes, self._operations, options, self._conventional)
+        change = Change(
+            dialect, table, indexes, self._operations, options, self._conventional, stored
+        )
         if options:
             arguments.extend(options, change)
             self._defaults = copy_effects.default_values(dialect, catalog.connection, change)
@@ -137,6 +140,7 @@ class Batch:
             table, listed = arguments.copied(options, stored)
             if stored is None:
                 return table, listed
+            copy_effects.warn_of_omitted_columns(self._catalog, table, stored)
             self._operations[:0] = arguments.index_operations(options, stored, table, indexes)
             return table, indexes
         if stored is None:
@@ -211,6 +215,7 @@ class Batch:
         new = change.target()
         columns = dict(zip(change.table.columns, new.columns, strict=True))
         values = change.conversions.values(self._catalog, old, new, columns, change.renames[0])
+        _warn_of_stale_indexes(self._catalog, old, new, values)
         values |= {columns[column].name: sql for column, sql in self._defaults.items()}
         rebuild(self._catalog, old, new, indexes, values)
 
@@ -282,6 +287,28 @@ class Batch:
                 "the batch of %s keeps what Alembic's rebuild loses on SQLite: %s",
                 self._name,
                 "; ".join(kept),
+            )
+
+
+def _warn_of_stale_indexes(
+    catalog: Catalog, old: Definition, new: Definition, converted: Collection[str]
+) -> None:
+    """Log the full-text tables that would find wrong rows, since a rebuild runs no triggers."""
+    key, former = new.rowid_column, old.rowid_column
+    has_new_rowids = (
+        key is not None
+        and key.source is not None
+        and (key.name in converted or former is None or fold(former.name) != fold(key.source))
+    )
+    if not (has_new_rowids or converted):
+        return
+    for found in catalog.virtual_tables_on(old.name):
+        if has_new_rowids or any(fold(name) in names_in(found.sql) for name in converted):
+            _log.warning(
+                "the rebuild of %s changes rowids or values that %s may have indexed. For a"
+                " full-text table, run next: INSERT INTO %s(%s) VALUES ('rebuild')",
+                old.name,
+                *[quoted(found.name)] * 3,
             )
 
 

@@ -15,7 +15,8 @@ from sqlalchemy.schema import ExecutableDDLElement
 
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Definition, Index
-from dqlite_dbapi.sql.names import literal
+from dqlite_dbapi.sql.names import fold, literal, names_in
+from dqlite_dbapi.sql.virtual_tables import is_virtual
 
 _HEAD = re.compile(r"CREATE (?:UNIQUE )?(?:INDEX|TRIGGER|VIEW) ")
 
@@ -90,6 +91,11 @@ class Catalog:
     def indexes(self, table: str) -> list[Index]:
         """Return the indexes of a table, without those of its constraints."""
         return [Index(found.name, found.sql) for found in self.objects("index", table=table)]
+
+    def virtual_tables_on(self, table: str) -> list[Stored]:
+        """Return the virtual tables that name a table, as a full-text index names its content."""
+        virtual = [found for found in self.objects("table") if is_virtual(found.sql)]
+        return [found for found in virtual if fold(table) in names_in(found.sql)]
 
     def create(self, sql: str) -> None:
         """Create an index, trigger or view from its stored text, which lacks the schema."""

@@ -34,6 +34,7 @@ class Change:
 
     `options` has the arguments of `batch_alter_table`, if Alembic would rebuild the table.
     `conventional` has a second name for some named constraints: see `apply_convention`.
+    `stored` is the definition in the database, which arguments such as `copy_from` may contradict.
 
     Raises `ValueError` for an unknown constraint, as Alembic does, and `CommandError` if a column
     is dropped that another part of the table needs.
@@ -47,6 +48,7 @@ class Change:
         operations: Sequence[Operation],
         options: BatchOperationsImpl | None,
         conventional: Mapping[str, str],
+        stored: Definition | None,
     ) -> None:
         self._dialect = dialect
         self._options = options
@@ -58,7 +60,7 @@ class Change:
         #: Each with whether it may be missing, or may exist already.
         self.dropped_indexes: list[tuple[str, bool]] = []
         self.new_indexes: list[tuple[Index, bool]] = []
-        self.conversions = Conversions(dialect)
+        self.conversions = Conversions(dialect, stored)
         self.new_columns: dict[Column, sa.Column[Any]] = {}
         self.added: list[Clause] = []
         self._new_key: list[Column] = []

@@ -47,10 +47,11 @@ class _Step(NamedTuple):
 
 
 class Conversions:
-    """The changes of type in one batch."""
+    """The changes of type in one batch. `stored` is the table as the database has it, if known."""
 
-    def __init__(self, dialect: Dialect) -> None:
+    def __init__(self, dialect: Dialect, stored: Definition | None) -> None:
         self._dialect = dialect
+        self._stored = stored
         self._steps: dict[Column, list[_Step]] = {}
         self._types: dict[Column, tuple[TypeEngine[Any], ColumnType]] = {}
 
@@ -65,11 +66,8 @@ class Conversions:
                 f"dqlite_using cannot convert {column.name}: the column is computed, or this batch"
                 " has added or converted it. Use a batch of its own"
             )
-        before = ColumnType.of(dialect, column.type, compiled.reflected_type(dialect, column.type))
-        after = before if kind is None else ColumnType.of(dialect, declared, kind)
-        if options.get("existing_type") is not None:  # only that tells a UUID from a text
-            existing = ColumnType.of(dialect, column.type, to_instance(options["existing_type"]))
-            before = existing if existing.kind is Kind.UUID else before
+        before = self._type_of_values(column, options.get("existing_type"))
+        after = self._declared(declared) if kind is None else ColumnType.of(dialect, declared, kind)
         if kind is not None:
             self._types[column] = kind, after
         if after.kind is not before.kind:
@@ -79,12 +77,25 @@ class Conversions:
             step = _Step(None, after, rule(None, after) or "v", using=_expression(dialect, using))
         elif foreign is not None and not _is_cast(str(foreign), column, before, after):
             step = _Step(before, after, "v", postgresql_using=str(foreign))
-        elif normalized(declared) == normalized(column.type) and after.kind is not Kind.UUID:
+        elif normalized(declared) == normalized(before.declared) and after.kind is not Kind.UUID:
             return
         else:
             step = _Step(before, after, rule(before, after) or "v")
         if has_values and (step.rule != "v" or step.using or step.postgresql_using):
             self._steps.setdefault(column, []).append(step)
+
+    def _type_of_values(self, column: Column, existing_type: Any) -> ColumnType:
+        """The type that the values have now; `copy_from` may state the new one already."""
+        stored = None
+        if self._stored is not None and column.source is not None and column not in self._types:
+            stored = self._stored.column(column.source)
+        declared = (stored or column).type
+        existing = ColumnType.of(self._dialect, declared, to_instance(existing_type))
+        # The table does not tell a UUID from a text.
+        return existing if existing.kind is Kind.UUID else self._declared(declared)
+
+    def _declared(self, name: str) -> ColumnType:
+        return ColumnType.of(self._dialect, name, compiled.reflected_type(self._dialect, name))
 
     def converts(self, column: Column) -> bool:
         """Whether the values of a column have to be copied, even if its declaration stays."""

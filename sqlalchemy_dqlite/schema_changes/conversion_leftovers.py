@@ -43,8 +43,8 @@ def warn_of_default(catalog: Catalog, table: str, column: Column, after: ColumnT
     """Warn of a constant default that is no value of the type, so new rows would be unreadable."""
     for clause in column.find("DEFAULT"):
         default = clause.text_from(1)
-        tokens = [token for token in single_tokens(default) if token.text not in ("(", ")")]
-        if len(tokens) != 1 or tokens[0].kind != "string":
+        tokens = [each for each in single_tokens(default) if each.text not in ("(", ")", "+", "-")]
+        if len(tokens) != 1 or tokens[0].kind not in ("string", "number"):
             continue
         converted = rule(None, after)
         # A Date cannot read a time, not even midnight.

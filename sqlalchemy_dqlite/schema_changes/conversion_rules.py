@@ -11,6 +11,7 @@ from sqlalchemy.engine import Dialect
 from sqlalchemy.types import TypeEngine
 
 from dqlite_dbapi.sql.ddl import affinity
+from dqlite_dbapi.sql.names import normalized
 
 from ..column_types import stored_type
 from . import conversion_sql as sql
@@ -89,8 +90,16 @@ def rule(before: ColumnType | None, after: ColumnType) -> str | None:
     had = before.scale if before else None
     if after.scale is not None and (had is None or had > after.scale) and old is not Kind.UUID:
         return sql.decimal(after.scale)
-    # A column that is declared UUID may have made numbers of some values already.
-    is_suspect = before and old is Kind.UUID and affinity(before.declared) == "NUMERIC"
+    # A column that is declared UUID may have made numbers of some values already. One that is
+    # declared otherwise than the new type may have hyphens or bytes, whatever `existing_type` says.
+    is_suspect = (
+        before
+        and old is Kind.UUID
+        and (
+            affinity(before.declared) == "NUMERIC"
+            or normalized(before.declared) != normalized(after.declared)
+        )
+    )
     if new is Kind.OTHER or (new is old and not is_suspect):
         return by_affinity(before.declared if before else None, after.declared)
     found = _BETWEEN.get((old, new), _TO[new]) if old else _TO[new]

@@ -12,13 +12,15 @@ from sqlalchemy.engine import Connection, Dialect
 
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Column, Definition
-from dqlite_dbapi.sql.names import fold, names_in, unquoted
-from dqlite_dbapi.sql.virtual_tables import is_virtual
+from dqlite_dbapi.sql.names import fold, unquoted
+from dqlite_dbapi.util.escaping import get_logger
 
 from . import compiled
 from .catalog import Catalog
 from .change import Change
 from .columns import Operation
+
+_log = get_logger("alembic.runtime.migration.dqlite")
 
 
 def is_stray_index(name: object) -> bool:
@@ -86,11 +88,25 @@ def remove_added_again(
         seen.add(fold(name))
         if operation.method != "add_column" or column is None or not is_first:
             continue
-        if stored is not None and stored.column(name) is not None:
-            query = f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {quoted(name)} NOTNULL"
-            if operation.options.get("if_not_exists") or catalog.rows(f"{query} LIMIT 1"):
-                continue
+        is_stored = stored is not None and stored.column(name) is not None
+        may_exist = operation.options.get("if_not_exists")
+        if is_stored and (may_exist or _has_values(catalog, table.name, name)):
+            continue
         table.columns.remove(column)
+
+
+def warn_of_omitted_columns(catalog: Catalog, copy: Definition, stored: Definition) -> None:
+    """Log each column that loses its values because `copy_from` does not list it."""
+    for column in stored.columns:
+        is_lost = copy.column(column.name) is None and not column.find("AS")
+        if is_lost and _has_values(catalog, stored.name, column.name):
+            message = "%s.%s is dropped with its values, since copy_from lacks it"
+            _log.warning(message, stored.name, column.name)
+
+
+def _has_values(catalog: Catalog, table: str, column: str) -> bool:
+    query = f"SELECT 1 FROM {catalog.qualified(table)} WHERE {quoted(column)} NOTNULL LIMIT 1"
+    return bool(catalog.rows(query))
 
 
 def declare_key_as_integer(dialect: Dialect, catalog: Catalog, change: Change) -> None:
@@ -109,6 +125,5 @@ def declare_key_as_integer(dialect: Dialect, catalog: Catalog, change: Change) -
     other = f"typeof({quoted(key.source)}) NOT IN ('integer', 'null')"
     if catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {other} LIMIT 1"):
         return
-    virtual = [found for found in catalog.objects("table") if is_virtual(found.sql)]
-    if not any(fold(table.name) in names_in(found.sql) for found in virtual):
+    if not catalog.virtual_tables_on(table.name):
         key.type = "INTEGER"

@@ -161,6 +161,57 @@ def test_each_pair_of_types_converts_rightly_or_changes_nothing(site, source):
                 assert read(site, kind, sa.column("c", kind) == results[name]), (value, name)
 
 
+@pytest.mark.parametrize("argument", ["copy_from", "reflect_args"])
+def test_values_are_converted_if_an_argument_states_the_new_type_already(site, argument):
+    def change(kind):
+        stated = table(kind) if argument == "copy_from" else [sa.Column("c", kind)]
+        site.batch(lambda batch: batch.alter_column("c", type_=kind), **{argument: stated})
+
+    fill(site, sa.Text, "false", "true")
+    with pytest.raises(CommandError, match=r"t\.c to INTEGER: it has the value 'false'"):
+        change(sa.Integer)
+    change(sa.Boolean)
+    assert read(site, sa.Boolean) == [False, True]
+
+
+def test_the_log_names_a_column_whose_values_copy_from_drops(site, caplog):
+    site.script("CREATE TABLE t (c TEXT, full, empty); INSERT INTO t VALUES ('a', 1, NULL)")
+    site.batch(copy_from=table(sa.Text), recreate="always")
+    assert "t.full is dropped with its values" in caplog.text
+    assert "t.empty" not in caplog.text
+
+
+def test_uuids_lose_their_hyphens_whatever_existing_type_says(site):
+    fill(site, sa.String(36), str(ID))
+    alter(site, sa.Uuid, existing_type=sa.UUID)
+    assert read(site, sa.Uuid, sa.column("c", sa.Uuid) == ID) == [ID]
+
+
+@pytest.mark.parametrize(("default", "warns"), [("9.99", True), ("(-0.5)", True), ("-2", False)])
+def test_the_log_names_a_numeric_default_that_does_not_fit(site, caplog, default, warns):
+    site.script(f"CREATE TABLE t (c NUMERIC(10, 2) DEFAULT {default})")
+    alter(site, sa.Integer, dqlite_using="round(c * 100)")
+    assert (f"t.c has the default {default}" in caplog.text) is warns
+
+
+@pytest.mark.parametrize(
+    ("column", "options", "warns"),
+    [
+        ("id", {"kind": sa.Integer}, True),
+        ("c", {"dqlite_using": "c || 's'"}, True),
+        ("n", {"kind": sa.Integer}, False),
+    ],
+)
+def test_the_log_names_a_full_text_table_that_needs_a_rebuild(site, caplog, column, options, warns):
+    site.script(
+        "CREATE TABLE t (id TEXT PRIMARY KEY, c TEXT, n TEXT);"
+        "CREATE VIRTUAL TABLE words USING fts5(c, content='t');"
+        "INSERT INTO t VALUES ('2', 'two', '2'), ('1', 'one', '1')"
+    )
+    alter(site, column=column, **options)
+    assert ("""INSERT INTO "words"("words") VALUES ('rebuild')""" in caplog.text) is warns
+
+
 def test_floats_survive_a_text_and_the_way_back(site):
     bits = random.Random(1)
     floats = [struct.unpack("d", bits.randbytes(8))[0] for _ in range(500)]
