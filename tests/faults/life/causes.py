@@ -48,8 +48,14 @@ class Causes:
         self.repaired.append(damage)
 
     def was_damaged(self, message: str) -> bool:
-        """Whether a message names the file that was damaged last."""
-        return any(each.is_named_in(message) for each in self.damage or self.repaired[-1:])
+        """Whether a message names the file that was damaged last, or follows from its damage.
+
+        Members compare their copies by the stored checksums of the pages.
+        """
+        last = self.damage or self.repaired[-1:]
+        if "its copy differs" in message and any(each.name.endswith(".sums") for each in last):
+            return True
+        return any(each.is_named_in(message) for each in last)
 
     def in_archive(self, moment: Moment, refusal: str, location: str) -> str:
         """Return why the archive need not give a moment."""

@@ -41,6 +41,8 @@ class Damage:
         """Whether a message names the file. Nothing tells a page's damage from its checksum's."""
         if self.name.startswith("open-") and _CLOSED_SEGMENT.search(text):
             return True  # it gets that name when it is closed
+        if self.name.startswith("base/") and "damaged when the member replaced it" in text:
+            return True  # the history names the place where that page is missing
         return self.name.removesuffix(".sums") in text
 
     def undo(self) -> None:
