@@ -7,16 +7,18 @@ lends it to others when it is back in the pool. This module keeps both from goin
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
+    AsyncContextDecorator,
+    AsyncExitStack,
+    ContextDecorator,
     ExitStack,
-    asynccontextmanager,
-    contextmanager,
     suppress,
 )
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 from weakref import WeakKeyDictionary, finalize, ref
 
@@ -84,7 +86,7 @@ def lock(bind: Any, name: str, *, timeout: float | None = None) -> Any:
     within `timeout` seconds (None: no limit). If the lock is lost, each statement of the connection
     and the end of the block raise `LockLost`.
     """
-    block = _async_block if _is_async(bind, engines=True) else _block
+    block = _AsyncBlock if _is_async(bind, engines=True) else _Block
     return block(bind, name, timeout, is_required=True)
 
 
@@ -98,7 +100,7 @@ def try_lock(
 ) -> AbstractAsyncContextManager[AsyncConnection | None]: ...
 def try_lock(bind: Any, name: str, *, timeout: float = 0) -> Any:
     """Same as `lock`, but the block gets None unless the lock is free within `timeout` seconds."""
-    block = _async_block if _is_async(bind, engines=True) else _block
+    block = _AsyncBlock if _is_async(bind, engines=True) else _Block
     return block(bind, name, timeout, is_required=False)
 
 
@@ -177,9 +179,16 @@ def _detach_if_locked(lent: PoolProxiedConnection, driver: Any) -> None:
         lent.detach()
 
 
-def _require_committed(connection: Connection, name: str) -> None:
-    """Raise an error if closing the connection that an engine has lent would discard writes."""
-    if _held[connection].driver.has_written:
+def _end_block(
+    connection: Connection, name: str, is_lent: bool, kind: type[BaseException] | None, *_: object
+) -> None:
+    """Release the lock of a block. `is_lent`: by an engine, so that it is closed next."""
+    if kind is not None:
+        with suppress(DBAPIError):  # the first error is the one to show
+            release_lock(connection, name)
+        return
+    release_lock(connection, name)
+    if is_lent and _held[connection].driver.has_written:
         raise InvalidRequestError(
             f"the block of the lock {name!r} has ended with uncommitted writes, which are rolled"
             " back. Call commit() or rollback() on the lock's connection. If that connection has"
@@ -187,56 +196,59 @@ def _require_committed(connection: Connection, name: str) -> None:
         )
 
 
-@contextmanager
-def _block(
-    bind: Engine | Connection, name: str, timeout: float | None, *, is_required: bool
-) -> Iterator[Connection | None]:
-    with ExitStack() as stack:
-        connection = stack.enter_context(bind.connect()) if isinstance(bind, Engine) else bind
-        if acquire_lock(connection, name, timeout=timeout):
-            try:
-                yield connection
-            except BaseException:
-                with suppress(DBAPIError):  # the first error is the one to show
-                    release_lock(connection, name)
-                raise
-            release_lock(connection, name)
-            if connection is not bind:
-                _require_committed(connection, name)
-            return
-    if is_required:
-        raise _wrapped(lock_timeout(name, timeout))
-    yield None
+@dataclass(eq=False)
+class _BaseBlock:
+    """The block of a lock. Not a generator, which would release the lock when Python frees it."""
+
+    bind: Any
+    name: str
+    timeout: float | None
+    is_required: bool
+
+    def _recreate_cm(self) -> Any:
+        """Give each call of a decorated function its own block; `contextlib` calls this."""
+        return replace(self)
+
+    def _give_up(self) -> None:
+        if self.is_required:
+            raise _wrapped(lock_timeout(self.name, self.timeout))
 
 
-@asynccontextmanager
-async def _async_block(
-    bind: Any, name: str, timeout: float | None, *, is_required: bool
-) -> AsyncIterator[AsyncConnection | None]:
-    async with _connection_of(bind) as connection:
-        if await acquire_lock(connection, name, timeout=timeout):
-            try:
-                yield connection
-            except BaseException:
-                with suppress(DBAPIError):
-                    await release_lock(connection, name)
-                raise
-            await release_lock(connection, name)
-            if connection is not bind:
-                await connection.run_sync(_require_committed, name)
-            return
-    if is_required:
-        raise _wrapped(lock_timeout(name, timeout))
-    yield None
+class _Block(_BaseBlock, ContextDecorator):
+    def __enter__(self) -> Connection | None:
+        self._end, is_lent = ExitStack(), isinstance(self.bind, Engine)
+        with ExitStack() as stack:
+            connection: Connection = self.bind
+            if is_lent:
+                connection = stack.enter_context(self.bind.connect())
+            if acquire_lock(connection, self.name, timeout=self.timeout):
+                stack.push(partial(_end_block, connection, self.name, is_lent))
+                self._end = stack.pop_all()
+                return connection
+        self._give_up()
+        return None
+
+    def __exit__(self, *error: Any) -> None:
+        self._end.__exit__(*error)
 
 
-@asynccontextmanager
-async def _connection_of(bind: Any) -> AsyncIterator[AsyncConnection]:
-    if hasattr(bind, "connect"):
-        async with bind.connect() as connection:
-            yield connection
-    else:
-        yield bind
+class _AsyncBlock(_BaseBlock, AsyncContextDecorator):
+    async def __aenter__(self) -> AsyncConnection | None:
+        self._end, is_lent = AsyncExitStack(), hasattr(self.bind, "connect")
+        async with AsyncExitStack() as stack:
+            connection: AsyncConnection = self.bind
+            if is_lent:
+                connection = await stack.enter_async_context(self.bind.connect())
+            if await acquire_lock(connection, self.name, timeout=self.timeout):
+                run: Callable[..., Any] = connection.run_sync
+                stack.push_async_exit(partial(run, _end_block, self.name, is_lent))
+                self._end = stack.pop_all()
+                return connection
+        self._give_up()
+        return None
+
+    async def __aexit__(self, *error: Any) -> None:
+        await self._end.__aexit__(*error)
 
 
 def _is_async(bind: Any, *, engines: bool) -> bool:

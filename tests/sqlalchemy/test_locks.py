@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 
 import pytest
 import sqlalchemy as sa
@@ -116,6 +116,36 @@ def test_a_forgotten_connection_keeps_its_lock_and_leaves_the_pool(cluster, url_
         with try_lock(engine, name, timeout=0.1) as connection:
             assert connection is None
     engine.dispose()
+
+
+def test_a_forgotten_block_keeps_its_lock(cluster, url_for):
+    url = url_for(cluster.addresses)
+    engine = sa.create_engine(url)
+    connection = ExitStack().enter_context(lock(engine, "job"))
+    gc.collect()
+    assert connection.scalar(SELECT) == 1
+    assert not is_free(engine)
+    release_lock(connection, "job")
+    connection.close()
+
+    async def forget():
+        other = create_async_engine(sa.make_url(url).set(drivername="dqlite+aio"))
+        await AsyncExitStack().enter_async_context(lock(other, "job"))
+        gc.collect()
+        await other.dispose()
+
+    asyncio.run(forget())
+    assert not is_free(engine)
+    engine.dispose()
+
+
+def test_a_block_decorates_a_function(db):
+    @try_lock(db, "job")
+    def work(depth):
+        return work(depth - 1) if depth else is_free(db)
+
+    assert not work(1)
+    assert is_free(db)
 
 
 def test_the_block_does_not_discard_writes_in_silence(db):

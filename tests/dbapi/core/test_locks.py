@@ -9,7 +9,7 @@ import subprocess
 import sys
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import AsyncExitStack, ExitStack, closing
 
 import pytest
 
@@ -281,6 +281,24 @@ def test_a_forgotten_connection_keeps_its_lock(
     assert driver_connect(single.addresses, database).acquire_lock("job")
     wait_until(lambda: (gc.collect(), "keeps the locks ['job']" in caplog.text)[1])
     assert not connection.acquire_lock("job", timeout=0.1)
+
+
+def test_a_forgotten_block_keeps_its_lock(single, database, connection):
+    async def forget():
+        other = await dqlite_dbapi.aio.connect(single.addresses, database)
+        await AsyncExitStack().enter_async_context(other.lock("other"))
+
+    asyncio.run(forget())
+    ExitStack().enter_context(dqlite_dbapi.connect(single.addresses, database).lock("job"))
+    gc.collect()
+    assert not is_free(connection)
+    assert not is_free(connection, "other")
+
+
+def test_a_block_decorates_a_function(single, database, connection):
+    with closing(dqlite_dbapi.connect(single.addresses, database)) as holder:
+        assert not holder.lock("job")(is_free)(connection)
+        assert is_free(connection)
 
 
 def test_a_connection_that_is_forgotten_in_a_transaction_releases(
