@@ -20,6 +20,8 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import NodeError
 
 MAX_THREADS = 16
+#: How the address of a private member begins; the user id of its owner follows.
+PRIVATE = "@dqlite-"
 ANY_HOSTS = frozenset({"0.0.0.0", "::", "*"})  # noqa: S104 - names to refuse
 _BIND_HINTS: dict[int | None, str] = {
     errno.EADDRINUSE: "port {port} is in use by another process; stop that, or choose another port",
@@ -52,12 +54,17 @@ def bind_error(numeric: str, error: OSError) -> NodeError:
 
 def bound_socket(numeric: str) -> socket.socket:
     """Return a socket that is bound to a numeric address, and does not listen yet; NodeError."""
-    family = socket.AF_INET6 if numeric.startswith("[") else socket.AF_INET
+    place: str | tuple[str, int]
+    if numeric.startswith("@"):
+        family, place = socket.AF_UNIX, f"\0{numeric[1:]}"
+    else:
+        family = socket.AF_INET6 if numeric.startswith("[") else socket.AF_INET
+        place = split_address(numeric)
     with ExitStack() as on_error:
         try:
             bound = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM))
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            bound.bind(split_address(numeric))
+            bound.bind(place)
         except OSError as error:
             raise bind_error(numeric, error) from error
         on_error.pop_all()
@@ -67,8 +74,7 @@ def bound_socket(numeric: str) -> socket.socket:
 def bind_problem(numeric: str) -> NodeError | None:
     """Return why a numeric address cannot be bound, by trying it; None if it can."""
     try:
-        if not numeric.startswith("@"):
-            bound_socket(numeric).close()
+        bound_socket(numeric).close()
     except NodeError as error:
         return error
     return None

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+import time
+import weakref
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urlencode
 
 from dqlite_dbapi import (
     Client,
@@ -20,13 +23,23 @@ from dqlite_node.cluster.roles import Targets
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.data.directory import read_cluster
 from dqlite_node.earlier import EarlierApp
-from dqlite_node.errors import ClusterJoinError, NodeError, NodeNotRunningError, NodeStartError
+from dqlite_node.errors import ClusterJoinError, NodeNotRunningError, NodeStartError
 from dqlite_node.gate.tls import TLSFiles
-from dqlite_node.node import Node
+from dqlite_node.node import POLL, Node, SharedNode
 from dqlite_node.settings import RoleOptions, check_cluster
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
+
+class _Default(float):
+    """Seconds that the caller has not given."""
+
+
+_HANDOVER_TIMEOUT = _Default(10.0)
+#: Those whose `url` was asked for, until they are closed: a text cannot keep an object.
+_in_use_by_url: set[App] = set()
 
 
 class App(EarlierApp):
@@ -34,11 +47,15 @@ class App(EarlierApp):
 
     It founds or joins the cluster, manages the members' roles, and hands over when it is closed.
 
-    Use it as a context manager, or call `start` and `close`. Methods may be called from any
-    thread.
+    Use it as a context manager, also with `async with`, or call `start` and `close`. Methods may be
+    called from any thread, and in forked processes.
+
+    All processes that use the same directory, by `App` or by a URL with `dir`, share one member. It
+    stops when the last of them calls `close`, or a few seconds after the last has ended.
 
     data_dir, address, and node_options: as for `Node`. Programs in Go that use go-dqlite's
-        `app` package can share the directory and the cluster.
+        `app` package can share the directory and the cluster. Without an address the member is
+        private: only the directory's owner and root can connect, on this machine.
     cluster: addresses of all members, the same on every machine. At the first start they found the
         cluster together, once all are up. Later starts do not need the list. Without it the member
         founds a cluster of its own.
@@ -52,10 +69,12 @@ class App(EarlierApp):
     client_options: further options for every connection that the application makes.
     """
 
+    _node_class: type[Node] = SharedNode
+
     def __init__(  # noqa: PLR0913
         self,
         data_dir: str | os.PathLike[str],
-        address: str,
+        address: str | None = None,
         cluster: Iterable[str] = (),
         *,
         voters: int = 3,
@@ -69,23 +88,23 @@ class App(EarlierApp):
         **node_options: Any,
     ) -> None:
         """Check the arguments, NodeError if one is wrong; `start` does the rest."""
-        if adjust_interval <= 0:
-            raise NodeError(f"adjust_interval must be above 0, not {adjust_interval}")
         self._cluster = check_cluster(cluster)
         Targets(voters, standbys)  # checks them
         roles = RoleOptions(voters, standbys, weight, adjust_interval)
-        self._options = {**(tls.client_options if tls else {}), **(client_options or {})}
+        self._given_options = dict(client_options or {})
+        self._handover_timeout = node_options.get("handover_timeout", _HANDOVER_TIMEOUT)
         options = {"join_role": int(Role.SPARE), "bootstrap": bootstrap, "tls": tls, **node_options}
         options["roles"] = roles
-        self._node = Node(
-            address, data_dir, cluster=self._cluster, failure_domain=failure_domain, **options
+        self._node = self._node_class(
+            address or "", data_dir, cluster=self._cluster, failure_domain=failure_domain, **options
         )
+        self._is_private = not address
         self._has_started = self._is_closed = False
         self._lock = CallLock()
 
     @property
     def address(self) -> str:
-        """Address under which peers and clients reach this member."""
+        """Address under which peers and clients reach this member; a private one: after `start`."""
         return self._node.address
 
     @property
@@ -106,18 +125,23 @@ class App(EarlierApp):
     @property
     def members(self) -> list[NodeInfo]:
         """The last known list of members; empty until the cluster has answered once."""
+        self._node.follow_fork()
         return [member for member in self._node.known_cluster.members if member.id]
 
     @property
     def is_ready(self) -> bool:
         """Whether the member has joined its cluster since `start`, with a leader and its role."""
-        return self._node.known_cluster.has_had_role.is_set() and not self._is_closed
+        if self._is_closed:
+            return False
+        self._node.follow_fork()
+        return self._node.known_cluster.has_had_role
 
     def start(self) -> None:
         """Start the member, or the attempt to join; returns without waiting for the others.
 
-        Raises NodeStartError if the port or the directory cannot be used, the address differs from
-        the last start, data is damaged, or `start` was called before.
+        If another process has started it, this one uses it, too. Raises NodeStartError if the port
+        or the directory cannot be used, the address differs from that of the running member or of
+        a cluster's member, data is damaged, or `start` was called before.
         """
         with self._lock:
             if self._has_started or self._is_closed:
@@ -128,50 +152,78 @@ class App(EarlierApp):
     def ready(self, timeout: float = 60.0) -> None:
         """Wait until the member is in the cluster and caught up, with a leader and its role.
 
-        Raises ClusterJoinError after `timeout` seconds, with what is missing as its hint, or
-        NodeNotRunningError if the application is closed.
+        Raises ClusterJoinError after `timeout` seconds, with what is missing as its hint; at once
+        if this machine and another one both have data. NodeNotRunningError if it is closed.
         """
-        is_ready = self._has_started and self._node.known_cluster.has_had_role.wait(timeout)
-        if not self._has_started or self._is_closed:
-            raise NodeNotRunningError("the application is not running", address=self.address)
-        if not is_ready:
-            missing = self._node.trouble or "; ".join(self._health(1.0).warnings)
-            raise ClusterJoinError(
-                f"member {self.address} is not ready after {timeout:g} s ({self._node.status})",
-                address=self.address,
-                hint=missing,
-            )
+        deadline = time.monotonic() + timeout
+        while not (self._has_started and self.is_ready):
+            if not self._has_started or self._is_closed:
+                raise self._not_running()
+            if conflict := self._node.conflict:
+                raise conflict
+            if time.monotonic() > deadline:
+                raise ClusterJoinError(
+                    f"member {self.address} is not ready after {timeout:g} s ({self._node.status})",
+                    address=self.address,
+                    hint=self._node.trouble or "; ".join(self._health(1.0).warnings),
+                )
+            time.sleep(POLL)
 
-    def close(self, handover_timeout: float = 10.0) -> None:
+    def close(self, handover_timeout: float = _HANDOVER_TIMEOUT) -> None:
         """Hand over leadership and role to other members, if they can take them, and stop.
 
-        The application cannot be started again; `close` may be called again. `handover_timeout`: in
-        seconds; 0 stops at once. NodeStopError as for `Node.close`.
+        While other processes use the member, it goes on running for them. The application cannot be
+        started again; `close` may be called again. `handover_timeout`: in seconds, by default the
+        option if it was given; 0 stops at once. NodeStopError as for `Node.close`.
 
         A signal handler may call it. If it interrupts `start`, this happens when `start` ends.
         """
         if self._lock.postpone(lambda: self.close(handover_timeout)):
             return
+        if handover_timeout is _HANDOVER_TIMEOUT:
+            handover_timeout = self._handover_timeout
         with self._lock:
             self._is_closed = True
-            self._node.known_cluster.has_had_role.set()  # wakes `ready`
+            _in_use_by_url.discard(self)
             self._node.close(handover=handover_timeout > 0, handover_timeout=handover_timeout)
 
     def connect(self, database: str, **options: Any) -> Connection[Any]:
         """Connect to the leader of this cluster; options as for `dqlite_dbapi.connect`."""
-        return connect(self._addresses(), database, **{**self._options, **options})
+        connection = connect(self._addresses(), database, **{**self._options, **options})
+        self._stay_for(connection.executor)  # which outlives a connection that holds a lock
+        return connection
 
     def engine(self, database: str, **options: Any) -> Engine:
         """Make a SQLAlchemy engine for a database of this cluster; options of `create_engine`."""
         from sqlalchemy import create_engine
 
-        given = options.pop("connect_args", {})
-        arguments = {"target": self._addresses(), "database": database, **self._options, **given}
-        return create_engine("dqlite+dbapi://", connect_args=arguments, **options)
+        engine = create_engine("dqlite+dbapi://", **options)
+        self._adopt(engine, database, options.get("connect_args", {}))
+        return engine
+
+    def async_engine(self, database: str, **options: Any) -> AsyncEngine:
+        """Make an engine for asyncio, as `engine` does; options of `create_async_engine`."""
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        engine = create_async_engine("dqlite+aio://", **options)
+        self._adopt(engine.sync_engine, database, options.get("connect_args", {}))
+        return engine
 
     def client(self, **options: Any) -> Client:
         """Make a cluster client for this cluster; options as for `Client`."""
-        return Client(self._addresses(), **{**self._options, **options})
+        client = Client(self._addresses(), **{**self._options, **options})
+        self._stay_for(client)
+        return client
+
+    def url(self, database: str) -> str:
+        """Return the URL of a database, for the driver, SQLAlchemy, Alembic and `dqlite-py`.
+
+        It has the members' addresses and the files for TLS, or for a private member its directory.
+        It has no password for a key, and no `client_options`.
+        """
+        if not self._is_closed:
+            _in_use_by_url.add(self)
+        return self._url("dqlite", database)
 
     def __enter__(self) -> App:
         self.start()
@@ -180,11 +232,59 @@ class App(EarlierApp):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    async def __aenter__(self) -> App:
+        from asyncio import to_thread
+
+        await to_thread(self.start)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        from asyncio import to_thread
+
+        await to_thread(self.close)
+
     def __repr__(self) -> str:
-        return f"<App {self.address} in {self.data_dir}>"
+        return f"<App {'private' if self._is_private else self.address} in {self.data_dir}>"
+
+    @property
+    def _options(self) -> dict[str, Any]:
+        return {**self._node.client_options, **self._given_options}
+
+    def _not_running(self) -> NodeNotRunningError:
+        return NodeNotRunningError("the application is not running", address=self.address or None)
+
+    def _stay_for(self, user: object) -> None:
+        """Keep this object, and with it the member, until `user` is freed."""
+        weakref.finalize(user, id, self).atexit = False
+
+    def _adopt(self, engine: Engine, database: str, given: Mapping[str, Any]) -> None:
+        """Let an engine connect to this cluster; its listener keeps this object."""
+        from sqlalchemy import event, make_url
+
+        def aim(_dialect: object, _record: object, _args: object, keywords: dict[str, Any]) -> None:
+            keywords |= {
+                "target": self._addresses(),
+                "database": database,
+                **self._options,
+                **given,
+            }
+
+        event.listen(engine, "do_connect", aim)
+        engine.url = make_url(self._url(engine.url.drivername, database))
+
+    def _url(self, scheme: str, database: str) -> str:
+        if self._is_private:
+            first, query = "", [("dir", str(self.data_dir))]
+        else:
+            first, *others = self._addresses()
+            query = [*(("host", each) for each in others), *self._node.client_options.items()]
+        shown = urlencode([each for each in query if each[0] != "tls_key_password"], safe="/:")
+        return f"{scheme}://{first}/{quote(database, safe='')}{shown and '?'}{shown}"
 
     def _addresses(self) -> list[str]:
         """Where to ask for the leader: at this member, and at the members last known."""
+        if not self.address:
+            raise self._not_running()
         members = self.members or read_cluster(self.data_dir)
         known = [member.address for member in members]
         addresses = [self.address, *known, *([] if self.members else self._cluster)]

@@ -88,7 +88,7 @@ class NodeCrashed(NodeError):
         exitcode = None if signal else returncode
         how = signals.strsignal(signal) if signal else f"exit status {exitcode}"
         if returncode is None:
-            how = "unknown exit status, since this program ignores SIGCHLD or waits for any process"
+            how = "unknown exit status, since another process has started it or waited for it"
         elif exitcode == os.EX_OSERR and last_lines:  # see native/member/common/shortage.c
             how = last_lines[-1]
         elif signal == signals.SIGKILL:

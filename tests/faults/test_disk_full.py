@@ -16,9 +16,9 @@ import pytest
 
 from dqlite_dbapi import Client
 from dqlite_node import LocalCluster
+from dqlite_node.channel import NO_SPACE, SERVING
+from dqlite_node.control.supervisor import NodeState
 from dqlite_node.data.directory import MIB
-from dqlite_node.node import NodeState
-from dqlite_node.process.member import NO_SPACE, SERVING
 from tests.faults.matrix.workloads import Target
 from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree

@@ -98,11 +98,18 @@ def test_a_restart_needs_no_list(hosts):
     assert read(after[2]) == ["kept"]
 
 
+def test_the_only_member_takes_another_address(hosts):
+    two = hosts(2)
+    with two.make(0, cluster=[]) as app:
+        write(app, "kept")
+    with App(two.directories[0], two.addresses[1]) as moved:
+        assert read(moved) == ["kept"]
+
+
 def test_another_address_is_refused(hosts):
     two = hosts(2)
-    app = two.make(0, cluster=[])
-    app.start()
-    app.close()
+    for app in two.start():
+        app.close(0)
     moved = App(two.directories[0], two.addresses[1])
     with pytest.raises(NodeStartError) as caught:
         moved.start()
@@ -347,8 +354,6 @@ def test_calls_at_the_wrong_time(hosts):
     app.start()
     with pytest.raises(NodeStartError):
         app.start()
-    with pytest.raises(NodeStartError):
-        one.make(0).start()
     app.close()
     app.close()
     with pytest.raises(NodeStartError):

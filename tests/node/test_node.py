@@ -24,7 +24,7 @@ from dqlite_node import (
     NodeNotRunningError,
     NodeStartError,
 )
-from dqlite_node.node import TRANSITIONS, NodeState
+from dqlite_node.control.supervisor import TRANSITIONS, NodeState
 
 
 def leads(node):

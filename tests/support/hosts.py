@@ -80,3 +80,11 @@ def read(app: App) -> list[str]:
     """Return all rows, sorted."""
     with closing(app.connect("library")) as connection:
         return sorted(title for (title,) in connection.execute("SELECT title FROM book"))
+
+
+def is_process(pid: int) -> bool:
+    """Whether a process exists, and has not ended."""
+    try:
+        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False

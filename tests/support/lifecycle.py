@@ -14,8 +14,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from dqlite_dbapi import Error
 from dqlite_node import Node, NodeCrashed, NodeError
+from dqlite_node.control.supervisor import TRANSITIONS, NodeState
 from dqlite_node.local_cluster import reserve_port
-from dqlite_node.node import TRANSITIONS, NodeState
 
 CALLS = ("start", "stop", "close", "kill", "pause", "resume", "rebind", "exec")
 #: Rows of the table for calls that share one.

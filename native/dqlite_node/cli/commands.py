@@ -21,18 +21,25 @@ import click
 
 from dqlite_dbapi.util.escaping import get_logger, printable
 from dqlite_node.app import App
+from dqlite_node.channel import SERVING
 from dqlite_node.cli.flags import app_flag, member_flags
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
 from dqlite_node.gate.request_filter import ROLES
 from dqlite_node.gate.tls import TLSFiles
+from dqlite_node.node import Node
 from dqlite_node.process.child import take
-from dqlite_node.process.member import SERVING
 
 CANNOT_START, ENDED, KILLED = 1, 3, 4
 TICK = 0.1
 
 _log = get_logger("dqlite_node")
+
+
+class Service(App):
+    """An `App` whose member ends with it, since a service manager watches this process only."""
+
+    _node_class = Node
 
 
 def notify(message: str) -> None:
@@ -152,7 +159,7 @@ def serve(options: dict[str, Any]) -> int:
     if os.isatty(2):  # the end of a terminal sends SIGHUP, too
         signal.signal(signal.SIGHUP, lambda *_: signals.put(signal.SIGTERM))
     try:
-        app = App(**options)
+        app = Service(**options)
         app.start()
     except NodeError as error:
         _say(f"Error: {error}", err=True)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from dqlite_dbapi import Error, NodeInfo, Role
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark, are_strangers
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
@@ -23,6 +23,7 @@ from dqlite_node.data.directory import (
     Identity,
     has_data,
     is_joining,
+    read_cluster,
     read_identity,
 )
 from dqlite_node.errors import ClusterJoinError, NodeStartError
@@ -71,15 +72,25 @@ def _check_identity(settings: Settings, identity: Identity) -> None:
             address=settings.address,
             hint="omit node_id (--node-id), or use another data directory",
         )
-    if identity.address != settings.address:
+    if settings.address not in ("", identity.address):
         raise NodeStartError(
             f"data directory {settings.data_dir} belongs to member {identity.id} at"
             f" {identity.address}, not at {settings.address} (see its {INFO_FILE})",
             address=settings.address,
-            hint=f"if the machine has a new address, remove {identity.address} from the cluster"
-            " (dqlite-py cluster remove), move the data directory away and start again: see 'An"
+            hint=f"if the machine has a new address, {_how_to_move(settings, identity)}: see 'An"
             " address has changed' in docs/how-to/recovery.md. If not, start it at its old address",
         )
+
+
+def _how_to_move(settings: Settings, identity: Identity) -> str:
+    directory = Path(settings.data_dir)
+    if has_data(directory) and all(each.id in (0, identity.id) for each in read_cluster(directory)):
+        words = shell_words("--address", settings.address, directory)
+        return f"`python -m dqlite_node recover {words}` keeps the data of this only member"
+    return (
+        f"remove {identity.address} from the cluster (dqlite-py cluster remove), move the data"
+        " directory away and start again"
+    )
 
 
 def waiting_mark(settings: Settings) -> int:

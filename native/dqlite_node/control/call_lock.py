@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable
+
+
+class _Hold:
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.depth = 0
+        self.next: Callable[[], None] | None = None
 
 
 class CallLock:
@@ -14,29 +22,35 @@ class CallLock:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
-        self._depth = 0
-        self._next: Callable[[], None] | None = None
+        self._holds: dict[int, _Hold] = {}
+
+    @property
+    def _hold(self) -> _Hold:
+        """A forked process has its own: another thread of its parent may have held the lock."""
+        return self._holds.get(os.getpid()) or self._holds.setdefault(os.getpid(), _Hold())
 
     def postpone(self, call: Callable[[], None]) -> bool:
         """Return False, or, if this thread holds the lock, True: `call` then runs at its release.
 
         Waits for another thread that holds it.
         """
-        with self._lock:
-            if self._depth:
-                self._next = call
-            return self._depth > 0
+        hold = self._hold
+        with hold.lock:
+            if hold.depth:
+                hold.next = call
+            return hold.depth > 0
 
     def __enter__(self) -> None:
-        self._lock.acquire()
-        self._depth += 1
+        hold = self._hold
+        hold.lock.acquire()
+        hold.depth += 1
 
     def __exit__(self, *_: object) -> None:
-        self._depth -= 1
+        hold = self._hold
+        hold.depth -= 1
         call = None
-        if not self._depth:
-            call, self._next = self._next, None
-        self._lock.release()
+        if not hold.depth:
+            call, hold.next = hold.next, None
+        hold.lock.release()
         if call is not None:
             call()

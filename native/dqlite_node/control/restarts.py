@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import weakref
 from typing import Any
@@ -34,12 +35,17 @@ class RestartPolicy:
         return wait
 
 
-def restart_after_delays(reference: weakref.ref[Any], no_restart: threading.Event) -> None:
-    """Start a `Node`'s member again after its process has ended; the body of a thread."""
-    while (node := reference()) is not None and not no_restart.is_set():
+def restart_after_delays(
+    reference: weakref.ref[Any], end: threading.Event | None, no_restart: threading.Event
+) -> None:
+    """Start a `Supervisor`'s member again after the `end` of its process; the body of a thread."""
+    user = os.getpid()  # a greenlet, unlike a thread, survives forks
+    if end is not None:
+        end.wait()
+    while (node := reference()) is not None and not no_restart.is_set() and os.getpid() == user:
         delay = node._plan_restart()
         del node  # or the wait would keep a forgotten node alive
-        if delay is None or no_restart.wait(delay):
+        if delay is None or no_restart.wait(delay) or os.getpid() != user:
             return
         node = reference()
         if node is None or node._restart(no_restart):

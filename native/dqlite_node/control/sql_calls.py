@@ -26,13 +26,9 @@ class SqlCalls:
     Connections are opened on first use, and kept until `close_databases`.
     """
 
-    def __init__(
-        self, address: str, others: Sequence[str], timeout: float, options: Mapping[str, Any]
-    ) -> None:
-        """`timeout` in seconds for each call, failovers included; `options` of the driver."""
-        self._own = address
-        self._options = dict(options)
-        self._addresses = (address, *others)
+    def __init__(self, others: Sequence[str], timeout: float) -> None:
+        """`others`: addresses of other members. `timeout`: seconds for a call, with failovers."""
+        self._others = tuple(others)
         self._sql_timeout = timeout
         self._sql_lock = threading.RLock()
         self._database: str | None = None
@@ -49,6 +45,20 @@ class SqlCalls:
         """The member's data directory; the class that inherits defines it."""
         raise NotImplementedError
 
+    @property
+    def address(self) -> str:
+        """The member's address; the class that inherits defines it."""
+        raise NotImplementedError
+
+    @property
+    def client_options(self) -> dict[str, Any]:
+        """Options of the driver; the class that inherits defines them."""
+        raise NotImplementedError
+
+    @property
+    def _addresses(self) -> tuple[str, ...]:
+        return (self.address, *self._others)
+
     def open_db(self, name: str) -> None:
         """Choose the database for the calls below; the first write creates it.
 
@@ -61,7 +71,7 @@ class SqlCalls:
                 current = self._connections.get(self._database)
                 if current is not None and current.in_transaction:
                     raise NodeError(f"commit first: a transaction is open in {self._database!r}")
-            dqlite_dbapi.parse_options(self._own, name)
+            dqlite_dbapi.parse_options(self.address, name)
             self._database = name
 
     def exec(self, sql: str, params: Parameters = None) -> tuple[int, int]:
@@ -125,7 +135,7 @@ class SqlCalls:
 
     def _require_running(self) -> None:
         if not self.is_running:
-            raise NodeNotRunningError(f"member {self._own} is not running", address=self._own)
+            raise NodeNotRunningError(f"member {self.address} is not running", address=self.address)
 
     def _name(self) -> str:
         self._require_running()
@@ -143,13 +153,13 @@ class SqlCalls:
         name = self._name()
         if name not in self._connections:
             self._connections[name] = dqlite_dbapi.connect(
-                prefer_cluster(read_cluster(self.data_dir), self._addresses, self._options),
+                prefer_cluster(read_cluster(self.data_dir), self._addresses, self.client_options),
                 name,
                 autocommit=True,
                 row_factory=dqlite_dbapi.dict_row,
                 connect_timeout=self._sql_timeout,
                 timeout=self._sql_timeout,
-                **self._options,
+                **self.client_options,
             )
         return self._connections[name]
 
@@ -157,8 +167,8 @@ class SqlCalls:
         """Read this member's own copy; None if that may be too old."""
         name = self._name()
         if name not in self._copies:
-            options = dqlite_dbapi.parse_options(self._addresses, name, **self._options)
-            self._copies[name] = CopyReader(options, self._own)
+            options = dqlite_dbapi.parse_options(self._addresses, name, **self.client_options)
+            self._copies[name] = CopyReader(options, self.address)
         found = self._copies[name].query(sql, params or (), staleness, self._sql_timeout)
         if found is None:
             return None
@@ -166,13 +176,13 @@ class SqlCalls:
 
     def _explain(self, error: NoLeader) -> NoLeader:
         """Return ClusterQuorumLostError if that is why there is no leader, else the same error."""
-        with Client(self._addresses, **self._options) as client:
+        with Client(self._addresses, **self.client_options) as client:
             health = client.health(HEALTH_TIMEOUT)
         if not health.is_known or health.has_quorum:
             return error
         return ClusterQuorumLostError(
             f"no quorum: {health.voters_reachable} of {health.voters} voters can be reached,"
             f" {health.quorum} are needed",
-            address=self._own,
+            address=self.address,
             hint="start the missing members",
         )

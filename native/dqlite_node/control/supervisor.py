@@ -1,335 +1,480 @@
-"""The parent's side of a child process that hosts one member (`child` is the other side).
+"""Keeps a member running for one of its users: a `Node`, an `App`, the service, or a URL.
 
-Parent and child have a channel: a socket pair with JSON lines both ways. The parent sends the
-settings and whether the member has run before, then `{"stop": ...}` with what to give away first.
-The child sends `{"event": "running"}`, "failed" or "stopped" with details, and "phase" and "roles"
-at any time. The end of file on the channel also orders the child to stop, so a parent that
-dies leaves no child behind.
+The table TRANSITIONS says what each call does in each state. Each start has a new `MemberProcess`.
+A connection by URL waits for the import of this module, so it must need little.
 """
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
-import json
-import logging
 import os
-import queue
-import re
 import signal
-import socket
-import subprocess
-import sys
 import threading
-from collections import deque
-from collections.abc import Callable, Sequence
-from dataclasses import asdict
+import time
+import weakref
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from enum import Enum
+from functools import partial
+from pathlib import Path
 from typing import Any
 
-from dqlite_dbapi import NodeInfo
+from dqlite_dbapi import NodeInfo, __version__
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_node import errors
-from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
-from dqlite_node.settings import Facts, Settings
-
-LAST_LINES = 40  #: lines of standard error that a NodeCrashed holds
-LINE_LENGTH = 2000
-LAST_WORDS = 3.0  #: seconds for the last lines; other processes may keep standard error open
-#: Exit status of a member that ends itself because libdqlite cannot use its disk. The last line of
-#: its standard error says why.
-DISK_FAILED = os.EX_IOERR
-
-#: Runs the child with its owner's module path, whose folders follow the channel's descriptor.
-_CHILD = "import sys; sys.path[:] = sys.argv[2:]; from dqlite_node.process.child import run; run()"
+from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, Facts, Message, member_name
+from dqlite_node.control.call_lock import CallLock
+from dqlite_node.control.member_process import MemberProcess
+from dqlite_node.control.restarts import LONGEST_DELAY, RestartPolicy, restart_after_delays
+from dqlite_node.control.starting import start_or_attach
+from dqlite_node.errors import (
+    ClusterJoinError,
+    NodeAlreadyRunningError,
+    NodeCrashed,
+    NodeError,
+    NodeNotRunningError,
+    NodeStartError,
+)
 
 _log = get_logger("dqlite_node")
-_LEVEL = re.compile(r"<(\d+)>")
 
 
-def _beyond_streams(end: socket.socket) -> socket.socket:
-    """Move a socket to a descriptor above 2.
+class NodeState(Enum):
+    """State of a `Node`. Starting and stopping hold its lock, so they need no states."""
 
-    A program without standard streams has 0 to 2 free, but the child gets its own streams there.
-    """
-    with end:
-        return socket.socket(fileno=fcntl.fcntl(end, fcntl.F_DUPFD_CLOEXEC, 3))
+    STOPPED = "stopped"
+    RUNNING = "running"
+    CRASHED = "crashed"
+    DISK_ERROR = "disk error"
+    REJOINING = JOINING  #: it needs a new process, to join anew or to get other options
+    CLOSED = "closed"
+
+
+#: Without a process that was not ended by a call: it is started again.
+DOWN = (NodeState.CRASHED, NodeState.DISK_ERROR, NodeState.REJOINING)
+
+#: (call, state) -> the state after it, or the error that it raises.
+TRANSITIONS: dict[tuple[str, NodeState], NodeState | type[NodeError]] = {
+    ("start", NodeState.STOPPED): NodeState.RUNNING,
+    ("start", NodeState.CRASHED): NodeState.RUNNING,
+    ("start", NodeState.DISK_ERROR): NodeState.RUNNING,
+    ("start", NodeState.REJOINING): NodeState.RUNNING,
+    ("start", NodeState.RUNNING): NodeAlreadyRunningError,
+    ("start", NodeState.CLOSED): NodeStartError,
+    ("stop", NodeState.STOPPED): NodeState.STOPPED,
+    ("stop", NodeState.CRASHED): NodeState.STOPPED,
+    ("stop", NodeState.DISK_ERROR): NodeState.STOPPED,
+    ("stop", NodeState.REJOINING): NodeState.STOPPED,
+    ("stop", NodeState.RUNNING): NodeState.STOPPED,
+    ("stop", NodeState.CLOSED): NodeState.CLOSED,
+    ("close", NodeState.STOPPED): NodeState.CLOSED,
+    ("close", NodeState.CRASHED): NodeState.CLOSED,
+    ("close", NodeState.DISK_ERROR): NodeState.CLOSED,
+    ("close", NodeState.REJOINING): NodeState.CLOSED,
+    ("close", NodeState.RUNNING): NodeState.CLOSED,
+    ("close", NodeState.CLOSED): NodeState.CLOSED,
+    ("kill", NodeState.STOPPED): NodeNotRunningError,
+    ("kill", NodeState.CRASHED): NodeNotRunningError,
+    ("kill", NodeState.DISK_ERROR): NodeNotRunningError,
+    ("kill", NodeState.REJOINING): NodeNotRunningError,
+    ("kill", NodeState.RUNNING): NodeState.STOPPED,
+    ("kill", NodeState.CLOSED): NodeNotRunningError,
+    ("signal", NodeState.STOPPED): NodeNotRunningError,
+    ("signal", NodeState.CRASHED): NodeNotRunningError,
+    ("signal", NodeState.DISK_ERROR): NodeNotRunningError,
+    ("signal", NodeState.REJOINING): NodeNotRunningError,
+    ("signal", NodeState.RUNNING): NodeState.RUNNING,
+    ("signal", NodeState.CLOSED): NodeNotRunningError,
+    ("rebind", NodeState.STOPPED): NodeState.STOPPED,
+    ("rebind", NodeState.CRASHED): NodeState.CRASHED,
+    ("rebind", NodeState.DISK_ERROR): NodeState.DISK_ERROR,
+    ("rebind", NodeState.REJOINING): NodeState.REJOINING,
+    ("rebind", NodeState.RUNNING): NodeAlreadyRunningError,
+    ("rebind", NodeState.CLOSED): NodeState.CLOSED,
+}
 
 
 class KnownCluster:
-    """What a member's processes have told about its cluster; it outlives each of them."""
+    """What a member's processes have told about it and its cluster; it outlives each of them."""
 
     def __init__(self) -> None:
+        self.address = ""
+        self.options: Message = {}
         self.members: list[NodeInfo] = []  #: as last known; only with `Settings.roles`
-        self.has_had_role = threading.Event()  #: it had its role, a leader and the newest writes
+        self.has_had_role = False  #: it had its role, a leader and the newest writes
+
+    def learn(self, process: MemberProcess) -> None:
+        """Take over the news of a process whose member has started."""
+        state = process.state
+        if facts := process.facts:
+            self.address, self.options = facts.address, process.options
+            if "members" in state:
+                self.members = [NodeInfo(*each) for each in state["members"]]
+            self.has_had_role |= bool(state.get("has_role") and state.get("has_caught_up"))
 
 
-class MemberProcess:
-    """One start of one member in a child process; call `start` once, then `stop` or `kill`.
+def _on_change(known: KnownCluster, has_ended: threading.Event, process: MemberProcess) -> None:
+    known.learn(process)
+    if process.facts and not process.is_alive:
+        has_ended.set()
 
-    `phase`, `trouble` and `has_caught_up` are the last that the child has sent, see `HostedMember`.
-    """
 
-    def __init__(self, settings: Settings, *, start_timeout: float | None, stop_timeout: float,
-                 launcher: Sequence[str], on_end: Callable[[], None],
-                 cluster: KnownCluster) -> None:  # fmt: skip
-        """Timeouts in seconds; the words of `launcher` go before the Python interpreter.
+class Supervisor:
+    """Starts and stops a member, and starts it again when it has ended by itself; see `Node`."""
 
-        `on_end` is called when the process has ended by itself after it ran. It must return at
-        once: the thread that calls it has to end before the process can be replaced.
-        """
-        self.phase: str = ""
-        self.trouble = ""
-        self.has_caught_up = False
-        self.wants_restart = False  #: it has stopped by itself, to join as a new member
-        self._cluster = cluster
-        self._has_role = False
-        self._settings = settings
+    _is_shared = False  # whether other processes may use the member, too
+
+    def __init__(
+        self,
+        address: str,
+        data_dir: str | os.PathLike[str],
+        *,
+        restart: int = 3,
+        start_timeout: float | None = None,
+        stop_timeout: float = 10.0,
+        launcher: Sequence[str] = (),
+    ) -> None:
+        self._address = address
+        self._data_dir = Path(data_dir).absolute()
         self._start_timeout = start_timeout
         self._stop_timeout = stop_timeout
         self._launcher = tuple(launcher)
-        self._last_lines: deque[str] = deque(maxlen=LAST_LINES)
-        self._answers: queue.Queue[dict[str, Any] | None] = queue.Queue()
-        self._on_end = on_end
-        self._has_started = False
-        self._has_stopped = False  # in order
-        self._owner = os.getpid()
-        self._end_expected = threading.Event()
+        self._lock = CallLock()
+        self._user = os.getpid()
+        self._state = NodeState.STOPPED
+        self._process: MemberProcess | None = None
+        self._crash: NodeCrashed | None = None
+        self._failure: NodeError | None = None  # why the member is down, or was
+        self._is_lost = False
+        self.known_cluster = KnownCluster()  #: for `App`
+        self._restart_policy = RestartPolicy(restart)
+        #: Set when the end of the present process must not lead to a restart any more.
+        self._no_restart = threading.Event()
 
     @property
-    def pid(self) -> int:
-        """The child's process id."""
-        return self._process.pid
+    def address(self) -> str:
+        """Address under which peers and clients reach the member."""
+        return self._address or self.known_cluster.address
 
     @property
-    def is_alive(self) -> bool:
-        """Whether the process exists; it may be paused."""
-        return self._process.poll() is None
+    def data_dir(self) -> Path:
+        """Absolute path of the data directory."""
+        return self._data_dir
 
     @property
-    def has_crashed(self) -> bool:
-        """Whether the process has ended although this side did not end it."""
-        is_orderly = self._end_expected.is_set() or self.wants_restart
-        return not self.is_alive and not is_orderly and not self.has_failed_disk
+    def client_options(self) -> dict[str, Any]:
+        """Options of the driver for connections to the member, as it has run last."""
+        if not (tls := self.known_cluster.options.get("tls")):
+            return {}
+        from dqlite_node.gate.tls import TLSFiles
+
+        return TLSFiles(**tls).client_options
 
     @property
-    def has_failed_disk(self) -> bool:
-        """Whether the member has ended itself because libdqlite cannot use its disk."""
-        return self._process.poll() == DISK_FAILED
+    def is_running(self) -> bool:
+        """Whether the member was started and its process lives; it may be paused, or waiting."""
+        return self._living() is not None
 
-    def start(self, *, returns: bool = False) -> Facts:
-        """Start the process and wait until its member runs.
+    @property
+    def status(self) -> str:
+        """`serving`, `joining` or `no space` while it runs.
 
-        returns: it has run before, so its directory must have its files.
-
-        Raises the child's NodeStartError, NodeCrashed if it died, NodeStartError on timeout.
+        Else `stopped` or `closed`, or, until it is started again, `crashed` or `disk error`.
         """
-        try:
-            self._channel, theirs = map(_beyond_streams, socket.socketpair())
-            try:
-                with theirs:
-                    self._process = self._spawn(theirs.fileno())
-            except BaseException:
-                self._channel.close()
-                raise
-        except OSError as error:
-            raise NodeStartError(
-                f"cannot start the process of member {self._settings.address}: {error}",
-                address=self._settings.address,
-            ) from error
-        self._supervisor = threading.Thread(
-            target=self._supervise, name=f"dqlite_node {self.pid}", daemon=True
-        )
-        self._reader = threading.Thread(target=self._read, daemon=True)
-        self._reader.start()  # the supervisor waits for it
-        self._supervisor.start()
-        try:
-            facts = self._wait_running(returns)
-        except BaseException:
-            self._finish(kill=True)
-            raise
-        self.phase = self.phase or facts.phase
-        self._has_started = True
-        return facts
+        self.follow_fork()
+        process = self._process
+        if process is None:
+            return self._state.value
+        if process.is_alive:
+            return str(process.state["phase"])
+        return NodeState.STOPPED.value if process.is_end_expected else _state_after(process).value
 
-    def stop(self, giving: str, handover_timeout: float | None = None) -> None:
-        """Let the member hand over and stop; NodeStopError if it had to be killed instead."""
-        if handover_timeout is None:
-            handover_timeout = self._settings.handover_timeout
-        self._end_expected.set()
-        self._process.send_signal(signal.SIGCONT)  # it may be paused
-        try:
-            self._send({"stop": giving, "seconds": handover_timeout})
-            answer = self._receive(self._stop_timeout + handover_timeout)
-        except TimeoutError:
-            answer = {"event": "failed", "message": "no answer in time"}
-        except OSError:
-            answer = None
-        in_order = answer is not None and answer["event"] == "stopped"
-        self._finish(kill=not in_order)
-        if not in_order:
-            reason = self.end().message if answer is None else answer["message"]
-            raise NodeStopError(
-                f"member {self._settings.address} did not stop and was killed: {reason}",
-                address=self._settings.address,
-            )
+    @property
+    def trouble(self) -> str:
+        """Everything that the member knows to be wrong, or why it is down; "" if all is well."""
+        self.follow_fork()
+        process, failure = self._process, self._failure
+        if process is not None and not process.has_failed_disk:
+            return str(process.state.get("trouble", ""))
+        failure = process.end() if process is not None else failure if self._state in DOWN else None
+        return failure.message.partition("\n")[0] if failure else ""
+
+    @property
+    def conflict(self) -> ClusterJoinError | None:
+        """The error for a member that has data of its own, and is told to join another cluster."""
+        process = self._living()
+        if process is None or not (reason := process.state.get("conflict")):
+            return None
+        message = f"member {self._label} cannot join its cluster"
+        return ClusterJoinError(message, address=self.address, hint=reason)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the member's process has ended by itself and is not started again.
+
+        So it is after a crash with `restart=0`, and after SIGTERM unless `App` shares the member.
+        """
+        return self._is_lost and self._state is NodeState.CRASHED
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the member runs and takes part: it has what the leader wrote until lately."""
+        process = self._living()
+        return process is not None and bool(process.state.get("has_caught_up"))
+
+    @property
+    def pid(self) -> int | None:
+        """Id of the process that hosts the member; None if it is not running."""
+        process = self._living()
+        return process.pid if process is not None else None
+
+    @property
+    def crash(self) -> NodeCrashed | None:
+        """The last crash of the member's process since `start` was called; None without a crash."""
+        self.follow_fork()
+        with self._lock:
+            self._notice_end()
+            return self._crash
+
+    def start(self) -> None:
+        """Start the member and wait until it listens, or waits to join its cluster.
+
+        Raises NodeAlreadyRunningError, NodeStartError if the port, the directory or the id cannot
+        be used or the node was closed, and NodeCrashed if the process ended during the start.
+        """
+        self._start(self._start_timeout)
+
+    def stop(self, *, handover: bool = True) -> None:
+        """Hand over leadership, if another member can take it, and stop.
+
+        Does nothing if the member is not running. Raises NodeCrashed, once, if its process had
+        crashed, and NodeStopError if it had to be killed; it is stopped in both cases.
+        """
+        if self._lock.postpone(lambda: self.stop(handover=handover)):
+            return
+        with self._transition("stop") as before:
+            crash = self._crash if before is NodeState.CRASHED else None
+            self._stop_process(LEADERSHIP if handover else NOTHING)
+        if crash is not None:
+            raise crash
+
+    def close(self, *, handover: bool = True, handover_timeout: float | None = None) -> None:
+        """Hand over leadership and role, if others can take them, and stop for good.
+
+        `handover_timeout`: seconds, by default the option. Does not report a crash again. Raises
+        NodeStopError like `stop`.
+        """
+        again = partial(self.close, handover=handover, handover_timeout=handover_timeout)
+        if self._lock.postpone(again):
+            return
+        with self._transition("close"):
+            self._stop_process(ALL if handover else NOTHING, handover_timeout)
 
     def kill(self) -> None:
-        """End the process with SIGKILL, as a crash or a power cut would."""
-        self._end_expected.set()
-        self._finish(kill=True)
+        """Kill the member's process with SIGKILL, to simulate a crash; NodeNotRunningError.
 
-    def send_signal(self, number: int) -> None:
-        """Send a signal; does nothing if the process is gone."""
-        self._process.send_signal(number)
+        The member stays down until `start`.
+        """
+        with self._transition("kill"):
+            self._no_restart.set()
+            self._running_process().kill()
+            self._forget_process()
 
     def pause(self) -> None:
-        """Freeze the process; wait until the kernel has done so, since threads run on meanwhile."""
-        self._process.send_signal(signal.SIGSTOP)
-        with contextlib.suppress(ChildProcessError):  # the process is gone
-            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        """Freeze the member's process (SIGSTOP); NodeNotRunningError.
 
-    def discard(self) -> None:
-        """Free the threads and the channel of a process that has ended."""
-        self._finish(kill=False)
-
-    def abandon(self) -> None:
-        """Close the channel because the owner is gone: the child then ends itself.
-
-        Does nothing in a process that was forked from the owner, because the owner still lives.
+        A paused member does not notice when this process is killed, and stays behind then.
         """
-        if os.getpid() != self._owner:
+        with self._transition("signal"):
+            self._running_process().pause()
+            self._finalizer.atexit = True  # which lets it continue
+
+    def resume(self) -> None:
+        """Let a paused member continue (SIGCONT); NodeNotRunningError."""
+        with self._transition("signal"):
+            self._running_process().send_signal(signal.SIGCONT)
+
+    def reload_tls(self) -> None:
+        """Read the certificate's files again, for new connections; NodeNotRunningError.
+
+        You rarely need this, since the member checks the files every second. Open connections stay.
+        If the new certificate cannot be used, the old one stays in use (see the log).
+        """
+        with self._transition("signal"):
+            self._running_process().send_signal(signal.SIGHUP)
+
+    def follow_fork(self) -> None:
+        """Become a user of a shared member, if this process was forked from one.
+
+        Until then the inherited channel keeps the member running. Servers such as uWSGI fork
+        without telling Python, so each use of the member has to look.
+        """
+        if self._user == os.getpid() or not self._is_shared:
             return
-        self._process.send_signal(signal.SIGCONT)  # it may be paused
-        try:
-            self._channel.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            _log.debug("the channel to member %s is gone", self._settings.address)
+        if not os.access(self._data_dir, os.X_OK):  # a worker that has given up root's rights
+            return
+        with self._lock:
+            if self._user == os.getpid():
+                return
+            is_wanted = self._state is NodeState.RUNNING or self._state in DOWN
+            inherited, self._process = self._process, None
+            self._no_restart = no_restart = threading.Event()
+            if is_wanted and not self.is_lost:
+                self._state = NodeState.REJOINING
+                if not self._restart(no_restart):
+                    self._restart_after(None, no_restart)
+            if inherited is not None:
+                inherited.leave()
+            self._user = os.getpid()
 
-    def end(self) -> NodeError:
-        """Wait until the process has ended, and describe how.
+    def _wanted_options(self) -> Message:
+        """Return the fields of `Settings`, as JSON has them; those of `App` may be left out."""
+        raise NotImplementedError
 
-        Returns NodeCrashed, or NodeStartError if libdqlite could not use the disk any more.
-        """
-        self._supervisor.join()
-        return self._describe_end()
+    def _before_stop(self) -> None:
+        """Close what needs the member."""
 
-    def _describe_end(self) -> NodeError:
-        lines, address = tuple(self._last_lines), self._settings.address
-        if not self.has_failed_disk:
-            # `subprocess` says 0 if the program ignores SIGCHLD, or if another part of it, such as
-            # gunicorn's master, has waited for the process.
-            is_unknown = self._has_started and not self._has_stopped
-            returncode = self._process.returncode or (None if is_unknown else 0)
-            return NodeCrashed.from_returncode(returncode, address, lines)
-        reason = lines[-1] if lines else "libdqlite does not say why"
-        return NodeStartError(
-            f"data directory {self._settings.data_dir} cannot be used: {reason}",
-            address=address,
-            hint="check the disk; the member starts again as soon as it works",
-        )
+    @property
+    def _label(self) -> str:
+        return member_name(self.address, self._data_dir)
 
-    def _spawn(self, descriptor: int) -> subprocess.Popen[bytes]:
-        modules = map(os.path.abspath, sys.path)
-        return subprocess.Popen(
-            [*self._launcher, sys.executable, "-c", _CHILD, str(descriptor), *modules],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            pass_fds=[descriptor],
-            start_new_session=True,  # so that Ctrl-C in a terminal does not reach it
-        )
+    @property
+    def _facts(self) -> Facts | None:
+        self.follow_fork()
+        process = self._process
+        return process.facts if process is not None else None
 
-    def _wait_running(self, returns: bool) -> Facts:
-        try:
-            self._send({"settings": asdict(self._settings), "returns": returns})
-            answer = self._receive(self._start_timeout)
-        except TimeoutError as error:
-            raise NodeStartError(
-                f"member {self._settings.address} did not start within {self._start_timeout:g} s",
-                address=self._settings.address,
-                hint="if its data is large, raise start_timeout (--start-timeout) or omit it",
-            ) from error
-        except OSError:
-            answer = None
-        if answer is None:
-            self._end_expected.set()
-            raise self.end()
-        if answer["event"] == "running":
-            return Facts(**answer["facts"])
-        self._end_expected.set()
-        kind: type[NodeError] = getattr(errors, answer["kind"])
-        raise kind(answer["message"], address=answer["address"], hint=answer["hint"])
+    def _living(self) -> MemberProcess | None:
+        self.follow_fork()
+        process = self._process
+        return process if process is not None and process.is_alive else None
 
-    def _send(self, message: dict[str, Any]) -> None:
-        self._channel.sendall(json.dumps(message).encode() + b"\n")
+    @contextmanager
+    def _transition(self, call: str) -> Iterator[NodeState]:
+        """Hold the lock for one call of TRANSITIONS; gives the state before it."""
+        if call in ("kill", "signal"):
+            self.follow_fork()
+        with self._lock:
+            self._leave_to_parent()
+            self._notice_end()
+            before = self._state
+            target = TRANSITIONS[call, before]
+            if not isinstance(target, NodeState):
+                message = f"cannot {call}: member {self._label} is {before.value}"
+                raise target(message, address=self.address)
+            yield before
+            self._state = target
 
-    def _receive(self, timeout: float | None) -> dict[str, Any] | None:
-        """Return the next answer, None at the end of the channel; TimeoutError."""
-        try:
-            return self._answers.get(timeout=timeout)
-        except queue.Empty:
-            raise TimeoutError from None
+    def _leave_to_parent(self) -> None:
+        """In a forked process, forget the member that the parent has started."""
+        if self._user != os.getpid():
+            self._user, self._no_restart = os.getpid(), threading.Event()
+            if self._process is not None:
+                self._process.leave()
+                self._forget_process()
 
-    def _read(self) -> None:
-        """Read what the child sends: keep its phase, and queue answers for `_receive`."""
-        try:
-            with self._channel.makefile("rb") as lines:
-                for line in lines:
-                    event = json.loads(line)
-                    if event["event"] == "phase":
-                        self.phase, self.trouble = event["phase"], event["trouble"]
-                        self.has_caught_up = event["has_caught_up"]
-                    elif event["event"] == "roles":
-                        self._cluster.members = [NodeInfo(*each) for each in event["members"]]
-                        self._has_role = event["is_settled"]
-                    else:
-                        self._has_stopped = event["event"] == "stopped"
-                        self.wants_restart = event.get("wants_restart", False)
-                        self._answers.put(event)
-                    if self._has_role and self.has_caught_up:
-                        self._cluster.has_had_role.set()
-        except (OSError, ValueError) as error:  # a child that was killed may reset the channel
-            _log.debug("the channel of member %s ended: %r", self._settings.address, error)
-        self._answers.put(None)
+    def _notice_end(self) -> None:
+        """Take note if the process has ended by itself, and why."""
+        process = self._process
+        if process is not None and not process.is_alive:
+            if process.state.get("has_caught_up"):
+                self._failure = None  # so that the same reason is logged again
+            if process.wants_restart:
+                self._failure = None
+            else:
+                self._note_failure(process.end())
+            self._forget_process(_state_after(process))  # last: properties take no lock
 
-    def _finish(self, *, kill: bool) -> None:
-        if kill:
-            self._process.kill()
-        self._supervisor.join()
-        self._reader.join(LAST_WORDS)
-        self._channel.close()
+    def _note_failure(self, error: NodeError) -> None:
+        if isinstance(error, NodeCrashed):  # its process has logged that
+            self._state, self._crash = NodeState.CRASHED, error
+        elif self._failure is None or self._failure.message != error.message:
+            _log.error("member %s is down, and will be started again: %s", self._label, error)
+        self._failure = error
 
-    def _supervise(self) -> None:
-        """Log the child's standard error until it ends, then report a crash."""
-        logger = threading.Thread(target=self._log_lines, daemon=True)
-        logger.start()
-        # Unlike `wait()`, this holds no lock, which a forked process would find locked for ever.
-        with contextlib.suppress(ChildProcessError):
-            os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT)
-        self._process.wait()
-        logger.join(LAST_WORDS)
-        self._reader.join(LAST_WORDS)
-        if not self._end_expected.is_set():
-            if self.wants_restart:
-                _log.info("member %s has stopped for a restart", self._settings.address)
-            elif self._has_stopped:
-                _log.warning("member %s has stopped, as on SIGTERM", self._settings.address)
-            elif not self.has_failed_disk:  # the node logs that once
-                _log.error("%s", self._describe_end().message)
-            if self._has_started:
-                self._on_end()
+    def _start(self, timeout: float | None) -> None:
+        is_forked = self._user != os.getpid()
+        with self._transition("start") as before:
+            self._start_process(timeout, inherits=is_forked or before in DOWN)
+            self._crash = self._failure = None
 
-    def _log_lines(self) -> None:
-        stderr = self._process.stderr
-        assert stderr is not None  # noqa: S101 - stderr=PIPE
-        with stderr:
-            for raw in iter(lambda: stderr.readline(LINE_LENGTH), b""):
-                self._log_line(raw.decode(errors="replace").rstrip())
+    def _start_process(
+        self, timeout: float | None, *, inherits: bool, returns: bool = False
+    ) -> None:
+        """`inherits`: a user without an address keeps the options that the member has had."""
+        hello = {
+            "options": self._wanted_options(),
+            "inherited": (inherits and self.known_cluster.options) or None,
+            "returns": returns,
+            "is_shared": self._is_shared,
+            "release": __version__,
+        }
+        has_ended = threading.Event()
+        on_change = partial(_on_change, self.known_cluster, has_ended)
+        process = start_or_attach(hello, self._launcher, timeout, on_change)
+        self._no_restart.set()
+        self._no_restart = threading.Event()
+        self._process, self._is_lost = process, False
+        self._finalizer = weakref.finalize(self, process.leave)
+        self._finalizer.atexit = not self._is_shared  # forked processes may need the channel
+        self._restart_after(has_ended, self._no_restart)
 
-    def _log_line(self, line: str) -> None:
-        member = f"member {self._settings.address}"
-        marked = _LEVEL.match(line)
-        text = line[marked.end() :] if marked else line
-        self._last_lines.append(text)
-        level = int(marked[1]) if marked else logging.INFO
-        _log.log(level, "%s", text if text.startswith(member) else f"{member}: {text}")
+    def _restart_after(self, end: threading.Event | None, no_restart: threading.Event) -> None:
+        # A weak reference, so that a node that its owner has forgotten is freed and stops.
+        arguments = (weakref.ref(self), end, no_restart)
+        threading.Thread(target=restart_after_delays, args=arguments, daemon=True).start()
+
+    def _running_process(self) -> MemberProcess:
+        assert self._process is not None  # noqa: S101 - TRANSITIONS lets only a running one pass
+        return self._process
+
+    def _stop_process(self, giving: str, handover_timeout: float | None = None) -> None:
+        self._no_restart.set()
+        self._before_stop()
+        if self._process is not None:
+            try:
+                self._process.stop(giving, handover_timeout, self._stop_timeout)
+            finally:
+                self._forget_process()
+
+    def _forget_process(self, state: NodeState = NodeState.STOPPED) -> None:
+        self._finalizer.detach()
+        self._state, self._process = state, None
+
+    def _plan_restart(self) -> float | None:
+        """Return the seconds until the member is started again; None if it stays down."""
+        with self._lock:
+            self._notice_end()
+            crash = self._failure if isinstance(self._failure, NodeCrashed) else None
+            # SIGTERM for a shared member may have been meant for the program that started it.
+            is_stopped = crash is not None and crash.exitcode == 0
+            # A deploy has removed this program's Python: only a service manager can help.
+            is_gone = isinstance(self._failure and self._failure.__cause__, FileNotFoundError)
+            is_over = (is_stopped or is_gone) and not self._is_shared
+            now, after_crash = time.monotonic(), crash is not None
+            delay = None if is_over else self._restart_policy.delay(now, after_crash=after_crash)
+            self._is_lost = delay is None
+        if delay is not None and delay > LONGEST_DELAY:
+            _log.error("member %s crashes too often: next start in %.0f s", self._label, delay)
+        return delay
+
+    def _restart(self, no_restart: threading.Event) -> bool:
+        """Start the member again; False if another attempt is needed."""
+        with self._lock:
+            if no_restart.is_set() or self._state not in DOWN:
+                return True
+            is_planned = self._state is NodeState.REJOINING
+            try:
+                self._start_process(self._start_timeout, inherits=True, returns=True)
+            except NodeError as error:
+                self._note_failure(error)
+                return False
+            self._state = NodeState.RUNNING
+            if not is_planned:
+                _log.warning("member %s was started again", self._label)
+            return True
+
+
+def _state_after(process: MemberProcess) -> NodeState:
+    """Return the state after a process has ended by itself."""
+    if process.wants_restart:
+        return NodeState.REJOINING
+    return NodeState.DISK_ERROR if process.has_failed_disk else NodeState.CRASHED

@@ -336,13 +336,18 @@ def _highest_term(directory: Path) -> int:
 
 
 def make_alone(
-    directory: Path, identity: Identity, term: int, origin: Origin, history: History | None = None
+    directory: Path,
+    identity: Identity,
+    term: int,
+    origin: Origin | None,
+    history: History | None = None,
 ) -> None:
     """Make a member the only one of a new cluster. `term`: the highest one in its log.
 
-    The whole directory is on disk when this returns.
+    `origin`: None if it replaces no cluster. The whole directory is on disk when this returns.
     """
-    write_lineage(directory, identity.id, origin)  # first: it must never serve without that
+    if origin is not None:
+        write_lineage(directory, identity.id, origin)  # first: it must never serve without that
     for path in own_files(directory):
         sync_tree(path)
     with _handle(identity, directory, history) as handle:

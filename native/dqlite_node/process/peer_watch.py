@@ -206,7 +206,7 @@ class PeerWatch:
         is_foreign = self._members.is_other_cluster
         self._foreign = {address for address, each in peers.items() if is_foreign(each.members)}
         self.conflict = _conflict(
-            [a for a, each in peers.items() if self._members.is_conflict(a, each)]
+            self._settings, [a for a, each in peers.items() if self._members.is_conflict(a, each)]
         )
         shown = {a: each.settings for a, each in peers.items() if self._members.has(each.id, a)}
         found = differences({self._settings.address: self._shared, **shown})
@@ -216,11 +216,12 @@ class PeerWatch:
         self._logged = found
 
 
-def _conflict(addresses: list[str]) -> str:
+def _conflict(settings: Settings, addresses: list[str]) -> str:
     if not addresses:
         return ""
     return (
         f"another cluster, with databases of its own, serves at {', '.join(sorted(addresses))},"
-        " which this member's list of the cluster names: correct the list, or keep the data of one"
-        " cluster and start the other machines with empty directories (docs/how-to/recovery.md)"
+        f" which the list of the cluster names. {settings.address} has other data, in"
+        f" {settings.data_dir}, and the two are never merged: correct the list, or keep the data of"
+        " one cluster and start the other machines with empty directories (docs/how-to/recovery.md)"
     )

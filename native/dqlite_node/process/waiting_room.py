@@ -8,11 +8,13 @@ data, and says why (`cluster.succession`), and gives the files of one that is da
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
 import threading
 from collections.abc import Callable
 from socketserver import BaseRequestHandler, TCPServer, ThreadingMixIn
+from typing import Any
 
 from dqlite_dbapi import Error, OperationalError
 from dqlite_dbapi.errors import NOT_LEADER
@@ -24,6 +26,7 @@ from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.requests import HEADER
 from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_node.addresses import bind_error
+from dqlite_node.channel import Peer
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import failure
 from dqlite_node.process.lending import Lending
@@ -121,6 +124,10 @@ class _Server(ThreadingMixIn, TCPServer):
             self.server_close()
             raise
 
+    def verify_request(self, request: Any, _address: Any) -> bool:
+        """Keep other accounts away from an abstract socket, which has no permissions."""
+        return self.address_family != socket.AF_UNIX or Peer.of(request).uid in (0, os.geteuid())
+
     def answer(self, request: Frame) -> bytes:
         """Return the response to a request; after a refusal clients go on to another member."""
         if request.kind in self._answers:
@@ -153,9 +160,10 @@ class WaitingRoom:
         self.bind_address = ""
 
     def bind(self, address: str) -> None:
-        """Reserve a numeric address, or for `@` an abstract one with a free name; NodeError."""
+        """Reserve a numeric address, or an abstract one (`@`: with a free name); NodeError."""
         try:
-            place = "" if address == "@" else split_address(address)
+            is_abstract = address.startswith("@")
+            place = address[1:] and f"\0{address[1:]}" if is_abstract else split_address(address)
             self._server = _Server(place, *self._facts)
         except OSError as error:
             raise bind_error(address, error) from error

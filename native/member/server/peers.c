@@ -9,6 +9,7 @@
  *
  * All of this but member_clients() and member_set_founding() happens in the thread of the event loop.
  */
+#define _GNU_SOURCE /* struct ucred */
 #include "common/wire.h"
 #include "engine.h"
 #include "server.h"
@@ -154,8 +155,28 @@ void member_clients(long *count, long *most)
 
 /* --- who comes and goes --------------------------------------------------------------------------- */
 
-/* The TLS gate tells about its peer by the name of its socket (dqlite_node/gate/gate.py). libdqlite accepts Unix sockets of its
- * own process only. Without TLS everybody may do everything.
+/* libdqlite asks who has connected to a Unix socket, and accepts its own process only. A private member also accepts root, and
+ * the user whose id is in the name of its socket (dqlite_node/process/placement.py).
+ */
+int __wrap_getsockopt(int socket, int level, int option, void *restrict value, socklen_t *restrict size)
+{
+	int code = getsockopt(socket, level, option, value, size);
+	if (code != 0 || level != SOL_SOCKET || option != SO_PEERCRED) {
+		return code;
+	}
+	struct sockaddr_un own = { 0 };
+	socklen_t own_size = sizeof own - 1; /* so that the name has an end */
+	struct ucred *peer = value;
+	unsigned owner;
+	if (getsockname(socket, (struct sockaddr *)&own, &own_size) == 0 && sscanf(own.sun_path + 1, "dqlite-%u-", &owner) == 1 &&
+	    (peer->uid == 0 || peer->uid == owner)) {
+		peer->pid = getpid();
+	}
+	return 0;
+}
+
+/* The TLS gate tells about its peer by the name of its socket (dqlite_node/gate/gate.py). Without TLS everybody may do
+ * everything.
  */
 static void identify(struct peer *p)
 {

@@ -12,9 +12,9 @@ from typing import Any
 
 from dqlite_dbapi import Client, Error, Role
 from dqlite_node import App, Node, NodeError, NodeNotRunningError
+from dqlite_node.channel import SERVING
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.local_cluster import reserve_port
-from dqlite_node.process.member import SERVING
 from tests.faults.matrix.links import Links
 from tests.support.disks import Disks
 from tests.support.interposer import Interposer

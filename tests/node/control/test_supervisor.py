@@ -19,6 +19,7 @@ import sqlite_vec
 import dqlite_dbapi
 import dqlite_node
 from dqlite_node import NodeCrashed, NodeStartError
+from tests.support.hosts import is_process
 
 pytestmark = pytest.mark.slow
 
@@ -41,13 +42,6 @@ with Node(sys.argv[1], "data", extensions=["./vec0.so"]) as node:
     node.open_db("app")
     assert node.query("SELECT vec_length('[1, 2]') AS n") == [{"n": 2}]
 """
-
-
-def is_process(pid):
-    try:
-        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 @pytest.fixture
@@ -215,3 +209,20 @@ def test_a_restart_without_descriptors_is_tried_again(make_node, eventually, mon
             os.kill(node.pid, signal.SIGKILL)
             eventually(lambda: failures)
         eventually(lambda: node.is_running)
+
+
+@pytest.mark.crashes
+def test_a_member_whose_python_was_removed_is_lost(make_node, eventually, monkeypatch):
+    """So the service exits, and its manager starts the new release."""
+    with make_node() as node:
+        monkeypatch.setattr(sys, "executable", f"{sys.prefix}/removed/python")
+        os.kill(node.pid, signal.SIGKILL)
+        eventually(lambda: node.is_lost)
+
+
+def test_a_long_log_is_emptied_and_read_on(make_node, eventually, caplog):
+    with make_node() as node, open(f"/proc/{node.pid}/fd/2", "ab", buffering=0) as log:
+        log.write(b"<10>filler\n" * 4000)
+        eventually(lambda: os.fstat(log.fileno()).st_size < 4000)
+        log.write(b"<30>the next line\n")
+        eventually(lambda: "the next line" in caplog.text)

@@ -1,0 +1,132 @@
+"""The channel between a member's process and each of its users, the processes that keep it running.
+
+The user that starts the member has a socket pair with it. Others connect to an abstract socket,
+whose name follows from the directory's lock file; a socket file would break copies of the
+directory. Each side checks which account the other one runs under.
+
+Messages are lines of JSON. Releases talk to each other here, so add keys, and change none.
+
+    user:   {"options", "inherited", "returns", "is_shared", "release"}, once
+    member: "accepted", to later users with the descriptor of its log; "refused"; or "ending"
+    member: "state", at each change; it has `facts` once the member runs
+    user:   {"stop": what to give away first, "seconds"}, or the end of file
+    member: "left" if it has other users; else "stopped" or "failed", and its process ends
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import struct
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from dqlite_node import errors
+
+LOCK_FILE = "member.lock"
+TOKEN_SIZE = 16  #: bytes in the lock file, so that nobody else can take the socket's name first
+PREDECESSOR = 5.0  #: seconds that a start waits for the users of the last member to go
+SERVING, JOINING, NO_SPACE, REPLACED = "serving", "joining", "no space", "replaced"
+#: What a member gives to others before it stops: leadership and role, leadership only, nothing.
+ALL, LEADERSHIP, NOTHING = "all", "leadership", "nothing"
+#: Exit status of a member that ends itself because it cannot use its disk. The last line of its
+#: standard error says why.
+DISK_FAILED = os.EX_IOERR
+
+CHUNK = 65536  #: bytes that are read at a time
+
+Message = dict[str, Any]
+_CREDENTIALS = struct.Struct("iII")
+
+
+class Facts(NamedTuple):
+    """What a member reports when it has started."""
+
+    node_id: int
+    address: str
+    bind_address: str
+
+
+class Peer(NamedTuple):
+    """The process at the other end of a Unix socket. `pid` is 0 if it is in another container."""
+
+    pid: int
+    uid: int
+    gid: int
+
+    @classmethod
+    def of(cls, connection: socket.socket) -> Peer:
+        """Ask the kernel."""
+        found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        return cls(*_CREDENTIALS.unpack(found))
+
+
+def socket_name(lock: int) -> str:
+    """Return where the member listens that has this lock file; a copy of the file gives another."""
+    found = os.fstat(lock)
+    return f"\0dqlite_node {found.st_dev}:{found.st_ino} {os.pread(lock, TOKEN_SIZE, 0).hex()}"
+
+
+def is_replaced(directory: str | os.PathLike[str], lock: Sequence[int]) -> bool:
+    """Whether the directory no longer has the lock file with this device and inode."""
+    try:
+        found = os.stat(os.path.join(directory, LOCK_FILE))
+    except OSError as error:  # a member reports other faults of its disk
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return [found.st_dev, found.st_ino] != list(lock)
+
+
+def connect(directory: str | os.PathLike[str]) -> socket.socket | None:
+    """Return a channel to the member that runs in the directory; None if none listens."""
+    try:
+        with open(os.path.join(directory, LOCK_FILE), "rb", buffering=0) as lock:
+            name, owner = socket_name(lock.fileno()), os.fstat(lock.fileno()).st_uid
+        connection = socket.socket(socket.AF_UNIX)
+    except OSError:  # a start reports what is wrong with the directory
+        return None
+    with suppress(OSError):
+        connection.setblocking(False)  # the queue of a frozen member may be full
+        connection.connect(name)
+        if Peer.of(connection).uid in (0, owner, os.geteuid()):
+            return connection
+    connection.close()
+    return None
+
+
+def encode(message: Message) -> bytes:
+    """Return the line for a message."""
+    return json.dumps(message).encode() + b"\n"
+
+
+def decode(received: bytes) -> tuple[list[Message], bytes]:
+    """Return the complete messages, and the beginning of the next one; ValueError."""
+    *lines, rest = received.split(b"\n")
+    return [json.loads(line) for line in lines], rest
+
+
+def describe(error: errors.NodeError) -> Message:
+    """Return the fields from which `error_of` makes the same error."""
+    kind = type(error).__name__
+    return {"kind": kind, "message": error.message, "address": error.address, "hint": error.hint}
+
+
+def error_of(message: Message) -> errors.NodeError:
+    """Make the error that the other side has described."""
+    kind: type[errors.NodeError] = getattr(errors, message["kind"], errors.NodeStartError)
+    return kind(message["message"], address=message["address"], hint=message["hint"])
+
+
+def member_name(address: str | None, directory: str | os.PathLike[str]) -> str:
+    """Return what follows the word "member" in messages; a private address would say nothing."""
+    return address if address and not address.startswith("@") else f"in {directory}"
+
+
+def in_use(directory: str | os.PathLike[str]) -> errors.NodeStartError:
+    """Return the error for a directory whose member cannot be shared."""
+    return errors.NodeStartError(
+        f"data directory {directory} is in use by another member",
+        hint="give each member its own directory, or stop the other member first. Only `App` and"
+        " URLs with `dir` share a member, and only within one container",
+    )

@@ -1,0 +1,284 @@
+"""A user's side of the `channel` to one process of a member, which it has started or found.
+
+Only sockets, events and `time.sleep` wait here, so that gevent and eventlet can take them over.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node import channel
+from dqlite_node.channel import Facts, Message, Peer
+from dqlite_node.control.member_log import MemberLog
+from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
+
+if TYPE_CHECKING:
+    from subprocess import Popen
+
+SIGNAL_LIMIT = 10.0  #: seconds for the kernel to freeze or end a process
+POLL = 0.002  #: seconds
+_GONE, _FROZEN = frozenset("ZX"), frozenset("ZXTt")  #: states of threads in /proc
+_DESCRIPTOR_SIZE = 4
+
+_log = get_logger("dqlite_node")
+
+
+class MemberProcess:
+    """One process of a member: call `open` once, and later `stop`, `kill` or `leave`.
+
+    state: what the member has reported last, see `HostedMember`. options: those that it runs with.
+    answer: its last message to this user, such as "refused" or "stopped"; empty until then.
+    """
+
+    def __init__(self, hello: Message, on_change: Callable[[MemberProcess], None]) -> None:
+        """`hello`: the first message. A thread calls `on_change` for each state, and at the end."""
+        self.state: Message = {}
+        self.options: Message = {}
+        self.answer: Message = {}
+        self.pid = 0  #: stays 0 if the process is in another container
+        self.is_greeted = threading.Event()  #: it has said anything, or has ended
+        self.is_decided = threading.Event()  #: the member runs, or the channel has ended
+        self.is_end_expected = False
+        self._hello, self._on_change = hello, on_change
+        self._directory: str = hello["options"]["data_dir"]
+        self._child: Popen[bytes] | None = None
+        self._member_log: MemberLog | None = None
+        self._given_log: int | None = None  # the descriptor that comes with "accepted"
+        self._user = os.getpid()
+        self._has_left = False
+        self._is_reaped, self._has_ended = threading.Event(), threading.Event()
+
+    @property
+    def facts(self) -> Facts | None:
+        """What the member has reported when it had started."""
+        return Facts(*self.state["facts"]) if "facts" in self.state else None
+
+    @property
+    def address(self) -> str | None:
+        """The member's address, if it is known."""
+        facts = self.facts
+        return facts.address if facts else self._hello["options"]["address"] or None
+
+    @property
+    def name(self) -> str:
+        """What follows the word "member" in messages."""
+        return channel.member_name(self.address, self._directory)
+
+    @property
+    def is_child(self) -> bool:
+        """Whether this user has started the process."""
+        return self._child is not None
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this program was forked from the user; it gets no news then."""
+        return os.getpid() != self._user
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process exists, and still has this user; it may be paused."""
+        return not (self._has_ended.is_set() or (self.is_inherited and self._is(_GONE)))
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the member has stopped in order."""
+        return self.answer.get("event") == "stopped"
+
+    @property
+    def wants_restart(self) -> bool:
+        """Whether it has stopped to join as a new member, or to get other options."""
+        return bool(self.answer.get("wants_restart"))
+
+    @property
+    def has_failed_disk(self) -> bool:
+        """Whether the member has ended itself because it cannot use its disk."""
+        return self._child is not None and self._child.returncode == channel.DISK_FAILED
+
+    def open(self, launcher: Sequence[str]) -> None:
+        """Greet the member that runs in the directory, or else a new process; NodeStartError."""
+        if (found := channel.connect(self._directory)) is not None:
+            self._socket, self.pid = found, Peer.of(found).pid
+        else:
+            self._spawn(launcher)
+        self._socket.setblocking(True)  # whatever `socket.setdefaulttimeout` says
+        self._identity = os.fstat(self._socket.fileno())
+        self._send(self._hello)
+        threading.Thread(target=self._read, name=f"dqlite_node {self.pid}", daemon=True).start()
+
+    def stop(self, giving: str, handover_timeout: float | None, stop_timeout: float) -> None:
+        """Leave; without other users the member hands over and stops. NodeStopError if killed."""
+        if handover_timeout is None:
+            handover_timeout = self.options["handover_timeout"]
+        self.is_end_expected = True
+        self.send_signal(signal.SIGCONT)  # it may be paused
+        self._send({"stop": giving, "seconds": handover_timeout})
+        if not self._has_ended.wait(stop_timeout + handover_timeout):
+            self.kill()
+            reason = "no answer in time"
+        elif self.has_stopped or self._has_left:
+            return
+        else:
+            reason = self.answer.get("message") or self.end().message
+        raise NodeStopError(
+            f"member {self.name} did not stop and was killed: {reason}", address=self.address
+        )
+
+    def kill(self) -> None:
+        """End the process with SIGKILL, as a crash or a power cut would."""
+        self.is_end_expected = True
+        if not self.send_signal(signal.SIGKILL):
+            self.leave()
+        self._has_ended.wait()
+
+    def send_signal(self, number: int) -> bool:
+        """Send a signal; False if the process is gone, or out of this user's reach."""
+        if not self.pid or self._has_ended.is_set() or self._is_reaped.is_set():
+            return False
+        try:
+            os.kill(self.pid, number)
+        except (ProcessLookupError, PermissionError):
+            return False
+        return True
+
+    def pause(self) -> None:
+        """Freeze the process; wait until the kernel has done so, since threads run on meanwhile."""
+        if self.send_signal(signal.SIGSTOP):
+            self._wait_until(_FROZEN)
+
+    def leave(self) -> None:
+        """Close the channel without waiting: a member that has no other user then ends itself.
+
+        In a forked program this closes only its own copy.
+        """
+        with suppress(OSError):
+            if not self.is_inherited:
+                self.is_end_expected = self._has_left = True
+                self.send_signal(signal.SIGCONT)  # it may be paused
+                self._socket.shutdown(socket.SHUT_RDWR)
+            # A daemon may have closed all descriptors, and opened others.
+            elif os.path.samestat(os.fstat(self._socket.fileno()), self._identity):
+                self._socket.close()
+
+    def end(self) -> NodeError:
+        """Describe how the process has ended: NodeCrashed, or NodeStartError for its disk."""
+        lines = tuple(self._member_log.last_lines if self._member_log else ())
+        if self.has_failed_disk:
+            reason = lines[-1] if lines else "libdqlite does not say why"
+            return NodeStartError(
+                f"data directory {self._directory} cannot be used: {reason}",
+                address=self.address,
+                hint="check the disk; the member starts again as soon as it works",
+            )
+        # `subprocess` says 0 if the program ignores SIGCHLD, or if another part of it, such as
+        # gunicorn's master, has waited for the process.
+        is_unknown = self.facts is not None and not self.has_stopped
+        returncode = (self._child and self._child.returncode) or (None if is_unknown else 0)
+        return NodeCrashed.from_returncode(returncode, self.name, lines)
+
+    def _spawn(self, launcher: Sequence[str]) -> None:
+        from dqlite_node.control.spawning import spawn
+
+        try:
+            child, self._socket, log = spawn(launcher)
+        except OSError as error:
+            message = f"cannot start the process of member {self.name}: {error}"
+            raise NodeStartError(message, address=self.address) from error
+        self._child, self.pid, self._member_log = child, child.pid, MemberLog(log)
+        threading.Thread(target=self._reap, args=[child], daemon=True).start()
+
+    def _reap(self, child: Popen[bytes]) -> None:
+        """Wait for the child, also after this user has left it to others."""
+        child.wait()
+        if not self.is_inherited:
+            self._is_reaped.set()
+            with suppress(OSError):  # a fork during the start may hold the child's end
+                self._socket.shutdown(socket.SHUT_RD)
+
+    def _send(self, message: Message) -> None:
+        with suppress(OSError):  # the reader notices the end
+            self._socket.sendall(channel.encode(message), socket.MSG_NOSIGNAL)
+
+    def _read(self) -> None:
+        """Follow the member until the channel ends. A greenlet, unlike a thread, survives forks."""
+        rest = b""
+        with suppress(OSError, EOFError, ValueError):  # a process that was killed may reset it
+            # eventlet does not wait in `recvmsg`.
+            while self._socket.recv(1, socket.MSG_PEEK) and not self.is_inherited:
+                space = socket.CMSG_SPACE(_DESCRIPTOR_SIZE)
+                data, extra, *_ = self._socket.recvmsg(
+                    channel.CHUNK, space, socket.MSG_CMSG_CLOEXEC
+                )
+                if extra and extra[0][2]:
+                    self._given_log = int.from_bytes(extra[0][2], sys.byteorder)
+                messages, rest = channel.decode(rest + data)
+                for message in messages:
+                    self._hear(message)
+        if not self.is_inherited:
+            self._finish()
+
+    def _hear(self, message: Message) -> None:
+        event = message["event"]
+        if event == "accepted":
+            self.options = message["options"]
+            if self._given_log is not None:
+                self._member_log = MemberLog(self._given_log, message["log"])
+            if message.get("remark"):
+                _log.log(message["level"], "%s", message["remark"])
+        elif event == "state":
+            if self._member_log:
+                self._member_log.forward(self.name)
+            self.state = message
+            self._on_change(self)
+            if "facts" in message:
+                self.is_decided.set()
+        else:
+            self.answer = message
+            self._has_left |= event in ("left", "refused", "ending")
+        self.is_greeted.set()
+
+    def _finish(self) -> None:
+        if self._child and not self._has_left:
+            self._is_reaped.wait()
+        elif not self._has_left:
+            self._wait_until(_GONE)  # its port and its lock are free only then
+        self._socket.close()
+        if self._member_log:
+            self._member_log.forward(self.name, is_last=True)
+        if not self.is_end_expected and (self.facts or (self._child and not self.answer)):
+            self._log_end()
+        for event in (self._has_ended, self.is_greeted, self.is_decided):
+            event.set()
+        self._on_change(self)
+
+    def _log_end(self) -> None:
+        if self.wants_restart:
+            _log.info("member %s has stopped for a restart", self.name)
+        elif self.has_stopped:
+            _log.warning("member %s has stopped, as on SIGTERM", self.name)
+        elif not self.has_failed_disk:  # the supervisor logs that once
+            _log.error("%s", self.end().message)
+
+    def _wait_until(self, states: frozenset[str]) -> None:
+        deadline = time.monotonic() + SIGNAL_LIMIT
+        while not self._is(states) and time.monotonic() < deadline:
+            time.sleep(POLL)
+
+    def _is(self, states: frozenset[str]) -> bool:
+        """Whether each thread of the process is in one of these states; it may not be a child."""
+        folder, threads = f"/proc/{self.pid}/task", []
+        with suppress(OSError):
+            threads = os.listdir(folder)
+        for thread in threads:
+            with suppress(OSError), open(f"{folder}/{thread}/stat", "rb") as file:
+                if file.read().rpartition(b") ")[2][:1].decode() not in states:
+                    return False
+        return True

@@ -1,0 +1,85 @@
+"""Starts the process of a member. Only the first user of a member has to import this."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack
+
+#: Runs the child with its owner's module path, whose folders follow the channel's descriptor.
+_CHILD = "import sys; sys.path[:] = sys.argv[2:]; from dqlite_node.process.child import run; run()"
+
+
+def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.socket, int]:
+    """Return a new process, the channel to it, and the descriptor of its standard error; OSError.
+
+    The words of `launcher` go before the Python interpreter.
+    """
+    with ExitStack() as on_error:
+        log = _new_log()
+        on_error.callback(os.close, log)
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            connection = on_error.enter_context(
+                socket.socket(fileno=_beyond_streams(ours.fileno()))
+            )
+            given = _beyond_streams(theirs.fileno())
+        try:
+            process = subprocess.Popen(
+                [
+                    *launcher,
+                    interpreter(),
+                    "-c",
+                    _CHILD,
+                    str(given),
+                    *map(os.path.abspath, sys.path),
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=log,
+                pass_fds=[given],
+                start_new_session=True,  # so that Ctrl-C in a terminal does not reach it
+            )
+        finally:
+            os.close(given)
+        on_error.pop_all()
+    return process, connection, log
+
+
+def interpreter() -> str:
+    """Return the Python of this environment.
+
+    In a server that embeds Python, such as uWSGI, `sys.executable` is the server or another Python.
+    """
+    own = sys.executable or ""
+    is_python = os.path.basename(own).startswith("python")
+    if is_python and (sys.prefix == sys.base_prefix or own.startswith(sys.prefix + os.sep)):
+        return own
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    places = (os.path.join(prefix, "bin", name) for prefix in (sys.prefix, sys.base_prefix))
+    return next(filter(None, map(shutil.which, (*places, own if is_python else name))), name)
+
+
+def _new_log() -> int:
+    """Return a file without a name. Unlike a pipe it outlives its first reader, and has many."""
+    if hasattr(os, "memfd_create"):
+        file = open(os.memfd_create("dqlite_node log"), "rb", buffering=0)  # noqa: SIM115
+    else:  # a Python that was built for an old C library
+        file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
+    with file:
+        fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
+        return _beyond_streams(file.fileno())
+
+
+def _beyond_streams(descriptor: int) -> int:
+    """Return a copy above 2.
+
+    A program without standard streams has 0 to 2 free, but the child gets its own streams there.
+    """
+    return fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, 3)

@@ -1,0 +1,50 @@
+"""Gives the only member of a cluster another address; a start finishes a move that was killed."""
+
+from __future__ import annotations
+
+from itertools import chain
+from pathlib import Path
+
+from dqlite_dbapi.util.durable import clear_flag, set_flag
+from dqlite_dbapi.wire.log import CHANGE, read_entries
+from dqlite_node.binding.libdqlite import checksum
+from dqlite_node.data.base import Base
+from dqlite_node.data.damage import read_whole
+from dqlite_node.data.directory import Identity, has_data, is_joining
+from dqlite_node.data.history import History
+from dqlite_node.data.lineage import read_successor
+from dqlite_node.data.log import closed_segments, member_ids, open_segments, read_segment
+from dqlite_node.data.recovery import make_alone
+from dqlite_node.settings import Settings
+
+_UNFINISHED = "moving"  #: a file that is there while the log and the identity may disagree
+
+
+def is_alone(directory: Path, identity: Identity) -> bool:
+    """Whether the member is the only one of its cluster, by its log; NodeStartError if damaged.
+
+    The list in `cluster.yaml` may lack a member that has just joined.
+    """
+    if not has_data(directory) or is_joining(directory) or read_successor(directory, identity.id):
+        return False
+    mark = Base(directory).mark
+    closed = (read_segment(each) for each in closed_segments(directory) if each.last > mark.index)
+    opened = (read_entries(read_whole(each), 0, checksum) for each in open_segments(directory))
+    members = bytes.fromhex(mark.configuration)
+    for entry in chain.from_iterable(chain(closed, opened)):
+        if entry.kind == CHANGE:
+            members = bytes(entry.content)
+    return member_ids(members) == [identity.id]
+
+
+def is_moving(directory: Path) -> bool:
+    """Whether a move was interrupted."""
+    return (directory / _UNFINISHED).exists()
+
+
+def move(settings: Settings, new: Identity) -> None:
+    """Let the only member go on under another identity; NodeError if libdqlite refuses."""
+    directory = Path(settings.data_dir)
+    set_flag(directory / _UNFINISHED)
+    make_alone(directory, new, 1, None, History.of(settings))
+    clear_flag(directory / _UNFINISHED)

@@ -1,0 +1,29 @@
+"""Makes the paths among a member's options absolute, since its process has no working directory."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+
+def absolute_paths(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of `options` that name files, with absolute paths."""
+    found: dict[str, Any] = {
+        name: _absolute(options.get(name)) for name in ("archive", "archive_key")
+    }
+    if not isinstance(extensions := options.get("extensions", ()), str):  # `Settings` refuses that
+        found["extensions"] = tuple(map(_located, extensions))
+    return found
+
+
+def _located(extension: str) -> str:
+    """Return the absolute path; a bare name is left to the system's search for libraries."""
+    name = os.fspath(extension)
+    return os.path.abspath(name) if os.sep in name else name
+
+
+def _absolute(location: str | os.PathLike[str] | None) -> str | None:
+    """Return the absolute path of a folder or file; the address of a bucket stays as it is."""
+    text = os.fspath(location) if location else None
+    return text if text is None or "://" in text else os.path.abspath(text)

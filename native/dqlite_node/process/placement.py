@@ -1,0 +1,76 @@
+"""Decides at which address a member starts: a private one without any, a new one if it is alone."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+from dataclasses import replace
+from pathlib import Path
+
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.addresses import PRIVATE, bind_problem, numeric_address
+from dqlite_node.data.directory import Identity, has_data, read_identity, write_identity
+from dqlite_node.data.moving import is_alone, is_moving, move
+from dqlite_node.errors import NodeError, NodeStartError
+from dqlite_node.settings import Settings
+
+_log = get_logger("dqlite_node")
+
+
+def settle_address(settings: Settings, owner: int) -> Settings:
+    """Return the settings with an address, and let the directory's only member take it.
+
+    `owner`: the user id that may connect to a private member. Raises NodeError.
+    """
+    directory = Path(settings.data_dir)
+    identity = read_identity(directory)
+    is_private = not settings.address
+    if is_private:
+        address = _private_address(directory, owner, identity)
+        settings = replace(settings, address=address, bind_address=address)
+    if identity is None or (identity.address == settings.address and not is_moving(directory)):
+        return settings
+    if settings.roles is None or settings.node_id not in (None, identity.id, 1):
+        return settings  # a `Node` keeps its address, and `choose_identity` says so
+    if not has_data(directory) and identity.address.startswith(PRIVATE):
+        # Its first start was killed.
+        write_identity(directory, replace(identity, address=settings.address))
+    elif is_moving(directory) or is_alone(directory, identity):
+        _move(settings, identity)
+    elif is_private:
+        raise NodeStartError(
+            f"data directory {directory} belongs to the member {identity.address} of a cluster,"
+            " which is not running",
+            hint=f"give address={identity.address}, and the other options that it runs with",
+        )
+    return settings
+
+
+def _private_address(directory: Path, owner: int, identity: Identity | None) -> str:
+    """Return an abstract socket. Its name tells native/member/server/peers.c who may connect.
+
+    A copy of the directory gets another name, or clients could reach the wrong one.
+    """
+    place = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:8]
+    prefix = f"{PRIVATE}{owner}-{place}-"
+    if identity and identity.address.startswith(prefix) and not bind_problem(identity.address):
+        return identity.address
+    return prefix + secrets.token_hex(6)
+
+
+def _move(settings: Settings, identity: Identity) -> None:
+    try:  # a mistake in the address must not change the directory
+        if problem := bind_problem(numeric_address(settings.bind_address)):
+            raise problem
+    except NodeError as error:
+        raise NodeStartError(
+            f"member did not start (data directory {settings.data_dir}): {error.message}",
+            address=settings.address,
+            hint=error.hint,
+        ) from error
+    # A new id, since ids tell clusters apart: the directory may be a copy.
+    is_kept = settings.node_id == identity.id
+    new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
+    move(settings, replace(new, address=settings.address))
+    _log.info("member %s has taken its data along from %s", settings.address, identity.address)

@@ -1,0 +1,273 @@
+"""The member's side of its channels: admits users, informs them, and ends after the last one."""
+
+from __future__ import annotations
+
+import logging
+import os
+import queue
+import secrets
+import selectors
+import socket
+import threading
+import time
+from contextlib import suppress
+from typing import Any
+
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node import channel
+from dqlite_node.channel import ALL, LEADERSHIP, Message, Peer
+from dqlite_node.errors import NodeError, NodeStartError
+from dqlite_node.process.agreement import Options, Standing, compare, is_unwanted
+
+LINGER = 4.0  #: seconds that a shared member waits for a new user, such as a reloaded program
+STOP_DEADLINE = 4.0  #: seconds that a member of one program may take to stop, when that is gone
+SHARED_DEADLINE = 30.0  #: the same for a shared member, after its hand-over
+TICK = 0.1  #: seconds
+LOG = 2  #: the descriptor of a file in memory, which the users read
+#: Bytes after which the log is emptied: after QUIET seconds without a line, and at any moment.
+LONG_LOG, LONGEST_LOG, QUIET = 2**15, 2**23, 5.0
+
+_log = get_logger("dqlite_node")
+
+
+class User:
+    """The channel to one user. Sending never waits, since a user may be frozen."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        connection.setblocking(False)
+        self.socket = connection
+        self.standing: Standing | None = None  #: None until it is accepted
+        self.is_behind = False  #: it lacks the newest state
+        self._received = self._unsent = b""
+
+    def receive(self) -> list[Message] | None:
+        """Return the messages that have come; None at the end."""
+        try:
+            data = self.socket.recv(channel.CHUNK)
+            messages, self._received = channel.decode(self._received + data)
+        except BlockingIOError:
+            return []
+        except (OSError, ValueError):
+            return None
+        return messages if data else None
+
+    def send(self, event: str, *descriptors: int, **details: Any) -> None:
+        """Send a message, or keep it for `flush`. Only the first one may have descriptors."""
+        self._unsent += channel.encode({"event": event, **details})
+        if descriptors:
+            with suppress(OSError):
+                sent = socket.send_fds(self.socket, [self._unsent], descriptors)
+                self._unsent = self._unsent[sent:]
+        self.flush()
+
+    def flush(self) -> bool:
+        """Send what is left; whether all has been sent."""
+        if self._unsent:
+            with suppress(OSError):
+                self._unsent = self._unsent[self.socket.send(self._unsent) :]
+        return not self._unsent
+
+
+class Users:
+    """All users of this process's member; a thread serves them. Any thread may call the methods."""
+
+    def __init__(self, starter: socket.socket, hello: Message, options: Options) -> None:
+        """`hello`: the first message of the process that has started this one with `options`."""
+        #: What to give away before the stop, or another order; a signal handler may put one.
+        self.orders: queue.SimpleQueue[str] = queue.SimpleQueue()
+        self.handover_timeout: float | None = None  #: seconds, if the last user has set some
+        self.wants_restart = False  #: whether the users have to start a new process
+        self._options, self._hello = options, hello
+        self._parent = os.getppid()
+        self._starter = User(starter)
+        self._users = [self._starter]
+        self._state: Message = {}
+        self._lock = threading.RLock()
+        self._is_ending = False
+        self._last_used = time.monotonic()
+        self._log_size, self._last_logged = 0, 0.0
+
+    def listen(self, lock: int, owner: int) -> None:
+        """Accept the starter, and from now on processes of root and of the account `owner`.
+
+        `lock`: the descriptor of the directory's lock file, which this process has locked.
+        """
+        found, self._owner = os.fstat(lock), owner
+        self._state["lock"] = (found.st_dev, found.st_ino)
+        with suppress(OSError):  # a full disk
+            os.pwrite(lock, secrets.token_bytes(channel.TOKEN_SIZE), 0)
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._listener.bind(channel.socket_name(lock))
+        self._listener.listen(socket.SOMAXCONN)
+        self._listener.setblocking(False)
+        self._selector = selectors.DefaultSelector()
+        self._selector.register(self._listener, selectors.EVENT_READ)
+        self._selector.register(self._starter.socket, selectors.EVENT_READ, self._starter)
+        self._starter.standing = compare(self._hello, self._options, is_needed=True).standing
+        self._starter.send("accepted", options=self._options)
+        threading.Thread(target=self._serve, name="users", daemon=True).start()
+
+    def report(self, **news: Any) -> None:
+        """Change the state that the users see."""
+        with self._lock:
+            self._state |= news
+            for user in self._accepted:
+                user.is_behind = True
+            self._inform()
+
+    def end(self, giving: str, *, wants_restart: bool = False) -> None:
+        """Order the member to stop, unless it has been; new users wait for the next one."""
+        with self._lock:
+            if not self._is_ending:
+                self._is_ending, self.wants_restart = True, wants_restart
+                self.orders.put(giving)
+
+    def finish(self, event: str, **details: Any) -> None:
+        """Send the last message."""
+        with self._lock:
+            self._is_ending = True
+            for user in self._users:
+                if user.standing or user is self._starter:
+                    user.send(event, **details)
+
+    @property
+    def _accepted(self) -> list[User]:
+        return [user for user in self._users if user.standing]
+
+    def _serve(self) -> None:
+        while True:
+            ready = [key.data for key, _ in self._selector.select(TICK)]
+            with self._lock:
+                # Those that leave come first: a newcomer may be their successor.
+                for user in sorted(filter(None, ready), key=lambda user: not user.standing):
+                    self._hear(user)
+                self._tick()
+            if None in ready:
+                self._accept()
+
+    def _accept(self) -> None:
+        try:
+            connection, _ = self._listener.accept()
+        except OSError:  # no descriptor is free
+            time.sleep(TICK)
+            return
+        if Peer.of(connection).uid not in (0, self._owner):
+            problem = f"the member in {self._options['data_dir']} belongs to user {self._owner}"
+            refusal = NodeStartError(problem, hint="run this program as that user, or as root")
+            User(connection).send("refused", **channel.describe(refusal))
+            connection.close()
+            return
+        with self._lock:
+            self._users.append(User(connection))
+            self._selector.register(connection, selectors.EVENT_READ, self._users[-1])
+
+    def _hear(self, user: User) -> None:
+        messages = user.receive()
+        if messages is None:
+            self._drop(user)
+        for message in messages or ():
+            if user not in self._users:
+                return
+            if user.standing is None:
+                self._greet(user, message)
+            elif len(self._accepted) > 1:
+                user.send("left")
+                self._drop(user)
+            else:
+                self.handover_timeout = message["seconds"]
+                self.end(message["stop"])
+
+    def _drop(self, user: User) -> None:
+        self._selector.unregister(user.socket)
+        self._users.remove(user)
+        user.socket.close()
+
+    def _greet(self, user: User, hello: Message) -> None:
+        """Accept a newcomer, refuse it, or stop so that it can start the member that it wants."""
+        try:
+            self._admit(user, hello)
+        except NodeError as error:
+            user.send("refused", **channel.describe(error))
+        except (KeyError, TypeError, ValueError) as error:
+            problem = NodeError(f"the running member does not understand this process: {error!r}")
+            user.send("refused", **channel.describe(problem))
+        if user.standing is None:
+            self._drop(user)
+
+    def _admit(self, user: User, hello: Message) -> None:
+        others = {each.standing for each in self._accepted}
+        if self._is_ending:
+            user.send("ending")
+            return
+        if not (hello["is_shared"] and self._hello["is_shared"]):
+            if others:
+                raise channel.in_use(self._options["data_dir"])
+            self.end(LEADERSHIP)
+            user.send("ending")
+            return
+        is_needed = bool(others) or len(self._state.get("members", ())) > 1
+        verdict = compare(hello, self._options, is_needed=is_needed)
+        if is_unwanted({verdict.standing, *others}):
+            self._make_way()
+            user.send("ending", options=self._options if is_needed else None)
+        elif verdict.refusal:
+            raise verdict.refusal
+        else:
+            user.standing, user.is_behind = verdict.standing, True
+            start = os.fstat(LOG).st_size if "facts" in self._state else 0
+            level = logging.INFO if verdict.standing is Standing.TOLERATES else logging.WARNING
+            remark = {"remark": verdict.remark, "level": level}
+            user.send("accepted", LOG, options=self._options, log=start, **remark)
+
+    def _make_way(self) -> None:
+        if not self._is_ending:
+            _log.info("it stops, to be started with other options or by another release")
+            self.end(LEADERSHIP, wants_restart=True)
+
+    def _tick(self) -> None:
+        self._check_directory()
+        self._trim_log()
+        self._inform()
+        is_shared = self._hello["is_shared"]
+        # A process that was forked in C may keep the channel of a dead parent open.
+        if not is_shared and self._starter in self._users and os.getppid() != self._parent:
+            self._drop(self._starter)
+        standings = {user.standing for user in self._accepted}
+        if is_unwanted(standings):
+            self._make_way()
+        # A user that has ordered the stop limits its time; the others only wait.
+        is_awaited = is_shared and self._is_ending and self.handover_timeout is None
+        if (standings and not is_awaited) or (is_shared and "facts" not in self._state):
+            self._last_used = time.monotonic()
+            return
+        unused = time.monotonic() - self._last_used
+        linger = LINGER if is_shared else 0
+        limit = self._options["handover_timeout"] + SHARED_DEADLINE if is_shared else STOP_DEADLINE
+        if unused > linger + limit:
+            os._exit(1)
+        if unused >= linger:
+            self.end(ALL if is_shared else LEADERSHIP)
+
+    def _inform(self) -> None:
+        for user in self._accepted:
+            if user.flush() and user.is_behind:
+                user.is_behind = False
+                user.send("state", **self._state)
+
+    def _trim_log(self) -> None:
+        """Wake the users if the log has grown, and keep it short."""
+        size = os.fstat(LOG).st_size
+        if size != self._log_size:
+            self._log_size, self._last_logged = size, time.monotonic()
+            self.report()
+        if size > (LONG_LOG if time.monotonic() > self._last_logged + QUIET else LONGEST_LOG):
+            os.ftruncate(LOG, 0)
+
+    def _check_directory(self) -> None:
+        """End the process if the directory is gone: what it confirms from now on would be lost.
+
+        An orderly stop could write into another directory of the same name.
+        """
+        if channel.is_replaced(self._options["data_dir"], self._state["lock"]):
+            _log.error("it was deleted or moved while the member ran")
+            os._exit(channel.DISK_FAILED)

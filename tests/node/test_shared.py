@@ -1,0 +1,359 @@
+"""Processes share the member of a directory, by `App` and by `SharedMember`."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from sqlalchemy import create_engine, text
+
+import dqlite_dbapi
+from dqlite_node import App, ClusterJoinError, Node, NodeError, NodeStartError, channel
+from dqlite_node.control.member_process import MemberProcess
+from dqlite_node.shared import SharedMember
+from tests.support.hosts import is_process
+
+pytestmark = pytest.mark.slow
+
+NOBODY = 65534
+#: Prints the member's pid, and ends without `close` at the end of its input.
+USER = """
+import sys
+from dqlite_node import App
+app = App(sys.argv[1])
+app.start()
+print(app.node.pid, flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def data(tmp_path):
+    return tmp_path / "data"
+
+
+@pytest.fixture
+def start(data):
+    """Start an `App`, by default in `data`; it is closed after the test."""
+    with ExitStack() as stack:
+        yield lambda *place, directory=data, **options: stack.enter_context(
+            App(directory, *place, **options)
+        )
+
+
+@pytest.fixture
+def other_user(data):
+    """Start another process that uses the member; returns it and the member's pid."""
+    with ExitStack() as stack:
+
+        def make():
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+            user = stack.enter_context(
+                subprocess.Popen([sys.executable, "-c", USER, data], **pipes)
+            )
+            return user, int(user.stdout.readline())
+
+        yield make
+
+
+def add(app, name):
+    with closing(app.connect("shop", autocommit=True)) as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS item (name)")
+        connection.execute("INSERT INTO item VALUES (?)", [name])
+
+
+def names(app):
+    with closing(app.connect("shop")) as connection:
+        return [name for (name,) in connection.execute("SELECT name FROM item")]
+
+
+def run(script, *words):
+    command = [sys.executable, "-c", script, *words]
+    return subprocess.run(
+        command, check=True, timeout=100, stdout=subprocess.PIPE, text=True
+    ).stdout
+
+
+def test_the_last_close_stops_the_member(start):
+    first, second = start(), start()
+    pid = first.node.pid
+    add(first, "tea")
+    first.close()
+    assert (second.node.pid, names(second)) == (pid, ["tea"])
+    second.close()
+    assert not is_process(pid)
+
+
+def test_a_member_outlives_its_starter_and_ends_after_a_killed_user(other_user, eventually):
+    starter, pid = other_user()
+    starter.communicate()
+    last, same = other_user()
+    assert same == pid
+    last.kill()
+    eventually(lambda: not is_process(pid))
+
+
+@pytest.mark.crashes
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_any_user_starts_it_again(other_user, start, eventually, number):
+    starter, pid = other_user()
+    app = start()
+    add(app, "tea")
+    starter.communicate()
+    os.kill(pid, number)
+    eventually(lambda: app.node.pid not in (None, pid))
+    assert names(app) == ["tea"]
+
+
+def test_a_node_and_an_app_do_not_share(start, data, addresses, monkeypatch):
+    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 2.0)
+    with Node(addresses[0], data), pytest.raises(NodeStartError, match="in use"):
+        start(addresses[0])
+    start(addresses[0])
+    with pytest.raises(NodeStartError, match="in use"):
+        Node(addresses[0], data).start()
+
+
+def test_a_node_follows_a_member_that_nobody_uses(data, addresses):
+    run("import sys, dqlite_node; dqlite_node.App(*sys.argv[1:]).start()", data, addresses[0])
+    with Node(addresses[0], data) as node:
+        node.wait_ready()
+
+
+def test_its_log_reaches_each_user(other_user, start, data, caplog, eventually):
+    other_user()
+    app = start()
+    with open(f"/proc/{app.node.pid}/fd/2", "ab") as log:
+        log.write(b"<30>something to know\n")
+    line = ("dqlite_node", logging.WARNING, f"member in {data}: something to know")
+    eventually(lambda: line in caplog.record_tuples)
+
+
+def test_other_options_are_told_and_applied_after_the_old_users(start, caplog, eventually):
+    old, new = start(statement_timeout=5), start(statement_timeout=7)
+    assert "runs with statement_timeout=5, not 7" in caplog.text
+    add(new, "tea")
+    pid = old.node.pid
+    old.close()
+    eventually(lambda: new.node.pid not in (None, pid))
+    assert new.node.known_cluster.options["statement_timeout"] == 7
+    assert names(new) == ["tea"]
+
+
+def test_another_release_is_told(start, caplog, monkeypatch):
+    start()
+    monkeypatch.setattr("dqlite_node.control.supervisor.__version__", "99.0")
+    start()
+    assert f"release {dqlite_dbapi.__version__}, not 99.0" in caplog.text
+
+
+def test_another_address_is_refused(start, addresses, monkeypatch):
+    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 0.0)
+    start(addresses[0])
+    with pytest.raises(NodeStartError, match=f"{addresses[0]}', not '{addresses[1]}"):
+        start(addresses[1])
+
+
+@pytest.mark.crashes
+def test_a_user_without_options_keeps_those_of_the_member(start, addresses, eventually):
+    first, bare = start(addresses[0], statement_timeout=5), start()
+    pid = first.node.pid
+    first.close()
+    os.kill(pid, signal.SIGKILL)
+    eventually(lambda: bare.node.pid not in (None, pid))
+    assert bare.address == addresses[0]
+    assert bare.node.known_cluster.options["statement_timeout"] == 5
+
+
+def test_the_same_directory_grows_into_a_cluster(start, addresses, tmp_path, eventually):
+    with App(tmp_path / "2") as alone:
+        add(alone, "tea")
+    apps = [start(a, addresses, directory=tmp_path / str(n)) for n, a in enumerate(addresses)]
+    eventually(lambda: [member.role for member in apps[0].members] == [0, 0, 0], 60)
+    for app in apps:
+        app.ready()
+    apps[2].close()
+    assert names(apps[0]) == ["tea"]
+    with pytest.raises(NodeStartError, match=f"address={addresses[2]}"):
+        start(directory=tmp_path / "2")
+
+
+def test_two_with_data_are_never_merged(start, addresses, tmp_path):
+    for name in ("a", "b"):
+        with App(tmp_path / name) as alone:
+            add(alone, name)
+    add(first := start(addresses[0], addresses, directory=tmp_path / "a"), "more")
+    second = SharedMember(tmp_path / "b", addresses[1], addresses)
+    both = f"{addresses[0]}.*{addresses[1]}.*empty directories"
+    with closing(second), pytest.raises(ClusterJoinError, match=both):
+        second.start()
+    first.close()
+    assert [names(start(directory=tmp_path / name)) for name in "ab"] == [["a", "more"], ["b"]]
+
+
+def test_a_copy_is_another_database_and_can_be_recovered(start, data, tmp_path, addresses):
+    add(original := start(), "tea")
+    original.node.pause()
+    for name in ("copy", "saved"):
+        shutil.copytree(data, tmp_path / name)
+    original.node.resume()
+    add(copy := start(directory=tmp_path / "copy"), "milk")
+    assert (names(original), names(copy)) == (["tea"], ["tea", "milk"])
+    original.close()
+    recover = [sys.executable, "-m", "dqlite_node", "recover", tmp_path / "saved"]
+    subprocess.run(recover, check=True, capture_output=True)
+    assert names(start(directory=tmp_path / "saved")) == ["tea"]
+
+
+@pytest.mark.crashes
+def test_a_member_ends_when_its_directory_is_deleted(start, data, eventually):
+    app = start()
+    app.ready()
+    data.rename(data.with_name("gone"))
+    eventually(lambda: not app.node.is_running and app.node.trouble)
+
+
+def test_a_url_begins_anew_in_a_deleted_directory(data):
+    with closing(SharedMember(data)) as member:
+        member.start()
+        pid = member.pid
+        member.start()
+        assert member.pid == pid
+        member.pause()
+        shutil.rmtree(data)
+        member.start()
+        with closing(dqlite_dbapi.connect(member.addresses, "shop")) as connection:
+            assert connection.execute("SELECT count(*) FROM sqlite_master").fetchone() == (0,)
+
+
+@pytest.mark.parametrize("options", [{"votes": 3}, {"voters": 2}, {"cluster": ["127.0.0.1:1"]}])
+def test_wrong_options_of_a_url(data, options):
+    with pytest.raises(NodeError, match=next(iter(options))):
+        SharedMember(data, **options).start()
+    assert not data.exists()
+
+
+def test_joining_a_running_member_imports_little(start, data):
+    start()
+    script = """
+import sys
+from dqlite_node.shared import SharedMember
+SharedMember(sys.argv[1]).start()
+print(*sys.modules)
+"""
+    heavy = {"subprocess", "ssl", "yaml", "_cffi_backend", "dqlite_node.settings"}
+    assert not heavy & set(run(script, data).split())
+
+
+@pytest.mark.parametrize("kind", ["connect", "engine", "client"])
+def test_what_an_app_has_made_keeps_it(data, kind, eventually):
+    app = App(data)
+    app.start()
+    node = app.node.pid
+    made = app.client() if kind == "client" else getattr(app, kind)("shop")
+    del app
+    gc.collect()
+    with App(data) as second:  # it would stop a member without other users
+        assert second.node.pid == node
+    assert is_process(node)
+    made.dispose() if kind == "engine" else made.close()
+    del made
+    gc.collect()
+    App(data).__enter__().close()
+    eventually(lambda: not is_process(node))
+
+
+def test_the_url_leads_to_the_database(start, addresses):
+    add(app := start(addresses[0]), "tea")
+    assert app.url("shop") == f"dqlite://{addresses[0]}/shop"
+    engine = create_engine(app.engine("shop").url)
+    with engine.connect() as connection:
+        assert connection.scalar(text("SELECT name FROM item")) == "tea"
+    engine.dispose()
+
+
+def test_asyncio(data):
+    async def main():
+        async with App(data) as app:
+            engine = app.async_engine("shop")
+            async with engine.connect() as connection:
+                assert await connection.scalar(text("SELECT 7")) == 7
+            await engine.dispose()
+        return app.node.status
+
+    assert asyncio.run(main()) == "closed"
+
+
+@pytest.mark.parametrize(("options", "seconds"), [({}, 10), ({"handover_timeout": 1}, 1)])
+def test_close_uses_the_option_for_the_handover(start, monkeypatch, options, seconds):
+    app, stop, given = start(**options), MemberProcess.stop, []
+    monkeypatch.setattr(MemberProcess, "stop", lambda *a: (given.append(a[2]), stop(*a)))
+    app.close()
+    assert given == [seconds]
+
+
+@pytest.mark.parametrize(
+    "prelude",
+    [
+        "import os; fork = os.fork",
+        "import ctypes, sys; fork = ctypes.PyDLL(None).fork; sys.executable = '/usr/bin/uwsgi'",
+        "import os, socket; fork = os.fork; socket.setdefaulttimeout(0.5)",
+        "from gevent import monkey; monkey.patch_all(); from os import fork",
+        "import eventlet; eventlet.monkey_patch(); from os import fork",
+    ],
+    ids=["python", "uwsgi", "timeout", "gevent", "eventlet"],
+)
+def test_forked_workers_use_the_member_and_leave_it_running(data, prelude):
+    if "event" in prelude:
+        pytest.importorskip("gevent")
+    script = f"""
+{prelude}
+import os, sys
+from dqlite_node import App
+with App(sys.argv[1]) as app:
+    app.ready()
+    pid = app.node.pid
+    for is_used in (True, False):
+        if not (worker := fork()):
+            if is_used:
+                rows = app.connect("shop").execute("SELECT 7").fetchall()
+                print(app.node.status, app.node.pid == pid, rows, flush=True)
+            app.close()
+            os._exit(0)
+        os.waitpid(worker, 0)
+    print(app.node.pid == pid, app.node.crash)
+"""
+    assert run(script, data) == "serving True [(7,)]\nTrue None\n"
+
+
+@pytest.mark.root
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_only_the_owner_gets_in_and_root_leaves_it_the_files():
+    script = """
+import os, sys, encodings.idna, dqlite_dbapi
+address, user = sys.argv[1], int(sys.argv[2])
+dqlite_dbapi.connect(address, "shop").execute("SELECT 1")  # imports what is needed
+os.setuid(user)
+try:
+    print(dqlite_dbapi.connect(address, "shop", connect_timeout=1).execute("SELECT 7").fetchone())
+except dqlite_dbapi.Error:
+    print("refused")
+"""
+    with tempfile.TemporaryDirectory() as folder:
+        os.chown(folder, NOBODY, NOBODY)
+        with App(folder) as app:
+            add(app, "tea")
+            assert run(script, app.address, str(NOBODY)) == "(7,)\n"
+            assert run(script, app.address, str(NOBODY - 1)) == "refused\n"
+        assert (Path(folder) / channel.LOCK_FILE).exists()
+        assert {path.stat().st_uid for path in Path(folder).rglob("*")} == {NOBODY}
