@@ -11,8 +11,8 @@ from dqlite_dbapi.core.rows import Parameters, RowBuffer
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.network.sync_tasks import close_if_forgotten
-from dqlite_dbapi.nodestore import shared_store
 from dqlite_dbapi.options import Options
+from dqlite_dbapi.own_member import store_of
 from dqlite_dbapi.protocol.near import CopySession, Wish
 from dqlite_dbapi.sql import Statement, bind
 from dqlite_dbapi.sql.statement import lookup
@@ -25,8 +25,7 @@ class CopyReader:
     def __init__(self, options: Options, address: str = "") -> None:
         """`address`: the only member to ask, if it is not the nearest."""
         self._io = SyncIO(options)
-        store = shared_store(options.addresses, options.node_store, options.uses_tls)
-        self._near = CopySession(store, options.database, monotonic, address)
+        self._near = CopySession(store_of(options), options.database, monotonic, address)
         self._is_typed = bool(options.detect_types & PARSE_DECLTYPES)
         close_if_forgotten(self)
 

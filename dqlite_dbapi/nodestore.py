@@ -39,7 +39,7 @@ class MemoryNodeStore:
 
     def __init__(self, addresses: tuple[str, ...], known: Sequence[ListedMember] = ()) -> None:
         """`addresses` are always kept; `known` are replaced by the first list from the cluster."""
-        self._given = addresses
+        self.given = addresses  #: with the option `dir`, that member's address is the first
         self._learned = _ranked(known)
         self._leader = ""
         self._slow: frozenset[str] = frozenset()
@@ -50,7 +50,7 @@ class MemoryNodeStore:
     def candidates(self) -> tuple[str, ...]:
         """The addresses in the order to try: the last leader first, slow members last."""
         leader = (self._leader,) if self._leader else ()
-        found = dict.fromkeys((*leader, *self._given, *self._learned))
+        found = dict.fromkeys((*leader, *self.given, *self._learned))
         return tuple(sorted(found, key=self._slow.__contains__))
 
     def learn(self, session: Session) -> None:

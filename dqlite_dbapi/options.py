@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -29,6 +29,10 @@ FREE_PLACE = "file:dqlite-free-place"
 #: Consistencies of reads that a member's copy may answer, and all there are.
 FROM_COPIES = ("session", "stale")
 CONSISTENCIES = ("leader", "linearizable", *FROM_COPIES)
+#: The sets of SQL functions that come with this package: the only `functions` that a URL may name.
+BUILT_IN_FUNCTIONS = ("django", "peewee")
+#: Options that a URL may have several times.
+LIST_OPTIONS = ("cluster", "functions")
 _ADDRESS = re.compile(r"[^\s:]+:[0-9]{2,5}")
 _MAX_NAME = 255
 _MAX_PORT = 65535
@@ -57,6 +61,10 @@ class Options:
     Cluster: `addresses` of members; name of the `database`; `node_store`, a file in go-dqlite's
     YAML format, from which addresses are read, and which is kept up to date; `create`: if False, a
     database that does not exist is an error.
+
+    A member of your own, in place of `addresses`: its directory `dir`, as an absolute path; its
+    `address` and `bind_address`; the addresses of its `cluster`; its SQL `functions`; and in
+    `member_options` further keywords of `dqlite_node.App`.
 
     Time limits: `connect_timeout` to find the leader; `timeout` for a call with all its retries
     (for a long result, for each part of it; for a large COMMIT, since its last progress; unless it
@@ -104,6 +112,12 @@ class Options:
     tls_server_name: str | None = None
     create: bool = True
     peer_timeout: float = PEER_TIMEOUT
+    dir: str | None = None
+    address: str | None = None
+    bind_address: str | None = None
+    cluster: tuple[str, ...] = ()
+    functions: tuple[str, ...] = ()
+    member_options: Mapping[str, Any] | None = field(default=None, repr=False, hash=False)
 
     @property
     def uses_tls(self) -> bool:
@@ -119,10 +133,10 @@ def parse(
 ) -> Options:
     """Build `Options` from a target and keywords, which override the options in a URL.
 
-    `target`: `dqlite://h1:p,h2:p/db?option=value`, `h1:p,h2:p`, or a list of addresses. None: use
-    `$DQLITE_URL`, else the file `node_store`, else `$DQLITE_CLUSTER`, else 127.0.0.1:9001. Values
-    may be text, as in a URL. `InterfaceError` for an unknown option, a wrong value, or a target
-    without an address.
+    `target`: `dqlite://h1:p,h2:p/db?option=value`, `dqlite:///db?dir=data`, `h1:p,h2:p`, or a list
+    of addresses. None: use `dir`, else `$DQLITE_URL`, else the file `node_store`, else
+    `$DQLITE_CLUSTER`, else 127.0.0.1:9001. Values may be text, as in a URL. `InterfaceError` for an
+    unknown option, a wrong value, or a target without an address. No member is started.
     """
     given: dict[str, object] = {}
     if isinstance(target, Options):
@@ -130,12 +144,16 @@ def parse(
         addresses = list(target.addresses)
         del given["addresses"]
         database = database or str(given.pop("database"))
+    elif target is None and keywords.get("dir") is not None:
+        addresses = []
     else:
         addresses, name, given = _read_target(target)
         database = database or name
     given.pop("database", None)
     given.update(keywords)
-    if not addresses and given.get("node_store") is None:
+    if given.get("dir") is not None:  # before the cache, since it depends on the working directory
+        given["dir"] = _convert("dir", given["dir"])
+    elif not addresses and given.get("node_store") is None:
         addresses = _listed(os.environ.get("DQLITE_CLUSTER") or f"127.0.0.1:{DEFAULT_PORT}")
     if isinstance(target, Options):
         return _checked(tuple(addresses), database, given, keywords)
@@ -171,11 +189,47 @@ def _checked(
     """
     values = {name: _convert(name, value) for name, value in given.items() if name not in _IGNORED}
     _settle_transactions(values, explicit)
-    return Options(
+    options = Options(
         addresses=tuple(dict.fromkeys(parse_address(address) for address in addresses)),
         database=check_database(database or DEFAULT_DATABASE),
         **values,
     )
+    for problem, hint in _member_problems(options):
+        raise InterfaceError(problem, hint=hint)
+    return options
+
+
+def _member_problems(options: Options) -> Iterator[tuple[str, str]]:
+    """Yield a message and a hint for each option of a member that could not have its effect."""
+    if options.dir is None:
+        for name in ("address", "bind_address", "cluster", "functions", "member_options"):
+            if getattr(options, name):
+                yield (
+                    f"option {name} is for the program's own member, and needs the option dir",
+                    "write dqlite:///database?dir=data to run a member, or"
+                    " dqlite://host:port/database to connect to one",
+                )
+        return
+    if options.addresses or options.node_store:
+        yield (
+            f"option dir cannot be combined with {', '.join(options.addresses) or 'node_store'}",
+            "write dqlite:///database?dir=data, with three slashes; the member's own address is"
+            " the option address, and those of all members are the option cluster",
+        )
+    for name in ("bind_address", "cluster"):
+        if getattr(options, name) and options.address is None:
+            yield f"option {name} needs the option address", "add address=host:port of this machine"
+    if options.uses_tls and options.address is None:
+        yield (
+            "with dir, TLS needs the option address",
+            "without address, leave out the options for TLS: a private member needs none, and those"
+            " of a running member are used by themselves",
+        )
+    if options.uses_tls and not (options.tls_ca and options.tls_cert):
+        yield "with dir, TLS needs tls_ca and tls_cert", "the member uses these files, too"
+    for name in options.member_options or ():
+        if name in _NO_MEMBER_OPTIONS:
+            yield f"member_options cannot have {name}", f"use {_NO_MEMBER_OPTIONS[name]} beside it"
 
 
 def _read_target(target: str | Iterable[str] | None) -> tuple[list[str], str, dict[str, object]]:
@@ -223,11 +277,24 @@ def _parse_url(url: str) -> tuple[list[str], str, dict[str, object]]:
     for key, value in parse_qsl(query, keep_blank_values=True):
         if key == "host":  # further hosts, as in SQLAlchemy's URLs
             addresses += _split_hosts(value)
-        elif key in _KEYWORDS_ONLY:
-            raise InterfaceError(f"option {key} cannot be given in a URL; pass it as a keyword")
-        else:
-            given[key] = value
+            continue
+        check_url_option(key, value)
+        if key in given and key in ("dir", "address", "bind_address"):
+            raise InterfaceError(f"option {key} is given twice in the URL")
+        given[key] = f"{given[key]},{value}" if key in given and key in LIST_OPTIONS else value
     return addresses, unquote(name), given
+
+
+def check_url_option(name: str, value: str) -> None:
+    """Raise `InterfaceError` for an option that is code or loads code: a URL may not have it."""
+    if name in _KEYWORDS_ONLY:
+        raise InterfaceError(f"option {name} cannot be given in a URL; pass it as a keyword")
+    if name == "functions" and not set(_split_hosts(value)).issubset(BUILT_IN_FUNCTIONS):
+        raise InterfaceError(
+            f"option functions is {value!r}, but a URL cannot load code: it may only name"
+            f" {' and '.join(BUILT_IN_FUNCTIONS)}",
+            hint="pass functions=[...] as a keyword, or in SQLAlchemy's connect_args",
+        )
 
 
 def _split_hosts(text: str) -> list[str]:
@@ -387,6 +454,34 @@ def _callable(value: object) -> object:
     return value
 
 
+def _directory(value: Any) -> str:
+    """Convert a path to an absolute one, so that it means the same after `os.chdir`."""
+    path = os.fsdecode(value)
+    if not path or "\0" in path:
+        raise ValueError
+    try:
+        return os.path.abspath(os.path.expanduser(path))
+    except FileNotFoundError:
+        raise InterfaceError(
+            f"option dir is {path!r}, but the working directory does not exist any more",
+            hint="give an absolute path",
+        ) from None
+
+
+def _texts(value: Any) -> tuple[str, ...]:
+    """Convert a list, or a text with commas between its items."""
+    items = tuple(_split_hosts(value) if isinstance(value, str) else value or ())
+    if value == "" or not all(isinstance(each, str) for each in items):
+        raise ValueError
+    return items
+
+
+def _address(value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError
+    return parse_address(value)
+
+
 def check_isolation_level(value: object) -> str | None:
     """Convert a value for `isolation_level`: None, '' or a mode of BEGIN; else ValueError."""
     if value is None or str(value).upper() == "NONE":
@@ -429,8 +524,22 @@ _CONVERTERS: Mapping[str, tuple[Callable[[object], Any], str]] = {
     "tls_key": (_optional(os.fspath), _FILE),  # type: ignore[arg-type]
     "tls_key_password": (_optional(str), "text"),
     "tls_server_name": (_optional(str), "a name"),
+    "dir": (_optional(_directory), "the path of a directory"),
+    "address": (_optional(_address), "host:port"),
+    "bind_address": (_optional(_address), "host:port"),
+    "cluster": (lambda value: tuple(map(parse_address, _texts(value))), "a list of addresses"),
+    "functions": (_texts, "a list of names"),
+    "member_options": (_optional(dict), "a dict with keywords of dqlite_node.App"),  # type: ignore[arg-type]
 }
-_KEYWORDS_ONLY = frozenset({"events", "row_factory"})
+_KEYWORDS_ONLY = frozenset({"events", "row_factory", "member_options"})
+#: Keywords of `App` for which there are options, and these options.
+_NO_MEMBER_OPTIONS = {
+    **{name: name for name in ("address", "bind_address", "cluster", "functions")},
+    "data_dir": "dir",
+    "start_timeout": "connect_timeout",
+    "tls": "tls_ca, tls_cert and tls_key",
+    "client_options": "the options of the connection",
+}
 #: Arguments of `sqlite3.connect`, and options of earlier releases, that have no meaning here.
 _IGNORED = frozenset({
     "cached_statements", "check_same_thread", "factory", "uri", "guard", "vacuum",
@@ -443,6 +552,16 @@ _ELSEWHERE = {
     ),
     **dict.fromkeys(("db", "dbname"), "the second argument is the name of the database"),
     **dict.fromkeys(("passwd", "password", "user", "username"), _NO_PASSWORDS),
+    **dict.fromkeys(("data_dir", "directory", "path"), "the option dir is a member's directory"),
+    "bind": "the option bind_address says where a member listens",
+    **dict.fromkeys(
+        ("archive", "bootstrap", "failure_domain", "standbys", "voters", "weight"),
+        "with dir, pass further options of the member in the keyword member_options={...}",
+    ),
+    **dict.fromkeys(
+        ("extension", "extensions"),
+        "a URL cannot load code; with dir, pass the keyword member_options={'extensions': [...]}",
+    ),
 }
 
 

@@ -27,6 +27,7 @@ from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
 from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
+from .member_holds import MemberHolds
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
 from .open_runs import note_second_connection, run_on_database_of
@@ -133,8 +134,9 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
-        """Keep the engine's pool from lending a connection that holds named locks."""
+        """Keep the pool from lending a connection with named locks, and a member from stopping."""
         event.listen(engine.pool, "checkin", close_if_locked)
+        event.listen(engine.pool, "connect", MemberHolds(engine).on_connect)
         # For an Alembic that is imported later, and does not load our plugin.
         event.listen(engine.pool, "checkout", lambda *_: register_with_alembic())
 

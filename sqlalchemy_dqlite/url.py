@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy.exc import ArgumentError
 
 import dqlite_dbapi
-from dqlite_dbapi.options import check_url_name
+from dqlite_dbapi.options import LIST_OPTIONS, check_url_name, check_url_option
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 def connect_arguments(url: URL) -> dict[str, Any]:
     """Return keyword arguments for the driver's `connect`, with checked and typed options.
 
-    Accepts `dqlite://h1:p/db?host=h2:p`, `dqlite:///db` and `dqlite://[h1:p,h2:p]/db`. Every query
-    item except `host` and `timezone` is an option of the driver. Raises `ArgumentError` for an
-    unknown option, a bad value or address, and for a user or password, which dqlite does not have.
+    Accepts `dqlite://h1:p/db?host=h2:p`, `dqlite:///db?dir=data` and `dqlite://[h1:p,h2:p]/db`.
+    Every query item except `host` and `timezone` is an option of the driver. Raises `ArgumentError`
+    for an unknown option, a bad value or address, and for a user or password, which dqlite does not
+    have.
     """
     if url.username or url.password:
         raise ArgumentError("dqlite has no users or passwords; leave them out of the URL")
@@ -28,12 +29,16 @@ def connect_arguments(url: URL) -> dict[str, Any]:
     for item in _all(given.pop("host", ())):
         addresses.extend(part.strip() for part in item.split(",") if part.strip())
     for name, value in given.items():
-        if not isinstance(value, str):
+        if name in LIST_OPTIONS:
+            given[name] = ",".join(_all(value))
+        elif not isinstance(value, str):
             raise ArgumentError(f"option {name} is given {len(value)} times in the URL")
     name = (url.database or "").strip()
     database = name or given.pop("database", None)
     try:
         check_url_name(name)
+        for option, value in given.items():
+            check_url_option(option, value)
         parsed = dqlite_dbapi.parse_options(addresses or None, database, **given)
     except dqlite_dbapi.Error as error:
         raise ArgumentError(f"in the URL: {error}") from error

@@ -11,10 +11,12 @@ import sys
 import threading
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from dqlite_dbapi.own_member import leave_unused
 from dqlite_node import LocalCluster
 from tests.support import ports
 from tests.support.certificates import Certificates
@@ -149,6 +151,15 @@ def own_log(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixtu
     caplog.handler.addFilter(is_own)
     yield caplog
     caplog.handler.removeFilter(is_own)
+
+
+@pytest.fixture
+def data_dir(tmp_path: Path) -> Iterator[Path]:
+    """A path for the option `dir`. Members in it, or in folders in it, are left at the end."""
+    yield (path := tmp_path / "data")
+    gc.collect()
+    for folder in (path, *path.glob("*")):
+        leave_unused(folder)
 
 
 @pytest.fixture

@@ -81,6 +81,7 @@ nav:
       - how-to/extensions.md
       - how-to/test-with-pytest.md
   - Deploy and operate:
+      - how-to/directory.md
       - how-to/app.md
       - how-to/services.md
       - how-to/containers.md

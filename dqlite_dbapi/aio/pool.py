@@ -137,6 +137,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         super().__init__(target, database, settings)
         self._state.closed = not open
         if open and tasks.BEGINS_AT_ONCE:
+            self._start_member()
             self._wake()
 
     def _begin_anew(self) -> None:
@@ -314,6 +315,10 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         `wait`: also call `wait(timeout)`, and close the pool if that fails.
         """
         self._enter()
+        if self._hold is not None:
+            self._hold.is_active = True
+        if tasks.BEGINS_AT_ONCE and not wait:
+            self._start_member()
         with self._lock:
             self._state.open()
             self._wake()
@@ -373,10 +378,13 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         """Close the pool, and wait up to `timeout` seconds for its thread. May be called again.
 
         Requests that wait get `PoolClosed`. Lent connections are closed when they are returned.
+        With the option `dir`, this also stops the member if nothing else uses it.
         """
         for connection in self._shut():
             connection.terminate()
         await tasks.end(self._worker, timeout)
+        if self._hold is not None:
+            await tasks.call_blocking(self._hold.close)
 
     def _shut(self) -> list[AsyncConnection[R]]:
         """Close the pool without waiting; returns the idle connections."""

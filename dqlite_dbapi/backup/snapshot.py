@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
@@ -19,10 +20,10 @@ from dqlite_dbapi.backup import stand_ins
 from dqlite_dbapi.backup.dump import Fetch, Origin, Sink
 from dqlite_dbapi.backup.integrity import check_integrity
 from dqlite_dbapi.errors import DataError, Error
-from dqlite_dbapi.nodestore import shared_store
 from dqlite_dbapi.options import Options, check_database
+from dqlite_dbapi.own_member import MemberHold, store_of
 from dqlite_dbapi.protocol.backoff import draw
-from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.effects import Call, Flow
 from dqlite_dbapi.sql.virtual_tables import is_virtual
 from dqlite_dbapi.util.durable import sync
 from dqlite_dbapi.util.escaping import get_logger
@@ -408,10 +409,22 @@ class Copying(NamedTuple):
 
     def into(self, sink: Sink, *, needs_content: bool = False) -> Flow[Origin]:
         """Copy the database, by default with all that was committed before; see `Fetch`."""
-        store = shared_store(self.options.addresses, self.options.node_store, self.options.uses_tls)
+        if self.options.dir is None:
+            return (yield from self._fetch(sink, needs_content))
+        # A mistake in the path must not make a new directory.
+        hold = MemberHold(replace(self.options, database=self.database, create=False))
+        try:
+            yield from hold.start(time.monotonic() + self.timeout)
+            origin = yield from self._fetch(sink, needs_content)
+        finally:
+            hold.is_active = False
+        yield Call(hold.close)
+        return origin
+
+    def _fetch(self, sink: Sink, needs_content: bool) -> Flow[Origin]:
         name, limit = check_database(self.database), time.monotonic() + self.timeout
         fetch = Fetch(
-            store,
+            store_of(self.options),
             name,
             sink,
             limit,

@@ -7,6 +7,7 @@ import os
 import click
 
 from dqlite_dbapi import Error, Options, parse_options
+from dqlite_dbapi.own_member import hold_for
 
 
 def read_url(text: str) -> Options:
@@ -17,9 +18,13 @@ def read_url(text: str) -> Options:
     if text == "-" and not os.environ.get("DQLITE_URL"):
         raise click.BadParameter("DQLITE_URL is not set; set it, or write the URL instead of `-`")
     try:
-        return parse_options(None if text == "-" else text)
+        options = parse_options(None if text == "-" else text)
     except Error as error:
         raise click.BadParameter(error.details) from error
+    # A command may connect several times, and the member of `dir` stops only at its end.
+    if (hold := hold_for(options)) is not None:
+        click.get_current_context().call_on_close(hold.close)
+    return options
 
 
 class UrlCommand(click.Command):

@@ -12,6 +12,7 @@ from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.members import ROLES
 from dqlite_dbapi.cli.status import describe_member, status
 from dqlite_dbapi.cli.verify import verify
+from dqlite_dbapi.own_member import store_of
 
 
 @click.group(cls=Commands, no_args_is_help=False)
@@ -40,7 +41,7 @@ def ready(url: Options, timeout: float) -> int:
     # Host names have no upper and lower case.
     found = {member.address.lower(): member for member in health.members}
     is_ready = health.leader is not None
-    for address in url.addresses:
+    for address in url.addresses or store_of(url).given[:1]:
         member = found.get(address.lower())
         if member is None:
             known = ", ".join(member.address for member in health.members)

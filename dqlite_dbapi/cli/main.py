@@ -61,6 +61,7 @@ def cli() -> None:
     """Work with dqlite databases and clusters.
 
     URL is dqlite://host:port/database?host=host:port&option=value. One reachable member is enough.
+    With dqlite:///database?dir=data, the command runs the member of that directory if necessary.
     Leave URL out, or write `-`, to use the environment variable DQLITE_URL, which other users of
     this machine cannot see.
     """

@@ -13,7 +13,14 @@ import click
 import dqlite_dbapi
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.drop_in.links import SCHEME, VARIABLE, read_link, told_links, write_link
+from dqlite_dbapi.drop_in.links import (
+    SCHEME,
+    VARIABLE,
+    read_link,
+    told_links,
+    with_absolute_dir,
+    write_link,
+)
 from dqlite_dbapi.snapshot import restore
 from dqlite_dbapi.util.escaping import shell_words
 
@@ -25,7 +32,7 @@ def _split_link(text: str) -> tuple[Path, str]:
     if not name or not url.startswith(SCHEME):
         raise click.BadParameter(f"{text!r} is not FILE=dqlite://host:port/database")
     read_url(url)
-    return Path(os.path.abspath(name)), url
+    return Path(os.path.abspath(name)), with_absolute_dir(url, os.curdir)
 
 
 def _lay(file: Path, url: str) -> None:

@@ -147,7 +147,10 @@ def keep_forgotten(executor: Executor, runner: object) -> None:
     names = sorted(executor.locks)
     if must_be_kept(executor):
         options = executor.options
-        _forgotten[options.addresses, options.database, tuple(names)] = (executor, runner)
+        _forgotten[options.dir or options.addresses, options.database, tuple(names)] = (
+            executor,
+            runner,
+        )
         _log.info("a forgotten connection keeps the locks %s until the process ends", names)
     elif names and not executor.closed:
         _log.warning(

@@ -15,12 +15,14 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qs, unquote, urlsplit
+from urllib.parse import parse_qs, quote, unquote, unquote_plus, urlsplit
 
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 
@@ -32,6 +34,7 @@ _PAGE = 512
 _LONGEST = 4096
 _HEADER = "SQLite format 3\0"
 _SHORTEST = 100  #: bytes that programs expect a database to have at least
+_DIR = re.compile(r"(?<=[?&]dir=)[^&]+")
 
 _log = get_logger("dqlite_dbapi.links")
 #: The URLs of the links that this process has read, by their paths.
@@ -118,7 +121,10 @@ def told_links() -> dict[str, str]:
 
 
 def read_link(file: Path) -> str | None:
-    """Return the URL that a file consists of; None for any other file, and if there is none."""
+    """Return the URL that a file consists of; None for any other file, and if there is none.
+
+    A relative `dir` in it counts from the folder of the link, and is returned as an absolute one.
+    """
     try:
         size = file.stat().st_size if file.is_file() else 0
         if not 0 < size < _LONGEST or size % _PAGE == 0:
@@ -126,7 +132,22 @@ def read_link(file: Path) -> str | None:
         content = file.read_text(encoding="utf-8").removeprefix(_HEADER).strip()
     except (OSError, ValueError):
         return None
-    return content if content.startswith(SCHEME) and len(content.splitlines()) == 1 else None
+    if not content.startswith(SCHEME) or len(content.splitlines()) != 1:
+        return None
+    return with_absolute_dir(content, os.path.dirname(os.path.realpath(file)))
+
+
+def with_absolute_dir(url: str, folder: str) -> str:
+    """Return `url` with an absolute path in place of a `dir` that is relative to `folder`."""
+    return _change_relative_dir(url, lambda path: os.path.abspath(os.path.join(folder, path)))
+
+
+def _change_relative_dir(url: str, change: Callable[[str], str]) -> str:
+    def changed(found: re.Match[str]) -> str:
+        path = unquote_plus(found[0])
+        return found[0] if os.path.isabs(os.path.expanduser(path)) else quote(change(path))
+
+    return _DIR.sub(changed, url)
 
 
 def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
@@ -134,8 +155,13 @@ def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
 
     A symbolic link stays, and the file that it leads to is replaced. `is_kept`: whether the link
     gets a copy, from which it is written again if a program removes it.
+
+    A relative `dir` counts from the working directory. It is written relative to the link, so that
+    both can be moved together.
     """
-    _write(Path(os.path.realpath(file)), url)
+    real = Path(os.path.realpath(file))
+    url = _change_relative_dir(url, lambda path: os.path.relpath(path, real.parent))
+    _write(real, url)
     if is_kept or copy_of(file).exists():
         _write(copy_of(file), url)
 

@@ -93,6 +93,16 @@ async def finish(result: object) -> None:
         await result
 
 
+async def call_blocking(function: Callable[[], None]) -> None:
+    """Call a function in a thread, so that the event loop goes on meanwhile."""
+    try:
+        done = asyncio.get_running_loop().run_in_executor(None, function)
+    except RuntimeError:  # the program is ending, and Python starts no more threads
+        function()
+    else:
+        await done
+
+
 def is_running(worker: Worker | None) -> bool:
     """Whether there is a worker that has not ended."""
     return worker is not None and not worker.done()

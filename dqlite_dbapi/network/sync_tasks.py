@@ -48,6 +48,11 @@ def finish(result: object) -> None:
     """Do nothing: a callback has ended when it returns."""
 
 
+def call_blocking(function: Callable[[], None]) -> None:
+    """Call a function."""
+    function()
+
+
 def is_running(worker: Worker | None) -> bool:
     """Whether there is a worker that has not ended."""
     return worker is not None and worker.is_alive()

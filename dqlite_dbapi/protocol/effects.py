@@ -6,6 +6,7 @@
 - `Limit`: set how long one exchange may take; gives back None.
 - `Check`: see, without waiting, that the peer has not closed the socket; gives back None.
 - `Sleep`: wait; gives back None.
+- `Call`: call a function that may block, with asyncio in a thread; gives back None.
 - `Race`: run flows side by side, each with a socket of its own; gives back a `RaceResult`.
 - `Aside`: run a flow on another socket, and close that; gives back what the flow returns.
 - `Watch`: while a later exchange waits for long, run a flow aside now and then; gives back None.
@@ -69,6 +70,13 @@ class Sleep:
 
 
 @dataclass(frozen=True)
+class Call:
+    """Call `function`, which limits its own time. It runs to its end even if the flow does not."""
+
+    function: Callable[[], None]
+
+
+@dataclass(frozen=True)
 class Race:
     """Run `flows` side by side, at most `width` at once, until one returns without an error.
 
@@ -111,7 +119,7 @@ class Watch:
 
 #: Seconds between two looks of a runner at a connection that is silent.
 SILENCE = 1.0
-Effect: TypeAlias = bytes | Into | Open | Limit | Check | Sleep | Race | Aside | Watch
+Effect: TypeAlias = bytes | Into | Open | Limit | Check | Sleep | Call | Race | Aside | Watch
 Flow: TypeAlias = Generator[Effect, Any, T]
 
 

@@ -18,6 +18,7 @@ from dqlite_dbapi import (
     Role,
     connect,
 )
+from dqlite_dbapi.own_member import leave_unused
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.control.call_lock import CallLock
@@ -185,6 +186,7 @@ class App(EarlierApp):
         with self._lock:
             self._is_closed = True
             _in_use_by_url.discard(self)
+            leave_unused(self.data_dir)  # what a URL with `dir` has kept for later connections
             self._node.close(handover=handover_timeout > 0, handover_timeout=handover_timeout)
 
     def connect(self, database: str, **options: Any) -> Connection[Any]:

@@ -1,0 +1,51 @@
+"""Commands, links and the module `sqlite3` with a URL that has `dir`."""
+
+from __future__ import annotations
+
+import sqlite3 as standard
+import textwrap
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import sqlite3
+from dqlite_dbapi.cli.exit_status import DONE
+from tests.support.directories import member_pid, url_in
+
+pytestmark = pytest.mark.slow
+
+
+def test_commands_need_nothing_running(run, data_dir, tmp_path):
+    url = url_in(data_dir)
+    assert run("sql", url, "CREATE TABLE t AS SELECT 'tea' AS a").exit_code == DONE
+    assert member_pid(data_dir) is None
+    for words in (
+        ("cluster", "ready", url),
+        ("cluster", "status", url),
+        ("dump", url, tmp_path / "copy.db"),
+        ("restore", url_in(data_dir, "copy"), tmp_path / "copy.db"),
+    ):
+        done = run(*words)
+        assert done.exit_code == DONE, done.stdout + done.stderr
+    assert "tea" in run("sql", url_in(data_dir, "copy"), "SELECT a FROM t").stdout
+
+
+def test_a_link_and_its_directory_can_be_moved_together(run, data_dir, tmp_path, monkeypatch):
+    (tmp_path / "old" / "db").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "old")
+    with closing(standard.connect("db/shop.db")) as file:
+        file.execute("CREATE TABLE t AS SELECT 'tea' AS a")
+    assert run("link", "db/shop.db", "dqlite:///shop?dir=my data").exit_code == DONE
+    monkeypatch.chdir("/")
+    (tmp_path / "old").rename(data_dir)
+    with closing(sqlite3.connect(data_dir / "db" / "shop.db")) as connection:
+        assert connection.execute("SELECT a FROM t").fetchall() == [("tea",)]
+        assert member_pid(data_dir / "my data") is not None
+
+
+def test_the_hint_for_a_missing_function_names_the_option(data_dir):
+    with (
+        closing(sqlite3.connect(url_in(data_dir))) as connection,
+        pytest.raises(sqlite3.NotSupportedError, match=r"pass functions=\['dedent/1=textwrap:"),
+    ):
+        connection.create_function("dedent", 1, textwrap.dedent)
