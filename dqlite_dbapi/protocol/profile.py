@@ -14,6 +14,8 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.responses import ListedMember
 
 NONE = "none"  #: the value of a setting that is not set
+SQLITE = "sqlite"  #: the name under which the settings have the version of SQLite
+_SQLITE_VERSION = "SELECT sqlite_version()"
 _TYPES = {
     "id": int,
     "settings": dict,
@@ -72,12 +74,7 @@ class Profile:
 def read(session: Session) -> Flow[Profile]:
     """Ask the member of an open session for its profile."""
     greeting = Profile(session.leader, session.members)
-    try:
-        text = yield from membership.profile(session)
-    except Error:
-        if not session.is_connected or session.is_unfinished:
-            raise
-        return greeting  # it does not know the function
+    text = yield from _if_known(session, membership.profile(session))
     try:
         found = json.loads(text or "{}")
         values = {name: kind(found[name]) for name, kind in _TYPES.items() if name in found}
@@ -85,7 +82,21 @@ def read(session: Session) -> Flow[Profile]:
     except (ValueError, TypeError, OverflowError, RecursionError):
         reason = "the member sent a profile that cannot be read"
         raise ProtocolViolation(reason, address=session.address) from None
+    if settings and SQLITE not in settings:  # a member of an earlier release
+        version = yield from _if_known(session, membership.read_recent(session, _SQLITE_VERSION))
+        if version is not None:
+            settings[SQLITE] = str(version)
     return replace(greeting, **{**values, "settings": settings})
+
+
+def _if_known(session: Session, question: Flow[Any]) -> Flow[Any]:
+    """Return the answer to a question; None if the member refuses it."""
+    try:
+        return (yield from question)
+    except Error:
+        if not session.is_connected or session.is_unfinished:
+            raise
+        return None
 
 
 def differences(settings: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
@@ -98,9 +109,12 @@ def differences(settings: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
         for name, value in own.items():
             holders.setdefault(name, {}).setdefault(value, []).append(address)
     return {
-        name: f"the setting {name} differs ("
-        + "; ".join(f"{value} on {', '.join(addresses)}" for value, addresses in values.items())
-        + "): give all members the same"
-        for name, values in sorted(holders.items())
-        if len(values) > 1
+        name: _warning(name, values) for name, values in sorted(holders.items()) if len(values) > 1
     }
+
+
+def _warning(name: str, values: Mapping[str, list[str]]) -> str:
+    where = "; ".join(f"{value} on {', '.join(addresses)}" for value, addresses in values.items())
+    if name == SQLITE:
+        return f"the version of SQLite differs ({where}): install the same build on all members"
+    return f"the setting {name} differs ({where}): give all members the same"

@@ -62,6 +62,12 @@ def engine_version() -> str:
     return re.split(r"[^0-9.]", _text(lib.dqlite_version_string))[0]
 
 
+def sqlite_version() -> str:
+    """Return the version of the members' SQLite; NodeError if the C part is missing."""
+    _, lib = _binding()
+    return _text(lib.sqlite3_libversion())
+
+
 def extension_names(files: Iterable[str]) -> list[str]:
     """Return the names by which members tell their extensions, without folder and suffix."""
     return sorted(Path(name).name.partition(".")[0] for name in files)
@@ -128,7 +134,7 @@ def prepare_sql(
     lib.member_set_limits(round((statement_timeout or 0) * 1000), round((idle_timeout or 0) * 1000))
     facts = {
         "libdqlite": engine_version(),
-        "sqlite": _text(lib.sqlite3_libversion()),
+        "sqlite": sqlite_version(),
         "extensions": extension_names(extensions),
         "exec_many": True,  # whether this member knows that request
         "interrupt": True,  # whether INTERRUPT ends a result

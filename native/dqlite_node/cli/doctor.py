@@ -64,11 +64,12 @@ def versions() -> Iterator[Fact]:
 
 
 def engine() -> Iterator[Fact]:
-    """The version of libdqlite, and the memory, that members started from here would have."""
+    """The libraries and the memory that members started from here would have."""
     if platform.system() != "Linux":  # nothing that the user could mend
         yield Fact("libdqlite", "none: members run only on Linux")
         return
     from dqlite_node import NodeError, engine_version
+    from dqlite_node.binding.libdqlite import sqlite_version
     from dqlite_node.process.memory import divide, total_memory
 
     try:
@@ -77,6 +78,7 @@ def engine() -> Iterator[Fact]:
         yield Fact("libdqlite", "none", f"this machine cannot run a member: {error.message}")
         return
     yield Fact("libdqlite", version)
+    yield Fact("SQLite for members", sqlite_version())
     yield Fact("memory", f"{total_memory() // _MIB:,} MiB")
     try:
         yield Fact(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from dqlite_dbapi import Role
-from dqlite_dbapi.protocol.profile import NONE
+from dqlite_dbapi.protocol.profile import NONE, SQLITE
 from dqlite_node.binding import libdqlite
 from dqlite_node.binding.functions import start_functions
 from dqlite_node.cluster.roles import Targets
@@ -41,6 +41,7 @@ def shared_settings(settings: Settings) -> dict[str, str]:
         "archive": _place(str(settings.archive or "")),
         "extensions": ", ".join(libdqlite.extension_names(settings.extensions)),
         "functions": ", ".join(libdqlite.function_names(functions)),
+        SQLITE: libdqlite.sqlite_version(),
     }
     if settings.archive:
         found["archive_key"] = Seal(settings.archive_key).fingerprint

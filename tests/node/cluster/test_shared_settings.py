@@ -11,6 +11,7 @@ import pytest
 from dqlite_dbapi import Client
 from dqlite_dbapi.cli.status import HEALTHY, as_json, state_of, table_lines
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
+from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.profile import differences
 from dqlite_node.cli import doctor
 from dqlite_node.cluster.shared_settings import shared_settings, wanted_voters
@@ -87,6 +88,31 @@ def test_members_that_agree(cluster, single):
             health = client.health(10)
         assert all(member.settings["archive"] == "none" for member in health.members)
         assert not any("setting" in line or "wanted" in line for line in health.warnings)
+
+
+def test_members_whose_sqlite_differs(cluster, monkeypatch):
+    """One member has another version; one is of a release whose profile does not have it."""
+    other, earlier, usual = cluster.addresses
+    ask = membership.profile
+
+    def altered(session):
+        told = json.loads((yield from ask(session)))
+        if session.address == other:
+            told["settings"]["sqlite"] = "3.1.4"
+        elif session.address == earlier:
+            del told["settings"]["sqlite"]
+        return json.dumps(told)
+
+    monkeypatch.setattr(membership, "profile", altered)
+    with Client(cluster.addresses) as client:
+        health = client.health(10)
+        advice = "\n".join(fact.advice for fact in doctor.cluster(client.options, 10))
+    own = {fact.name: fact.value for fact in doctor.engine()}["SQLite for members"]
+    assert health.differing_settings == ("sqlite",)
+    for shown in (advice, "\n".join(table_lines(health))):
+        assert "the version of SQLite differs" in shown
+        assert f"3.1.4 on {other}" in shown
+        assert f"{own} on {', '.join(sorted([earlier, usual]))}" in shown
 
 
 def test_no_secret_is_shown(tmp_path):
