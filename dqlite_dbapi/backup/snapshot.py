@@ -26,7 +26,7 @@ from dqlite_dbapi.protocol.backoff import draw
 from dqlite_dbapi.protocol.effects import Call, Flow
 from dqlite_dbapi.sql.virtual_tables import is_virtual
 from dqlite_dbapi.util.durable import sync
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.escaping import file_uri, get_logger
 
 if TYPE_CHECKING:
     import sqlite3
@@ -378,7 +378,7 @@ def open_copy(path: Path, *, is_temporary: bool = False) -> sqlite3.Connection:
     import sqlite3
 
     def connect(mode: str) -> sqlite3.Connection:
-        uri = f"{path.absolute().as_uri()}?mode={mode}"
+        uri = f"{file_uri(path.absolute())}?mode={mode}"
         return sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
 
     connection = connect("rw" if is_temporary else "ro")

@@ -74,11 +74,15 @@ def _one_line(text: str) -> str:
 
 
 def _write_any_text() -> None:
-    """Write UTF-8 to files and pipes in every locale, and to a terminal what it can show."""
+    """Write UTF-8 to files and pipes in every locale, and to a terminal what it can show.
+
+    Files and pipes get line ends as they are: Windows would also change those inside values.
+    """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            encoding = stream.encoding if stream.isatty() else "utf-8"
-            stream.reconfigure(encoding=encoding, errors="backslashreplace")
+            if not stream.isatty():
+                stream.reconfigure(encoding="utf-8", newline="\n")
+            stream.reconfigure(errors="backslashreplace")
 
 
 class Commands(click.Group):
@@ -90,6 +94,7 @@ class Commands(click.Group):
         self, args: Sequence[str] | None = None, prog_name: str | None = None, **extra: Any
     ) -> Any:
         """Run a command and exit. If the command returns an `int`, that is the exit status."""
+        extra["windows_expand_args"] = False  # click would replace %path% in a LIKE pattern
         if not extra.pop("standalone_mode", True):
             return super().main(args, prog_name, standalone_mode=False, **extra)
         _write_any_text()

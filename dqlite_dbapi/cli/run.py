@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
+import signal
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import NoReturn
 
 import click
 
@@ -84,7 +89,7 @@ def run(links: tuple[str, ...], program: tuple[str, ...]) -> None:
     paths = [str(_STARTUP), os.environ.get("PYTHONPATH", "")]
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     try:
-        os.execvp(program[0], program)  # noqa: S606 - the user's own program
+        _execute(program)
     except OSError as error:
         advice = "; write `dqlite-py run python FILE`" if program[0].endswith(".py") else ""
         raise click.ClickException(
@@ -92,9 +97,21 @@ def run(links: tuple[str, ...], program: tuple[str, ...]) -> None:
         ) from error
 
 
+def _execute(program: tuple[str, ...]) -> NoReturn:
+    """Replace this process by the user's program; on Windows, wait for it and exit as it did."""
+    if os.name != "nt":
+        os.execvp(program[0], program)  # noqa: S606
+    # Windows would look beside Python before it looks in PATH, and only for .exe files.
+    command = [shutil.which(program[0]) or program[0], *program[1:]]
+    with subprocess.Popen(command) as started:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # the program gets Ctrl-C too, and decides
+    sys.exit(started.returncode)
+
+
 def _move(file: Path, url: str) -> str:
     """Copy the tables of a file to the cluster, make it a link, and tell what was done."""
     old = file.with_name(f"{file.name}.old")
+    _require_closed(file)
     try:
         with closing(sqlite3.connect(file, timeout=1.0, isolation_level=None)) as connection:
             # Else the newest rows may be in a second file, which is not renamed.
@@ -103,15 +120,14 @@ def _move(file: Path, url: str) -> str:
             # way meanwhile: when it closes that descriptor, the system drops the lock.
             connection.execute("BEGIN IMMEDIATE")
             if not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+                if os.name == "nt":
+                    connection.close()
                 write_link(file, url)
                 return ""
             if old.exists():
                 raise click.ClickException(f"{old} exists: rename it, to keep {file} as that")
             restore(url, connection, check=True)
-            try:
-                os.link(file, old)  # so that no program finds the name free, and makes a new file
-            except OSError:  # the file system has no hard links
-                file.rename(old)
+            _keep_as(old, file, connection)
             write_link(file, url)
     except dqlite_dbapi.ProgrammingError as error:
         raise click.ClickException(
@@ -132,6 +148,33 @@ def _move(file: Path, url: str) -> str:
             err=True,
         )
     return f"; the old file is {old}"
+
+
+def _require_closed(file: Path) -> None:
+    """Refuse a file that Windows will not let a link replace, before anything is copied."""
+    if os.name == "nt":
+        try:
+            file.rename(file)
+        except PermissionError as error:
+            reason = f"{file}: {error.strerror}; stop the programs that use it"
+            raise click.ClickException(reason) from error
+
+
+def _keep_as(old: Path, file: Path, connection: sqlite3.Connection) -> None:
+    """Give the name `old` to a file whose data is in the cluster, and which `connection` locks."""
+    if os.name == "nt":
+        connection.close()  # Windows renames no file that is open
+    else:
+        with suppress(OSError):  # the file system has no hard links
+            os.link(file, old)  # so that no program finds the name free, and makes a new file
+            return
+    try:
+        file.rename(old)
+    except OSError as error:
+        raise click.ClickException(
+            f"{file} was copied to the cluster, but cannot be renamed: {error.strerror}; stop the"
+            " programs that use it, remove the copy with `dqlite-py drop-database`, and try again"
+        ) from error
 
 
 def _processes_with(file: Path) -> list[str]:

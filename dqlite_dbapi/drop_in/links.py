@@ -53,6 +53,8 @@ def find_database(name: Any, uri: bool = False) -> str | None:
         if "memory" in parse_qs(parts.query).get("mode", ()):
             return None
         text = unquote(parts.path)
+        if os.name == "nt" and text[2:3] == ":":  # file:///C:/folder
+            text = text.removeprefix("/")
     if text.startswith(SCHEME):
         return text
     if text in ("", ":memory:") or "\0" in text:

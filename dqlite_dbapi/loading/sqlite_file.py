@@ -14,6 +14,7 @@ from dqlite_dbapi.backup import stand_ins
 from dqlite_dbapi.backup.snapshot import reading
 from dqlite_dbapi.errors import InterfaceError, NotSupportedError
 from dqlite_dbapi.loading.sqlite_source import Source
+from dqlite_dbapi.util.escaping import file_uri
 from dqlite_dbapi.util.text_file import require_database
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
     """Open a file without changing it."""
     import sqlite3
 
-    uri = f"{path.as_uri()}?mode=ro"
+    uri = f"{file_uri(path)}?mode=ro"
     with ExitStack() as stack:
         database = _connected(uri, stack)
         try:
@@ -41,7 +42,7 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
             copy = Path(stack.enter_context(folder))
             for name in present:
                 shutil.copyfile(path.with_name(name), copy / name)
-            database = _connected((copy / path.name).as_uri(), stack)
+            database = _connected(file_uri(copy / path.name), stack)
         except sqlite3.DatabaseError:
             require_database(path)
             raise
@@ -68,8 +69,8 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
         folder = tempfile.TemporaryDirectory(prefix="dqlite-load-", ignore_cleanup_errors=True)
         path = Path(stack.enter_context(folder)) / "copy.db"
         with ExitStack() as copying:
-            database.backup(_connected(path.as_uri(), copying))
-        copy = _connected(path.as_uri(), stack)
+            database.backup(_connected(file_uri(path), copying))
+        copy = _connected(file_uri(path), stack)
         stand_ins.make_readable(copy)
         yield copy
 

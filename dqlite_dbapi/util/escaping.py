@@ -9,6 +9,8 @@ import logging
 import os
 import re
 import shlex
+from pathlib import PurePath
+from urllib.parse import quote
 
 #: What a terminal obeys or draws elsewhere: control characters, line and paragraph separators,
 #: marks that reverse the direction of text, and the surrogates of bytes that are not UTF-8.
@@ -77,3 +79,11 @@ def _one_line(record: logging.LogRecord) -> bool:
     if (line := printable(message)) != message:
         record.msg, record.args = line, ()
     return True
+
+
+def file_uri(path: PurePath) -> str:
+    """Return the URI by which SQLite opens an absolute path.
+
+    `Path.as_uri` makes a host of the server in a path of Windows, which SQLite refuses.
+    """
+    return "file:///" + quote(os.fsencode(path.as_posix().removeprefix("/")), safe="/:")

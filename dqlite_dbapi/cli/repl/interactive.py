@@ -124,7 +124,7 @@ class Shell(LiteCli):  # type: ignore[misc]
             self._file = None
         if name not in ("", "stdout"):  # as in sqlite3's shell
             path = Path(name).expanduser()
-            self._file = path.open("w" if is_new else self.file_mode, encoding="utf-8")
+            self._file = path.open("w" if is_new else self.file_mode, encoding="utf-8", newline="")
         self._is_once = command == ".once"
         return [(None, None, None, "")]
 

@@ -9,14 +9,14 @@ import shlex
 import subprocess
 import unicodedata
 from contextlib import closing
-from pathlib import Path
+from pathlib import Path, PurePosixPath, PureWindowsPath
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import dqlite_dbapi
-from dqlite_dbapi.util.escaping import printable, shell_words
+from dqlite_dbapi.util.escaping import file_uri, printable, shell_words
 from dqlite_node.data.directory import damage_hint
 from tests.support.texts import odd_texts
 from tests.test_architecture import ROOT
@@ -66,3 +66,15 @@ def test_all_loggers_write_one_line():
     folders = ("dqlite_dbapi", "sqlalchemy_dqlite", "native/dqlite_node")
     files = [file for folder in folders for file in (ROOT / folder).rglob("*.py")]
     assert [file for file in files if plain.search(file.read_text("utf-8"))] == [], "use get_logger"
+
+
+@pytest.mark.parametrize(
+    ("path", "uri"),
+    [
+        (PurePosixPath("/a b/c?%.db"), "file:///a%20b/c%3F%25.db"),
+        (PureWindowsPath(r"C:\a\#.db"), "file:///C:/a/%23.db"),
+        (PureWindowsPath(r"\\server\share\a.db"), "file:////server/share/a.db"),
+    ],
+)
+def test_a_path_as_a_uri_has_no_host_and_no_query(path, uri):
+    assert file_uri(path) == uri
