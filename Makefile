@@ -31,11 +31,18 @@ main := $(addprefix tests/dbapi/,compliance drop_in core/test_functions.py test_
 extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/cli/test_certificates.py \
 	tests/node/archive/test_bucket.py::test_a_large_content_on_a_slow_line \
 	$(addprefix tests/ecosystem/test_,instrumentor.py litecli.py)
+# The main tests of the driver, the dialects and the commands, for `windows`; those that are left out use Linux's tools.
+clients := tests/windows $(addprefix tests/sqlalchemy/test_,aio.py alembic.py base.py) \
+	$(addprefix tests/dbapi/test_,connection.py cursor.py failover.py snapshot.py tls.py types.py) \
+	$(addprefix tests/dbapi/cli/test_,backup.py sql.py) \
+	$(addprefix --deselect=tests/dbapi/,test_connection.py::test_systems_without_what_only_linux_has \
+	test_cursor.py::test_a_slow_result_that_is_left_hardly \
+	$(addprefix cli/test_backup.py::test_,there_and_back only_files a_script_from_a_pipe interrupted_it_goes_on))
 # With --local, the matrix makes no network namespaces.
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-slow programs newest oldest browser faults life damage outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults life damage outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
@@ -102,6 +109,9 @@ newest: ready-test-core ## the main tests on the newest Python, with the newest 
 oldest: ready-test-core ## the main tests on the oldest Python, with each dependency at its lower bound
 	@sh .ci/versions.sh oldest
 	@.venv-oldest/bin/python -m pytest $(or $(ARGS),$(main) $(extras) $(spread))
+
+windows: ready-test-core ## the main tests of clients with a Python for Windows, under Wine, against members on Linux
+	@sh .ci/windows.sh $(or $(ARGS),$(clients))
 
 browser: docs ready-browser ## the status page and the documentation in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)

@@ -7,7 +7,7 @@ import ssl
 import struct
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from types import TracebackType
 from typing import Any
 
@@ -70,7 +70,8 @@ class FakeServer:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._listener.shutdown(socket.SHUT_RDWR)
+        with suppress(OSError):  # Windows refuses it; there, `close` ends the wait
+            self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
         self._threads[0].join()  # it may have accepted one more
         for connection in self._connections:

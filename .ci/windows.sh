@@ -1,0 +1,42 @@
+#!/bin/sh
+# Usage: sh .ci/windows.sh PYTEST_ARGUMENTS
+# Runs tests with a Python for Windows under Wine, against members on Linux. The first run gets that
+# Python from conda-forge and installs this checkout into it with its own pip, all in .pythons.
+# WINDOWS_PYTHON=3.13 chooses another version; from 3.12 on, Python needs a newer Wine than 8.
+set -eu
+
+version=${WINDOWS_PYTHON:-3.11}
+folder=$PWD/.pythons/windows-$version
+linux=${VENV:-.venv}/bin/python
+own='.[alembic,cli]'
+# Wine 8 cannot load what newer Rust compilers make: later versions of cryptography, and obstore.
+for_tests="aiosqlite cryptography<42 hypothesis pexpect pytest pytest-timeout trustme"
+unset PYTHONDONTWRITEBYTECODE # each program that a test starts would compile the library again
+export WINEPREFIX="$PWD/.pythons/wine" WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml,winedbg.exe,winemenubuilder.exe="
+
+need() {
+    command -v "$1" >/dev/null || { echo "windows: $1 is missing: $2" >&2 && exit 1; }
+}
+
+need wine "apt-get install --no-install-recommends wine wine64"
+if [ ! -e "$folder/python.exe" ]; then
+    need micromamba "install it, to fetch Python for Windows from conda-forge"
+    echo "windows: installing conda-forge's Python $version into $folder" >&2
+    rm -rf "$folder" # what an interrupted installation has left
+    micromamba create --yes --quiet --no-pyc --prefix "$folder" --platform win-64 --override-channels \
+        --channel conda-forge "python=$version" "python_abi=$version=*_cp$(echo "$version" | tr -d .)"
+    rm -rf "$folder/lib" # micromamba has put pip where it would be on Linux
+fi
+if ! cmp -s pyproject.toml "$folder/pyproject.toml"; then
+    echo "windows: installing this checkout and its dependencies" >&2
+    # The pip of Linux has this machine's index and certificates, but does not know what only Windows needs.
+    DQLITE_NATIVE=off "$linux" -m pip download --quiet --dest "$folder/wheels" --only-binary :all: \
+        --platform win_amd64 --python-version "$version" "$own" $for_tests setuptools colorama tzdata
+    "$linux" -m tests.windows.host "$folder" -m ensurepip >/dev/null
+    "$linux" -m tests.windows.host "$folder" -m pip --isolated install --quiet --disable-pip-version-check \
+        --no-index --find-links "Z:$folder/wheels" --editable "$own" $for_tests
+    # dbapi-compliance is one module, and has no wheel.
+    cp "$("$linux" -c 'import dbapi20; print(dbapi20.__file__)')" "$folder/Lib/site-packages"
+    cp pyproject.toml "$folder/pyproject.toml"
+fi
+exec "$linux" -m tests.windows.host "$folder" -m pytest -p tests.windows.plugin -p no:cacheprovider "$@"
