@@ -42,7 +42,7 @@ clients := tests/windows $(addprefix tests/sqlalchemy/test_,aio.py alembic.py ba
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults life damage outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults life damage outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
@@ -83,6 +83,9 @@ api: ready-site ## compare the public API with the newest tag or the last commit
 
 wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)
 	@sh .ci/wheel.sh $(ARGS)
+
+pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian's newest; ARGS="sqlite 3.54.0")
+	@$(run) .ci/pin.py $(ARGS)
 
 clean: ## remove what the other targets made
 	rm -rf .engines .pythons .venv* build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|site|environment|browser|outages|network
-# Makes what `make` needs: Debian packages, libdqlite, a virtual environment, the editable build with
+# Makes what `make` needs: system packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
 # only installs FUSE's library and the programs that make file systems, and `network` only `ip`.
@@ -12,17 +12,23 @@ set -eu
 extra=$1
 venv=${VENV:-.venv}
 stamp=$venv/.ready-$extra
-inputs='pyproject.toml .ci/bootstrap.sh .ci/engine.sh native/native_*.py native/libdqlite native/member native/rows'
+inputs='pyproject.toml .ci/bootstrap.sh native/native_*.py native/libdqlite native/member native/rows'
 
 say() { printf 'bootstrap: %s\n' "$*" >&2; }
 
-in_place() {
-    [ -e "$stamp" ] && "$venv/bin/python" -c '' 2>/dev/null || return 1
-    [ -z "${PYTHON:-}" ] || [ "$(cat "$venv/.python")" = "$PYTHON" ] || return 1
-    [ "$(cat "$venv/.sqlalchemy" 2>/dev/null)" = "${SQLALCHEMY:-}" ] || return 1
-    ls native/dqlite_node/_ffi*.so >/dev/null 2>&1 || return 1
+# Usage: is_newest FILE
+is_newest() {
     # shellcheck disable=SC2086
-    [ -z "$(find $inputs -type f ! -name '*.pyc' -newer "$stamp" 2>/dev/null | head -n 1)" ]
+    [ -e "$1" ] && [ -z "$(find $inputs -type f ! -name '*.pyc' -newer "$1" 2>/dev/null | head -n 1)" ]
+}
+
+# All extras of an environment share one build of the C parts.
+is_built() { is_newest "$venv/.built" && ls native/dqlite_node/_ffi*.so >/dev/null 2>&1; }
+
+in_place() {
+    is_newest "$stamp" && is_built && "$venv/bin/python" -c '' 2>/dev/null || return 1
+    [ -z "${PYTHON:-}" ] || [ "$(cat "$venv/.python")" = "$PYTHON" ] || return 1
+    [ "$(cat "$venv/.sqlalchemy" 2>/dev/null)" = "${SQLALCHEMY:-}" ]
 }
 
 # True for a Python of 3.10 or later that can make environments and compile against itself.
@@ -64,9 +70,44 @@ missing_packages() {
         return
     fi
     [ -n "$python" ] || [ -n "${PYTHON:-}" ] || echo python3 python3-venv python3-dev
-    command -v cc >/dev/null || echo gcc libc6-dev
+    has_compiler || echo gcc libc6-dev
     [ -e /usr/share/zoneinfo/zone1970.tab ] || echo tzdata
-    [ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates
+    # Other systems keep their certificates elsewhere.
+    [ -e /etc/ssl/certs/ca-certificates.crt ] || ! can_install || echo ca-certificates
+}
+
+# The build itself reports a `CC` that does not work.
+has_compiler() {
+    [ -z "${CC:-}" ] || return 0
+    for each in cc gcc clang; do
+        ! echo '#include <stdio.h>' | "$each" -E -x c - >/dev/null 2>&1 || return 0
+    done
+    return 1
+}
+
+can_install() { [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; }
+
+# Usage: names_for dnf|pacman|apk PACKAGE OF DEBIAN...
+names_for() {
+    manager=$1
+    shift
+    for each in "$@"; do
+        case $manager:$each in
+        *:python3-venv | pacman:python3-dev) ;;
+        pacman:python3) echo python ;;
+        dnf:python3-dev) echo python3-devel ;;
+        dnf:libc6-dev) echo glibc-devel ;;
+        pacman:libc6-dev) echo glibc ;;
+        apk:libc6-dev) echo musl-dev linux-headers ;;
+        dnf:libfuse3-dev) echo fuse3-devel ;;
+        pacman:libfuse3-dev) echo fuse3 ;;
+        apk:libfuse3-dev) echo fuse3-dev ;;
+        dnf:iproute2) echo iproute ;;
+        *:mount) echo util-linux ;;
+        *:chromium-headless-shell) echo chromium ;;
+        *) echo "$each" ;;
+        esac
+    done | xargs
 }
 
 # Package lists may be absent (a fresh root) or too old (a download that is gone).
@@ -81,12 +122,12 @@ install_packages() {
     # shellcheck disable=SC2046
     set -- $(missing_packages)
     [ $# -gt 0 ] || return 0
-    if ! command -v apt-get >/dev/null; then
-        say "needed, by their Debian names: $*"
-        exit 1
-    elif [ "$(id -u)" -ne 0 ]; then
-        say 'some Debian packages are missing; run this, then try again:'
-        say "    sudo apt-get install --no-install-recommends $*"
+    if ! can_install; then
+        say 'some packages are missing; run one of these as root, then try again:'
+        say "    apt-get install --no-install-recommends $*"
+        say "    dnf install $(names_for dnf "$@")"
+        say "    pacman -S $(names_for pacman "$@")"
+        say "    apk add $(names_for apk "$@")"
         exit 1
     fi
     say "apt-get install $*"
@@ -121,17 +162,17 @@ if [ "$extra" = environment ]; then
     exit 0
 fi
 
-# Two things at a time: libdqlite is downloaded while the environment is made, and the C parts are
-# compiled while pip installs the rest. Jobs in the background do not hear Ctrl-C.
+# Two things at a time: the libraries are downloaded and compiled while the environment is made and
+# pip installs the rest. Jobs in the background do not hear Ctrl-C.
 engine='' packages=''
 trap 'kill $engine $packages 2>/dev/null || :; exit 130' INT TERM
 trap wait EXIT
-sh .ci/engine.sh &
+"$python" native/native_engine.py &
 engine=$!
 make_venv
-pip='-m pip install --no-input --disable-pip-version-check --no-compile'
+pip='-m pip install --no-input --disable-pip-version-check --no-compile --quiet'
 # shellcheck disable=SC2046,SC2086
-"$venv/bin/python" $pip --quiet $(sed -n 's/^requires = \[\(.*\)\].*/\1/p' pyproject.toml | tr -d '",')
+"$venv/bin/python" $pip $(sed -n 's/^requires = \[\(.*\)\].*/\1/p' pyproject.toml | tr -d '",')
 say "pip install --editable .[$extra]"
 # The demo's few packages need no other tools for their build than those that are here now.
 [ "$extra" != demo ] || pip="$pip --no-build-isolation"
@@ -139,8 +180,10 @@ say "pip install --editable .[$extra]"
 DQLITE_NATIVE=off "$venv/bin/python" $pip --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}" &
 packages=$!
 wait $engine
-say 'compiling the C parts'
-PYTHONPATH=native "$venv/bin/python" -c 'import native_build; native_build.build_in_place()'
+if ! is_built; then
+    PYTHONPATH=native "$venv/bin/python" -c 'import native_build; native_build.build_in_place()'
+    touch "$venv/.built"
+fi
 wait $packages
 # pip would compile on one processor. Like pip, ignore the files of a package that do not compile.
 "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" 2>/dev/null || :

@@ -4,6 +4,7 @@ Each has an environment of its own, outside of the checkout, in which the demo r
 SQLAlchemy, Alembic, and a leader that is killed. Prints the seconds of both steps.
 """
 
+import os
 import subprocess
 import sys
 import tempfile
@@ -36,6 +37,8 @@ def environment(folder: Path) -> Path:
 
 def main(root: Path) -> None:
     """Install in `root`, a temporary folder."""
+    # All of them link the libraries that this checkout has compiled, or the first of them has.
+    os.environ.setdefault("DQLITE_BUILD_CACHE", str(Path(".engines/objects").absolute()))
     repository, clone, built = root / "dqlite-python.git", root / "clone", root / "built"
     run("git", "clone", "--bare", Path.cwd(), repository, folder=root)
     run("git", "clone", repository, clone, folder=root)

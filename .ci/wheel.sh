@@ -6,6 +6,7 @@
 # The compiler is zig's, from PyPI, which builds for both processors, and for glibc 2.28, on any machine.
 # VENV may be set. No root rights are needed.
 set -eu
+export DQLITE_PINNED=1 # a release has exactly the sources that were tested
 
 licence='Apache-2.0 AND LGPL-3.0-only WITH LGPL-3.0-linking-exception AND MIT AND ISC'
 licence="$licence AND BSD-2-Clause AND BSD-3-Clause AND blessing"
@@ -38,20 +39,11 @@ install_tools() {
 copy_sources() {
     rm -rf "$source"
     mkdir "$source"
-    cp -R .ci LICENSE README.md pyproject.toml dqlite_dbapi sqlalchemy_dqlite native examples "$source"
+    cp -R LICENSE README.md pyproject.toml dqlite_dbapi sqlalchemy_dqlite native examples "$source"
     ln -s "$PWD/.engines" "$source"
     sed -i "s/^license = .*/license = \"$licence\"/" "$source/pyproject.toml"
-    grep -v '^libdqlite' "$1/packages" >"$source/LICENSE.versions"
-    while read -r package _; do
-        cp "$1/usr/share/doc/$package/copyright" "$source/LICENSE.$package"
-    done <"$source/LICENSE.versions"
-    libdqlite=$(PYTHONPATH=native python -c 'import native_source; print(*native_source.find_source()[:2])')
-    cp "${libdqlite% *}/LICENSE" "$source/LICENSE.libdqlite"
-    echo "libdqlite ${libdqlite#* }" >>"$source/LICENSE.versions"
+    python .ci/licences.py "$source"
     cp "$zig/LICENSE" "$source/LICENSE.zig"
-    for text in GPL-3 LGPL-3; do
-        cp "/usr/share/common-licenses/$text" "$source/LICENSE.$text"
-    done
 }
 
 # zig lets functions pass that glibc 2.28 lacks: they have no version, and no `import` would find them.
@@ -59,7 +51,7 @@ check_functions() {
     missing=$(readelf --dyn-syms --wide "$source"/build/lib.*/*/*.so |
         awk '$7 == "UND" && $8 != "" && $8 !~ /@|^_?Py/ && $5 != "WEAK" { print $8 }')
     [ -z "$missing" ] || {
-        say "glibc 2.28 lacks these functions, see native/member/common/older_glibc.c: $missing"
+        say "glibc 2.28 lacks these functions: $missing"
         exit 1
     }
 }
@@ -71,10 +63,9 @@ link_headers() {
 }
 
 build() {
-    machine=$1 engine=$PWD/.engines/$2
+    machine=$1
     say "build for $machine"
-    sh .ci/engine.sh "$2"
-    copy_sources "$engine"
+    copy_sources
     link_headers "$machine"
     export CC="zig cc -target $machine-linux-gnu.2.28 -Iinclude"
     (
@@ -110,10 +101,10 @@ try_out_all() {
 }
 
 rm -rf "$ready"
-mkdir -p "$ready" dist
+mkdir -p "$ready" dist .engines
 install_tools
-build x86_64 amd64
-build aarch64 arm64
+build x86_64
+build aarch64
 abi3audit --strict "$ready"/*.whl
 say 'three members on each Python'
 try_out_all

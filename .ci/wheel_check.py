@@ -15,11 +15,8 @@ import members
 import dqlite_dbapi
 import dqlite_node
 
-#: Packages that are linked in; wheel.sh names their licences in the wheel's metadata.
-LINKED = {
-    *("libdqlite", "liblz4-dev", "libpcre2-dev", "libsqlite3-dev", "libuv1-dev"),
-    *("libxxhash-dev", "zig"),
-}
+#: What is linked in; wheel.sh names their licences in the wheel's metadata.
+LINKED = {"libdqlite", "libuv", "lz4", "pcre2", "sqlite", "zig"}
 TEXTS = {"GPL-3", "LGPL-3", "versions"}
 
 

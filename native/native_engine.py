@@ -1,195 +1,199 @@
-"""The libdqlite that `native_build` links in: its libraries, its objects, and its trial.
+"""Compiles libdqlite and the libraries that members need, and keeps the results.
 
-native/member depends on how libdqlite works inside, so another version may damage data although it
-compiles. A source that is not among the tested ones has to pass a trial here.
+`python native/native_engine.py` does only that; native_build.py links them.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
-import platform
+import re
 import shlex
-import shutil
 import subprocess
-import sys
-import sysconfig
-import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-from native_source import ENGINES, HELP, Source, fetch, find_source, is_too_old, making, tested
-from setuptools.errors import SetupError
+from native_pins import DQLITE, PINS
+from native_source import ENGINES, Source, find_source, wants_pinned
+from native_tools import (
+    HELP,
+    BuildError,
+    check_tools,
+    compiler,
+    is_sanitized,
+    preprocess,
+    processors,
+    reported,
+    run,
+    say,
+    target_machine,
+)
 
-TRIAL = Path("native/trial")
 ADDITIONS = Path("native/libdqlite")
-PACKAGES = ("dqlite_dbapi", "native/dqlite_node")  #: what the trial's members need
 
-#: What libdqlite's configure.ac and Debian's hardening choose, without warnings and debugging data.
-#: As in Debian's binary, there is no HAVE_XFS_XFS_H, and no _FILE_OFFSET_BITS, which would rename
-#: mmap(). `objects` also forbids LTO, since `--wrap` acts only between objects, and NDEBUG, which
-#: zig defines by itself.
+#: Debian's hardening, without debugging data.
 FLAGS = (
-    *("-std=c11", "-O2", "-fPIC", "-pthread", "-fno-strict-aliasing", "-fvisibility=hidden"),
+    *("-O2", "-g0", "-fPIC", "-pthread", "-fno-strict-aliasing", "-fvisibility=hidden"),
     *("-fstack-protector-strong", "-fstack-clash-protection"),
     *("-U_FORTIFY_SOURCE", "-D_FORTIFY_SOURCE=2", "-D_GNU_SOURCE"),
-    *("-DRAFT_API=", '-DDQLITE_VERSION_BUILD_TAG=""', "-DLZ4_AVAILABLE", "-DLZ4_ENABLED"),
-    *("-DHAVE_LINUX_AIO_ABI_H", "-DHAVE_LINUX_IO_URING_H"),
-    *("-DDQLITE_ASSERT_WITH_BACKTRACE", "-DHAVE_BACKTRACE_H"),
 )
 MACHINE_FLAGS = {"x86_64": ["-fcf-protection"], "aarch64": ["-mbranch-protection=standard"]}
 
 
-def compiler() -> list[str]:
-    """Return the command that compiles C: that of `CC`, or Python's own, or gcc."""
-    configured = os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
-    command = shlex.split(configured)
-    return command if shutil.which(command[0]) else ["gcc"]
-
-
-def processors() -> int:
-    """Return how many files to compile at a time."""
-    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
-
-
-def linker_flags() -> list[str]:
-    """GNU's linker of Debian 12 breaks SQLite by relaxing code; others do not know the flag."""
-    command = [*compiler(), "-Wl,--version"]
-    said = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-    return ["-Wl,--no-relax"] if said.startswith("GNU ld") else []
-
-
 class Engine(NamedTuple):
-    """A libdqlite to link in, with the headers and static libraries of SQLite and the others."""
+    """The sources to compile, libdqlite's first, and the folder that `DQLITE_ENGINE` names."""
 
-    source: Source
-    headers: Path
-    libraries: list[Path]
-    prebuilt: Path | None = None  #: the user's own libdqlite.a; `source` then only gives headers
+    sources: list[Source]
+    prebuilt: Path | None = None
 
     @property
     def include_dirs(self) -> list[str]:
         """Where a file that includes libdqlite's own headers finds all that it needs."""
-        return [str(self.source.folder / "include"), str(self.source.folder), str(self.headers)]
+        dqlite, *others = self.sources
+        prebuilt = [self.prebuilt / "usr/include"] if self.prebuilt else []
+        return list(map(str, [*dqlite.includes, *(each.includes[0] for each in others), *prebuilt]))
 
     @property
-    def needs_trial(self) -> bool:
-        """Whether it is neither tested nor the user's own library."""
-        return self.prebuilt is None and not self.source.is_tested
+    def archives(self) -> list[Path]:
+        """The user's own static libraries."""
+        return sorted(self.prebuilt.glob("usr/lib/*/*.a")) if self.prebuilt else []
+
+    @property
+    def own_dqlite(self) -> list[Path]:
+        """The user's libdqlite.a, if there is one. The source then only gives headers."""
+        return [each for each in self.archives if each.stem == "libdqlite"][:1]
+
+    @property
+    def untested(self) -> str:
+        """Names the sources that are not the pinned ones, and so need the trial; "" for none."""
+        if self.own_dqlite:
+            return ""
+        return ", ".join(each.difference for each in self.sources if not each.is_pinned)
+
+
+class Compiled(NamedTuple):
+    """What to give to the linker: the files of libdqlite, and the arguments for all the rest."""
+
+    dqlite: list[Path]
+    others: list[str]
+
+
+class _Job(NamedTuple):
+    command: list[str]
+    source: Path
+    target: Path
 
 
 def find_engine() -> Engine:
-    """Return the libdqlite to link in; SetupError says what to do if there is none.
-
-    The libraries are those of `DQLITE_ENGINE`, a folder as .ci/engine.sh makes them. Else they are
-    what that script fetched for the machine that is built for, else the system's, else the script
-    fetches them now.
-    """
+    """Return what is to be linked in; BuildError says what to do if a part is missing."""
     if named := os.environ.get("DQLITE_ENGINE"):
-        found = _in_folder(Path(named))
-        if found is None:
-            raise SetupError(f"DQLITE_ENGINE={named} has no static libraries in usr/lib/*/")
-        prebuilt = next(Path(named).glob("usr/lib/*/libdqlite.a"), None)
-        return Engine(find_source(), *found, prebuilt)
-    machine = _machine()
-    architecture = {"x86_64": "amd64", "aarch64": "arm64"}.get(machine, machine)
-    found = _in_folder(ENGINES / architecture) or _of_system()
-    if found is None:
-        fetch(architecture)
-        found = _in_folder(ENGINES / architecture)
-    assert found is not None  # noqa: S101 - the script has succeeded
-    return Engine(find_source(), *found)
-
-
-def _machine() -> str:
-    """Return the processor that is built for, as in `uname -m`."""
-    return sysconfig.get_platform().rpartition("-")[2]
-
-
-def _in_folder(folder: Path) -> tuple[Path, list[Path]] | None:
-    found = sorted(path for path in folder.glob("usr/lib/*/*.a") if path.stem != "libdqlite")
-    return (folder / "usr/include", found) if found else None
-
-
-def _of_system() -> tuple[Path, list[Path]] | None:
-    """A system that has a recent libdqlite has libraries that are recent enough for it."""
-
-    def ask(*words: str) -> list[str]:
-        command = ["pkg-config", *words]
-        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()
-
-    if not shutil.which("pkg-config") or is_too_old("".join(ask("--modversion", "dqlite"))):
-        return None
-    folder = Path(*ask("--variable=libdir", "dqlite"))
-    needed = [folder / f"lib{name}.a" for name in ("sqlite3", "uv", "lz4", "pcre2-8")]
-    if not all(path.exists() for path in needed):
-        return None
-    return Path(*ask("--variable=includedir", "dqlite")), [*needed, *folder.glob("libxxhash.a")]
-
-
-def objects(engine: Engine) -> list[Path]:
-    """Return libdqlite's compiled files. They are made once for each source, compiler and flags."""
-    if engine.prebuilt:
-        return [engine.prebuilt]
-    source = engine.source.folder
-    chosen = shlex.split(os.environ.get("CFLAGS", ""))
-    flags = [*FLAGS, *MACHINE_FLAGS.get(_machine(), []), *chosen, "-fno-lto", "-UNDEBUG"]
-    places = [f"-I{ADDITIONS}", f"-I{engine.headers}", f"-ffile-prefix-map={source}/="]
-    command = [*compiler(), *flags, *places]
-    # Each Python has its own name for the compiler. Macros tell its version, and the libraries'.
-    program = "".join(f"#include <{name}.h>\n" for name in ("lz4", "sqlite3", "uv"))
-    macros = sorted(_compile([*command, "-E", "-dM", "-x", "c", "-"], program).splitlines())
-    options = sorted({word for word in compiler() if word.startswith("-")} - {*flags})
-    key = hashlib.sha256(repr([engine.source.digest, options, flags, macros]).encode())
-    folder = ENGINES / "objects" / key.hexdigest()[:16]
-    if not folder.exists():
-        print(f"compiling libdqlite {engine.source.version} into {folder}", file=sys.stderr)
-        files = sorted(source.glob("src/**/*.c"), key=lambda path: -path.stat().st_size)
-        with making(folder) as draft, ThreadPoolExecutor(processors()) as pool:
-            names = ("-".join(file.relative_to(source).with_suffix(".o").parts) for file in files)
-            commands = (
-                [*command, "-c", str(file), "-o", str(draft / name)]
-                for file, name in zip(files, names, strict=True)
+        if wants_pinned():
+            raise BuildError(
+                f"DQLITE_ENGINE={named} is not the pinned sources, and DQLITE_PINNED=1"
             )
-            list(pool.map(_compile, commands))
-    return sorted(folder.glob("*.o"))
+        if not any(Path(named).glob("usr/lib/*/*.a")):
+            raise BuildError(f"DQLITE_ENGINE={named} has no static libraries in usr/lib/*/")
+        return Engine([find_source(DQLITE)], Path(named))
+    with ThreadPoolExecutor(len(PINS)) as pool:
+        return Engine(list(pool.map(find_source, PINS)))
 
 
-def _compile(command: list[str], program: str = "") -> str:
-    done = subprocess.run(command, input=program, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise SetupError(f"libdqlite does not compile ({HELP}):\n{done.stderr}")
-    return done.stdout
-
-
-def try_members(engine: Engine, module: Path) -> None:
-    """Run members with the C extension `module`, and let leaders fail; SetupError for a fault."""
-    if platform.machine() != _machine():
-        raise refusal(engine, "which this machine cannot try for another processor")
-    with tempfile.TemporaryDirectory() as folder:
-        for package in PACKAGES:
-            target = Path(folder, Path(package).name)
-            shutil.copytree(package, target, ignore=shutil.ignore_patterns("*.so"))
-        shutil.copy(module, Path(folder, "dqlite_node"))
-        path = os.pathsep.join([folder, *filter(None, [os.environ.get("PYTHONPATH")])])
-        done = subprocess.run(
-            [sys.executable, str(TRIAL / "members.py")],
-            env={**os.environ, "PYTHONPATH": path},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            check=False,
-        )
-    print(done.stdout, end="", file=sys.stderr)
-    if done.returncode:
-        reason = done.stdout.strip().rpartition("\n")[2] or f"exit status {done.returncode}"
-        raise refusal(engine, f"which failed its trial ({reason})")
-
-
-def refusal(engine: Engine, reason: str) -> SetupError:
-    """Return the error for an untested libdqlite that cannot be used."""
-    return SetupError(
-        f"there is only an untested libdqlite {engine.source.version} here, {reason}; name the"
-        f" source of libdqlite {' or '.join(tested())} with DQLITE_SOURCE ({HELP})"
+def compile_engine(engine: Engine) -> Compiled:
+    """Compile what is not there yet: a file is compiled once per source, compiler and flags."""
+    dqlite = [] if engine.own_dqlite else _jobs(engine, engine.sources[0])
+    others = [job for source in engine.sources[1:] for job in _jobs(engine, source)]
+    _compile_all([job for job in (*dqlite, *others) if not job.target.exists()])
+    return Compiled(
+        engine.own_dqlite or [job.target for job in dqlite],
+        [
+            *(str(job.target) for job in others),
+            *_prebuilt_arguments(engine),
+            "-lm",
+            "-ldl",
+            "-lpthread",
+        ],
     )
+
+
+def _prebuilt_arguments(engine: Engine) -> list[str]:
+    if not engine.prebuilt:
+        return []
+    archives = [str(each) for each in engine.archives if each.stem != "libdqlite"]
+    # GNU's linker of Debian 12 breaks Debian's SQLite by relaxing code; others lack the flag.
+    command = [*compiler(), "-Wl,--version"]
+    linker = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    return [
+        *("-O2", "-fPIC", "-fvisibility=hidden", str(ADDITIONS / "prebuilt.c")),
+        *("-Wl,--start-group", *archives, "-Wl,--end-group"),
+        *(["-Wl,--no-relax"] if linker.startswith("GNU ld") else []),
+    ]
+
+
+def _jobs(engine: Engine, source: Source) -> list[_Job]:
+    is_dqlite = source.pin is DQLITE
+    # Sanitizers are for our code and the libdqlite that it changes.
+    chosen = os.environ.get("CFLAGS", "") if is_dqlite or not is_sanitized() else ""
+    includes = [ADDITIONS, *engine.include_dirs] if is_dqlite else source.includes
+    flags = [
+        *(*FLAGS, *MACHINE_FLAGS.get(target_machine(), []), *shlex.split(chosen)),
+        *(*source.pin.flags.split(), *(f"-I{each}" for each in includes)),
+        f"-ffile-prefix-map={source.folder}/=",
+        "-fno-lto",  # `--wrap` acts only between objects
+    ]
+    headers = ["stdio.h", *(["backtrace.h", "lz4.h", "sqlite3.h", "uv.h"] if is_dqlite else [])]
+    cache = Path(os.environ.get("DQLITE_BUILD_CACHE") or ENGINES / "objects")
+    folder = cache / f"{source.pin.name}-{_key(flags, headers)}"
+    command = [*compiler(), *flags]
+    names = sorted(
+        path.relative_to(source.folder).as_posix() for path in source.folder.rglob("*.c")
+    )
+    return [
+        _Job(command, source.folder / name, folder / f"{name[:-2].replace('/', '-')}.o")
+        for name in names
+        if re.fullmatch(source.pin.compiled, name)
+    ]
+
+
+def _key(flags: list[str], headers: list[str]) -> str:
+    """Each Python has its own name for the compiler, and conda's names a linker with -B.
+
+    So macros stand for the compiler: they tell its version and target, and the headers' versions.
+    """
+    macros = sorted(preprocess(headers, *flags, "-dM").splitlines())
+    options = sorted({word for word in compiler() if word.startswith("-")} - {*flags, "-B"})
+    return hashlib.sha256(repr([options, flags, macros]).encode()).hexdigest()[:16]
+
+
+def _compile_all(jobs: list[_Job]) -> None:
+    """The largest files come first, so that all processors are busy until the end."""
+    if not jobs:
+        return
+    jobs = sorted(jobs, key=lambda job: -job.source.stat().st_size)
+    sizes = [job.source.stat().st_size for job in jobs]
+    say(
+        f"compiling {len(jobs)} files of the libraries, {processors()} at a time; this is done once"
+    )
+    done = shown = 0
+    with ThreadPoolExecutor(processors()) as pool:
+        for size, _ in zip(sizes, pool.map(_compile, jobs), strict=True):
+            done += size
+            if (tenths := 10 * done // max(sum(sizes), 1)) > shown:
+                shown = tenths
+                say(f"compiling the libraries: {10 * tenths} %")
+
+
+def _compile(job: _Job) -> None:
+    job.target.parent.mkdir(parents=True, exist_ok=True)
+    draft = job.target.with_suffix(f".{os.urandom(4).hex()}.o")  # another build may be running
+    try:
+        run(*job.command, "-c", job.source, "-o", draft)
+    except BuildError as error:
+        raise BuildError(f"{job.source} does not compile ({HELP}):\n{error}") from None
+    draft.replace(job.target)
+
+
+if __name__ == "__main__":
+    with reported():
+        check_tools()
+        compile_engine(find_engine())

@@ -16,7 +16,7 @@ import pytest
 pytestmark = pytest.mark.programs
 
 ROOT = Path(__file__).resolve().parent.parent
-SOURCES = [".ci", "dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples"]
+SOURCES = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples"]
 FILES = ["pyproject.toml", "README.md", "LICENSE"]
 CODEC = "dqlite_dbapi/_rows.abi3.so"
 MEMBER = "dqlite_node/_ffi.abi3.so"
@@ -79,7 +79,7 @@ def test_a_wheel_has_its_parts(sources, native, environment, compiled):
 @pytest.mark.parametrize(
     ("environment", "command"),
     [
-        pytest.param(NO_COMPILER, "apt-get install gcc", id="no compiler"),
+        pytest.param(NO_COMPILER, "dnf install gcc", id="no compiler"),
         pytest.param(NO_ENGINE, "DQLITE_ENGINE=nowhere", id="no libdqlite"),
         pytest.param({"DQLITE_SOURCE": "nowhere"}, "DQLITE_SOURCE=nowhere", id="no source"),
     ],
@@ -91,10 +91,10 @@ def test_require_fails_and_gives_the_command_that_helps(sources, environment, co
     assert command in done.stdout + done.stderr
 
 
-def test_an_sdist_carries_the_tested_source_of_libdqlite(sources):
-    def backend(code, folder):
+def test_an_sdist_carries_the_sources_of_all_libraries(sources):
+    def backend(code, folder, **variables):
         command = [sys.executable, "-c", f"import native_build as b; {code}"]
-        environment = {**os.environ, "PYTHONPATH": "native", "DQLITE_SOURCE": ""}
+        environment = {**os.environ, "PYTHONPATH": "native", "DQLITE_SOURCE": "", **variables}
         subprocess.run(command, cwd=folder, env=environment, check=True)
 
     backend("b.build_sdist('built')", sources)
@@ -102,19 +102,23 @@ def test_an_sdist_carries_the_tested_source_of_libdqlite(sources):
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(sources / "unpacked")  # noqa: S202 - it was just made
     (folder,) = (sources / "unpacked").iterdir()
-    backend("assert b.find_source().is_tested", folder)
-    assert not (folder / ".engines/download").exists()
+    backend("b.find_engine()", folder, DQLITE_PLACES="none", DQLITE_SOURCES="")
+    unpacked = {each.name for each in folder.glob(".engines/source/*")}  # names follow from digests
+    assert len(unpacked) == 5
+    assert unpacked <= {each.name for each in ROOT.glob(".engines/source/*")}
 
 
-def test_without_apt_the_error_says_what_to_do(sources):
-    (sources / ".engines").unlink()
-    tools = sources / "tools"
-    tools.mkdir()
-    for name in ("sed", "paste", "uname", "ls"):
-        (tools / name).symlink_to(shutil.which(name))
-    command = ["/bin/sh", ".ci/engine.sh"]
+def test_without_tools_make_names_the_command_of_each_package_manager(tmp_path):
+    for name in ("id", "xargs", "echo"):
+        (tmp_path / name).symlink_to(shutil.which(name))
     done = subprocess.run(
-        command, cwd=sources, env={"PATH": str(tools)}, capture_output=True, text=True, check=False
+        ["/bin/sh", ".ci/bootstrap.sh", "demo"],
+        cwd=ROOT,
+        env={"PATH": str(tmp_path), "VENV": str(tmp_path / "venv"), "PYTHON": sys.executable},
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode
-    assert all(word in done.stderr for word in ("wheel", "DQLITE_ENGINE", "DQLITE_SOURCE"))
+    for command in ("recommends gcc libc6-dev", "dnf install gcc", "pacman -S gcc", "add gcc musl"):
+        assert command in done.stderr

@@ -5,7 +5,7 @@ x-image: &image
   build:
     context: .
     additional_contexts:
-      wheels: ../../dist
+      source: ../..
 
 x-member: &member
   <<: *image

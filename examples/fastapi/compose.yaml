@@ -4,7 +4,7 @@ x-instance: &instance
   build:
     context: .
     additional_contexts:
-      wheels: ../../dist
+      source: ../..
   restart: unless-stopped
   stop_grace_period: 30s
 

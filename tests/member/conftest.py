@@ -96,17 +96,17 @@ def build_extension(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable
     """Compile an extension from the body of its entry function, which has `db`, and others."""
     monkeypatch.syspath_prepend(ROOT / "native")
     monkeypatch.chdir(ROOT)
-    import native_build
+    import native_engine
 
     def build(body: str, functions: str = "") -> Path:
         source, target = tmp_path / "extension.c", tmp_path / "extension.so"
         source.write_text(EXTENSION % (functions, body))
-        headers = native_build.find_engine().headers
+        headers = [f"-I{each}" for each in native_engine.find_engine().include_dirs]
         command = [
             "cc",
             "-shared",
             "-fPIC",
-            f"-I{headers}",
+            *headers,
             "-Inative/member",
             source,
             "-o",

@@ -26,21 +26,48 @@ def _backend(monkeypatch):
 
 def test_a_function_that_libdqlite_does_not_call_ends_the_build(tmp_path):
     import native_build
+    import native_engine
 
     source, target = tmp_path / "own.c", tmp_path / "libdqlite.o"
-    library = native_build.objects(native_build.find_engine())
+    library = native_engine.compile_engine(native_engine.find_engine()).dqlite
     source.write_text("int __wrap_sqlite3_step(sqlite3_stmt *s) { }")
     native_build.link_engine(library, [str(source)], target)
     source.write_text("int __wrap_sqlite3_stop(sqlite3_stmt *s) { }")
-    with pytest.raises(native_build.SetupError):
+    with pytest.raises(native_build.BuildError):
         native_build.link_engine(library, [str(source)], target)
 
 
-def test_the_trial_of_untested_versions_accepts_the_tested_one():
-    import native_engine
+def test_the_trial_of_untested_versions_accepts_the_tested_one_and_warns(capsys):
+    import native_trial
 
-    engine = native_engine.find_engine()
-    native_engine.try_members(engine, Path(dqlite_node._ffi.__file__))
+    native_trial.try_members(Path(dqlite_node._ffi.__file__), "sqlite 9")
+    assert "WARNING: members are built with sqlite 9" in capsys.readouterr().err
+
+
+def test_members_that_fail_the_trial_end_the_build(tmp_path):
+    import native_trial
+
+    module = tmp_path / Path(dqlite_node._ffi.__file__).name
+    module.write_text("no library")
+    with pytest.raises(native_trial.BuildError, match="sqlite 9: members failed the trial"):
+        native_trial.try_members(module, "sqlite 9")
+
+
+def test_a_module_that_cannot_be_loaded_ends_the_build(tmp_path):
+    import native_trial
+
+    source, module = tmp_path / "own.c", tmp_path / "own.so"
+    source.write_text("int absent(void); int call(void) { return absent(); }")
+    subprocess.run(["cc", "-shared", "-fPIC", source, "-o", module], check=True)
+    with pytest.raises(native_trial.BuildError, match=r"cannot be loaded .*absent"):
+        native_trial.check_loads(module)
+
+
+def test_the_module_sqlite3_promises_the_pinned_version():
+    import native_pins
+
+    version = native_pins.SQLITE.version.replace(".", ", ")
+    assert f"({version})" in (ROOT / "dqlite_dbapi/sqlite3.py").read_text()
 
 
 @pytest.fixture
@@ -49,13 +76,15 @@ def copy(tmp_path, monkeypatch):
     import native_engine
 
     engine = native_engine.find_engine()
-    shutil.copytree(engine.source.folder, tmp_path / "dqlite")
+    shutil.copytree(engine.sources[0].folder, tmp_path / "dqlite")
     (tmp_path / "libraries/usr/lib/any").mkdir(parents=True)
     (tmp_path / "libraries/usr/lib/any/libsqlite3.a").touch()
-    (tmp_path / "libraries/usr/include").symlink_to(engine.headers.absolute())
+    for library in engine.sources[1:]:
+        shutil.copytree(library.includes[0], tmp_path / "libraries/usr/include", dirs_exist_ok=True)
     (tmp_path / "native").symlink_to(ROOT / "native")
     monkeypatch.setenv("DQLITE_ENGINE", "libraries")
     monkeypatch.setenv("DQLITE_SOURCE", "dqlite")
+    monkeypatch.delenv("DQLITE_BUILD_CACHE", raising=False)
     monkeypatch.chdir(tmp_path)
     return Path("dqlite")
 
@@ -79,40 +108,42 @@ def test_the_tested_source_needs_no_trial_as_a_folder_or_an_archive(copy, monkey
     if inside:
         pack(copy, "source.tar.gz", inside)
         monkeypatch.setenv("DQLITE_SOURCE", "source.tar.gz")
-    assert not native_engine.find_engine().needs_trial
+    assert not native_engine.find_engine().untested
 
 
 def test_a_changed_source_needs_the_trial_unless_it_only_gives_headers(copy):
     import native_engine
 
     change(copy / "src/vfs.c", "0x40000000;", "0x20000000;")
-    assert native_engine.find_engine().needs_trial
+    assert "a changed libdqlite" in native_engine.find_engine().untested
     own = Path("libraries/usr/lib/any/libdqlite.a")
     own.touch()
     engine = native_engine.find_engine()
-    assert not engine.needs_trial
-    assert native_engine.objects(engine) == [own]
+    assert not engine.untested
+    assert native_engine.compile_engine(engine).dqlite == [own]
 
 
-def test_a_download_that_is_not_the_tested_source_is_refused(copy, monkeypatch):
-    import native_source
+@pytest.mark.parametrize("variable", ["DQLITE_SOURCE", "DQLITE_ENGINE"])
+def test_a_release_takes_nothing_but_the_pinned_sources(copy, monkeypatch, variable):
+    import native_engine
 
-    version = native_source.find_source().version
-    monkeypatch.delenv("DQLITE_SOURCE")
-    change(copy / "include/dqlite.h", "DQLITE_VERSION_MAJOR 1", "DQLITE_VERSION_MAJOR 2")
-    pack(copy, f".engines/download/dqlite_{version}.orig.tar.gz")
-    with pytest.raises(native_source.SetupError, match=r"has the digest .* remove it"):
-        native_source.find_source()
+    change(copy / "src/vfs.c", "0x40000000;", "0x20000000;")
+    if variable == "DQLITE_SOURCE":
+        monkeypatch.delenv("DQLITE_ENGINE")
+        monkeypatch.setattr(native_engine, "PINS", [native_engine.DQLITE])
+    monkeypatch.setenv("DQLITE_PINNED", "1")
+    with pytest.raises(native_engine.BuildError, match=f"{variable}=.* not the pinned"):
+        native_engine.find_engine()
 
 
 @pytest.mark.parametrize(
     ("named", "said"),
     [
-        ("nowhere", "is no folder or whole tar archive"),
-        ("dqlite/LICENSE", "is no folder or whole tar archive"),
-        ("half.tar.gz", "is no folder or whole tar archive"),
-        ("dqlite/src", "is not libdqlite's source"),
-        ("dqlite", "is libdqlite 0.* can lose data"),
+        ("nowhere", "not a folder or a whole tar archive"),
+        ("dqlite/LICENSE", "not a folder or a whole tar archive"),
+        ("half.tar.gz", "not a folder or a whole tar archive"),
+        ("dqlite/src", "not the source of libdqlite"),
+        ("dqlite", "libdqlite 0.* is too old"),
     ],
 )
 def test_what_is_no_usable_source_is_refused(copy, monkeypatch, named, said):
@@ -122,23 +153,23 @@ def test_what_is_no_usable_source_is_refused(copy, monkeypatch, named, said):
     pack(copy, "half.tar.gz")
     Path("half.tar.gz").write_bytes(Path("half.tar.gz").read_bytes()[:50_000])
     monkeypatch.setenv("DQLITE_SOURCE", named)
-    with pytest.raises(native_source.SetupError, match=f"DQLITE_SOURCE={named} {said}"):
-        native_source.find_source()
+    with pytest.raises(native_source.BuildError, match=f"DQLITE_SOURCE={named}: {said}"):
+        native_source.find_source(native_source.DQLITE)
 
 
 def test_objects_are_compiled_once_for_each_source_and_flags(copy, monkeypatch):
     import native_engine
 
     def compiled():
-        (file,) = native_engine.objects(native_engine.find_engine())
+        (file,) = native_engine.compile_engine(native_engine.find_engine()).dqlite
         return file, file.stat().st_mtime_ns
 
     for file in copy.rglob("*.c"):
         file.unlink()
     (copy / "src/server.c").write_text("int one;")
-    monkeypatch.setenv("CC", "gcc")
+    monkeypatch.setenv("CC", "cc")
     first = compiled()
-    monkeypatch.setenv("CC", "env gcc -pthread")
+    monkeypatch.setenv("CC", "env cc -pthread")
     assert compiled() == first
     monkeypatch.setenv("CFLAGS", "-fsanitize=undefined")
     second = compiled()
@@ -170,7 +201,7 @@ def test_a_replaced_function_that_the_compiler_cannot_check_ends_the_build(tmp_p
     import native_build
 
     (tmp_path / "own.c").write_text(text)
-    with pytest.raises(native_build.SetupError, match="REPLACED"):
+    with pytest.raises(native_build.BuildError, match="REPLACED"):
         native_build.check_declared([str(tmp_path / "own.c")])
 
 
@@ -178,7 +209,7 @@ def test_functions_for_an_older_c_library_do_not_call_themselves(tmp_path):
     """From glibc 2.38 on, <stdlib.h> makes strtol() another name of __isoc23_strtol()."""
     header = "#include_next <stdlib.h>\n#define strtol __isoc23_strtol\n"
     (tmp_path / "stdlib.h").write_text(header)
-    source, target = ROOT / "native/member/common/older_glibc.c", tmp_path / "older_glibc.o"
+    source, target = ROOT / "native/libdqlite/prebuilt.c", tmp_path / "prebuilt.o"
     subprocess.run(["cc", "-O2", f"-I{tmp_path}", "-c", source, "-o", target], check=True)
     names = subprocess.run(["nm", "-u", target], check=True, capture_output=True, text=True).stdout
     assert "strtol" in names.split()

@@ -141,6 +141,11 @@ def test_the_compose_file(machines, eventually):
         connection.execute("CREATE TABLE book (title)")
 
 
+def test_the_image_can_read_the_bucket_that_the_archive_job_names():
+    assert "s3://" in MANIFEST.with_name("archive.yaml").read_text()
+    assert re.search(r"pip install .*\[.*archive.*\]", (CONTAINERS / "Dockerfile").read_text())
+
+
 @pytest.mark.parametrize("name", ["books.yaml", "backup.yaml"])
 def test_a_restricted_namespace_takes_the_manifest(name):
     spec = list(yaml.safe_load_all(MANIFEST.with_name(name).read_text()))[-1]["spec"]

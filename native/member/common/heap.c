@@ -1,7 +1,9 @@
 /* Has the C library give freed memory back to the system, without keeping the event loop waiting for that. */
+#define _GNU_SOURCE /* pthread_setattr_default_np */
 #include "member.h"
 
 #include <malloc.h>
+#include <pthread.h>
 #include <stdlib.h>
 
 enum {
@@ -10,6 +12,7 @@ enum {
 	MAPPED_ALONE = MIB + MIB / 4, /* bytes, from which an allocation has its own mapping; more than the buffer of a READ */
 	KEPT_FREE = 4 * MIB,          /* at the end of each arena */
 	FREED_AT_ONCE = 4 * MIB,      /* by the event loop */
+	STACK = 8 * MIB,              /* of a thread, as with glibc */
 };
 
 /* By itself, glibc makes eight arenas for each processor, and after the first large value lets each keep 64 MB that no other
@@ -17,12 +20,20 @@ enum {
  */
 void member_tune_heap(void)
 {
+#ifdef __GLIBC__
 	if (getenv("MALLOC_ARENA_MAX") == NULL) {
 		mallopt(M_ARENA_MAX, ARENAS);
 	}
 	mallopt(M_MMAP_THRESHOLD, MAPPED_ALONE);
 	mallopt(M_TRIM_THRESHOLD, KEPT_FREE);
 	mallopt(M_MXFAST, 0); /* else it merges millions of small free pieces at once, and keeps their arena locked meanwhile */
+#else /* musl has no such settings. It gives a thread 128 KiB of stack, and libdqlite's event loop takes the default. */
+	pthread_attr_t large;
+	pthread_attr_init(&large);
+	pthread_attr_setstacksize(&large, STACK);
+	pthread_setattr_default_np(&large);
+	pthread_attr_destroy(&large);
+#endif
 }
 
 /* What the event loop leaves to another thread to free. Each piece begins with the address of the next. */

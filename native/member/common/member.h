@@ -19,6 +19,10 @@
 #include <stdint.h>
 #include <string.h>
 
+#ifndef __GLIBC__ /* musl gives freed memory back by itself */
+#define malloc_trim(kept) ((void)0)
+#endif
+
 /* The code of an error for a statement that was ended before it was done. The text tells why. */
 #define MEMBER_ENDED (SQLITE_INTERRUPT | 1 << 8)
 #define CANCELLED_TEXT "the statement was cancelled"

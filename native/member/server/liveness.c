@@ -4,6 +4,7 @@
  * ended here, after as long a silence. dqlite_dbapi/network/liveness.py has the settings, the reasons, and the same rule for the
  * sockets that Python owns.
  */
+#define _GNU_SOURCE /* struct tcp_info, with musl */
 #include "engine.h"
 #include "server.h"
 

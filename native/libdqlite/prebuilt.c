@@ -1,4 +1,4 @@
-/* Names that Debian's static libraries take from a newer glibc than the one that a wheel is built for.
+/* Only for builds with DQLITE_ENGINE: names that Debian's static libraries take from a newer glibc than this system may have.
  *
  * The libraries were compiled for programs, which can read the C library's variables directly. A shared
  * object cannot, so it needs variables of its own. Only this module uses the names that are defined here.

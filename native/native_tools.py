@@ -1,0 +1,103 @@
+"""The compiler and other programs that the build runs, and how it reports.
+
+Only native_build.py imports setuptools, so `make` can compile before it has an environment.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import shlex
+import shutil
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+HELP = "see docs/reference/engine.md"
+_INSTALL = """\
+    apt-get install gcc libc6-dev python3-dev
+    dnf install gcc python3-devel
+    pacman -S gcc python
+    apk add gcc musl-dev linux-headers python3-dev"""
+
+
+class BuildError(Exception):
+    """The build cannot go on. The message is for the user."""
+
+
+@contextmanager
+def reported() -> Iterator[None]:
+    """End the program with the message of a BuildError, without a traceback."""
+    try:
+        yield
+    except BuildError as error:
+        sys.exit(f"error: {error}")
+
+
+def say(text: str) -> None:
+    """Print progress or a warning."""
+    sys.stderr.write(f"build: {text}\n")
+
+
+def run(*command: str | Path, **options: Any) -> str:
+    """Return a program's output; BuildError with its messages if it fails."""
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    except OSError as error:
+        raise BuildError(f"cannot run {command[0]}: {error.strerror}") from None
+    if done.returncode:
+        raise BuildError(done.stderr.strip() or f"{command[0]}: exit status {done.returncode}")
+    return done.stdout
+
+
+def compiler() -> list[str]:
+    """Return `CC`, else the compiler that built this Python, else any that is installed."""
+    if named := os.environ.get("CC"):
+        return shlex.split(named)
+    known = map(shlex.split, (sysconfig.get_config_var("CC") or "cc", "cc", "gcc", "clang"))
+    return next((each for each in known if shutil.which(each[0])), ["cc"])
+
+
+def preprocess(headers: list[str], *flags: str) -> str:
+    """Return the preprocessor's output for these headers; BuildError if one is missing."""
+    program = "".join(f"#include <{header}>\n" for header in headers)
+    return run(*compiler(), *flags, "-E", "-x", "c", "-", input=program)
+
+
+def check_tools() -> None:
+    """Raise BuildError, with the commands that help, if the compiler or headers are missing."""
+    headers = ["stdio.h", *(["linux/aio_abi.h"] if sys.platform == "linux" else [])]
+    try:
+        preprocess(headers)
+        if not Path(sysconfig.get_path("include"), "Python.h").exists():
+            raise BuildError(f"{sysconfig.get_path('include')} has no Python.h")
+    except BuildError as error:
+        reason = str(error).partition("\n")[0]
+        raise BuildError(
+            f"the C parts need a compiler and headers ({reason}). Install them with one of:\n"
+            + _INSTALL
+        ) from None
+
+
+def processors() -> int:
+    """Return how many compilers should run at a time."""
+    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
+
+
+def target_machine() -> str:
+    """Return the processor that is built for; setuptools' way to name another one applies."""
+    return sysconfig.get_platform().rpartition("-")[2]
+
+
+def is_cross_build() -> bool:
+    """Whether the build is for another processor, so that its result cannot run here."""
+    return "_PYTHON_HOST_PLATFORM" in os.environ and target_machine() != platform.machine()
+
+
+def is_sanitized() -> bool:
+    """Whether `CFLAGS` asks for a sanitizer."""
+    return "-fsanitize=" in os.environ.get("CFLAGS", "")

@@ -1,0 +1,163 @@
+"""Where the build gets a library's source. The library is made up, and all its places are local."""
+
+from __future__ import annotations
+
+import importlib
+import io
+import runpy
+import shutil
+import tarfile
+import threading
+from contextlib import nullcontext
+from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+MAKERS, POOL = Path("makers/zip-1.0.tgz"), Path("mirror/pool/main/z/zip/zip_1.0.orig.tar.gz")
+
+
+def pack(target, version="1.0", code="int one;"):
+    target.parent.mkdir(parents=True, exist_ok=True)
+    files = {"VERSION": version, "zip.c": code, "README": str(target)}
+    with tarfile.open(target, "w:gz") as archive:
+        for name, text in files.items():
+            entry = tarfile.TarInfo(f"zip-{version}/{name}")
+            entry.size = len(text)
+            archive.addfile(entry, io.BytesIO(text.encode()))
+    return target
+
+
+@pytest.fixture
+def sources(tmp_path, monkeypatch):
+    """The module native_source, in an empty folder, on a system without apt."""
+    monkeypatch.syspath_prepend(ROOT / "native")
+    monkeypatch.chdir(tmp_path)
+    for name in ("DQLITE_PLACES", "DQLITE_SOURCES", "DQLITE_PINNED"):
+        monkeypatch.setenv(name, "")
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    return importlib.import_module("native_source")
+
+
+@pytest.fixture
+def pin(sources, tmp_path):
+    """A library whose makers are a server on loopback, which has no files yet."""
+    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path / "makers")
+    with HTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        found = sources.Pin(
+            *("zip", "1.0", "", "0.9", "z/zip/zip_{}.orig.tar.gz"),
+            (f"http://127.0.0.1:{server.server_port}/zip-{{0}}.tgz",),
+            *("VERSION", r"VERSION|\w+\.c", r".*\.c", (".",), ""),
+        )
+        yield found._replace(digest=sources.read(found, pack(Path("good.tgz"))).digest)
+        server.shutdown()
+
+
+@pytest.fixture
+def debian_has(sources, monkeypatch):
+    """Sets the version that Debian's signed lists name."""
+
+    def offer(version, **options):
+        archive = pack(Path("signed.tgz"), version, **options)
+        monkeypatch.setattr(sources.native_apt, "signed_sources", lambda _: nullcontext(archive))
+
+    return offer
+
+
+def test_the_makers_serve_a_system_without_apt_once(sources, pin):
+    pack(MAKERS)
+    found = sources.find_source(pin)
+    assert found.is_pinned
+    assert sorted(each.name for each in found.folder.iterdir()) == ["VERSION", "zip.c"]
+    MAKERS.unlink()
+    assert sources.find_source(pin) == found
+
+
+@pytest.mark.skipif(not shutil.which("apt-get"), reason="needs apt")
+def test_apt_comes_before_the_makers(sources, pin, monkeypatch, capsys):
+    monkeypatch.setattr(sources.native_apt, "mirror", lambda: f"copy:{Path.cwd()}/mirror/")
+    pack(MAKERS)
+    pack(POOL)
+    assert sources.find_source(pin).is_pinned
+    assert "zip 1.0 from apt" in capsys.readouterr().err
+
+
+def test_a_folder_comes_first_and_its_wrong_files_are_passed_over(sources, pin, monkeypatch):
+    pack(Path("own/zip-0.9.tgz"), "0.9")
+    pack(Path("own/zip-1.0.tgz"))
+    monkeypatch.setenv("DQLITE_SOURCES", "own")
+    assert sources.find_source(pin).is_pinned
+
+
+@pytest.mark.parametrize("places", ["apt", "none"])
+def test_the_makers_can_be_ruled_out(sources, pin, monkeypatch, capsys, places):
+    pack(MAKERS)
+    monkeypatch.setenv("DQLITE_PLACES", places)
+    with pytest.raises(sources.BuildError, match="cannot get the source"):
+        sources.find_source(pin)
+    assert "GET" not in capsys.readouterr().err  # the server's log
+
+
+@pytest.mark.parametrize(
+    ("damage", "said"),
+    [
+        pytest.param(Path.unlink, "404", id="missing"),
+        pytest.param(lambda it: it.write_bytes(it.read_bytes()[:90]), "whole tar", id="cut"),
+        pytest.param(partial(pack, code="int two;"), "were altered", id="altered"),
+        pytest.param(partial(pack, version="1.1"), "has version 1.1", id="another version"),
+    ],
+)
+def test_a_bad_download_is_refused_and_not_kept(sources, pin, damage, said):
+    damage(pack(MAKERS))
+    with pytest.raises(sources.BuildError, match=f"(?s)no apt.*{said}.*DQLITE_SOURCES"):
+        sources.find_source(pin)
+    pack(MAKERS)
+    assert sources.find_source(pin).is_pinned
+
+
+def test_a_pin_that_no_place_has_gives_way_to_debians_version(sources, pin, debian_has):
+    debian_has("1.1")
+    found = sources.find_source(pin)
+    assert not found.is_pinned
+    assert found.difference == "zip 1.1 instead of the pinned 1.0"
+    debian_has("1.2")
+    assert sources.find_source(pin) == found
+
+
+def test_a_release_refuses_even_a_substitute_that_is_kept(sources, pin, debian_has, monkeypatch):
+    debian_has("1.1")
+    sources.find_source(pin)
+    monkeypatch.setenv("DQLITE_PINNED", "1")
+    with pytest.raises(sources.BuildError, match="DQLITE_PINNED=1 allows none"):
+        sources.find_source(pin)
+
+
+@pytest.mark.parametrize(("version", "said"), [("0.8", "too old"), ("1.0", "were altered")])
+def test_what_is_no_substitute(sources, pin, debian_has, version, said):
+    debian_has(version, code="int two;")
+    with pytest.raises(sources.BuildError, match=f"another version: .*{said}"):
+        sources.find_source(pin)
+
+
+@pytest.mark.parametrize("name", ["DQLITE_PLACES", "DQLITE_SOURCES", "DQLITE_PINNED"])
+def test_a_wrong_variable_is_named(sources, pin, monkeypatch, name):
+    monkeypatch.setenv(name, "wrong")
+    with pytest.raises(sources.BuildError, match=f"{name}=wrong"):
+        sources.find_source(pin)
+
+
+@pytest.mark.parametrize("version", [[], ["1.1"]])
+def test_one_command_changes_a_pin(sources, pin, debian_has, monkeypatch, version):
+    debian_has("1.1")
+    newer = sources.read(pin, pack(Path("makers/zip-1.1.tgz"), "1.1"))
+    table = Path("native/native_pins.py")
+    table.parent.mkdir()
+    table.write_text(f'version="1.0",\n    digest="{pin.digest}",')
+    monkeypatch.setattr("native_pins.PINS", [pin])
+    monkeypatch.setattr("sys.argv", ["pin.py", "zip", *version])
+    runpy.run_path(str(ROOT / ".ci/pin.py"), run_name="__main__")
+    assert table.read_text() == f'version="1.1",\n    digest="{newer.digest}",'
