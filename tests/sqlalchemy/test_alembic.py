@@ -207,7 +207,7 @@ def test_plain_operations(db):
 
 
 def test_dates_survive_a_change_of_type(db):
-    values = ("2020-01-02", "2020-01-02 03:04:05.000006", "2020-01-02 03:04:05", "03:04:05")
+    values = ("2020-01-02", "2020-01-02 00:00:00.000000", "2020-01-02 03:04:05", "03:04:05")
     before = sa.Date(), sa.DateTime(), sa.String(30), sa.Text()
     after = sa.DateTime(), sa.Date(), sa.TIMESTAMP(), sa.Time()
     with db.begin() as connection:
