@@ -97,7 +97,9 @@ class TLSProxy(FakeServer):
         ):
             client.settimeout(_PATIENCE)
             while True:
-                ready, _, _ = select.select([client, member], [], [])
+                ready, _, _ = select.select([client, member], [], [], 1.0)
+                if not ready:  # on Windows, a shutdown does not end the wait, but it lets this fail
+                    socket.socket.send(client, b"")
                 if client in ready and not _pass_on(client, member):
                     return
                 if member in ready:

@@ -105,3 +105,9 @@ def test_a_closed_port_has_a_reason():
 )
 def test_members_need_linux(words):
     assert "members run only on Linux" in run(sys.executable, *words, status=1)
+
+
+def test_a_url_with_a_directory_needs_linux(tmp_path):
+    with pytest.raises(dqlite_dbapi.NotSupportedError, match="only on Linux"):
+        dqlite_dbapi.connect(f"dqlite:///app?dir={tmp_path.as_posix()}/data")
+    assert not (tmp_path / "data").exists()
