@@ -100,8 +100,8 @@ def test_an_sdist_carries_the_sources_of_all_libraries(sources):
     backend("b.build_sdist('built')", sources)
     with tarfile.open(*sources.glob("built/*.tar.gz")) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(sources / "unpacked")  # noqa: S202 - it was just made
-    (folder,) = (sources / "unpacked").iterdir()
+        archive.extractall(sources / "with space")  # noqa: S202 - it was just made
+    (folder,) = (sources / "with space").iterdir()
     backend("b.find_engine()", folder, DQLITE_PLACES="none", DQLITE_SOURCES="")
     unpacked = {each.name for each in folder.glob(".engines/source/*")}  # names follow from digests
     assert len(unpacked) == 5

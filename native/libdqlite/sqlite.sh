@@ -16,8 +16,11 @@ done
 cat parse.h ../src/vdbe.c | ./tcl ../tool/mkopcodeh.tcl >opcodes.h
 ./tcl ../tool/mkopcodec.tcl opcodes.h >opcodes.c
 ./tcl ../tool/mksqlite3h.tcl .. -o sqlite3.h
-for script in tool/mkpragmatab tool/mkctimec ext/fts5/tool/mkfts5c; do
+# This script would split the absolute paths of its files at spaces.
+fts5=ext/fts5/tool/relative
+sed 's|%dir%/|../ext/fts5/|' ../ext/fts5/tool/mkfts5c.tcl >../$fts5.tcl
+for script in tool/mkpragmatab tool/mkctimec $fts5; do
     ./tcl ../$script.tcl
 done
 cp ../src/sqlite3ext.h .
-rm tcl lemon mkkeywordhash mksourceid fts5parse.c
+rm tcl lemon mkkeywordhash mksourceid fts5parse.c ../$fts5.tcl
