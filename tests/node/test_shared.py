@@ -115,6 +115,28 @@ def test_any_user_starts_it_again(other_user, start, eventually, number):
     assert names(app) == ["tea"]
 
 
+@pytest.mark.parametrize("is_last", [True, False])
+def test_a_destructor_may_close_it_while_python_exits(start, data, eventually, is_last):
+    script = """
+import sys
+from dqlite_node import App
+class Store:
+    def __del__(self):
+        self.app.close()
+store = Store()
+store.app = App(sys.argv[1])
+store.app.start()
+print(store.app.node.pid)
+"""
+    other = None if is_last else start()
+    pid = int(run(script, data))
+    if other:
+        add(other, "tea")
+        assert other.node.pid == pid
+    else:
+        eventually(lambda: not is_process(pid))
+
+
 def test_a_node_and_an_app_do_not_share(start, data, addresses, monkeypatch):
     monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 2.0)
     with Node(addresses[0], data), pytest.raises(NodeStartError, match="in use"):

@@ -121,6 +121,9 @@ class MemberProcess:
         self.is_end_expected = True
         self.send_signal(signal.SIGCONT)  # it may be paused
         self._send({"stop": giving, "seconds": handover_timeout})
+        if sys.is_finalizing():  # a destructor calls, and the thread that reads runs no more
+            self.leave()
+            return
         if not self._has_ended.wait(stop_timeout + handover_timeout):
             self.kill()
             reason = "no answer in time"
@@ -137,7 +140,8 @@ class MemberProcess:
         self.is_end_expected = True
         if not self.send_signal(signal.SIGKILL):
             self.leave()
-        self._has_ended.wait()
+        if not sys.is_finalizing():
+            self._has_ended.wait()
 
     def send_signal(self, number: int) -> bool:
         """Send a signal; False if the process is gone, or out of this user's reach."""
