@@ -26,6 +26,8 @@ from typing import Any, NamedTuple
 from dqlite_node import errors
 
 LOCK_FILE = "member.lock"
+#: An environment variable of a member's process and of its children: the data directory.
+OWN_DIRECTORY = "_DQLITE_MEMBER_DIRECTORY"
 TOKEN_SIZE = 16  #: bytes in the lock file, so that nobody else can take the socket's name first
 PREDECESSOR = 5.0  #: seconds that a start waits for the users of the last member to go
 SERVING, JOINING, NO_SPACE, REPLACED = "serving", "joining", "no space", "replaced"

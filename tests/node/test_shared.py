@@ -220,7 +220,32 @@ def test_two_with_data_are_never_merged(start, addresses, tmp_path):
     with closing(second), pytest.raises(ClusterJoinError, match=both):
         second.start()
     first.close()
-    assert [names(start(directory=tmp_path / name)) for name in "ab"] == [["a", "more"], ["b"]]
+    for name, address, rows in zip("ab", addresses, (["a", "more"], ["b"]), strict=False):
+        with App(tmp_path / name, address) as alone:
+            assert names(alone) == rows
+
+
+def test_a_user_without_an_address_does_not_take_the_members_away(start, addresses):
+    start(addresses[0]).close()
+    with pytest.raises(NodeStartError, match=f"address={addresses[0]}"):
+        start()
+
+
+def test_bootstrap_replaces_a_member_that_waits(start, addresses):
+    waiting, founder = (
+        start(addresses[0], addresses),
+        start(addresses[0], addresses, bootstrap=True),
+    )
+    waiting.close()
+    founder.ready()
+
+
+def test_a_module_of_functions_that_starts_the_member(start, data, tmp_path, monkeypatch):
+    code = f"import dqlite_node; dqlite_node.App({str(data)!r}).start()"
+    (tmp_path / "starts_it.py").write_text(code)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(NodeError, match="would wait for itself"):
+        start(functions=["twice/1=starts_it:twice"])
 
 
 def test_a_copy_is_another_database_and_can_be_recovered(start, data, tmp_path, addresses):
@@ -373,9 +398,12 @@ except dqlite_dbapi.Error:
 """
     with tempfile.TemporaryDirectory() as folder:
         os.chown(folder, NOBODY, NOBODY)
+        (foreign := Path(folder) / "root.yaml").touch()
         with App(folder) as app:
             add(app, "tea")
             assert run(script, app.address, str(NOBODY)) == "(7,)\n"
             assert run(script, app.address, str(NOBODY - 1)) == "refused\n"
+        assert foreign.stat().st_uid == 0
+        foreign.unlink()
         assert (Path(folder) / channel.LOCK_FILE).exists()
         assert {path.stat().st_uid for path in Path(folder).rglob("*")} == {NOBODY}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Sequence
 
@@ -25,6 +26,12 @@ def start_or_attach(
 
     Raises the member's NodeError, NodeCrashed if it died, NodeStartError after `timeout` seconds.
     """
+    own = os.environ.get(channel.OWN_DIRECTORY)
+    if own and own == os.path.realpath(hello["options"]["data_dir"]):
+        raise NodeStartError(
+            f"the member in {own} would wait for itself: a module of its SQL functions starts it",
+            hint="move the functions to a module that does not start or use the member on import",
+        )
     began = time.monotonic()
     while True:
         process = MemberProcess(hello, on_change)

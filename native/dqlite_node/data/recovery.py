@@ -13,7 +13,7 @@ import stat
 import sys
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -368,8 +368,12 @@ def keep_owner(directory: Path, model: Path | None = None) -> None:
     """
     if os.geteuid():
         return
-    owner = (model or directory).stat()
-    for path in (*directory.rglob("*"), directory):
+    give_to((model or directory).stat(), (*directory.rglob("*"), directory))
+
+
+def give_to(owner: os.stat_result, paths: Iterable[Path]) -> None:
+    """Give files to the owner of another one; only root may."""
+    for path in paths:
         found = path.lstat()
         # A file with several names may be one from elsewhere, which the owner must not get.
         if found.st_uid != owner.st_uid and (found.st_nlink == 1 or stat.S_ISDIR(found.st_mode)):

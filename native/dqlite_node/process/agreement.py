@@ -88,11 +88,13 @@ def completed(options: Options, running: Options | None) -> Options:
 def compare(hello: Message, running: Options, *, is_needed: bool) -> Verdict:
     """Judge the first message of a user; NodeError if one of its options is wrong.
 
-    is_needed: the member must keep what the user leaves out, for other users or other members.
+    is_needed: the member must keep what the user leaves out, for other users or its address.
     """
     asked = read_options(hello["options"], hello["release"])
     wanted = completed(asked, running) if is_needed else asked
     names = _differences(wanted, running)
+    if asked["bootstrap"] and not running["bootstrap"]:  # the member may wait for its cluster
+        names.append("bootstrap")
     found = [_describe(name, wanted, running) for name in names]
     if hello["release"] != __version__:
         found.append(f"release {__version__}, not {hello['release']}")

@@ -84,9 +84,21 @@ def _lock(directory: Path) -> DirectoryLock | None:
                 raise
 
 
+def _check_inherited(settings: Settings, hello: Message) -> None:
+    """Refuse to load code or write files as root, if another user's member has named them."""
+    for name in ("functions", "extensions", "archive"):
+        if getattr(settings, name) and not hello["options"].get(name):
+            raise NodeStartError(
+                f"root does not take over the option {name} of the member in {settings.data_dir}",
+                hint="run this program as the directory's owner, or give it the member's options",
+            )
+
+
 def _host(users: Users, settings: Settings, hello: Message) -> None:
     """Run the member until it is told to stop; NodeError, OSError."""
     with run_as_owner(settings, is_shared=hello["is_shared"]) as account:
+        if account.keeps_root and hello["inherited"]:
+            _check_inherited(settings, hello)
         if hello["returns"]:
             check_return(settings)
         if (lock := _lock(Path(settings.data_dir))) is None:
@@ -130,6 +142,7 @@ def main(descriptor: int) -> int:
         starter.sendall(channel.encode({"event": "failed", **channel.describe(error)}))
         return 1
     settings = replace(Settings.from_json(options), fresh_id=options["fresh_id"] or generate_id())
+    os.environ[channel.OWN_DIRECTORY] = os.path.realpath(settings.data_dir)
     users = Users(starter, hello, options)
     # SIGTERM gives away leadership and role before the stop, as a service manager wants it.
     signal.signal(signal.SIGTERM, lambda *_: users.orders.put(ALL))

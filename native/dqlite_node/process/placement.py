@@ -26,6 +26,12 @@ def settle_address(settings: Settings, owner: int) -> Settings:
     directory = Path(settings.data_dir)
     identity = read_identity(directory)
     is_private = not settings.address
+    if is_private and identity and not identity.address.startswith(PRIVATE):
+        raise NodeStartError(
+            f"data directory {directory} belongs to the member {identity.address}, which is not"
+            " running",
+            hint=f"give address={identity.address}, and the other options that it runs with",
+        )
     if is_private:
         address = _private_address(directory, owner, identity)
         settings = replace(settings, address=address, bind_address=address)
@@ -38,12 +44,6 @@ def settle_address(settings: Settings, owner: int) -> Settings:
         write_identity(directory, replace(identity, address=settings.address))
     elif is_moving(directory) or is_alone(directory, identity):
         _move(settings, identity)
-    elif is_private:
-        raise NodeStartError(
-            f"data directory {directory} belongs to the member {identity.address} of a cluster,"
-            " which is not running",
-            hint=f"give address={identity.address}, and the other options that it runs with",
-        )
     return settings
 
 

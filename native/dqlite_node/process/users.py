@@ -205,7 +205,7 @@ class Users:
             self.end(LEADERSHIP)
             user.send("ending")
             return
-        is_needed = bool(others) or len(self._state.get("members", ())) > 1
+        is_needed = bool(others or self._options["address"])
         verdict = compare(hello, self._options, is_needed=is_needed)
         if is_unwanted({verdict.standing, *others}):
             self._make_way()
