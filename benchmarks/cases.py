@@ -14,6 +14,7 @@ SYNC = ("C", "raw Python", "go-dqlite", "dqlite-dbapi", "driver")
 ASYNC = ("raw asyncio", "dqlite-dbapi asyncio", "driver asyncio")
 LOCAL = "sqlite3, in memory"
 DISTANT = "sqlite3, and a round trip for each call"
+FILE = "sqlite3, a file"
 LOCAL_ORM = "pysqlite SQLAlchemy, in memory"
 ALCHEMY = (LOCAL_ORM, "dqlite-dbapi SQLAlchemy", "driver SQLAlchemy")
 MEBI = 1024 * 1024
@@ -245,8 +246,19 @@ def _pages() -> list[Case]:
     ]  # fmt: skip
 
 
+def _first_rows() -> list[Case]:
+    labels = (("script, on a file", FILE), ("script", "driver"))
+    titles = {"new": "a new directory", "cold": "a cold member", "beside": "a running member"}
+    return [
+        Case(f"first-row-{operation}", f"dir=, connect to the first row, {title}", "ms",
+             tuple(Turn(name, operation, DISK, label) for name, label in labels), n=1)
+        for operation, title in titles.items()
+    ]  # fmt: skip
+
+
 CASES: tuple[Case, ...] = (
     *_both("connect", "connect, SELECT 1, close", "us", "connect", (*SYNC, "driver asyncio"), n=50),
+    *_first_rows(),
     *_both("select1", "SELECT 1", "us", "select1", (*SYNC, "driver SQLAlchemy", LOCAL), n=500),
     *_both("select1-asyncio", "SELECT 1, asyncio", "us", "select1", ASYNC, n=500),
     *_joined(),

@@ -41,7 +41,7 @@ class Goal(NamedTuple):
 
     text: str
     above: Figure
-    below: Figure
+    below: Figure | _Fixed
     limit: float
     at_least: bool = False
 
@@ -87,18 +87,23 @@ def _wherever(case: str, *rest: Any) -> list[Goal]:
 
 
 def _memory(ours: str) -> Goal:
-    return Goal(f"memory: peak of {ours} to its result", Figure("memory", ours), ONE, 1.2)
+    return Goal(f"memory: peak of {ours} to its result", Figure("memory", ours), _Fixed(1.0), 1.2)
 
 
-class _One(Figure):
-    """The number 1, for goals whose figure already is a ratio."""
+def _first_row(case: str, text: str, milliseconds: float) -> Goal:
+    ours = Figure(f"first-row-{case}", "driver")
+    return Goal(f"connect to the first row, {text}: to 1 ms", ours, _Fixed(0.001), milliseconds)
+
+
+class _Fixed(NamedTuple):
+    """A number, for goals that do not depend on another contestant."""
+
+    value: float
+    case: str = ""
 
     def of(self, summary: Summary, percentile: str) -> Iterable[float]:
-        """One, as often as is needed."""
-        return repeat(1.0)
-
-
-ONE = _One("", "")
+        """The number, as often as is needed."""
+        return repeat(self.value)
 
 
 class _Allowed(Figure):
@@ -123,6 +128,9 @@ GOALS: tuple[Goal, ...] = (
     *_wherever("clients-64", "64 connections: the better of ours to go-dqlite, time",
                BEST, "go-dqlite", 1.0),
     *_wherever("connect", "connect and SELECT 1: driver to go-dqlite", "driver", "go-dqlite", 1.0),
+    _first_row("new", "a new directory", 1000.0),
+    _first_row("cold", "a cold member", 1000.0),
+    _first_row("beside", "a running member", 20.0),
     *_wherever("many", "executemany: go-dqlite's loop to driver", "go-dqlite", "driver", 8.0, True),
     *_wherever("many", "executemany: C of many rows a statement to driver",
                C_MANY, "driver", 0.6, True),

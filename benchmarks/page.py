@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import figures, writers
-from benchmarks.cases import LOCAL, LOCAL_ORM
+from benchmarks.cases import FILE, LOCAL, LOCAL_ORM
 
 #: The columns of the page, and whom each shows: the first of them that takes part in a case.
 COLUMNS = {
@@ -18,7 +18,7 @@ COLUMNS = {
     "go-dqlite": ("go-dqlite",),
     "dqlite-dbapi": ("dqlite-dbapi", "dqlite-dbapi asyncio", "dqlite-dbapi SQLAlchemy"),
     "C": ("C", "C, 60 rows, prepared, pipelined"),
-    "sqlite3": (LOCAL, LOCAL_ORM, "ordinary work, in memory"),
+    "sqlite3": (LOCAL, LOCAL_ORM, "ordinary work, in memory", FILE),
 }
 #: The rows and columns of the short table, for users.
 HEADLINE = (

@@ -174,6 +174,8 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "writers, PostgreSQL": lambda: _postgres("writers.py", "postgres"),
     "website, on a file": _own("website.py", "file"),
     "website": _own("website.py", "members"),
+    "script, on a file": _own("directory.py", "sqlite3"),
+    "script": _own("directory.py", "driver"),
     "driver": _own("dbapi.py", "driver"),
     "driver asyncio": _own("aio.py", "driver"),
     "driver SQLAlchemy": _own("alchemy.py", "driver"),
