@@ -38,11 +38,13 @@ clients := tests/windows $(addprefix tests/sqlalchemy/test_,aio.py alembic.py ba
 	$(addprefix --deselect=tests/dbapi/,test_connection.py::test_systems_without_what_only_linux_has \
 	test_cursor.py::test_a_slow_result_that_is_left_hardly \
 	$(addprefix cli/test_backup.py::test_,there_and_back only_files a_script_from_a_pipe interrupted_it_goes_on))
+# The tests of members that several processes share.
+hosted := tests/apps/test_servers.py tests/apps/test_scripts.py tests/faults/test_workers.py
 # With --local, the matrix makes no network namespaces.
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults life damage outages beyond-memory matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-outages ready-network
+.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults life damage outages beyond-memory hosting matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-servers ready-outages ready-network
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
@@ -151,6 +153,9 @@ outages: ready-test-core ready-outages ## kills between any two file operations,
 beyond-memory: ready-test-core ## 6 GB on members with 512 MB of memory each (ARGS="--size 600": a few minutes)
 	@$(run) -m tests.faults.beyond_memory $(ARGS)
 
+hosting: ready-servers ## shared members under 23 ways to run a service, SCRIPTS=200 scripts, and gunicorn on three machines
+	@ALL_WAYS=1 SCRIPTS=$(or $(SCRIPTS),200) $(run) -m pytest -v $(if $(named),,$(hosted)) $(ARGS)
+
 suites: ready-test ## test suites that others wrote, on a live member and beside SQLite (an hour)
 	@$(run) tests/suites/run.py $(ARGS)
 
@@ -186,6 +191,9 @@ ready-dev:
 
 ready-fuzz:
 	@sh .ci/bootstrap.sh fuzz
+
+ready-servers:
+	@sh .ci/bootstrap.sh servers
 
 ready-site: ready-test-core
 	@sh .ci/bootstrap.sh site

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|site|environment|browser|outages|network
+# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network
 # Makes what `make` needs: system packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
@@ -191,6 +191,6 @@ echo "${SQLALCHEMY:-}" >"$venv/.sqlalchemy"
 # An extra also makes those ready that it contains.
 case $extra in
 test-core) touch "$venv/.ready-demo" ;;
-test | dev | fuzz) touch "$venv/.ready-demo" "$venv/.ready-test-core" "$venv/.ready-test" ;;
+test | dev | fuzz | servers) touch "$venv/.ready-demo" "$venv/.ready-test-core" "$venv/.ready-test" ;;
 esac
 touch "$stamp"

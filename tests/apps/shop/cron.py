@@ -1,0 +1,5 @@
+"""A job that imports the application."""
+
+import flask_app
+
+flask_app.home()

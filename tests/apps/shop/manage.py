@@ -1,0 +1,5 @@
+"""Django's commands."""
+
+from django.core.management import execute_from_command_line
+
+execute_from_command_line()
