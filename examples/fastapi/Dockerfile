@@ -24,4 +24,4 @@ VOLUME /data
 EXPOSE 8000 9001
 HEALTHCHECK --interval=5s --start-period=60s CMD \
     ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:8000/members', timeout=3)"]
-CMD ["uvicorn", "service:app", "--host", "0.0.0.0", "--port", "8000"]
+CMD ["uvicorn", "service:app", "--host", "0.0.0.0", "--port", "8000", "--workers", "4"]

@@ -26,7 +26,7 @@ sessions = sessionmaker()
 
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Any]]:
-    """Be a member of the cluster for as long as the service runs."""
+    """Use this machine's member, which all workers share, for as long as the worker runs."""
     addresses = os.environ["CLUSTER"].split(",")
     with App(os.environ["DATA_DIR"], os.environ["ADDRESS"], addresses) as member:
         member.ready()
@@ -38,7 +38,7 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Any]]:
 
 
 def migrate(engine: Engine) -> None:
-    """Bring the schema up to date; of instances that start together one does it, the rest wait."""
+    """Bring the schema up to date; of workers that start together one does it, the rest wait."""
     config = Config(Path(__file__).with_name("alembic.ini"))
     with engine.connect() as connection:
         config.attributes["connection"] = connection

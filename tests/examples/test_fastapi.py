@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import random
-import signal
-import subprocess
-import sys
 import threading
 import time
 from collections import Counter
@@ -17,8 +13,8 @@ import pytest
 import yaml
 
 from dqlite_dbapi import Client, Role
-from dqlite_node.local_cluster import reserve_port
 from tests.support.components import need
+from tests.support.deployments import PATIENCE, Deployment
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.programs
@@ -26,40 +22,25 @@ pytestmark = pytest.mark.programs
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "fastapi"
 BOOK = {"title": "Faust", "author": "Goethe"}
 WRITERS = 4
+WORKERS = 2
 
 
-class Instance:
-    """One machine: the service in a process, and its member in another."""
+class Instance(Deployment):
+    """One machine: the service with its workers, and the member that they share."""
 
-    def __init__(self, number, ports, directory):
-        members = [f"127.0.0.1:{port}" for port, _ in ports]
-        self.url = f"http://127.0.0.1:{ports[number][1]}"
-        self.member = members[number]
-        self._command = [sys.executable, "-m", "uvicorn", "service:app", "--app-dir", str(EXAMPLE)]
-        self._command += ["--port", str(ports[number][1]), "--log-level", "warning"]
-        self._environment = {
-            **os.environ,
-            "DATA_DIR": str(directory / f"data{number}"),
-            "ADDRESS": self.member,
-            "CLUSTER": ",".join(members),
-        }
+    def __init__(self, folder):
+        super().__init__(folder, EXAMPLE, DATA_DIR="data")
+        self.environment["ADDRESS"] = self.address
+        self.url = f"http://127.0.0.1:{self.port}"
 
-    def start(self):
-        self._process = subprocess.Popen(self._command, env=self._environment)
+    def boot(self):
+        (self.folder / "log").write_text("")
+        options = f"--workers {WORKERS} --timeout-worker-healthcheck 90 --no-access-log"
+        self.start(f"uvicorn service:app --port PORT {options}")
 
-    def die(self):
-        """Lose power: the service and its member end at the same moment."""
-        tasks = Path(f"/proc/{self._process.pid}/task").glob("*/children")
-        children = [int(pid) for task in tasks for pid in task.read_text().split()]
-        assert children
-        for pid in (self._process.pid, *children):
-            os.kill(pid, signal.SIGKILL)
-        self._process.wait()
-
-    def close(self):
-        """Stop in order."""
-        self._process.terminate()
-        self._process.wait(30)
+    def wait_for_workers(self):
+        wait_until(lambda: self.read("log").count("startup complete") == WORKERS, PATIENCE, 0.1)
+        assert len(self.members()) == 1
 
 
 class Clients:
@@ -121,12 +102,11 @@ def http():
 @pytest.fixture
 def instances(http, tmp_path):
     with ExitStack() as stack:
-        held = [[stack.enter_context(reserve_port()) for _ in range(2)] for _ in range(3)]
-        ports = [[each.getsockname()[1] for each in pair] for pair in held]
-        three = [Instance(number, ports, tmp_path) for number in range(3)]
+        three = [Instance(tmp_path / f"machine{number}") for number in range(3)]
         for instance in three:
-            instance.start()
             stack.callback(instance.close)
+            instance.environment["CLUSTER"] = ",".join(each.address for each in three)
+            instance.boot()
         for instance in three:
             wait_for_roles(http, instance, three)
         yield three
@@ -134,7 +114,8 @@ def instances(http, tmp_path):
 
 def wait_for_roles(http, instance, members, seconds=60):
     """Wait until an instance answers, and sees each member as a voter."""
-    expected = {each.member: "voter" for each in members}
+    instance.wait_for_workers()
+    expected = {each.address: "voter" for each in members}
     deadline = time.monotonic() + seconds
     while True:
         with suppress(http.TransportError):
@@ -146,9 +127,9 @@ def wait_for_roles(http, instance, members, seconds=60):
 
 
 def leader(instances):
-    with Client([each.member for each in instances]) as client:
+    with Client([each.address for each in instances]) as client:
         address = client.leader()
-    return next(each for each in instances if each.member == address)
+    return next(each for each in instances if each.address == address)
 
 
 @pytest.mark.timeout(300)
@@ -158,15 +139,15 @@ def test_a_machine_dies_and_comes_back(http, instances):
         clients.more(40)
         lost = leader(instances)
         living.remove(lost)
-        lost.die()
+        lost.kill()
         clients.more(40)
-        lost.start()
+        lost.boot()
         wait_for_roles(http, lost, instances)
         living.append(lost)
         clients.more(40)
         second = leader(instances)
         living.remove(second)
-        second.die()
+        second.kill()
         clients.more(40)
     assert set(clients.statuses) == {204}
     assert clients.broken == []
@@ -174,8 +155,11 @@ def test_a_machine_dies_and_comes_back(http, instances):
         assert http.get(f"{instance.url}/books").json() == sorted(clients.added)
         assert http.get(f"{instance.url}/books/{clients.added[-1]}").json() == BOOK
         assert http.get(f"{instance.url}/books/none").status_code == 404
-    with Client([each.member for each in living]) as client:
+    with Client([each.address for each in living]) as client:
         assert {member.role for member in client.cluster()} == {Role.VOTER}
+    for instance in living:
+        instance.interrupt()
+        instance.wait_until_gone()
 
 
 def test_the_compose_file_names_one_cluster():
