@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 import threading
 import time
 from collections import OrderedDict
@@ -20,6 +19,7 @@ from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.forks import after_fork, notice_fork
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 
@@ -174,8 +174,7 @@ def _renew_lock() -> None:
     _lock = threading.RLock()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_renew_lock)
+after_fork(_renew_lock)
 
 
 def shared_store(
@@ -187,6 +186,7 @@ def shared_store(
     there for them.
     """
     key = (addresses, path, uses_tls)
+    notice_fork()
     with _lock:
         store = _shared.pop(key, None)
         if store is None:

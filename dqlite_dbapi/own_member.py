@@ -28,6 +28,7 @@ from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol.effects import Call, Flow
 from dqlite_dbapi.protocol.membership import NOT_FOUND
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.forks import after_fork, notice_fork
 
 _log = get_logger("dqlite_dbapi.connection")
 _MOST_DEPARTURES = 2  # after which a member stays
@@ -80,8 +81,7 @@ def _renew_lock() -> None:
     _lock = threading.RLock()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_renew_lock)
+after_fork(_renew_lock)
 
 
 class MemberHold:
@@ -91,6 +91,7 @@ class MemberHold:
         self._options = options
         self.key = _key(options)
         self.is_active = True  #: set it to False to end the hold without a wait
+        notice_fork()
         with _lock:
             _holds.add(self)
 

@@ -29,6 +29,7 @@ from dqlite_dbapi.network import async_tasks as tasks
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.rowfactory import RowFactory
 from dqlite_dbapi.util.dependency import DependencySignature, without_parameters
+from dqlite_dbapi.util.forks import notice_fork
 
 Hook = Callable[[AsyncConnection[Any]], Awaitable[object]]
 
@@ -256,6 +257,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         such as PRAGMAs. Until it is lent again, it only reads; other statements and `acquire_lock`
         raise `InterfaceError`. So does this method if this pool did not lend the connection.
         """
+        notice_fork()
         # Lent before the process was forked, or before the event loop was replaced.
         if connection in self._inherited:
             self._inherited.discard(connection)
@@ -388,6 +390,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
 
     def _shut(self) -> list[AsyncConnection[R]]:
         """Close the pool without waiting; returns the idle connections."""
+        notice_fork()
         with self._lock:
             self._signals.set()
             return self._state.close()
@@ -409,6 +412,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
 
     def _enter(self) -> None:
         """Empty the pool if its event loop was closed, or gevent or eventlet came after it."""
+        notice_fork()
         if self._home.enter():
             lock, state, signals = self._lock, self._state, self._signals
             self._start_anew()

@@ -23,6 +23,7 @@ from types import BuiltinFunctionType
 from typing import Any, Protocol
 
 from dqlite_dbapi.protocol.effects import SILENCE
+from dqlite_dbapi.util.forks import after_fork, notice_fork
 
 _QUICKACK = getattr(socket, "TCP_QUICKACK", None)
 #: Seconds by which a socket's timeout may come early. The clock of Windows ticks every 16 ms.
@@ -265,6 +266,7 @@ _at_fork: weakref.WeakSet[Forkable] = weakref.WeakSet()
 
 def leave_to_parent(holder: Forkable) -> None:
     """Call `holder.abandon()` in each child that this process forks."""
+    notice_fork()  # later, the new holder would count as inherited
     _at_fork.add(holder)
 
 
@@ -273,5 +275,4 @@ def _abandon_all() -> None:
         holder.abandon()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_abandon_all)
+after_fork(_abandon_all)

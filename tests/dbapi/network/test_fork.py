@@ -20,6 +20,7 @@ from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol.effects import Open
 from tests.support.fakeserver import FakeServer
+from tests.support.programs import run_program
 
 pytestmark = [
     pytest.mark.slow,
@@ -128,3 +129,50 @@ def test_asyncio(single, database):
     lost, own, seen = asyncio.run(main())
     assert isinstance(lost, ConnectionLost)
     assert own == seen == (1,)
+
+
+#: A fork in C, as uWSGI makes it, runs no handler of `os.register_at_fork`.
+FORKING_IN_C = """
+import asyncio, ctypes, inspect, os, sys
+import dqlite_dbapi, dqlite_dbapi.aio
+
+async def settled(result):
+    return await result if inspect.isawaitable(result) else result
+
+async def connect():
+    return await settled(DRIVER.connect(sys.argv[1], sys.argv[2]))
+
+async def commit():
+    try:
+        await settled(inherited.commit())
+    except dqlite_dbapi.ConnectionLost:
+        return
+    raise AssertionError("the child has committed its parent's transaction")
+
+async def close():
+    await settled(inherited.close())
+
+async def use_a_new_connection():
+    own = await connect()
+    await settled(own.execute("BEGIN"))
+    await commit()
+    await settled(own.commit())
+
+loop = asyncio.new_event_loop()
+inherited = loop.run_until_complete(connect())
+loop.run_until_complete(settled(inherited.execute("CREATE TABLE t (a)")))
+for action in (commit, close, use_a_new_connection):
+    child = ctypes.PyDLL(None).fork()
+    if child == 0:
+        asyncio.run(action())
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0, action
+loop.run_until_complete(settled(inherited.commit()))
+loop.run_until_complete(close())
+loop.close()
+"""
+
+
+@pytest.mark.parametrize("module", ["dqlite_dbapi", "dqlite_dbapi.aio"])
+def test_a_fork_that_python_does_not_report(single, database, module):
+    run_program(FORKING_IN_C.replace("DRIVER", module), single, database)
