@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 import weakref
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -66,7 +66,7 @@ class _Key(NamedTuple):
 
 
 #: The members that this process has not left, the one that was needed last at the end.
-_members: dict[_Key, _Member] = {}
+_members: OrderedDict[_Key, _Member] = OrderedDict()
 #: By directory and address: if a test deletes a directory and makes it again, the address is new.
 _departures: Counter[object] = Counter()
 #: Closed ones stay until they are freed: a destructor may close one while this is being read.
@@ -115,7 +115,8 @@ class MemberHold:
             )
         member = _members.get(self.key) or _new_member(options)
         with _lock:
-            member = _members[self.key] = _members.pop(self.key, member)
+            member = _members.setdefault(self.key, member)
+            _members.move_to_end(self.key)  # in one step, since other threads read without the lock
             surplus = [_members.pop(key) for key in _surplus(self.key)]
         for each in surplus:
             _leave(each)

@@ -9,6 +9,8 @@ import shutil
 import subprocess
 import sys
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
@@ -206,6 +208,25 @@ def test_the_event_loop_runs_while_the_member_starts_and_stops(data_dir, monkeyp
     assert threads
     assert threading.current_thread() not in threads
     assert member_pid(data_dir) is None
+
+
+def test_threads_that_connect_at_once_all_find_the_member(data_dir):
+    def find(_):
+        hold = own_member.MemberHold(connection.options)
+        hold.start_here(time.monotonic() + 60)
+        hold.close()
+        return own_member.store_of(connection.options).candidates()
+
+    interval = sys.getswitchinterval()
+    with (
+        closing(dqlite_dbapi.connect(url_in(data_dir))) as connection,
+        ThreadPoolExecutor(4) as threads,
+    ):
+        sys.setswitchinterval(1e-5)
+        try:
+            assert set(threads.map(find, range(4000))) == {(connection.server.address,)}
+        finally:
+            sys.setswitchinterval(interval)
 
 
 def _add_and_close(inherited, url):
