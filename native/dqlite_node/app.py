@@ -33,12 +33,8 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-
-class _Default(float):
-    """Seconds that the caller has not given."""
-
-
-_HANDOVER_TIMEOUT = _Default(10.0)
+#: Seconds. An object of its own, so that `is` tells it from a 10.0 that the caller has given.
+_HANDOVER_TIMEOUT = float("10")
 #: Those whose `url` was asked for, until they are closed: a text cannot keep an object.
 _in_use_by_url: set[App] = set()
 
