@@ -20,6 +20,7 @@ from sqlalchemy import create_engine, text
 import dqlite_dbapi
 from dqlite_node import App, ClusterJoinError, Node, NodeError, NodeStartError, channel
 from dqlite_node.control.member_process import MemberProcess
+from dqlite_node.data.lineage import read_origin
 from dqlite_node.shared import SharedMember
 from tests.support.hosts import is_process
 
@@ -260,6 +261,27 @@ def test_a_copy_is_another_database_and_can_be_recovered(start, data, tmp_path, 
     recover = [sys.executable, "-m", "dqlite_node", "recover", tmp_path / "saved"]
     subprocess.run(recover, check=True, capture_output=True)
     assert names(start(directory=tmp_path / "saved")) == ["tea"]
+
+
+def test_a_recovered_member_keeps_its_origin_at_a_new_address(start, data, addresses):
+    add(lost := start(addresses[0]), "tea")
+    lost_id = lost.id
+    lost.close()
+    recover = [sys.executable, "-m", "dqlite_node", "recover", data]
+    subprocess.run(recover, check=True, capture_output=True)
+    moved = start(addresses[1])
+    assert names(moved) == ["tea"]
+    origin = read_origin(data, moved.id)
+    assert (origin.founder, origin.ids) == (moved.id, (lost_id,))
+
+
+@pytest.mark.parametrize("folder", ["base", "history", "next"])
+def test_a_new_member_deletes_no_folder_of_the_user(start, data, folder):
+    (data / folder).mkdir(parents=True)
+    (data / folder / "models.py").touch()
+    with pytest.raises(NodeStartError, match=f"would replace .*{folder}.*directory of its own"):
+        start()
+    assert [path.name for path in data.rglob("*")] == [folder, "models.py"]
 
 
 @pytest.mark.crashes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.damage import read_whole
 from dqlite_node.data.directory import Identity, has_data, is_joining
 from dqlite_node.data.history import History
-from dqlite_node.data.lineage import read_successor
+from dqlite_node.data.lineage import read_origin, read_successor
 from dqlite_node.data.log import closed_segments, member_ids, open_segments, read_segment
 from dqlite_node.data.recovery import make_alone
 from dqlite_node.settings import Settings
@@ -46,5 +47,7 @@ def move(settings: Settings, new: Identity) -> None:
     """Let the only member go on under another identity; NodeError if libdqlite refuses."""
     directory = Path(settings.data_dir)
     set_flag(directory / _UNFINISHED)
-    make_alone(directory, new, 1, None, History.of(settings))
+    # A recovered or restored cluster still has to stop the members of the one that it replaces.
+    origin = read_origin(directory, None)
+    make_alone(directory, new, 1, origin and replace(origin, founder=new.id), History.of(settings))
     clear_flag(directory / _UNFINISHED)

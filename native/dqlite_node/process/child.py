@@ -25,6 +25,7 @@ from dqlite_node.channel import ALL, NOTHING, Message
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.data.directory import (
     DirectoryLock,
+    check_not_foreign,
     generate_id,
     prepare_directory,
 )
@@ -72,6 +73,7 @@ def _lock(directory: Path) -> DirectoryLock | None:
     """Lock the directory; None if a member has come first whose channel the user can try."""
     prepare_directory(directory)
     check_restore_finished(directory)
+    check_not_foreign(directory)
     deadline = time.monotonic() + channel.PREDECESSOR
     while True:
         try:
