@@ -21,7 +21,8 @@ unpack() {
     mkdir -p "$work/archives/partial" "$work/lists/partial" "$work/preferences.d" "$root/usr/lib"
     ln -s usr/lib "$root/lib"
     keyring=/usr/share/keyrings/debian-archive-keyring.gpg
-    echo "deb [signed-by=$keyring] $(mirror) unstable main" >"$work/sources.list"
+    mirror=$(PYTHONPATH=native python -c 'import native_apt; print(native_apt.mirror())')
+    echo "deb [signed-by=$keyring] $mirror unstable main" >"$work/sources.list"
     apt_unstable update
     apt_unstable install --yes --download-only --no-install-recommends \
         python3 python3-cffi-backend python3-yaml

@@ -73,8 +73,10 @@ def check_tools() -> None:
     headers = ["stdio.h", *(["linux/aio_abi.h"] if sys.platform == "linux" else [])]
     try:
         preprocess(headers)
-        if not Path(sysconfig.get_path("include"), "Python.h").exists():
-            raise BuildError(f"{sysconfig.get_path('include')} has no Python.h")
+        # Some systems' Pythons have their headers in only one of these folders.
+        folders = (sysconfig.get_path("include"), sysconfig.get_config_var("INCLUDEPY") or "")
+        if not any(Path(each, "Python.h").exists() for each in folders):
+            raise BuildError(f"{folders[0]} has no Python.h")
     except BuildError as error:
         reason = str(error).partition("\n")[0]
         raise BuildError(
