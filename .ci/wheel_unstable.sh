@@ -25,7 +25,7 @@ unpack() {
     echo "deb [signed-by=$keyring] $mirror unstable main" >"$work/sources.list"
     apt_unstable update
     apt_unstable install --yes --download-only --no-install-recommends \
-        python3 python3-cffi-backend python3-yaml
+        python3 python3-cffi-backend python3-click python3-yaml
     [ "$architecture" = "$host" ] || (cd "$work/archives" && apt_unstable download "qemu-user:$host")
     for package in "$work"/archives/*.deb; do
         dpkg-deb -x "$package" "$root"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
 import subprocess
 import tarfile
@@ -42,6 +44,12 @@ def test_the_trial_of_untested_versions_accepts_the_tested_one_and_warns(capsys)
 
     native_trial.try_members(Path(dqlite_node._ffi.__file__), "sqlite 9")
     assert "WARNING: members are built with sqlite 9" in capsys.readouterr().err
+
+
+def test_an_isolated_build_has_all_packages_that_the_trial_needs():
+    text = (ROOT / "pyproject.toml").read_text()
+    build, members = re.findall(r"^(?:requires|dependencies) = (\[.*?\])", text, re.M)
+    assert set(json.loads(members)) <= set(json.loads(build))
 
 
 def test_members_that_fail_the_trial_end_the_build(tmp_path):
