@@ -10,6 +10,8 @@ import os
 from pathlib import Path
 from urllib.parse import urlencode
 
+import dqlite_dbapi
+
 DATA = os.path.abspath("data")
 ADDRESS, CLUSTER = os.environ.get("ADDRESS"), os.environ.get("CLUSTER")
 OPTIONS = json.loads(Path("options.json").read_text()) if os.path.exists("options.json") else {}
@@ -34,6 +36,8 @@ def new_app(**options):
 def member(**options):
     """Return a started `App`, or None if the URL brings the member."""
     if not BY_APP:
+        if CLUSTER:  # like `ready`, wait until a new cluster has formed
+            dqlite_dbapi.connect(url(connect_timeout=90), member_options=OPTIONS or None).close()
         return None
     app = new_app(**options)
     app.start()
