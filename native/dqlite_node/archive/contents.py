@@ -279,16 +279,16 @@ def ahead(fetch: Callable[[str], bytes], names: Iterable[str]) -> Iterator[bytes
     """
     pending: deque[Future[bytes]] = deque()
     count = 1
-    with ThreadPoolExecutor(AHEAD) as pool:
-        try:
-            for name in names:
-                pending.append(pool.submit(fetch, name))
-                while len(pending) > count:
-                    content = pending.popleft().result()
-                    count = min(MOST_AHEAD // (len(content) + 1), AHEAD)
-                    yield content
-            while pending:
-                yield pending.popleft().result()
-        finally:
-            for each in pending:
-                each.cancel()
+    pool = ThreadPoolExecutor(AHEAD)
+    try:
+        for name in names:
+            pending.append(pool.submit(fetch, name))
+            while len(pending) > count:
+                content = pending.popleft().result()
+                count = min(MOST_AHEAD // (len(content) + 1), AHEAD)
+                yield content
+        while pending:
+            yield pending.popleft().result()
+    finally:
+        # The garbage collector may run this in any thread, where a join can deadlock.
+        pool.shutdown(wait=False, cancel_futures=True)

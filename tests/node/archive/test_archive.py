@@ -7,6 +7,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import threading
 import time
 from contextlib import closing
 from itertools import pairwise
@@ -318,6 +319,24 @@ def test_an_older_state_is_not_given_for_a_newer_one(folder, tmp_path, eventuall
         restore_file(str(folder), "app", tmp_path / "then", time.time())
     restore_file(str(folder), "app", tmp_path / "then", moment)
     assert len(numbers(tmp_path / "then")) == 10
+
+
+def test_a_reader_that_is_dropped_waits_for_no_thread():
+    """The garbage collector may close it inside `threading`, with a lock that a join needs."""
+    has_begun, may_end, ended = threading.Event(), threading.Event(), []
+
+    def fetch(name):
+        if name == "second":
+            has_begun.set()
+            ended.append(may_end.wait(60))
+        return b""
+
+    reader = contents_module.ahead(fetch, ["first", "second"])
+    next(reader)
+    assert has_begun.wait(60)
+    reader.close()
+    assert not ended
+    may_end.set()
 
 
 def test_few_large_contents_are_read_ahead(folder, monkeypatch, eventually):
