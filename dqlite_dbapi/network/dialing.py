@@ -5,7 +5,9 @@
 
 from __future__ import annotations
 
+import errno
 import math
+import re
 import socket
 import time
 from collections.abc import Callable
@@ -13,13 +15,15 @@ from contextlib import closing
 
 from dqlite_dbapi.errors import Timeout
 from dqlite_dbapi.network.names import GRACE, LookUp, Name, Target, literal, name_of, unreachable
-from dqlite_dbapi.network.sockets import AutoResetEvent, error_of, is_tcp, settled
+from dqlite_dbapi.network.sockets import AutoResetEvent, Peer, error_of, is_tcp, settled
 from dqlite_dbapi.protocol.effects import timed_out
 
 #: Seconds for one address, before the next one is tried beside it.
 HEAD_START = 0.25
 #: Seconds between two calls of the `check` of `connect`.
 _GLANCE = 0.05
+#: The address of a private member, with the user id of its owner.
+_PRIVATE = re.compile(r"@dqlite-(\d+)-[0-9a-f]{8}-[0-9a-f]{12}")
 
 
 class Dial:
@@ -116,6 +120,7 @@ class Dial:
             self._pending[connecting] = target
             connecting.setblocking(False)
             connecting.connect(target.place)
+            _check_owner(connecting, self._address)
         except OSError as error:
             if isinstance(error, TimeoutError) and error.errno is None:
                 raise  # a signal handler has raised it
@@ -143,6 +148,17 @@ class Dial:
         if not isinstance(self._problem, ConnectionRefusedError):
             self._problem = error.with_traceback(None)
         self._next_at = 0
+
+
+def _check_owner(connected: socket.socket, address: str) -> None:
+    """Raise PermissionError if a stranger listens in the place of a private member.
+
+    Any user can take the name of an abstract socket while the member is down.
+    """
+    if private := _PRIVATE.fullmatch(address):
+        user = Peer.of(connected).uid
+        if user not in (0, int(private[1])):
+            raise PermissionError(errno.EPERM, f"user {user} listens there, not the member's owner")
 
 
 def connect(

@@ -18,16 +18,31 @@ import weakref
 from collections.abc import Callable
 from functools import lru_cache
 from math import ceil
-from struct import pack
+from struct import Struct, pack
 from types import BuiltinFunctionType
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from dqlite_dbapi.protocol.effects import SILENCE
 from dqlite_dbapi.util.forks import after_fork, notice_fork
 
+_CREDENTIALS = Struct("iII")
 _QUICKACK = getattr(socket, "TCP_QUICKACK", None)
 #: Seconds by which a socket's timeout may come early. The clock of Windows ticks every 16 ms.
 _EARLY = 0.05 if sys.platform == "win32" else 0.0
+
+
+class Peer(NamedTuple):
+    """The process at the other end of a Unix socket. `pid` is 0 if it is in another container."""
+
+    pid: int
+    uid: int
+    gid: int
+
+    @classmethod
+    def of(cls, connection: socket.socket) -> Peer:
+        """Ask the kernel."""
+        found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        return cls(*_CREDENTIALS.unpack(found))
 
 
 def is_tcp(family: int) -> bool:

@@ -18,11 +18,11 @@ from __future__ import annotations
 import json
 import os
 import socket
-import struct
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from dqlite_dbapi.network.sockets import Peer
 from dqlite_node import errors
 
 LOCK_FILE = "member.lock"
@@ -40,7 +40,6 @@ DISK_FAILED = os.EX_IOERR
 CHUNK = 65536  #: bytes that are read at a time
 
 Message = dict[str, Any]
-_CREDENTIALS = struct.Struct("iII")
 
 
 class Facts(NamedTuple):
@@ -49,20 +48,6 @@ class Facts(NamedTuple):
     node_id: int
     address: str
     bind_address: str
-
-
-class Peer(NamedTuple):
-    """The process at the other end of a Unix socket. `pid` is 0 if it is in another container."""
-
-    pid: int
-    uid: int
-    gid: int
-
-    @classmethod
-    def of(cls, connection: socket.socket) -> Peer:
-        """Ask the kernel."""
-        found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        return cls(*_CREDENTIALS.unpack(found))
 
 
 def socket_name(lock: int) -> str:

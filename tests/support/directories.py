@@ -6,6 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
 
+from dqlite_dbapi.network.sockets import Peer
 from dqlite_node import channel
 
 
@@ -20,4 +21,4 @@ def member_pid(directory: Path) -> int | None:
     if connection is None:
         return None
     with closing(connection):
-        return channel.Peer.of(connection).pid
+        return Peer.of(connection).pid

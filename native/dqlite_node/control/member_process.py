@@ -15,9 +15,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import Facts, Message, Peer
+from dqlite_node.channel import Facts, Message
 from dqlite_node.control.member_log import MemberLog
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 

@@ -13,9 +13,10 @@ import time
 from contextlib import suppress
 from typing import Any
 
+from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import ALL, LEADERSHIP, Message, Peer
+from dqlite_node.channel import ALL, LEADERSHIP, Message
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.process.agreement import Options, Standing, compare, is_unwanted
 

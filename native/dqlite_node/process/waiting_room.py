@@ -18,6 +18,7 @@ from typing import Any
 
 from dqlite_dbapi import Error, OperationalError
 from dqlite_dbapi.errors import NOT_LEADER
+from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.membership import FILES, PART, PROFILE
 from dqlite_dbapi.protocol.profile import Profile
@@ -26,7 +27,6 @@ from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.requests import HEADER
 from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_node.addresses import bind_error
-from dqlite_node.channel import Peer
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import failure
 from dqlite_node.process.lending import Lending

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 import threading
 import time
 import uuid
@@ -210,3 +212,28 @@ def test_without_threads_the_name_is_looked_up_all_the_same(server, listener, mo
     monkeypatch.setattr(names, "begin", refuse)
     server.answer = [listener]
     assert dialled(server) == listener
+
+
+LISTENER = """
+import os, socket, sys
+os.setuid(65534)
+listener = socket.socket(socket.AF_UNIX)
+listener.bind("\\0" + sys.argv[1][1:])
+listener.listen()
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("owner", [65534, 1000])
+def test_only_its_owner_may_listen_at_a_private_address(owner):
+    address = f"@dqlite-{owner}-00000000-{uuid.uuid4().hex[:12]}"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", LISTENER, address], **pipes) as listener:
+        assert listener.stdout.readline()
+        if owner == 65534:
+            dialing.connect(address, 30).close()
+        else:
+            with pytest.raises(ConnectionLost, match="user 65534 listens there"):
+                dialing.connect(address, 30)
