@@ -106,7 +106,11 @@ APPLICATIONS = {
             "airflow/migrations",
             prepare_airflow,
             variables={"AIRFLOW__CORE__LOAD_EXAMPLES": "false", "SCARF_ANALYTICS": "false"},
-            values={"serialized_dag.data_compressed": (None,), "trigger.kwargs": ('{"delta": 5}',)},
+            values={
+                "serialized_dag.data_compressed": (None,),
+                "trigger.kwargs": ('{"delta": 5}',),
+                "*_note.user_id": (None,),  # a downgrade makes it a foreign key
+            },
             required=("dag_run.*_date", "dag_run.data_interval_*", "serialized_dag.data"),
         ),
         Application(
