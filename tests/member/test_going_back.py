@@ -14,6 +14,7 @@ from dqlite_dbapi.options import parse
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node import LocalCluster, Node
 from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.contents import decode_part
 from dqlite_node.archive.moments import Stamp
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.data.log_reader import ALL, LocalFiles, LogReader
@@ -61,7 +62,7 @@ def then(source, moment, target, query=LOOK, database="app"):
 def archived(folder):
     """Return what an archive has of each entry."""
     archive = Archive(str(folder))
-    parts = map(archive.part, archive.store.names("000001/log/"))
+    parts = (decode_part(name, archive.get(name)) for name in archive.store.names("000001/log/"))
     return [each for part in parts for each in part.transactions]
 
 

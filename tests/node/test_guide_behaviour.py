@@ -12,9 +12,10 @@ from dqlite_node.exceptions import (
     ClientConnectionError,
     ClusterQuorumLostError,
     DqliteError,
-    NodeStartError,
     NoLeaderError,
 )
+from dqlite_node.settings import layout_warnings
+from tests.support.ports import reserve_port
 
 pytestmark = pytest.mark.slow
 
@@ -110,9 +111,12 @@ def test_stop_gives_leadership_away_and_keeps_the_vote(machines):
         ("localhost:1", None, 0),
     ],
 )
-def test_what_is_warned_about(tmp_path, own_log, address, cluster, count):
-    (tmp_path / "file").touch()
-    with pytest.raises(NodeStartError):
-        Node(address, tmp_path / "file", cluster=cluster, launcher=["/no/such"]).start()
-    warned = [record for record in own_log.records if record.name == "dqlite_node"]
-    assert len(warned) == count
+def test_what_is_warned_about(tmp_path, address, cluster, count):
+    assert len(layout_warnings(Node(address, tmp_path, cluster=cluster)._settings)) == count
+
+
+def test_a_start_logs_its_warnings(make_node, port, caplog, eventually):
+    with reserve_port() as absent:
+        cluster = [f"127.0.0.1:{each}" for each in (port, absent.getsockname()[1])]
+        make_node(cluster=cluster).start()
+        eventually(lambda: "two members are not enough" in caplog.text)
