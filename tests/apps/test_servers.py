@@ -155,12 +155,21 @@ def gunicorn_gevent(shop):
 
 
 def uwsgi(shop):
-    """It forks without Python's hooks. In its binary, unlike in the wheel, Python is embedded."""
-    embedded = f"--py-sys-executable {PROGRAMS / 'uwsgi'}"
-    line = (
-        f"uwsgi --http-socket 127.0.0.1:PORT --master --need-app -p 4 {embedded} -w flask_app:app"
-    )
-    serve(shop, line, workers=4)
+    """In its binary, unlike in the wheel, Python is embedded."""
+    line = "uwsgi --http-socket 127.0.0.1:PORT --master --need-app -p 4 -w flask_app:app"
+    line += f" --py-sys-executable {PROGRAMS / 'uwsgi'}"
+    warning = "run uWSGI with --py-call-uwsgi-fork-hooks or --lazy-apps"
+    for option, is_safe in [
+        ("--py-call-uwsgi-fork-hooks", True),
+        ("--lazy-apps", True),
+        ("", False),
+    ]:
+        # Unsafe forks can hang some of the workers, so those need not all answer.
+        server = serve(shop, f"{line} {option}", workers=4 if is_safe else 1)
+        assert (warning not in shop.read("log")) == is_safe
+        if is_safe:
+            server.send_signal(signal.SIGINT)
+            server.wait(PATIENCE)
 
 
 def django_runserver(shop):

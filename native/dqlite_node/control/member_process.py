@@ -33,6 +33,18 @@ _DESCRIPTOR_SIZE = 4
 _log = get_logger("dqlite_node")
 
 
+def _warn_of_unsafe_forks() -> None:
+    """By default uWSGI forks without the GIL: if a thread holds it then, that worker hangs."""
+    uwsgi, option = sys.modules.get("uwsgi"), "py-call-uwsgi-fork-hooks"
+    options = getattr(uwsgi, "opt", None)
+    if uwsgi and options and option not in options and not (uwsgi.worker_id() or uwsgi.mule_id()):
+        _log.warning(
+            "uWSGI's master process has threads that watch the member, so a worker can hang "
+            "when it starts: run uWSGI with --%s or --lazy-apps",
+            option,
+        )
+
+
 class MemberProcess:
     """One process of a member: call `open` once, and later `stop`, `kill` or `leave`.
 
@@ -113,6 +125,7 @@ class MemberProcess:
         self._socket.setblocking(True)  # whatever `socket.setdefaulttimeout` says
         self._identity = os.fstat(self._socket.fileno())
         self._send(self._hello)
+        _warn_of_unsafe_forks()
         threading.Thread(target=self._read, name=f"dqlite_node {self.pid}", daemon=True).start()
 
     def stop(self, giving: str, handover_timeout: float | None, stop_timeout: float) -> None:
