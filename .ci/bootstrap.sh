@@ -71,7 +71,7 @@ missing_packages() {
     fi
     [ -n "$python" ] || [ -n "${PYTHON:-}" ] || echo python3 python3-venv python3-dev
     has_compiler || echo gcc libc6-dev
-    [ -e /usr/share/zoneinfo/zone1970.tab ] || echo tzdata
+    [ "$extra" = demo ] || [ -e /usr/share/zoneinfo/zone1970.tab ] || echo tzdata
     # Other systems keep their certificates elsewhere.
     [ -e /etc/ssl/certs/ca-certificates.crt ] || ! can_install || echo ca-certificates
 }

@@ -1,9 +1,10 @@
-"""Reads the IANA time zone table that Debian's tzdata package installs."""
+"""Reads the IANA time zone table of the system, or else that of Python's package tzdata."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 from .errors import QuickstartError
@@ -12,11 +13,12 @@ from .models import Country, Zone
 ZONEINFO = Path("/usr/share/zoneinfo")
 
 
-def read_zone_table(folder: Path = ZONEINFO) -> list[Country]:
+def read_zone_table(folder: Path | None = None) -> list[Country]:
     """Return the countries that have zones, each with its zones attached.
 
     Raises QuickstartError when tzdata is not installed.
     """
+    folder = folder or _find_folder()
     names = {code: name for code, name, *_ in _rows(folder / "iso3166.tab")}
     countries: dict[str, Country] = {}
     for code, coordinates, name, *rest in _rows(folder / "zone.tab"):
@@ -28,11 +30,16 @@ def read_zone_table(folder: Path = ZONEINFO) -> list[Country]:
     return list(countries.values())
 
 
+def _find_folder() -> Path:
+    package = None if (ZONEINFO / "zone.tab").exists() else find_spec("tzdata")
+    return Path(package.origin).with_name("zoneinfo") if package and package.origin else ZONEINFO
+
+
 def _rows(path: Path) -> Iterator[list[str]]:
     try:
         text = path.read_text(encoding="utf-8")
     except FileNotFoundError:
-        raise QuickstartError(f"{path} is missing; run: apt-get install -y tzdata") from None
+        raise QuickstartError(f"{path} is missing; run: pip install tzdata") from None
     return (line.split("\t") for line in text.splitlines() if not line.startswith("#"))
 
 

@@ -78,6 +78,7 @@ def test_it_passes_and_leaves_no_process(start):
     demo = start()
     status, output = demo.end(60)
     assert status == 0, output
+    assert "Warning" not in output
     assert demo.processes() == []
 
 
@@ -114,6 +115,12 @@ def test_interrupts_leave_no_process(start, number, steps):
 def test_missing_tzdata_is_explained(tmp_path):
     with pytest.raises(QuickstartError):
         read_zone_table(tmp_path)
+
+
+@pytest.mark.programs
+def test_a_system_without_time_zones_uses_the_package(tmp_path, monkeypatch):
+    monkeypatch.setattr("dqlite_node.quickstart.zonetable.ZONEINFO", tmp_path)
+    assert "GB" in {country.code for country in read_zone_table()}
 
 
 def test_zone_table_is_read(tmp_path):
