@@ -11,6 +11,8 @@ from random import Random
 
 _NUMBER = re.compile(r"\b(\d+|[0-9a-f]{8,})\b")
 _CLOSED_SEGMENT = re.compile(r"\d{16}-\d{16} is damaged")
+_ENTRIES = re.compile(r"(\d{16})-(\d{16})")
+_LACKING = re.compile(r"its log lacks entries between (\d+) and (\d+)")
 
 
 def kinds_in(folder: Path) -> dict[str, list[str]]:
@@ -43,6 +45,10 @@ class Damage:
             return True  # it gets that name when it is closed
         if self.name.startswith("base/") and "damaged when the member replaced it" in text:
             return True  # the history names the place where that page is missing
+        held, lacking = _ENTRIES.fullmatch(self.name), _LACKING.search(text)
+        if held and lacking and not (self.folder / self.name).exists():
+            # The member has moved the intact entries to its history, and removed the segment.
+            return int(held[1]) <= int(lacking[1]) <= int(lacking[2]) <= int(held[2])
         return self.name.removesuffix(".sums") in text
 
     def undo(self) -> None:
