@@ -44,7 +44,7 @@ hosted := tests/apps/test_servers.py tests/apps/test_scripts.py tests/faults/tes
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults life damage outages beyond-memory hosting matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-servers ready-outages ready-network
+.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults stale-reads life damage outages beyond-memory hosting matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-servers ready-outages ready-network
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
@@ -131,6 +131,9 @@ audit: ready-dev ## known vulnerabilities in what is installed here (asks the ne
 
 faults: ready-test-core ready-outages ready-network ## long trials on clusters that lose and freeze members
 	@$(run) -m pytest $(if $(findstring tests/,$(ARGS)),,tests/faults) -s -p no:randomly $(ARGS)
+
+stale-reads: ready-test-core ready-network ## FAULTS=200 freezes, partitions, transfers and changes of roles under linearizable readers
+	@DQLITE_STALE_FAULTS=$(or $(FAULTS),200) $(run) -m pytest tests/faults/test_stale_reads.py -s $(ARGS)
 
 matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
 	@$(run) -m tests.faults.matrix $(ARGS)

@@ -12,6 +12,7 @@ ENGINE_DIALER = World(3, dialer="engine")
 
 SYNC = ("C", "raw Python", "go-dqlite", "dqlite-dbapi", "driver")
 ASYNC = ("raw asyncio", "dqlite-dbapi asyncio", "driver asyncio")
+LINEARIZABLE = "driver, linearizable"
 LOCAL = "sqlite3, in memory"
 DISTANT = "sqlite3, and a round trip for each call"
 FILE = "sqlite3, a file"
@@ -108,6 +109,19 @@ def _joined() -> list[Case]:
              (Turn("C", "joined", world._replace(plain=True), "C, plain libdqlite"),
               *turns(world, "joined", "C", "driver")), n=500, rows=1000)
         for suffix, where, world in (("-pinned", ", one CPU", PINNED), ("", "", FREE))
+    ]  # fmt: skip
+
+
+def _linearizable() -> list[Case]:
+    names = ("driver", LINEARIZABLE)
+    three = World(3, patient=True)
+    slow = three._replace(disk=True, slow_disk=True)
+    return [
+        Case("linearizable", "SELECT 1, 3 members", "us", turns(three, "select1", *names), n=500),
+        Case("linearizable-disk", "SELECT 1, 3 members, slow disk", "us",
+             turns(slow, "select1", *names), n=500),
+        Case("linearizable-16", "SELECT 1, 3 members, 16 connections", "calls/s",
+             turns(three, "clients", *names), n=200, m=16),
     ]  # fmt: skip
 
 
@@ -272,6 +286,7 @@ CASES: tuple[Case, ...] = (
     *_clients(1),
     *_clients(16),
     *_clients(64),
+    *_linearizable(),
     *_alchemy(),
     *_ordinary(),
     *_web(),

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from rich.table import Table
 
-from benchmarks.cases import CASES, DISTANT, LOCAL
+from benchmarks.cases import CASES, DISTANT, LINEARIZABLE, LOCAL
 from benchmarks.figures import Summary
 
 C, C_MANY = "C", "C, 60 rows, prepared, pipelined"
@@ -128,6 +128,10 @@ GOALS: tuple[Goal, ...] = (
     *_wherever("clients-64", "64 connections: the better of ours to go-dqlite, time",
                BEST, "go-dqlite", 1.0),
     *_wherever("connect", "connect and SELECT 1: driver to go-dqlite", "driver", "go-dqlite", 1.0),
+    _on("linearizable", "linearizable SELECT: to a plain one", LINEARIZABLE, "driver", 4.0),
+    _on("linearizable-disk", "linearizable SELECT, slow disk: to a plain one",
+        LINEARIZABLE, "driver", 4.0),
+    _on("linearizable-16", "16 readers: plain to linearizable", "driver", LINEARIZABLE, 0.6, True),
     _first_row("new", "a new directory", 1000.0),
     _first_row("cold", "a cold member", 1000.0),
     _first_row("beside", "a running member", 20.0),

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import dqlite_dbapi
-from benchmarks.contestants import Contestant
+from benchmarks.contestants import Contestant, slow_log
 from benchmarks.contestants.harness import tables
 from dqlite_node import LocalCluster
 from tests.support.plain import plain
@@ -30,7 +30,7 @@ class World(NamedTuple):
     dialer: str = "own"
     plain: bool = False  #: as another program hosts members, without `native/member`
     functions: tuple[str, ...] = ()  #: in Python, that the members load
-    launcher: tuple[str, ...] = ()  #: words before the members' command
+    slow_disk: bool = False  #: each write of the log takes 2 ms longer
     patient: bool = False  #: clients that keep all processors busy cause no election
 
 
@@ -132,7 +132,7 @@ class Arena:
             directory=folder,
             dialer=world.dialer,
             functions=world.functions,
-            launcher=plain() if world.plain else world.launcher,
+            launcher=plain() if world.plain else slow_log() if world.slow_disk else (),
             **({"network_latency_ms": 60} if world.patient else {}),
         )
         with pinned(self._processors):

@@ -147,7 +147,7 @@ class Stage:
             address, password = self._stack.enter_context(servers)
             return [address], "postgres", {"PGPASSWORD": password}
         if self._arena is None:
-            world = World(3, disk=True, launcher=self._launcher, patient=True)
+            world = World(3, disk=True, slow_disk=bool(self._launcher), patient=True)
             self._arena = self._stack.enter_context(closing(Arena(world, self._places)))
         return self._arena.addresses, self._arena.database(1, 0), {}
 

@@ -256,7 +256,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         try:
             if locks_rows:
                 driver = driver_connection(context.root_connection.connection)
-                # A linearizable read outside of a transaction waits for the lock by itself.
+                # At a leader without the read index, a linearizable read waits for the lock.
                 is_kept = consistency == "linearizable" and locks_rows == {"wait"}
                 execute = partial(cursor.execute, consistency=consistency if is_kept else "leader")
                 execute_locked(driver, context, execute, statement, parameters)

@@ -177,6 +177,7 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "script, on a file": _own("directory.py", "sqlite3"),
     "script": _own("directory.py", "driver"),
     "driver": _own("dbapi.py", "driver"),
+    "driver, linearizable": _own("dbapi.py", "linearizable"),
     "driver asyncio": _own("aio.py", "driver"),
     "driver SQLAlchemy": _own("alchemy.py", "driver"),
 }

@@ -1,6 +1,7 @@
-"""Contestants with a blocking PEP 249 interface. Usage: dbapi.py driver|peer|sqlite3 ADDRESSES DB.
+"""Contestants with a blocking PEP 249 interface. Usage: dbapi.py KIND ADDRESSES DB.
 
-All three run the very same code; they differ in how they connect and begin a transaction.
+The kinds are driver, linearizable (the driver with that consistency), peer and sqlite3. All run the
+very same code; they differ in how they connect and begin a transaction.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ from harness import Reply, once, repeat
 
 def connector(kind: str, addresses: list[str], database: str) -> Callable[..., Any]:
     """A function that opens an autocommit connection, by default to `database`."""
-    if kind == "driver":
+    if kind in ("driver", "linearizable"):
         import dqlite_dbapi
 
-        return lambda name=database: dqlite_dbapi.connect(addresses, name, autocommit=True)
+        more = {} if kind == "driver" else {"consistency": kind}
+        return lambda name=database: dqlite_dbapi.connect(addresses, name, autocommit=True, **more)
     if kind == "peer":
         import dqlitedbapi
 

@@ -33,11 +33,12 @@ class Request(IntEnum):
     TRANSFER = 17
     DESCRIBE = 18
     WEIGHT = 19
-    # Only members that `dqlite_node` hosts know these (protocol.md, 2.5 to 2.7).
+    # Only members that `dqlite_node` hosts know these (protocol.md, 2.5 to 2.8).
     READ = 200
     EXEC_MANY = 201
     LONG_READ = 202
     LOCK = 203
+    LINEARIZABLE_QUERY = 204
 
 
 class LockOperation(IntEnum):

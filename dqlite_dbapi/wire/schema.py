@@ -35,6 +35,7 @@ REQUESTS: dict[Request, tuple[tuple[str, str], ...]] = {
     Request.EXEC_MANY: (("rows", "u64"), ("sql", "text"), ("params", "params")),
     Request.LONG_READ: _READ,
     Request.LOCK: (("operation", "u64"), ("wait", "u64"), ("name", "text"), ("client", "text")),
+    Request.LINEARIZABLE_QUERY: (("db", "u64"), ("sql", "text"), ("params", "params")),
 }
 
 RESPONSES: dict[Response, tuple[tuple[str, str], ...]] = {

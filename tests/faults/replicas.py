@@ -87,7 +87,7 @@ def different_files(directories: Sequence[Path], database: str) -> list[str]:
     bases = [Base(Path(each)) for each in directories]
     for base in bases:
         base.repair()
-    # A linearizable read writes page 1, and followers may have stopped before they learned of that.
+    # A commit may write only page 1, and followers may have stopped before they learned of that.
     skipped = 0 if len({base.mark.transaction for base in bases}) == 1 else 1
     first, *others = (base.folder / str(base.mark.places[database]) for base in bases)
     return [

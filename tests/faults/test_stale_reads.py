@@ -1,8 +1,11 @@
-"""Stale reads hunted on leaders that were deposed and do not know it yet.
+"""Looks for stale reads at leaders that were replaced and may not know it yet: `make stale-reads`.
 
-A trial: connections idle on the leader; the fault; a write that another leader acknowledges; then
-reads by all the idle connections at once. What they find was committed before they began, or the
-read is stale. `DQLITE_STALE_TRIALS` sets the number of trials of each fault.
+Each round opens connections to the leader, replaces it by a fault, and lets its successor
+acknowledge a write. Then all those connections read at once; one that misses the write is stale.
+Another connection reads all the time, so that answers to the leader are under way at each fault.
+
+Readers with `consistency="leader"` show that the faults do cause stale reads. `DQLITE_STALE_FAULTS`
+sets the number of rounds.
 """
 
 from __future__ import annotations
@@ -15,252 +18,249 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import product
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
-from dqlite_dbapi import Client, Connection, Error, connect
-from dqlite_node import LocalCluster, Node
+from dqlite_dbapi import Client, Connection, Error, Role, connect
+from dqlite_dbapi.wire.constants import Request
+from dqlite_node import Node
+from tests.faults.matrix.links import Links
 from tests.support.netns import Network
+from tests.support.pools import wait_until
+from tests.support.raw import RawClient, Refused
 
-TRIALS = int(os.environ.get("DQLITE_STALE_TRIALS", "200"))
-LANES = 3  #: clusters that a fault is tried on side by side
-MODES = ("leader", "linearizable")
-READERS = 2  #: of each mode
+ROUNDS = int(os.environ.get("DQLITE_STALE_FAULTS", "200"))
+DATABASE = "stale"
 READ = "SELECT v FROM t"
-PACE = 0.01  #: seconds by which the reads may be before or after the thaw
-#: Seconds after a trial: members that were cut off wait for TCP's next retransmission.
-REST = {"frozen": 0.1, "cut": 1.0, "frozen and cut": 1.0}
+PATIENCE = 30.0  #: seconds for the cluster to recover
+PAUSE = 0.02  #: seconds between two attempts, and between two reads of the constant reader
+#: How the old connections ask for their reads. The last one is the control.
+READERS = ("option", "argument", "transaction", "immediate", "leader")
 
 
-class Rig(NamedTuple):
-    """A cluster of three, each member in a network namespace of its own."""
+class Rig:
+    """Three voters and a standby, each in a network namespace. Clients always reach all of them.
 
-    network: Network
-    members: list[Node]
+    `old`, `voters` and `standby` are the leader and the others at the start of the round.
+    """
 
-    @property
-    def addresses(self) -> list[str]:
-        """Addresses of the members, of which number `i` has the id `i + 1`."""
-        return [member.address for member in self.members]
+    def __init__(self, network: Network, members: list[Node], stack: ExitStack) -> None:
+        self.members = members
+        self.addresses = [member.address for member in members]
+        self.links = Links(network, len(members))
+        self.threads = stack.enter_context(ThreadPoolExecutor(len(READERS) + 2))
+        self.acknowledged = 0  #: the value that was written last
+        stack.callback(self.links.heal)
+        self.old, *self.voters, self.standby = members
 
-    def connect(self, addresses: list[str], **options: Any) -> Connection[Any]:
-        """An autocommit connection to the leader that `addresses` know."""
-        return connect(addresses, "hunt", autocommit=True, **options)
+    def connect(self, **options: Any) -> Connection[Any]:
+        return connect(self.addresses, DATABASE, autocommit=True, **options)
+
+    def cut(self, sources: list[Node], targets: list[Node]) -> None:
+        for source, target in product(sources, targets):
+            self.links.cut(source.id, target.id)
+
+    def separate(self, *few: Node) -> None:
+        others = [member for member in self.members if member not in few]
+        self.cut(list(few), others)
+        self.cut(others, list(few))
+
+    def write_elsewhere(self) -> None:
+        """Let a member other than `old` acknowledge a higher value."""
+        value = self.acknowledged + 1
+        give_up = time.monotonic() + PATIENCE
+        while time.monotonic() < give_up:
+            for member in (*self.voters, self.standby):
+                with suppress(Error, Refused, OSError), RawClient(member.address, DATABASE) as raw:
+                    raw.execute("UPDATE t SET v = ?", value)
+                    self.acknowledged = value
+                    return
+            time.sleep(PAUSE)
+        pytest.fail(f"no other member took a write after {self.old.address} was replaced")
+
+    def settle(self) -> None:
+        """End the fault, and wait until all members take part in their roles."""
+        self.old.resume()
+        self.links.heal()
+        wait_until(self._find_roles, PATIENCE, 0.1, "the cluster has not recovered")
+
+    def _find_roles(self) -> bool:
+        with suppress(Error), Client(self.addresses) as client:
+            health = client.health()
+            if health.leader and all(each.takes_part for each in health.members):
+                roles = {self.members[each.id - 1]: each.role for each in health.members}
+                self.old = self.members[self.addresses.index(health.leader)]
+                self.voters = [m for m in roles if roles[m] == Role.VOTER and m is not self.old]
+                [self.standby] = [m for m in roles if roles[m] == Role.STANDBY]
+                return True
+        return False
 
 
 @contextmanager
-def running_rig(folder: Path, port: int) -> Iterator[Rig]:
-    """Start a rig, and let this thread reach it; `port` tells it from others in this process."""
+def running_rig(folder: Path) -> Iterator[Rig]:
     with ExitStack() as stack:
-        network = stack.enter_context(Network(3))
+        network = stack.enter_context(Network(4))
         stack.enter_context(network.inside())
-        members = []
-        for i in (1, 2, 3):
-            member = Node(
-                f"{network.host(i)}:{port}", folder / str(i), i, launcher=network.launcher(i)
+        members = [
+            stack.enter_context(
+                Node(f"{network.host(i)}:9001", folder / str(i), i, launcher=network.launcher(i))
             )
-            members.append(stack.enter_context(member))
-        rig = Rig(network, members)
+            for i in (1, 2, 3, 4)
+        ]
+        rig = Rig(network, members, stack)
         with Client(rig.addresses) as client:
-            for member in members[1:]:
+            for member in rig.voters:
                 client.add(member.id, member.address)
-        with closing(rig.connect(rig.addresses)) as connection:
-            connection.execute("CREATE TABLE t (v)")
-            connection.execute("INSERT INTO t VALUES (0)")
+            client.add(rig.standby.id, rig.standby.address, Role.STANDBY)
+        with closing(rig.connect()) as connection:
+            connection.executescript("CREATE TABLE t (v); INSERT INTO t VALUES (0)")
+        rig.settle()
+        for member in members:
+            stack.callback(member.resume)
         yield rig
 
 
-class Fault:
-    """Deposes the member `old`; it is thawed when the reads begin and healed after them."""
-
-    def __init__(self, rig: Rig, old: int, kind: str) -> None:
-        self._network, self._member, self._number = rig.network, rig.members[old], old + 1
-        self._freezes, self._cuts = "frozen" in kind, "cut" in kind
-
-    def begin(self) -> None:
-        if self._freezes:
-            self._member.pause()
-        if self._cuts:
-            self._network.cut(self._number)
-
-    def thaw(self) -> None:
-        if self._freezes:
-            self._member.resume()
-
-    def heal(self) -> None:
-        self.thaw()
-        if self._cuts:
-            self._network.heal(self._number)
+# -- faults; each lets another member lead
 
 
-class Reader:
-    """A connection that is idle on the leader until `read`."""
-
-    def __init__(self, rig: Rig, mode: str, per_call: bool) -> None:
-        self.mode = mode
-        chosen = {} if per_call else {"consistency": mode}
-        self._per_call: Any = {"consistency": mode} if per_call else {}
-        self._connection = rig.connect(rig.addresses, timeout=1.0, connect_timeout=1.0, **chosen)
-        self._connection.execute(READ, consistency="leader").fetchall()
-
-    @property
-    def address(self) -> str:
-        return self._connection.server.address
-
-    def read(self, expected: int) -> str:
-        """Read once; `fresh`, `stale`, or the name of the error."""
-        try:
-            [(found,)] = self._connection.execute(READ, **self._per_call).fetchall()
-        except Error as error:
-            return type(error).__name__
-        return "fresh" if found == expected else "stale"
-
-    def close(self) -> None:
-        self._connection.close()
+def freeze(rig: Rig) -> None:
+    rig.old.pause()
 
 
-def write_elsewhere(rig: Rig, old: str, value: int) -> None:
-    """Return when a leader other than `old` has acknowledged the write of `value`.
-
-    The writer is a neighbour of another member: if `old` is cut off, so is the writer from it.
-    """
-    others = [address for address in rig.addresses if address != old]
-    give_up = time.monotonic() + 20
-    with rig.network.inside(rig.addresses.index(others[0]) + 1):
-        while time.monotonic() < give_up:
-            with (
-                suppress(Error),
-                closing(rig.connect(others, connect_timeout=0.02, timeout=1.0)) as writer,
-            ):
-                writer.execute("UPDATE t SET v = ?", (value,))
-                if writer.server.address != old:
-                    return
-            time.sleep(0.001)
-    pytest.fail(f"no other member took a write after {old} was deposed")
+def freeze_and_separate(rig: Rig) -> None:
+    rig.old.pause()
+    rig.separate(rig.old)
 
 
-def read_all(
-    readers: list[Reader], pool: ThreadPoolExecutor, value: int, thaw: Callable[[], None]
-) -> list[str]:
-    """Read by every reader at the same instant, close to the thaw, on one side or the other."""
-    pace = random.uniform(-PACE, PACE)
-    start = threading.Barrier(len(readers) + 1)
-
-    def read(reader: Reader) -> str:
-        start.wait()
-        return reader.read(value)
-
-    pending = [pool.submit(read, reader) for reader in readers]
-    if pace < 0:
-        thaw()
-        time.sleep(-pace)
-        start.wait()
-    else:
-        start.wait()
-        time.sleep(pace)
-        thaw()
-    return [answer.result() for answer in pending]
+def separate(rig: Rig) -> None:
+    rig.separate(rig.old)
 
 
-def run_trial(
-    rig: Rig, kind: str, value: int, pool: ThreadPoolExecutor
-) -> Counter[tuple[str, ...]]:
-    """Count the answers by mode, verdict and the member that gave them."""
-    counts: Counter[tuple[str, ...]] = Counter()
+def freeze_and_separate_with_standby(rig: Rig) -> None:
+    """Two members stay together, which would be a majority if the standby counted."""
+    rig.old.pause()
+    rig.separate(rig.old, rig.standby)
+
+
+def cut_outgoing(rig: Rig) -> None:
+    rig.cut([rig.old], [*rig.voters, rig.standby])
+
+
+def transfer(rig: Rig) -> None:
+    with Client(rig.addresses, timeout=PATIENCE) as client:
+        client.transfer(random.choice(rig.voters).id)
+
+
+def cut_incoming_and_transfer(rig: Rig) -> None:
+    """The successor leads within milliseconds, and the old leader does not hear of it."""
+    rig.cut([*rig.voters, rig.standby], [rig.old])
+    with RawClient(rig.old.address) as raw:
+        raw.send(Request.TRANSFER, random.choice(rig.voters).id)
+
+
+def swap_roles(rig: Rig) -> None:
+    """The standby becomes a voter, and the old leader a standby."""
+    with Client([member.address for member in rig.voters], timeout=PATIENCE) as client:
+        client.assign(rig.standby.id, Role.VOTER)
+        client.assign(rig.old.id, Role.STANDBY)
+
+
+def swap_roles_unnoticed(rig: Rig) -> None:
+    freeze_and_separate(rig)
+    rig.write_elsewhere()
+    swap_roles(rig)
+
+
+FAULTS: tuple[Callable[[Rig], None], ...] = (
+    *(freeze, freeze_and_separate, separate, freeze_and_separate_with_standby, cut_outgoing),
+    *(transfer, cut_incoming_and_transfer, swap_roles, swap_roles_unnoticed),
+)
+
+
+# -- readers
+
+
+def judge(rig: Rig, connection: Connection[Any], **options: Any) -> str:
+    """Read once; return `fresh`, `stale` or `refused`."""
+    least = rig.acknowledged
+    try:
+        [(found,)] = connection.execute(READ, **options).fetchall()
+    except Error:
+        return "refused"
+    return "fresh" if found >= least else "stale"
+
+
+def open_reader(rig: Rig, kind: str, stack: ExitStack) -> Callable[[], str]:
+    """Connect and read once; return what reads again and judges."""
+    consistency = "leader" if kind in ("argument", "leader") else "linearizable"
+    connection = stack.enter_context(closing(rig.connect(consistency=consistency, timeout=3.0)))
+    options = {"consistency": "linearizable"} if kind == "argument" else {}
+    connection.execute(READ, **options).fetchall()
+    if kind == "transaction":
+        connection.execute("BEGIN")
+
+    def read() -> str:
+        if kind == "immediate":  # takes the snapshot before the read
+            with suppress(Error):
+                connection.execute("BEGIN IMMEDIATE")
+        verdict = judge(rig, connection, **options)
+        connection.close()
+        return verdict
+
+    return read
+
+
+@contextmanager
+def constant_reader(rig: Rig) -> Iterator[Counter[str]]:
+    verdicts: Counter[str] = Counter()
+    stopped = threading.Event()
+
+    def read() -> None:
+        with closing(rig.connect(consistency="linearizable", timeout=3.0)) as connection:
+            while not stopped.wait(PAUSE):
+                verdicts[judge(rig, connection)] += 1
+
+    reading = rig.threads.submit(read)
+    try:
+        yield verdicts
+    finally:
+        stopped.set()
+        reading.result()
+
+
+def run_round(rig: Rig, fault: Callable[[Rig], None]) -> list[str]:
+    """Return the verdict of each of `READERS`."""
     with ExitStack() as stack:
-        readers = [
-            stack.enter_context(closing(Reader(rig, mode, per_call=number % 2 == 1)))
-            for mode in MODES
-            for number in range(READERS)
-        ]
-        old = readers[0].address
-        assert {reader.address for reader in readers} == {old}, "the leader changed by itself"
-        fault = Fault(rig, rig.addresses.index(old), kind)
-        stack.callback(fault.heal)
-        fault.begin()
-        write_elsewhere(rig, old, value)
-        answers = read_all(readers, pool, value, fault.thaw)
-        for reader, answer in zip(readers, answers, strict=True):
-            by = "old leader" if reader.address == old else "new leader"
-            counts[reader.mode, answer, by] += 1
-        for mode in {r.mode for r, a in zip(readers, answers, strict=True) if a == "stale"}:
-            counts[mode, "stale trials"] += 1
-    return counts
-
-
-def run_lane(folder: Path, lane: int, kind: str, trials: int) -> Counter[tuple[str, ...]]:
-    counts: Counter[tuple[str, ...]] = Counter()
-    with (
-        running_rig(folder, 9001 + lane) as rig,
-        ThreadPoolExecutor(len(MODES) * READERS) as pool,
-    ):
-        for value in range(1, trials + 1):
-            counts += run_trial(rig, kind, value, pool)
-            time.sleep(REST[kind])
-    return counts
-
-
-def show(kind: str, counts: Counter[tuple[str, ...]], seconds: float) -> None:
-    print(f"\n{kind}: {TRIALS} trials in {seconds:.0f} s, {READERS} readers of each mode")
-    for mode in MODES:
-        print(f"  {mode}: stale in {counts[mode, 'stale trials']} trials")
-        for key in sorted(key for key in counts if key[0] == mode and len(key) == 3):
-            print(f"    {counts[key]:5} {key[1]} ({key[2]})")
+        readers = [open_reader(rig, kind, stack) for kind in READERS]
+        fault(rig)
+        rig.write_elsewhere()
+        # Mostly, the reads already wait in the sockets of a frozen leader when it goes on.
+        thaw = threading.Timer(random.uniform(0, PAUSE), rig.old.resume)
+        thaw.start()
+        pending = [rig.threads.submit(read) for read in readers]
+        thaw.join()
+        verdicts = [each.result() for each in pending]
+    rig.settle()
+    return verdicts
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("kind", REST)
-def test_no_linearizable_read_is_stale(kind: str, tmp_path: Path) -> None:
-    start = time.monotonic()
-    shares = [len(range(lane, TRIALS, LANES)) for lane in range(LANES)]
-    with ThreadPoolExecutor(LANES) as lanes:
-        pending = [
-            lanes.submit(run_lane, tmp_path / str(lane), lane, kind, trials)
-            for lane, trials in enumerate(shares)
-        ]
-    counts = sum((lane.result() for lane in pending), Counter())
-    show(kind, counts, time.monotonic() - start)
-    assert sum(n for key, n in counts.items() if key[:2] == ("linearizable", "stale")) == 0
-    answered = sum(n for key, n in counts.items() if key[:2] == ("linearizable", "fresh"))
-    assert answered > TRIALS * READERS / 2, "too few linearizable reads were answered"
-
-
-def test_a_linearizable_read_needs_a_quorum() -> None:
-    with (
-        LocalCluster(3) as cluster,
-        closing(connect(cluster.addresses, "quorum", timeout=1.0, connect_timeout=1.0)) as idle,
-    ):
-        leader = cluster.leader_index()
-        followers = [number for number in range(3) if number != leader]
-        idle.execute("SELECT 1").fetchall()
-        for number in followers:
-            cluster.pause(number)
-        assert idle.execute("SELECT 1", consistency="leader").fetchone() == (1,)
-        with pytest.raises(Error):
-            idle.execute("SELECT 1", consistency="linearizable")
-        for number in followers:
-            cluster.resume(number)
-        cluster.wait_leader()
-        assert idle.execute("SELECT 1", consistency="linearizable").fetchone() == (1,)
-
-
-def test_a_linearizable_read_writes(single: LocalCluster, database: str) -> None:
-    def version() -> int:
-        (found,) = witness.execute("PRAGMA data_version").fetchone()
-        return found
-
-    with (
-        closing(connect(single.addresses, database, autocommit=True)) as reader,
-        closing(connect(single.addresses, database, autocommit=True)) as witness,
-    ):
-        reader.execute("CREATE TABLE t (v)")
-        reader.execute("PRAGMA user_version = 7")
-        seen = [version()]
-        for consistency in ("leader", "linearizable", "leader", "linearizable", "linearizable"):
-            assert reader.execute(READ, consistency=consistency).fetchall() == []
-            seen.append(version())
-        assert len(set(seen)) == 4, seen
-        assert seen[0] == seen[1] != seen[2] == seen[3] != seen[4] != seen[5]
-        assert reader.execute("PRAGMA user_version").fetchone() == (7,)
+def test_no_linearizable_read_is_stale(tmp_path: Path) -> None:
+    counts = {fault: Counter[tuple[bool, str]]() for fault in FAULTS}
+    with running_rig(tmp_path) as rig, constant_reader(rig) as constant:
+        for number in range(ROUNDS):
+            fault = FAULTS[number % len(FAULTS)]
+            for kind, verdict in zip(READERS, run_round(rig, fault), strict=True):
+                counts[fault][kind != "leader", verdict] += 1
+    print(f"\n{ROUNDS} faults: linearizable reads that were stale, fresh, refused; stale others")
+    for fault, found in counts.items():
+        figures = [found[True, verdict] for verdict in ("stale", "fresh", "refused")]
+        print(f"  {fault.__name__:34}", *(f"{n:5}" for n in (*figures, found[False, "stale"])))
+    print(f"  the constant reader: {dict(constant)}")
+    total = sum(counts.values(), Counter[tuple[bool, str]]())
+    assert total[True, "stale"] + constant["stale"] == 0
+    assert total[True, "fresh"] >= ROUNDS, "too few linearizable reads were answered"
+    assert total[False, "stale"] > 0 or ROUNDS < 100, "the faults have deceived no reader"

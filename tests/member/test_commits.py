@@ -153,14 +153,14 @@ def test_commits_that_wait_share_an_entry(scene):
     assert replicas_agree(scene.cluster.addresses, scene.database)
 
 
-def test_a_linearizable_read_needs_a_majority(scene):
-    """It writes a page with its old content, which must reach the followers all the same."""
+def test_a_commit_that_changes_nothing_needs_a_majority(scene):
+    """The linearizable reads of earlier drivers write a page with its old content."""
     connection = scene.open()
     scene.freeze()
-    read = scene.later(one, connection, "SELECT count(*) FROM t", consistency="linearizable")
-    assert not wait([read], CHANCE).done
+    write = scene.later(connection.execute, "PRAGMA user_version = 0")
+    assert not wait([write], CHANCE).done
     scene.thaw()
-    assert read.result() == 0
+    write.result()
 
 
 def test_was_applied_does_not_believe_the_token_of_a_commit_that_gets_lost(scene):

@@ -178,7 +178,7 @@ def test_a_removal_around_a_checkpoint(victim, connect, database, pages):
 def test_a_name_that_was_only_opened_is_not_kept(victim, database):
     with RawClient(victim.address, database) as client:
         client.query("SELECT * FROM sqlite_schema")
-        client.execute("PRAGMA user_version = 0")  # as for a linearizable read
+        client.execute("PRAGMA user_version = 0")  # as for a linearizable read of an earlier driver
         assert database not in listed(victim.address)
     wait_until(lambda: is_freed(victim.address, database))
 

@@ -139,6 +139,7 @@ def prepare_sql(
         "exec_many": True,  # whether this member knows that request
         "interrupt": True,  # whether INTERRUPT ends a result
         "locks": True,  # whether it knows the request LOCK
+        "read_index": True,  # whether it knows the request LINEARIZABLE_QUERY
         "writers": True,  # whether it tells who holds write locks
         "delete_database": True,  # whether that PRAGMA has its effect
         "program": True,  # whether it takes a time zone, and PRAGMA dqlite_program

@@ -27,7 +27,7 @@ _DISCOVERY = frozenset({Request.LEADER, Request.CLIENT, Request.CLUSTER, Request
 _SQL = frozenset({
     Request.OPEN, Request.PREPARE, Request.EXEC, Request.QUERY, Request.FINALIZE,
     Request.EXEC_SQL, Request.QUERY_SQL, Request.INTERRUPT,
-    Request.READ, Request.EXEC_MANY, Request.LONG_READ, Request.LOCK,
+    Request.READ, Request.EXEC_MANY, Request.LONG_READ, Request.LOCK, Request.LINEARIZABLE_QUERY,
 })  # fmt: skip
 _MEMBERSHIP = frozenset({
     Request.ADD, Request.ASSIGN, Request.REMOVE, Request.TRANSFER, Request.WEIGHT,
@@ -44,6 +44,7 @@ ROLES: Mapping[str, frozenset[int]] = {
 _SCHEMA_1 = frozenset({
     Request.LEADER, Request.PREPARE, Request.EXEC, Request.QUERY, Request.EXEC_SQL,
     Request.QUERY_SQL, Request.READ, Request.EXEC_MANY, Request.LONG_READ,
+    Request.LINEARIZABLE_QUERY,
 })  # fmt: skip
 _NAME_BYTES = (MAX_NAME // WORD + 1) * WORD
 _ADDRESS_BYTES = WORD + 512

@@ -152,8 +152,9 @@ int __wrap_recvAppendEntriesResult(struct raft *r, raft_id id, const char *addre
 	note_features(id, (marks[i].mark != 0 ? FEATURE_MARKS : 0) | (result->features & COPIES ? FEATURE_COPIES : 0) |
 				  (result->features & REMOVES ? FEATURE_REMOVAL : 0) | (result->features & KNOWS_PARTS ? FEATURE_PARTS : 0));
 	note_room_of(id);
-	int rc = recvAppendEntriesResult(r, id, address, result);
+	int rc = take_probe_answer(r, id, result) ? 0 : recvAppendEntriesResult(r, id, address, result);
 	send_parts();
+	review_reads(false);
 	return rc;
 }
 

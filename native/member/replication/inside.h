@@ -4,6 +4,7 @@
 
 #include "replication.h"
 
+struct raft_append_entries_result;
 struct raft_buffer;
 struct raft_io_send;
 struct raft_message;
@@ -94,6 +95,7 @@ struct follower {
 	long long stored_at;        /* ms, when that became more */
 	long long heard_at;         /* ms, when it last answered */
 	unsigned features;          /* as of then; 0 before that */
+	unsigned long long probed, answered; /* numbers of the last probe that it was sent, and has answered: see read_index.c */
 	/* While it gets entries from the disk: */
 	struct backlog *backlog;    /* the message that is being read or sent */
 	unsigned long long granted; /* counts as stored, for the pace of a large transaction */
@@ -167,6 +169,10 @@ bool is_awaited(struct raft *r, unsigned i);
 /* Send member `i` a message that libdqlite has not made. Return an error code of Raft. */
 int send_entries(struct raft *r, unsigned i, struct raft_io_send *request, const struct raft_message *message,
 		 void (*done)(struct raft_io_send *request, int status));
+
+/* read_index.c */
+/* Return whether this answers a probe of this leader; libdqlite must not get it then. */
+bool take_probe_answer(struct raft *r, unsigned long long id, const struct raft_append_entries_result *result);
 
 /* replication.c */
 /* How many pages one entry may have. Called in the thread of the event loop. */

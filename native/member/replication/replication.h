@@ -4,6 +4,8 @@
 
 #include "store/store.h"
 
+#include <src/lib/queue.h>
+
 struct raft_fsm;
 
 /* What a statement does: from ACTION_INSERT to ACTION_DROP, with rows of tables that it names, and with tables. */
@@ -37,6 +39,14 @@ struct answer {
 	bool is_part; /* of a result that goes on */
 };
 
+/* A read that waits for a majority: see read_index.c. */
+struct read_wait {
+	/* Called once, unless end_read_wait() comes first. Without `is_confirmed`, this member does not lead. */
+	void (*done)(struct read_wait *wait, bool is_confirmed);
+	unsigned long long first_probe; /* whose answer counts */
+	queue place;
+};
+
 /* This layer's part of a connection. */
 struct commit_state {
 	struct answer answer;
@@ -44,6 +54,7 @@ struct commit_state {
 	sqlite3_int64 changed_rows;
 	atomic_bool is_removed; /* its database, after it was opened */
 	bool is_closing;        /* for that reason */
+	bool has_read_index;    /* a majority has confirmed a read since a request last found no transaction with a snapshot */
 };
 
 /* What this layer asks of those above it, in the thread of the event loop. server/startup.c sets them. */
@@ -130,6 +141,14 @@ bool can_write_log(void);
 bool is_stepping_down(void);
 /* End the process for an error other than 0, unless Raft has yet to start; then return it. */
 int end_on_error(int error, const char *reason);
+
+/* read_index.c; in the thread of the event loop */
+/* The caller sets `done`, which may be called at once. */
+void begin_read_wait(struct read_wait *wait);
+void end_read_wait(struct read_wait *wait);
+struct read_wait *find_read_wait(bool (*is_wanted)(const struct read_wait *wait, const void *arg), const void *arg);
+/* End the waits that are decided, and send probes for the others; with `repeats` also in place of those that may be lost. */
+void review_reads(bool repeats);
 
 /* segments.c */
 void close_segment_if_wanted(struct raft *r);

@@ -33,8 +33,7 @@ static void respond_to_many(struct handle *request, int status, uint8_t type, ui
 	respond(request, status, type, schema);
 }
 
-/* libdqlite decodes the request, and has its statements run. */
-static int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
+int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
 {
 	struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
 	if (c != NULL) {
@@ -59,6 +58,10 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 		cb(request, 0, FAILURE, 0);
 		return 0;
 	}
+	forget_old_read_index(g);
+	if (type == LINEARIZABLE_QUERY) {
+		return handle_linearizable(g, request, schema, buffer, cb);
+	}
 	if (type == LOCK) {
 		return schema == 0 ? handle_lock(g, request, buffer, cb) : SQLITE_ERROR;
 	}
@@ -74,6 +77,7 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 /* libdqlite frees the connection after this, so an answer that is under way has to end first. */
 void __wrap_gateway__close(struct gateway *g, gateway_close_cb cb)
 {
+	drop_linearizable(g);
 	if (!closes_after_read(g, cb) && !closes_after_dump(g, cb) && !closes_later(g, cb)) {
 		gateway__close(g, cb);
 	}

@@ -17,6 +17,11 @@ int open_reader(const char *name, sqlite3 **db, const char *vfs);
 /* The same for LONG_READ requests of the client with this socket, in any thread. */
 int open_long_reader(const char *name, sqlite3 **db, const char *vfs, int socket);
 
+/* dispatch.c */
+/* libdqlite decodes the request, and has its statements run. Return an error code if it cannot be decoded. */
+int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,
+		      void (*cb)(struct handle *, int, uint8_t, uint8_t));
+
 /* dump.c */
 int handle_dump(struct handle *request, struct buffer *out, void (*respond)(struct handle *, int, uint8_t, uint8_t));
 /* Whether a DUMP is being answered on this connection. If so, it is ended, and the gateway is closed then. */
@@ -24,6 +29,16 @@ bool closes_after_dump(struct gateway *g, void (*close)(struct gateway *g));
 
 /* functions.c */
 int add_functions(struct connection *c);
+
+/* linearizable.c */
+/* Answer a LINEARIZABLE_QUERY, now or later. Return an error code if it cannot be decoded. */
+int handle_linearizable(struct gateway *g, struct handle *request, int schema, struct buffer *out,
+			void (*respond)(struct handle *, int, uint8_t, uint8_t));
+/* Called before each request: a read index counts for one snapshot only. */
+void forget_old_read_index(struct gateway *g);
+/* If the query of a connection waits for a majority: let it fail; or forget it, since the connection is closed. */
+void cancel_linearizable(sqlite3_int64 session);
+void drop_linearizable(struct gateway *g);
 
 /* liveness.c */
 /* End the connections whose peer's machine has gone. Call it often, in the thread of the event loop. */
@@ -86,7 +101,7 @@ bool is_database_name(const char *name);
 void log_long_writers(void);
 /* dqlite_writers([database]): who holds write locks, as a JSON array. */
 void list_writers(sqlite3_context *context, int count, sqlite3_value **values);
-/* End the request of a connection, if it waits for the write lock or for a named lock. */
+/* End the request of a connection, if it waits for the write lock, a named lock or a majority. */
 void cancel_waits(sqlite3_int64 session);
 /* dqlite_terminate(number of a connection): close it; whether there was one. */
 void terminate_session(sqlite3_context *context, int count, sqlite3_value **values);

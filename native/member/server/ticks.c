@@ -10,6 +10,7 @@ void __wrap_tickCb(struct raft_io *io)
 	note_progress(); /* libdqlite tells of neither a snapshot that it has loaded, nor of a write that has ended */
 	note_lag(r);
 	send_commits();
+	review_reads(true);
 	note_older_members();
 	review_members();
 	end_silent_peers();

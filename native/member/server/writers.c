@@ -109,6 +109,7 @@ void cancel_waits(sqlite3_int64 session)
 {
 	if (!cancel_wait(session)) {
 		cancel_lock_wait(session);
+		cancel_linearizable(session);
 	}
 }
 

@@ -176,7 +176,7 @@ static int get_size(sqlite3_file *file, sqlite3_int64 *size)
 }
 
 /* Most commits change nothing in the first page but its counter, and do without it. One that has no other page keeps it: a
- * linearizable read writes what was there, so that it has to wait for a majority.
+ * linearizable read of an earlier driver writes what was there, so that it has to wait for a majority.
  */
 static int commit(struct file *f)
 {

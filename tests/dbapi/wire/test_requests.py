@@ -70,6 +70,7 @@ GOLDEN = [
         "04000000 cb 00 0000",
         u64(2, 800) + text("job") + text("a:1"),
     ),
+    (Request.LINEARIZABLE_QUERY, (0, "?", ()), "02000000 cc 00 0000", u64(0) + text("?")),
 ]
 
 

@@ -1,0 +1,102 @@
+/* Answers LINEARIZABLE_QUERY: a QUERY_SQL that first waits for the read index (replication/read_index.c; protocol.md, 2.8).
+ *
+ * A transaction waits once, since its later reads have the same snapshot. If another statement has taken that snapshot before,
+ * the wait shows that this member led at that time, too: libdqlite closes all databases when it steps down.
+ */
+#include "common/wire.h"
+#include "engine.h"
+#include "server.h"
+
+#include <stdlib.h>
+
+/* libdqlite reads no other request of the client meanwhile, but it may close the client's database. */
+struct query {
+	struct read_wait wait;
+	struct gateway *gateway;
+	struct handle *request;
+	handle_cb respond;
+};
+
+static struct connection *connection_at(const struct gateway *g)
+{
+	return g->leader == NULL ? NULL : connection_of(g->leader->conn);
+}
+
+static void fail(struct handle *request, handle_cb respond, unsigned code, const char *text)
+{
+	respond(request, 0, (uint8_t)write_failure(request->buffer, code, text), 0);
+}
+
+static void after_wait(struct read_wait *wait, bool is_confirmed)
+{
+	struct query query = *(struct query *)wait;
+	struct connection *c = connection_at(query.gateway);
+	struct conn *client = query.request->data;
+	free(wait);
+	if (!is_confirmed || c == NULL) {
+		fail(query.request, query.respond, SQLITE_IOERR_NOT_LEADER, "not leader");
+		return;
+	}
+	note_request();
+	note_stream(client->transport.stream);
+	c->commit->has_read_index = true;
+	if (pass_to_libdqlite(query.gateway, query.request, QUERY_SQL, query.request->schema, query.request->buffer, query.respond) != 0) {
+		conn__stop(client); /* as for any request that cannot be decoded */
+	}
+}
+
+void forget_old_read_index(struct gateway *g)
+{
+	struct connection *c = connection_at(g);
+	if (c != NULL && c->commit->has_read_index && sqlite3_txn_state(c->db, "main") == SQLITE_TXN_NONE) {
+		c->commit->has_read_index = false;
+	}
+}
+
+int handle_linearizable(struct gateway *g, struct handle *request, int schema, struct buffer *out, handle_cb respond)
+{
+	struct connection *c = connection_at(g);
+	if (c == NULL || c->commit->has_read_index) { /* libdqlite refuses the query if no database is open */
+		return pass_to_libdqlite(g, request, QUERY_SQL, schema, out, respond);
+	}
+	request->schema = schema;
+	request->buffer = out;
+	struct query *query = malloc(sizeof *query);
+	if (query == NULL) {
+		fail(request, respond, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
+		return 0;
+	}
+	*query = (struct query){ { .done = after_wait }, g, request, respond };
+	begin_read_wait(&query->wait);
+	return 0;
+}
+
+static bool has_session(const struct read_wait *wait, const void *session)
+{
+	const struct connection *c = connection_at(((const struct query *)wait)->gateway);
+	return c != NULL && c->session == *(const sqlite3_int64 *)session;
+}
+
+void cancel_linearizable(sqlite3_int64 session)
+{
+	struct query *query = (struct query *)find_read_wait(has_session, &session);
+	if (query != NULL) {
+		end_read_wait(&query->wait);
+		fail(query->request, query->respond, MEMBER_ENDED, CANCELLED_TEXT);
+		free(query);
+	}
+}
+
+static bool has_gateway(const struct read_wait *wait, const void *g)
+{
+	return ((const struct query *)wait)->gateway == g;
+}
+
+void drop_linearizable(struct gateway *g)
+{
+	struct read_wait *wait = find_read_wait(has_gateway, g);
+	if (wait != NULL) {
+		end_read_wait(wait);
+		free(wait);
+	}
+}
