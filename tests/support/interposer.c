@@ -59,6 +59,12 @@ long syscall(long number, ...)
 		a[i] = va_arg(arguments, long);
 	}
 	va_end(arguments);
+	char counter[PATH_MAX];
+	FILE *file = number == SYS_gettid && is_on("counted ids", counter) ? fopen(counter, "a") : NULL;
+	if (file != NULL) {
+		fputc('.', file);
+		fclose(file);
+	}
 	while (number == SYS_io_submit && number_of("hanging log") == getpid()) {
 		if ((*(struct iocb **)a[2])->aio_flags & IOCB_FLAG_RESFD) {
 			errno = EAGAIN;
