@@ -130,11 +130,12 @@ def test_the_changes_of_a_transaction_do_not_count(small, database):
         assert db.execute("SELECT count(*) FROM t").fetchone() == (40,)
 
 
-def test_the_memory_of_a_transaction_of_small_statements(small, database):
+@pytest.mark.parametrize("size", [MIB, 1000])
+def test_the_memory_of_a_transaction_of_small_statements(small, database, size):
     with closing(connect(small.address, database)) as db:
         db.executescript("PRAGMA temp_store = memory; CREATE TEMP TABLE t (a)")
         with pytest.raises(OperationalError, match="what its connection holds"):
-            db.executemany("INSERT INTO t VALUES (zeroblob(?))", [(MIB,)] * 40)
+            db.executemany("INSERT INTO t VALUES (zeroblob(?))", [(size,)] * (40 * MIB // size))
         db.rollback()
         assert db.execute("SELECT count(*) FROM t").fetchone() == (0,)
 

@@ -93,8 +93,13 @@ static bool breaks_keys(struct connection *c)
 
 static int run_next(struct connection *c, sqlite3_stmt *statement)
 {
+	bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
+	bool is_further_row = c->run->many.rows > 0 && c->run->many.done > 0;
 	c->run->handle = statement;
-	c->run->has_begun = false;
+	/* What run.c does before a statement still holds for its next row, if the transaction has its version of the database, and the
+	 * connection's memory has not changed.
+	 */
+	c->run->has_begun = changes_rows && is_further_row && c->view->version != NULL && c->run->taken == 0;
 	c->run->worked = c->run->taken = 0;
 	int rc = run_to_end(c, statement);
 	if (rc == SQLITE_DONE && breaks_keys(c)) {
@@ -103,7 +108,6 @@ static int run_next(struct connection *c, sqlite3_stmt *statement)
 	}
 	if (rc == SQLITE_DONE) {
 		c->run->many.done++;
-		bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
 		c->run->many.changed += changes_rows ? (unsigned long long)sqlite3_changes64(c->db) : 0;
 	} else { /* libdqlite asks for the error when other functions of SQLite have succeeded */
 		keep_error(c);
