@@ -223,11 +223,13 @@ static int check_lock(sqlite3_file *file, int *is_reserved)
 	return SQLITE_OK;
 }
 
-/* With these, the journal has a single header of 512 bytes. */
+/* With the first three, the journal has a single header of 512 bytes. With the last, SQLite reads a large value straight into its
+ * place, and not by way of its own cache.
+ */
 static int get_traits(sqlite3_file *file)
 {
 	(void)file;
-	return SQLITE_IOCAP_SAFE_APPEND | SQLITE_IOCAP_SEQUENTIAL | SQLITE_IOCAP_POWERSAFE_OVERWRITE;
+	return SQLITE_IOCAP_SAFE_APPEND | SQLITE_IOCAP_SEQUENTIAL | SQLITE_IOCAP_POWERSAFE_OVERWRITE | SQLITE_IOCAP_SUBPAGE_READ;
 }
 
 /* libdqlite looks before each statement whether a checkpoint is under way. */
