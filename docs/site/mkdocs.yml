@@ -74,6 +74,7 @@ nav:
       - how-to/locks.md
       - how-to/pool.md
       - how-to/read-near.md
+      - how-to/statistics.md
       - how-to/fastapi.md
       - how-to/flask.md
       - how-to/celery.md

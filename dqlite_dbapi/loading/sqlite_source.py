@@ -375,6 +375,7 @@ class Source:
         if self._has("sqlite_stat1"):
             yield Operation("ANALYZE sqlite_schema")
             yield from self._refilled("sqlite_stat1", "tbl, idx, stat")
+            yield Operation("ANALYZE sqlite_schema")  # lets open connections read them
 
     def _refilled(self, table: str, columns: str) -> Iterator[Operation]:
         rows = self._rows(f"SELECT {columns} FROM {table} ORDER BY rowid")

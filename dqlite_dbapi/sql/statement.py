@@ -144,6 +144,7 @@ def classify(sql: str) -> Statement:
     if kind is Kind.READ and b"pragma_data_version" in lowered:
         pragma = Pragma("data_version", None)  # the driver corrects that number
     uses_zone = b"'localtime'" in lowered or b"'utc'" in lowered
+    is_optimize = pragma is not None and pragma.name == "optimize"
     return Statement(
         encoded=encoded,
         kind=kind,
@@ -154,7 +155,7 @@ def classify(sql: str) -> Statement:
         names=names,
         target=tokens[-1].name,
         pragma=pragma,
-        is_read=kind is Kind.READ or (pragma is not None and returns_rows),
+        is_read=kind is Kind.READ or (returns_rows and pragma is not None and not is_optimize),
         is_simple=kind is Kind.READ and pragma is None and not uses_zone,
         request=encode_sql(Request.QUERY_SQL if returns_rows else Request.EXEC_SQL, encoded, ()),
         uses_zone=uses_zone,

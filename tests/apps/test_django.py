@@ -30,6 +30,18 @@ from django.contrib.auth.models import Group
 groups = Group.objects.bulk_create(Group(name=str(number)) for number in range(3000))
 print(len(Group.objects.in_bulk([each.pk for each in groups])), Group.objects.all().delete()[0])
 """
+REBUILD = """
+from django.contrib.auth.models import Permission
+from django.db import connection, models
+query = "SELECT * FROM sqlite_stat1 WHERE tbl = 'auth_permission' ORDER BY idx"
+connection.cursor().execute("PRAGMA optimize")
+before = connection.cursor().execute(query).fetchall()
+longer = models.CharField(max_length=300)
+longer.set_attributes_from_name("name")
+with connection.schema_editor() as editor:
+    editor.alter_field(Permission, Permission._meta.get_field("name"), longer)
+print(len(before), connection.cursor().execute(query).fetchall() == before)
+"""
 
 
 @pytest.fixture
@@ -82,3 +94,4 @@ def test_a_new_database(tmp_path, project):
         manage = ("-m", "dqlite_dbapi", "run", link, sys.executable, "manage.py")
         project(*manage, "migrate", check=True)
         assert project(*manage, "shell", "-v0", "-c", IN_BULK, check=True).stdout == "3000 3000\n"
+        assert project(*manage, "shell", "-v0", "-c", REBUILD, check=True).stdout == "2 True\n"

@@ -45,7 +45,10 @@ def test_pragmas_of_nightly_jobs(make_engine):
         run = connection.exec_driver_sql
         assert run("PRAGMA wal_checkpoint(TRUNCATE)").one() == (0, 0, 0)
         assert run("PRAGMA wal_checkpoint").one()._fields == ("busy", "log", "checkpointed")
+        run("CREATE TABLE item (a UNIQUE)")
+        run("INSERT INTO item VALUES (1)")
         assert run("PRAGMA optimize").all() == []
+        assert run("SELECT tbl FROM sqlite_stat1").all() == [("item",)]
 
 
 def test_names_at_the_end_of_error_texts(make_engine):

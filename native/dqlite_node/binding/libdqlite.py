@@ -142,6 +142,7 @@ def prepare_sql(
         "read_index": True,  # whether it knows the request LINEARIZABLE_QUERY
         "writers": True,  # whether it tells who holds write locks
         "delete_database": True,  # whether that PRAGMA has its effect
+        "optimize": True,  # the same
         "program": True,  # whether it takes a time zone, and PRAGMA dqlite_program
         "longest_request": min(statement_memory, _LONGEST_MESSAGE),  # bytes
         "functions": function_names(functions),

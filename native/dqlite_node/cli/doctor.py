@@ -8,25 +8,28 @@ import socket
 import sqlite3
 import stat
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import fields
 from importlib import metadata
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
 import dqlite_dbapi
-from dqlite_dbapi import Client, Error, Health, Options, Role
+from dqlite_dbapi import Client, Connection, Error, Health, Options, Role
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import markdown_message, say
 from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_reach
-from dqlite_dbapi.options import split_address
+from dqlite_dbapi.options import parse, split_address
+from dqlite_dbapi.sql import quoted
 
 _PACKAGES = ("cffi", "PyYAML", "SQLAlchemy", "alembic", "click", "rich", "litecli", "cryptography")
 _MIB = 1 << 20
 _FEW_FILES = 1024
 _MANY_FILES = 100
+_MANY_ROWS = 10_000
 
 
 class Fact(NamedTuple):
@@ -143,6 +146,42 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
         yield Fact(f"COMMIT of {commit.database}", commit.describe())
     for warning in health.warnings:
         yield Fact("warning", "", warning)
+    if health.leader:
+        yield from statistics(url, timeout)
+
+
+def statistics(url: Options, timeout: float) -> Iterator[Fact]:
+    """The large tables of the URL's database for which the planner has to guess an index."""
+    # A missing database is no error here, and reads do not create it.
+    plain = parse(url, autocommit=True, consistency="leader", create=True, connect_timeout=timeout)
+    try:
+        with closing(dqlite_dbapi.connect(plain)) as connection:
+            names = [name for name in _unanalyzed(connection) if _is_large(connection, name)]
+    except Error as error:
+        yield Fact("statistics", f"unknown ({error.message})")
+        return
+    if names:
+        advice = (
+            "queries may take the wrong index of these large tables, which have no statistics:"
+            f" {', '.join(map(quoted, names))}. Run PRAGMA optimize or ANALYZE"
+        )
+        yield Fact("statistics", f"missing for {len(names)} of the large tables", advice)
+
+
+def _unanalyzed(connection: Connection[Any]) -> list[str]:
+    """The names of the tables that have several indexes and no statistics."""
+    tables = (
+        "SELECT name FROM sqlite_master AS t WHERE type = 'table'"
+        " AND (SELECT count(*) FROM pragma_index_list(t.name)) > 1"
+    )
+    if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_stat1'").fetchall():
+        tables += " EXCEPT SELECT tbl FROM sqlite_stat1"
+    return sorted(name for (name,) in connection.execute(tables))
+
+
+def _is_large(connection: Connection[Any], table: str) -> bool:
+    query = f"SELECT 1 FROM {quoted(table)} LIMIT 1 OFFSET {_MANY_ROWS - 1}"  # noqa: S608
+    return bool(connection.execute(query).fetchall())
 
 
 def _quorum_advice(health: Health) -> str:

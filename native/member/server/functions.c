@@ -46,6 +46,9 @@ int add_functions(struct connection *c)
 	if (rc == SQLITE_OK && c->leader != NULL) { /* only the leader knows them */
 		rc = sqlite3_create_function(c->db, "dqlite_locks", 0, flags, c, list_locks, NULL, NULL);
 	}
+	if (rc == SQLITE_OK && c->leader != NULL) {
+		rc = sqlite3_create_function(c->db, "dqlite_tree_size", 3, flags, NULL, tree_size, NULL, NULL);
+	}
 	if (rc == SQLITE_OK) {
 		rc = add_regexp(c->db);
 	}

@@ -53,7 +53,6 @@ static const struct {
 	{ "max_page_count", ALLOWED },
 	{ "mmap_size", KEPT },
 	{ "module_list", ALLOWED },
-	{ "optimize", NO_EFFECT },
 	{ "page_count", ALLOWED },
 	{ "page_size", KEPT },
 	{ "pragma_list", ALLOWED },
@@ -107,8 +106,14 @@ static int authorize_removal(struct connection *c, const char *value, const char
 	return SQLITE_IGNORE;
 }
 
-static int authorize_pragma(struct connection *c, const char *name, const char *value)
+static int authorize_pragma(struct connection *c, const char *name, const char *value, const char *schema)
 {
+	if (sqlite3_stricmp(name, "delete_database") == 0) {
+		return authorize_removal(c, value, schema);
+	}
+	if (sqlite3_stricmp(name, "optimize") == 0) {
+		return authorize_optimize(c, value, schema);
+	}
 	if (sqlite3_stricmp(name, "dqlite_program") == 0) {
 		return statement_callbacks.authorize_program(c, value);
 	}
@@ -233,6 +238,7 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 		c->run->work |= WORK_ROWS;
 		c->run->actions |= is_write(action) ? ACTION_WRITE : ACTION_OTHER;
 		c->run->actions |= trigger == NULL ? action_on_rows(action, a) : 0;
+		c->run->actions |= action == SQLITE_ALTER_TABLE ? ACTION_ALTER : 0;
 		c->run->has_temporary |= action >= SQLITE_CREATE_TEMP_INDEX && action <= SQLITE_CREATE_TEMP_VIEW;
 		/* A function or a virtual table of a SELECT may run statements. libdqlite would not replicate what
 		 * they write, and the database would stay locked. Writes of rows are refused only when they run
@@ -248,6 +254,7 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	case SQLITE_SAVEPOINT:
 	case SQLITE_TRANSACTION:
 		c->run->actions |= action == SQLITE_TRANSACTION ? ACTION_TRANSACTION : 0;
+		c->run->actions |= action == SQLITE_TRANSACTION && strcmp(a, "COMMIT") == 0 ? ACTION_COMMIT : 0;
 		c->run->work |= WORK_TRANSACTION;
 		return SQLITE_OK;
 	case SQLITE_SELECT: /* a second one may be a table for the first */
@@ -255,8 +262,7 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 		return SQLITE_OK;
 	case SQLITE_PRAGMA:
 		c->run->actions |= ACTION_OTHER;
-		return sqlite3_stricmp(a, "delete_database") == 0 ? authorize_removal(c, b, schema)
-								  : authorize_pragma(c, a, b);
+		return authorize_pragma(c, a, b, schema);
 	case SQLITE_ATTACH:
 		c->run->actions |= ACTION_OTHER;
 		c->run->work |= WORK_ROWS;

@@ -124,8 +124,7 @@ void __wrap_leader_exec(struct leader *l, struct exec *exec, exec_work_cb work, 
 	leader_exec(l, exec, work, done);
 }
 
-/* Return the text behind blanks, comments and semicolons. */
-static const char *skip_blanks(const char *sql)
+const char *skip_blanks(const char *sql)
 {
 	for (;;) {
 		sql += strspn(sql, " \t\r\n\f;");

@@ -25,13 +25,18 @@ static struct connection *resume(sqlite3_stmt *statement)
 static void begin(struct connection *c, sqlite3_stmt *statement)
 {
 	c->run->has_begun = true;
+	c->run->does = statement_actions(c, statement);
 	if (sqlite3_get_autocommit(c->db)) {
 		forget_rows(c);
+		forget_dropped(c);
 	}
 	/* An EXPLAIN reads names from the schema that it was compiled for, without a look at whether that is still
-	 * there. A new authorizer makes SQLite compile it again.
+	 * there, or has newer statistics. A new authorizer makes SQLite compile it again.
 	 */
 	if (sqlite3_stmt_isexplain(statement)) {
+		if (sqlite3_get_autocommit(c->db)) { /* else it would begin the snapshot of the transaction */
+			notice_schema(c);
+		}
 		sqlite3_set_authorizer(c->db, authorize, c);
 	}
 	c->run->may_write = (!sqlite3_stmt_readonly(statement) && !c->run->is_out_of_turn) ||
@@ -43,7 +48,7 @@ static void begin(struct connection *c, sqlite3_stmt *statement)
 	/* A statement that fails may keep the rows that it has changed before, as INSERT OR FAIL does. libdqlite
 	 * would not replicate them, and the database would stay locked. So nothing is kept.
 	 */
-	c->run->has_own_transaction |= (statement_actions(c, statement) & ACTION_WRITE) != 0 &&
+	c->run->has_own_transaction |= (c->run->does & ACTION_WRITE) != 0 &&
 				  !sqlite3_stmt_isexplain(statement) && sqlite3_get_autocommit(c->db) &&
 				  sqlite3_exec(c->db, "BEGIN", NULL, NULL, NULL) == SQLITE_OK;
 }
@@ -174,7 +179,8 @@ static int step(struct connection *c, sqlite3_stmt *statement)
 	}
 	bool is_in_clients_transaction = !sqlite3_get_autocommit(c->db) && !c->run->has_own_transaction;
 	c->run->is_stepping = true;
-	int rc = result_of_step(c, statement_callbacks.step(c, statement));
+	bool is_plain = (c->run->does & ACTIONS_ON_STATISTICS) == 0 || sqlite3_stmt_isexplain(statement);
+	int rc = result_of_step(c, is_plain ? statement_callbacks.step(c, statement) : step_with_statistics(c, statement));
 	c->run->is_stepping = false;
 	/* A function that was refused memory may have returned NULL instead of an error. */
 	bool has_written = (rc == SQLITE_DONE || rc == SQLITE_ROW) && c->code == SQLITE_NOMEM && !sqlite3_stmt_readonly(statement);

@@ -68,3 +68,8 @@ int set_up(struct connection *c)
 	c->run->has_settings = rc == SQLITE_OK;
 	return rc == SQLITE_BUSY ? rc : SQLITE_OK;
 }
+
+int notice_schema(struct connection *c)
+{
+	return sqlite3_exec(c->db, "SELECT 1 FROM sqlite_schema LIMIT 0", NULL, NULL, NULL);
+}

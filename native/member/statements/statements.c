@@ -198,6 +198,7 @@ bool has_long_names(struct connection *c, sqlite3_stmt *handle)
 /* Forget the statements that libdqlite still uses. It ends them after the connection. */
 void free_statements(struct connection *c)
 {
+	forget_dropped(c);
 	while (c->run->statements != NULL) {
 		free(take(&c->run->statements));
 	}
@@ -225,6 +226,13 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 	if (rc == SQLITE_OK && c->run->instead[0] != '\0') {
 		sqlite3_finalize(*out);
 		rc = sqlite3_prepare_v2(c->db, c->run->instead, -1, out, NULL);
+	}
+	if (rc == SQLITE_OK && (c->run->actions & ACTION_OPTIMIZE) != 0) {
+		rc = compile_optimize(c, out);
+	}
+	/* SQLite does not tell the authorizer of ANALYZE sqlite_schema, which loads statistics that were written by hand. */
+	if (sqlite3_strnicmp(skip_blanks(sql), "ANALYZE", strlen("ANALYZE")) == 0) {
+		c->run->actions |= ACTION_OTHER | ACTION_WRITE | ACTION_ANALYZE;
 	}
 	if (rc == SQLITE_TOOBIG) {
 		keep_error(c);

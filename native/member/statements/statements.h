@@ -3,6 +3,7 @@
 #define DQLITE_MEMBER_STATEMENTS_H
 
 #include "replication/replication.h"
+#include "statistics.h"
 
 struct exec;
 struct raft_timer;
@@ -52,19 +53,21 @@ struct compiling {
 /* This layer's part of a connection. */
 struct run_state {
 	/* The connection. */
-	bool is_set_up;           /* right now, by schemas.c */
+	bool is_set_up;           /* right now, by schemas.c or statistics.c */
 	bool has_settings;        /* that is done */
 	atomic_llong idle_since;  /* ms; 0 while a statement runs, or if no transaction is open */
 	unsigned patience;        /* ms, for which a statement may wait for another writer; 0: the member's default */
 	struct wait wait;
 	struct writing writing;
 	enum removal_state removal;
+	struct dropped dropped;
 
 	/* The statement that is being compiled. */
 	unsigned actions;         /* see authorizer.c */
 	unsigned work;            /* the same */
 	int searches;             /* by LIKE and GLOB */
 	char instead[64];         /* a harmless statement to compile in its place; empty for none */
+	struct optimize optimize; /* with ACTION_OPTIMIZE */
 	struct statement *statements;
 	struct compiling compiling;
 	sqlite3_stmt *placeholder;
@@ -94,6 +97,7 @@ struct run_state {
 	struct raft_io_async_work *work_done; /* libdqlite's, and its result, while its commit keeps the write lock */
 	int work_status;
 	bool may_write;
+	unsigned does;            /* its actions, once it has begun */
 	bool had_written;         /* its transaction, before it began; if only to a temporary table */
 	bool is_out_of_turn;      /* it runs while another connection writes, since it has nothing to write: see waiting.c */
 	bool has_temporary;       /* it has made temporary tables, views or triggers, which other connections do not see */
@@ -131,6 +135,8 @@ int write_rows(struct connection *c, sqlite3_stmt *statement, struct buffer *b);
 
 /* compiling.c */
 struct connection *connection_for(struct exec *exec);
+/* Return the text behind blanks, comments and semicolons. */
+const char *skip_blanks(const char *sql);
 /* The text of a statement, also while that is NULL or the placeholder. */
 const char *statement_text(struct connection *c, sqlite3_stmt *statement);
 /* Called in a thread of the pool before a statement runs. If it returns false, call resume_compiled() in the event loop. */
@@ -214,6 +220,8 @@ int end_own_transaction(struct connection *c, int rc);
 /* schemas.c */
 /* Prepare the connection for its first statement. Return an error code of SQLite. */
 int set_up(struct connection *c);
+/* Let SQLite read the schema again if another connection has changed it. Return an error code of SQLite. */
+int notice_schema(struct connection *c);
 
 /* statements.c */
 /* The compiled statement for a text if the connection has kept it, else NULL. `*tail`: as rest_of_text() returns it. */

@@ -40,8 +40,11 @@ bool has_nothing_to_write(struct connection *c, sqlite3_stmt *statement)
 	bool changes_rows = (statement_actions(c, statement) & (ACTION_WRITE | ACTION_OTHER)) == ACTION_WRITE;
 	bool begins = ends_transaction(c, statement); /* BEGIN IMMEDIATE is as short as COMMIT */
 	if (changes_rows || begins || !sqlite3_get_autocommit(c->db) || sqlite3_stmt_isexplain(statement) ||
-	    sqlite3_exec(c->db, "SELECT 1 FROM sqlite_schema LIMIT 0", NULL, NULL, NULL) != SQLITE_OK) {
+	    notice_schema(c) != SQLITE_OK) {
 		return false;
+	}
+	if ((statement_actions(c, statement) & ACTION_OPTIMIZE) != 0) {
+		return is_optimized(c, statement);
 	}
 	sqlite3_stmt *operations = NULL;
 	char *sql = sqlite3_mprintf("EXPLAIN %s", sqlite3_sql(statement));
@@ -67,7 +70,11 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 	struct connection *c = connection_of(sqlite3_db_handle(statement));
 	if (c != NULL) {
 		struct leader *writer = c->leader->db->active_leader;
-		c->run->is_out_of_turn = !is_read && writer != NULL && writer != c->leader && c->run->has_nothing_to_write;
+		bool would_wait = writer != NULL && writer != c->leader;
+		/* PRAGMA optimize takes the lock only if that is free, and there is something to do. */
+		bool is_optional = !is_read && (statement_actions(c, statement) & ACTION_OPTIMIZE) != 0;
+		c->run->is_out_of_turn = is_optional ? would_wait || c->run->has_nothing_to_write
+						     : !is_read && would_wait && c->run->has_nothing_to_write;
 		is_read |= c->run->is_out_of_turn;
 		note_statement(c, statement, is_read);
 	}

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node import engine_version
 from dqlite_node.data.directory import put_aside
+from tests.support.statistics import ORDERS, add_rows
 
 
 def advice(done):
@@ -22,6 +25,16 @@ def test_it_tells_versions_and_the_cluster(run, url, cluster):
     assert cluster.wait_leader() in done.stdout
     assert "- port:" in done.stdout
     assert done.exit_code == (exit_status.DONE if "- none" in advice(done) else exit_status.FAILED)
+
+
+def test_it_names_large_tables_without_statistics(run, url):
+    with closing(dqlite_dbapi.connect(url)) as connection:
+        connection.executescript(
+            f"{ORDERS}; {add_rows(9000)}; CREATE TABLE few (a UNIQUE, b UNIQUE)"
+        )
+    assert 'no statistics: "orders".' in advice(run("doctor", url, "--timeout", 10))
+    assert run("sql", url, "PRAGMA optimize").exit_code == exit_status.DONE
+    assert "- statistics" not in run("doctor", url, "--timeout", 10).stdout
 
 
 def test_it_tells_no_secret(run, url):
