@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import figures, writers
-from benchmarks.cases import FILE, LOCAL, LOCAL_ORM
+from benchmarks.cases import FILE, LINEARIZABLE, LOCAL, LOCAL_ORM
 
 #: The columns of the page, and whom each shows: the first of them that takes part in a case.
 COLUMNS = {
@@ -19,6 +19,7 @@ COLUMNS = {
     "dqlite-dbapi": ("dqlite-dbapi", "dqlite-dbapi asyncio", "dqlite-dbapi SQLAlchemy"),
     "C": ("C", "C, 60 rows, prepared, pipelined"),
     "sqlite3": (LOCAL, LOCAL_ORM, "ordinary work, in memory", FILE),
+    "linearizable": (LINEARIZABLE,),
 }
 #: The rows and columns of the short table, for users.
 HEADLINE = (

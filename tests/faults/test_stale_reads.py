@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import random
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -68,18 +67,28 @@ class Rig:
         self.cut(list(few), others)
         self.cut(others, list(few))
 
+    def try_write(self) -> bool:
+        """Let a member other than `old` acknowledge a higher value; False if none of them leads."""
+        for member in (*self.voters, self.standby):
+            with suppress(Error, Refused, OSError), RawClient(member.address, DATABASE) as raw:
+                raw.execute("UPDATE t SET v = ?", self.acknowledged + 1)
+                self.acknowledged += 1
+                return True
+        return False
+
     def write_elsewhere(self) -> None:
-        """Let a member other than `old` acknowledge a higher value."""
-        value = self.acknowledged + 1
-        give_up = time.monotonic() + PATIENCE
-        while time.monotonic() < give_up:
-            for member in (*self.voters, self.standby):
-                with suppress(Error, Refused, OSError), RawClient(member.address, DATABASE) as raw:
-                    raw.execute("UPDATE t SET v = ?", value)
-                    self.acknowledged = value
-                    return
-            time.sleep(PAUSE)
-        pytest.fail(f"no other member took a write after {self.old.address} was replaced")
+        wait_until(self.try_write, PATIENCE, PAUSE, "the old leader has no successor")
+
+    def change(self, how: Callable[[Client], object]) -> None:
+        """Repeat a change until another member leads: links may still be down from a fault."""
+
+        def attempt() -> bool:
+            with suppress(Error), Client([member.address for member in self.voters]) as client:
+                how(client)
+                return self.try_write()
+            return False
+
+        wait_until(attempt, PATIENCE, PAUSE, "the change has failed again and again")
 
     def settle(self) -> None:
         """End the fault, and wait until all members take part in their roles."""
@@ -150,8 +159,7 @@ def cut_outgoing(rig: Rig) -> None:
 
 
 def transfer(rig: Rig) -> None:
-    with Client(rig.addresses, timeout=PATIENCE) as client:
-        client.transfer(random.choice(rig.voters).id)
+    rig.change(lambda client: client.transfer(random.choice(rig.voters).id))
 
 
 def cut_incoming_and_transfer(rig: Rig) -> None:
@@ -163,9 +171,12 @@ def cut_incoming_and_transfer(rig: Rig) -> None:
 
 def swap_roles(rig: Rig) -> None:
     """The standby becomes a voter, and the old leader a standby."""
-    with Client([member.address for member in rig.voters], timeout=PATIENCE) as client:
+
+    def swap(client: Client) -> None:
         client.assign(rig.standby.id, Role.VOTER)
         client.assign(rig.old.id, Role.STANDBY)
+
+    rig.change(swap)
 
 
 def swap_roles_unnoticed(rig: Rig) -> None:
@@ -198,9 +209,10 @@ def open_reader(rig: Rig, kind: str, stack: ExitStack) -> Callable[[], str]:
     consistency = "leader" if kind in ("argument", "leader") else "linearizable"
     connection = stack.enter_context(closing(rig.connect(consistency=consistency, timeout=3.0)))
     options = {"consistency": "linearizable"} if kind == "argument" else {}
-    connection.execute(READ, **options).fetchall()
+    assert judge(rig, connection, **options) != "stale" or kind == "leader"
     if kind == "transaction":
-        connection.execute("BEGIN")
+        with suppress(Error):
+            connection.execute("BEGIN")
 
     def read() -> str:
         if kind == "immediate":  # takes the snapshot before the read
