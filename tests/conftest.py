@@ -102,6 +102,13 @@ def victims(module_victims: LocalCluster) -> Iterator[LocalCluster]:
     module_victims.heal()
 
 
+@pytest.fixture(scope="module")
+def patient_cluster() -> Iterator[LocalCluster]:
+    """Three members whose leader goes on for three seconds without a majority."""
+    with LocalCluster(3, network_latency_ms=200) as cluster:
+        yield cluster
+
+
 @pytest.fixture(scope="session")
 def single(dqlite_session_node: LocalCluster) -> LocalCluster:
     """One member that is a cluster of its own."""

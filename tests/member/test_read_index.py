@@ -11,14 +11,12 @@ from dqlite_dbapi import Client, Role
 from dqlite_dbapi.errors import NOT_LEADER, STATEMENT_ENDED, ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import frame
-from dqlite_node import LocalCluster
 from tests.faults.lost_entries import PATIENCE, depose
 from tests.support.plain import beside_plain
 from tests.support.raw import RawClient, Refused
 
 pytestmark = pytest.mark.slow
 
-LATENCY = 200  #: ms; a leader that hears from no follower stays one for 15 times as long
 CHANCE = 0.2  #: seconds that a member gets to give an answer which it must not give
 READ = "SELECT v FROM t"
 
@@ -59,12 +57,6 @@ class Scene:
     def thaw(self):
         for number in self.followers:
             self.cluster.resume(number)
-
-
-@pytest.fixture(scope="module")
-def patient_cluster():
-    with LocalCluster(3, network_latency_ms=LATENCY) as cluster:
-        yield cluster
 
 
 @pytest.fixture
@@ -119,6 +111,17 @@ def test_each_transaction_waits_once(scene, begin):
         assert rows(ask(reader)) == [(1,)]
         reader.execute("ROLLBACK")
         scene.thaw()
+
+
+def test_a_transaction_that_begins_in_the_request_that_ends_another_waits(scene):
+    reader = scene.open()
+    reader.execute("BEGIN")
+    assert rows(ask(reader)) == [(1,)]
+    reader.execute("ROLLBACK; BEGIN IMMEDIATE")
+    scene.freeze()
+    assert waits(ask(reader))
+    scene.thaw()
+    assert rows(reader) == [(1,)]
 
 
 def test_a_standby_does_not_count_and_a_sole_voter_needs_nobody(scene):

@@ -104,6 +104,7 @@ void take_commit(struct connection *c, bool has_failed)
 		lose_view(c->view);
 	}
 	owe_all(c);
+	forget_old_read_index(c);
 	if (line == NULL) {
 		replication_callbacks.end_statement(c);
 		return;

@@ -140,6 +140,13 @@ struct read_wait *find_read_wait(bool (*is_wanted)(const struct read_wait *wait,
 	return NULL;
 }
 
+void forget_old_read_index(struct connection *c)
+{
+	if (c != NULL && c->commit->has_read_index && sqlite3_txn_state(c->db, "main") == SQLITE_TXN_NONE) {
+		c->commit->has_read_index = false;
+	}
+}
+
 bool take_probe_answer(struct raft *r, unsigned long long id, const struct raft_append_entries_result *result)
 {
 	/* libdqlite steps down for an answer of a later term, and ignores one of an earlier term. */

@@ -58,7 +58,7 @@ struct commit_state {
 	sqlite3_int64 changed_rows;
 	atomic_bool is_removed; /* its database, after it was opened */
 	bool is_closing;        /* for that reason */
-	bool has_read_index;    /* a majority has confirmed a read since a request last found no transaction with a snapshot */
+	bool has_read_index;    /* a majority has confirmed a read since the connection was last found without a snapshot */
 };
 
 /* What this layer asks of those above it, in the thread of the event loop. server/startup.c sets them. */
@@ -153,6 +153,8 @@ void end_read_wait(struct read_wait *wait);
 struct read_wait *find_read_wait(bool (*is_wanted)(const struct read_wait *wait, const void *arg), const void *arg);
 /* End the waits that are decided, and send probes for the others; with `repeats` also in place of those that may be lost. */
 void review_reads(bool repeats);
+/* A read index counts for one snapshot. Called before each request, and after each statement: a request may have several. */
+void forget_old_read_index(struct connection *c);
 
 /* segments.c */
 void close_segment_if_wanted(struct raft *r);

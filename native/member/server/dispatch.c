@@ -58,7 +58,9 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 		cb(request, 0, FAILURE, 0);
 		return 0;
 	}
-	forget_old_read_index(g);
+	if (g->leader != NULL) {
+		forget_old_read_index(connection_of(g->leader->conn));
+	}
 	if (type == LINEARIZABLE_QUERY) {
 		return handle_linearizable(g, request, schema, buffer, cb);
 	}

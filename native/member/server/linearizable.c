@@ -45,14 +45,6 @@ static void after_wait(struct read_wait *wait, bool is_confirmed)
 	}
 }
 
-void forget_old_read_index(struct gateway *g)
-{
-	struct connection *c = connection_at(g);
-	if (c != NULL && c->commit->has_read_index && sqlite3_txn_state(c->db, "main") == SQLITE_TXN_NONE) {
-		c->commit->has_read_index = false;
-	}
-}
-
 int handle_linearizable(struct gateway *g, struct handle *request, int schema, struct buffer *out, handle_cb respond)
 {
 	struct connection *c = connection_at(g);

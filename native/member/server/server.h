@@ -34,8 +34,6 @@ int add_functions(struct connection *c);
 /* Answer a LINEARIZABLE_QUERY, now or later. Return an error code if it cannot be decoded. */
 int handle_linearizable(struct gateway *g, struct handle *request, int schema, struct buffer *out,
 			void (*respond)(struct handle *, int, uint8_t, uint8_t));
-/* Called before each request: a read index counts for one snapshot only. */
-void forget_old_read_index(struct gateway *g);
 /* If the query of a connection waits for a majority: let it fail; or forget it, since the connection is closed. */
 void cancel_linearizable(sqlite3_int64 session);
 void drop_linearizable(struct gateway *g);
