@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from dqlite_dbapi import Client, Error
-from dqlite_node import LocalCluster
 from tests.support.plain import beside_plain
 
 READ = "SELECT v FROM t WHERE v > ?"
@@ -37,13 +36,6 @@ def open_on(driver_connect, database):
         connection.close()
 
 
-@pytest.fixture(scope="module")
-def patient_cluster():
-    """Its leader goes on for three seconds without a majority."""
-    with LocalCluster(3, network_latency_ms=200) as cluster:
-        yield cluster
-
-
 @each_way
 def test_reads_write_nothing_and_pass_a_writer(open_on, cluster, options, call):
     reader, writer = open_on(cluster, **options), open_on(cluster)
@@ -65,6 +57,17 @@ def test_rows_arrive_as_they_are_fetched(connect, options, call):
     cursor.close()
     many = tuple(range(300))
     assert reader.execute(f"SELECT {', '.join('?' * 300)}", many, **call).fetchone() == many
+
+
+@pytest.mark.parametrize(
+    "pragma", ["index_list(n)", "index_info(i)", "index_xinfo(i)", "foreign_key_list(n)"]
+)
+def test_pragmas_know_a_table_that_another_connection_has_made(open_on, cluster, pragma):
+    reader, writer = open_on(cluster, consistency="linearizable"), open_on(cluster)
+    reader.execute(READ, (0,)).fetchall()
+    writer.executescript("CREATE TABLE n (v REFERENCES t); CREATE INDEX i ON n (v)")
+    expected = writer.execute(f"PRAGMA {pragma}").fetchall()
+    assert reader.execute(f"PRAGMA {pragma}").fetchall() == expected != []
 
 
 @each_way
