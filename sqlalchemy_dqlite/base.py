@@ -256,9 +256,8 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         try:
             if locks_rows:
                 driver = driver_connection(context.root_connection.connection)
-                # At a leader without the read index, a linearizable read waits for the lock.
-                is_kept = consistency == "linearizable" and locks_rows == {"wait"}
-                execute = partial(cursor.execute, consistency=consistency if is_kept else "leader")
+                at_leader = "leader" if consistency in FROM_COPIES else consistency
+                execute = partial(cursor.execute, consistency=at_leader)
                 execute_locked(driver, context, execute, statement, parameters)
             elif wanted is None:
                 cursor.execute(statement, parameters)

@@ -7,6 +7,7 @@ finds no rows. Both wait a moment first, since an ordinary short write holds the
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from sqlalchemy import CompoundSelect
@@ -20,7 +21,7 @@ from . import internals
 #: Stands in the LIMIT of each SELECT with SKIP LOCKED, and is replaced if all rows are locked.
 _LIMIT, _NO_ROWS = "LIMIT /* SKIP LOCKED */", "LIMIT 0 AND"
 _SQLITE_ERROR = 1
-Execute = Callable[[str, Any], None]
+Execute = Callable[..., None]
 
 
 class DqliteCompiler(SQLiteCompiler):
@@ -72,6 +73,8 @@ def execute_locked(
             needs = "FOR UPDATE needs the write lock of the whole database"
             error.hint = "; ".join(filter(None, (needs, error.hint)))
             raise
+        if not driver.executor.session.has_read_index:  # a linearizable read would need the lock
+            execute = partial(execute, consistency="leader")
         with driver.executor.reading_alone():
             _find_nothing(context, execute, statement, parameters)
         return

@@ -20,6 +20,7 @@ from sqlalchemy.orm import (
 
 import dqlite_dbapi
 from dqlite_dbapi import Busy, BusySnapshot
+from tests.support.plain import beside_plain
 
 pytestmark = pytest.mark.slow
 
@@ -254,3 +255,29 @@ def test_workers_run_each_job_once(db, other, how):
     with ThreadPoolExecutor(4) as workers:
         done = [number for each in workers.map(work, range(4)) for number in each]
     assert (sorted(done), runs(other)) == (list(range(1, 41)), [1] * 40)
+
+
+@pytest.mark.parametrize("how", [{}, {"nowait": True}, {"skip_locked": True}])
+def test_a_linearizable_read_needs_a_majority(patient_cluster, url_for, scheme, create, how):
+    url = url_for(patient_cluster.addresses, scheme)
+    Base.metadata.create_all(create(url))
+    followers = set(range(3)) - {patient_cluster.leader_index()}
+    with create(f"{url}&consistency=linearizable&timeout=0.5").connect() as connection:
+        try:
+            for number in followers:
+                patient_cluster.pause(number)
+            with pytest.raises(OperationalError):
+                connection.execute(OPEN.with_for_update(**how))
+        finally:
+            patient_cluster.heal()
+
+
+def test_skip_locked_never_waits_without_the_read_index(url_for, scheme, create, database):
+    with beside_plain(2) as cluster, dqlite_dbapi.Client(cluster.addresses) as client:
+        client.transfer(cluster.members[-1].id)
+        db = create(f"{url_for(cluster.addresses, scheme)}&consistency=linearizable")
+        Base.metadata.create_all(db)
+        with closing(dqlite_dbapi.connect(cluster.addresses, database, autocommit=True)) as other:
+            other.execute("INSERT INTO jobs VALUES (1, 0)")
+            with db.connect() as connection, locked_by(other):
+                assert connection.scalar(NEXT_ID) is None
