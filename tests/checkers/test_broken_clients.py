@@ -17,7 +17,8 @@ from dqlite_dbapi.protocol import leader_search
 from dqlite_node import LocalCluster, Node
 from tests.faults.matrix.history import OK
 from tests.faults.matrix.workloads import WORKLOADS, Target
-from tests.faults.matrix.workloads.clients import Assuming, Client, Resending
+from tests.faults.matrix.workloads.clients import PATIENCE, Assuming, Client, Resending
+from tests.support.pools import wait_until
 from tests.support.swallow import SwallowingProxy
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,6 @@ CLIENTS = 4
 MISHAPS = 16  #: COMMITs that are spoilt in a trial, at least
 FEW = 4  #: of those have to be settled
 PACE, LONGEST = 0.05, 60.0  #: seconds between two of them, and for all
-FROZEN, ALONE = 2.5, 0.5  #: seconds that a leader is frozen, and then goes on without peers
 TRIALS = 5
 READING = ("set", "bank", "register")  #: workloads whose reads are linearizable
 
@@ -127,8 +127,10 @@ class Gate:
 
     def __init__(self, clients: int, consistency: str) -> None:
         self.consistency = consistency
-        self.arrived = threading.Barrier(clients + 1, timeout=20.0)
+        self.arrived = threading.Barrier(clients + 1, timeout=PATIENCE)
         self.is_open = threading.Event()
+        self.asking: set[Client] = set()  #: those that have begun a read
+        self.answered: set[Client] = set()  #: those that have ended one
 
     def client(self, target: Target) -> Client:
         """What a workload takes for the class of its clients."""
@@ -139,15 +141,20 @@ class Reusing(Client):
     """Reads in a session that it keeps, whose leader may have been deposed meanwhile."""
 
     def __init__(self, target: Target, gate: Gate) -> None:
-        self._consistency = gate.consistency
-        self._session = target.connect(timeout=20.0)
+        self._gate = gate
+        self._session = target.connect(timeout=PATIENCE)
         gate.arrived.wait()
         gate.is_open.wait()
         super().__init__(target)
 
     def read(self, sql, parameters=()):
-        read = self._session.execute(sql, tuple(parameters), consistency=self._consistency)
-        return read.fetchall()
+        gate = self._gate
+        gate.asking.add(self)
+        try:
+            read = self._session.execute(sql, tuple(parameters), consistency=gate.consistency)
+            return read.fetchall()
+        finally:
+            gate.answered.add(self)
 
     def close(self):
         self._session.close()
@@ -163,10 +170,13 @@ def depose(database):
             return trial(consistency, *house)
 
     def trial(consistency, cluster, doors, addresses):
-        gate = Gate(len(READING) * CLIENTS, consistency)
+        clients = len(READING) * CLIENTS
+        gate = Gate(clients, consistency)
+        # A client that gave up during the election would wait at the gate again, and alone.
+        options = {"timeout": 1.0, "connect_timeout": PATIENCE}
         workloads = []
         for name in READING:
-            target = Target(addresses, f"{name}_{database}", {"timeout": 1.0})
+            target = Target(addresses, f"{name}_{database}", options)
             workloads.append(
                 WORKLOADS[name](target, seed=1, clients=CLIENTS, client_class=gate.client)
             )
@@ -178,9 +188,9 @@ def depose(database):
         cluster.pause(leader)
         doors[leader].shut()
         gate.is_open.set()
-        time.sleep(FROZEN)
+        wait_until(lambda: len(gate.asking) == clients, PATIENCE)  # each has written until then
         cluster.resume(leader)
-        time.sleep(ALONE)
+        wait_until(lambda: len(gate.answered) == clients, PATIENCE)
         doors[leader].open()
         for workload in workloads:
             workload.stop()
