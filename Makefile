@@ -132,7 +132,7 @@ audit: ready-dev ## known vulnerabilities in what is installed here (asks the ne
 faults: ready-test-core ready-outages ready-network ## long trials on clusters that lose and freeze members
 	@$(run) -m pytest $(if $(findstring tests/,$(ARGS)),,tests/faults) -s -p no:randomly $(ARGS)
 
-stale-reads: ready-test-core ready-network ## FAULTS=200 freezes, partitions, transfers and changes of roles under linearizable readers
+stale-reads: ready-test-core ready-network ## FAULTS=200 freezes, partitions, transfers and changes of membership under linearizable readers
 	@DQLITE_STALE_FAULTS=$(or $(FAULTS),200) $(run) -m pytest tests/faults/test_stale_reads.py -s $(ARGS)
 
 matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")

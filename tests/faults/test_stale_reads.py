@@ -52,6 +52,7 @@ class Rig:
         self.links = Links(network, len(members))
         self.threads = stack.enter_context(ThreadPoolExecutor(len(READERS) + 2))
         self.acknowledged = 0  #: the value that was written last
+        self.removed: Node | None = None  #: by the fault of this round
         stack.callback(self.links.heal)
         self.old, *self.voters, self.standby = members
 
@@ -79,21 +80,35 @@ class Rig:
     def write_elsewhere(self) -> None:
         wait_until(self.try_write, PATIENCE, PAUSE, "the old leader has no successor")
 
-    def change(self, how: Callable[[Client], object]) -> None:
-        """Repeat a change until another member leads: links may still be down from a fault."""
+    def change(self, how: Callable[[Client], object], *, deposes: bool = True) -> None:
+        """Repeat a change, if it `deposes` until another member leads: links may still be down."""
+        asked = [member.address for member in self.voters if member is not self.removed]
 
         def attempt() -> bool:
-            with suppress(Error), Client([member.address for member in self.voters]) as client:
+            with suppress(Error), Client(asked) as client:
                 how(client)
-                return self.try_write()
+                return not deposes or self.try_write()
             return False
 
         wait_until(attempt, PATIENCE, PAUSE, "the change has failed again and again")
+
+    def replace(self, member: Node) -> None:
+        """Make the standby a voter, and remove `member`; `settle` adds it as the standby."""
+
+        def replace(client: Client) -> None:
+            client.assign(self.standby.id, Role.VOTER)
+            client.remove(member.id)
+
+        self.removed = member
+        self.change(replace, deposes=member is self.old)
 
     def settle(self) -> None:
         """End the fault, and wait until all members take part in their roles."""
         self.old.resume()
         self.links.heal()
+        if (back := self.removed) is not None:
+            self.change(lambda to: to.add(back.id, back.address, Role.STANDBY), deposes=False)
+            self.removed = None
         wait_until(self._find_roles, PATIENCE, 0.1, "the cluster has not recovered")
 
     def _find_roles(self) -> bool:
@@ -185,9 +200,27 @@ def swap_roles_unnoticed(rig: Rig) -> None:
     swap_roles(rig)
 
 
+def remove_leader(rig: Rig) -> None:
+    rig.replace(rig.old)
+
+
+def remove_leader_unnoticed(rig: Rig) -> None:
+    freeze_and_separate(rig)
+    rig.write_elsewhere()
+    remove_leader(rig)
+
+
+def freeze_and_separate_with_removed(rig: Rig) -> None:
+    """Two members stay together, which were a majority until one of them was removed."""
+    rig.replace(rig.voters[0])
+    rig.old.pause()
+    rig.separate(rig.old, rig.voters[0])
+
+
 FAULTS: tuple[Callable[[Rig], None], ...] = (
     *(freeze, freeze_and_separate, separate, freeze_and_separate_with_standby, cut_outgoing),
     *(transfer, cut_incoming_and_transfer, swap_roles, swap_roles_unnoticed),
+    *(remove_leader, remove_leader_unnoticed, freeze_and_separate_with_removed),
 )
 
 
