@@ -109,6 +109,11 @@ _ROWS_WITH_VALUE = frozenset(
 )
 #: PRAGMAs without a value that return no rows.
 _NEVER_ROWS = frozenset({"shrink_memory", "incremental_vacuum", "delete_database"})
+#: Members let no SELECT write, so this one is sent as the PRAGMA that it stands for.
+_SELECTS_OPTIMIZE = re.compile(
+    r"SELECT\s+(?:\*|optimize)\s+FROM\s+pragma_optimize\s*(?:\(\s*(0x[0-9a-f]+|-?\d+)?\s*\))?",
+    re.IGNORECASE,
+)
 
 
 def classify(sql: str) -> Statement:
@@ -129,6 +134,8 @@ def classify(sql: str) -> Statement:
             hint="call execute() for each statement, or use executescript()",
         )
     text = sql[tokens[0].start : tokens[-1].end]
+    if match := _SELECTS_OPTIMIZE.fullmatch(text):
+        return classify(f"PRAGMA optimize({match[1]})" if match[1] else "PRAGMA optimize")
     verb, main = _verb(tokens)
     kind = _KINDS.get(verb, Kind.OTHER)
     if kind is Kind.ROLLBACK and any(token.upper == "TO" for token in tokens[:3]):

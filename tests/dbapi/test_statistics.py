@@ -30,6 +30,18 @@ def test_it_neither_waits_nor_leaves_a_transaction(connect, options):
     assert index_of(writer.execute(PLAN).fetchall()) == "by_customer"
 
 
+@pytest.mark.parametrize("consistency", ["leader", "linearizable", "stale"])
+@pytest.mark.parametrize("mask", ["", "()", "(0x10002)"])
+def test_as_a_table(connect, consistency, mask):
+    connection = connect(consistency=consistency)
+    connection.executescript(ORDERS)
+    count = "SELECT count(*) FROM pragma_optimize(?)"
+    assert connection.execute(count, (3,)).fetchall() == [(1,)]
+    assert connection.execute(f"select * from pragma_optimize{mask};").fetchall() == []
+    assert not connection.in_transaction
+    assert connection.execute(count, (3,)).fetchall() == [(0,)]
+
+
 def test_in_a_script(connection):
     connection.executescript(f"{ORDERS}; PRAGMA analysis_limit = 400; PRAGMA optimize;")
     found = connection.execute("SELECT stat FROM sqlite_stat1 WHERE idx = 'by_status'").fetchone()

@@ -17,7 +17,6 @@ REFUSED = [
     "PRAGMA temp_store_directory = '/'",
     "SELECT fts3_tokenizer('simple')",
     "INSERT INTO t(a) SELECT fts3_tokenizer('simple', x'0102030405060708')",
-    "SELECT * FROM pragma_optimize",
     "SELECT optimize(f) FROM f",
     'WITH x AS (SELECT "Optimize" (f) FROM f) SELECT * FROM x',
     "SELECT load_extension('x')",

@@ -49,6 +49,11 @@ def test_statistics_reach_kept_statements_and_copies(db, connect, victim, databa
         ("PRAGMA optimize(0x10000)", []),
         ("PRAGMA optimize = nonsense", []),
         ("PRAGMA temp.optimize", []),
+        ("SELECT * FROM pragma_optimize(0x03)", LISTED),
+        ("SELECT m.value, arg FROM pragma_optimize(m.value), json_each('[1, -1]') m", [(-1, -1)]),
+        ("SELECT * FROM pragma_optimize", []),
+        ("SELECT * FROM pragma_optimize(NULL)", []),
+        ("SELECT * FROM pragma_optimize(0x10002)", []),
     ],
 )
 def test_masks_that_change_nothing(db, sql, rows):
@@ -149,6 +154,20 @@ def test_within_a_transaction(db, connect, end, index):
     assert index_of(other.query(PLAN)) == "by_status"
     db.execute(end)
     assert [index_of(each.query(PLAN)) for each in (db, other)] == [index] * 2
+
+
+@pytest.mark.parametrize("sql", ["PRAGMA optimize", "ANALYZE"])
+@pytest.mark.parametrize("module", ["fts4", "fts5"])
+def test_between_changes_of_a_full_text_table(db, module, sql):
+    found = "SELECT rowid FROM f WHERE f MATCH 'word'"
+    db.execute(f"CREATE VIRTUAL TABLE f USING {module}(a); ANALYZE sqlite_schema; BEGIN")
+    db.execute("INSERT INTO f (rowid, a) VALUES (1, 'word')")
+    db.execute("INSERT INTO f (rowid, a) VALUES (2, 'word')")
+    db.execute(sql)
+    assert db.query(found) == [(1,), (2,)]
+    db.execute("DELETE FROM f WHERE rowid = 2; INSERT INTO f (rowid, a) VALUES (3, 'word'); COMMIT")
+    assert db.query(found) == [(1,), (3,)]
+    assert db.query("PRAGMA integrity_check") == [("ok",)]
 
 
 def test_the_guards_of_the_schema_stay(db):

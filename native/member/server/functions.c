@@ -49,6 +49,9 @@ int add_functions(struct connection *c)
 	if (rc == SQLITE_OK && c->leader != NULL) {
 		rc = sqlite3_create_function(c->db, "dqlite_tree_size", 3, flags, NULL, tree_size, NULL, NULL);
 	}
+	if (rc == SQLITE_OK && c->leader != NULL) {
+		rc = add_pragma_optimize(c);
+	}
 	if (rc == SQLITE_OK) {
 		rc = add_regexp(c->db);
 	}

@@ -149,10 +149,22 @@ static int get_pragma(struct connection *c, const char *schema, const char *name
 	return rc;
 }
 
+/* A connection that reads its schema again opens its virtual tables anew. Full-text tables keep the changes of a transaction in memory,
+ * where the new ones would not see them, and would damage the index. At a savepoint they write them.
+ */
+static int flush_virtual_tables(struct connection *c)
+{
+	sqlite3_int64 rowid = sqlite3_last_insert_rowid(c->db);
+	int rc = sqlite3_exec(c->db, "SAVEPOINT dqlite_flush; RELEASE dqlite_flush", NULL, NULL, NULL);
+	sqlite3_set_last_insert_rowid(c->db, rowid);
+	return rc;
+}
+
 /* Clients cannot do this: both the authorizer and SQLite's defensive mode keep them from it. */
 static int raise_version(struct connection *c, const char *schema)
 {
-	int version, rc = get_pragma(c, schema, "schema_version", &version);
+	int version = 0, rc = flush_virtual_tables(c);
+	rc = rc != SQLITE_OK ? rc : get_pragma(c, schema, "schema_version", &version);
 	c->run->is_set_up = true;
 	sqlite3_db_config(c->db, SQLITE_DBCONFIG_DEFENSIVE, 0, NULL);
 	rc = rc != SQLITE_OK ? rc : set_pragma(c, schema, "schema_version", (int)((unsigned)version + 1));
@@ -208,8 +220,8 @@ static unsigned mask_of(const char *value)
 
 int authorize_optimize(struct connection *c, const char *value, const char *schema)
 {
-	if (c->run->is_stepping && sqlite3_stmt_busy(c->run->handle)) { /* else SQLite compiles the statement itself again */
-		refuse(c, SQLITE_AUTH, "pragma_optimize is not allowed, since a SELECT cannot write: run PRAGMA optimize");
+	if (c->leader == NULL) { /* SQLite's own table pragma_optimize asks */
+		refuse(c, MEMBER_FOR_LEADER, "pragma_optimize is for the leader, not for a read of this member's copy");
 		return SQLITE_DENY;
 	}
 	struct optimize asked = { value == NULL ? DEFAULT_MASK : mask_of(value), schema == NULL ? ALL_SCHEMAS : MAIN };
@@ -217,11 +229,31 @@ int authorize_optimize(struct connection *c, const char *value, const char *sche
 	       sqlite3_stricmp(schema, sqlite3_db_name(c->db, asked.schema)) != 0) {
 		asked.schema++;
 	}
-	if (c->leader != NULL && asked.schema != TEMP && (asked.mask & ANALYZES) != 0) {
+	if (asked.schema != TEMP && (asked.mask & ANALYZES) != 0) {
 		c->run->actions |= ACTION_OPTIMIZE;
 		c->run->optimize = asked;
 	}
 	return SQLITE_IGNORE;
+}
+
+/* Compile `sql`, which is NULL without memory, and free it. */
+static int compile_text(struct connection *c, char *sql, sqlite3_stmt **statement)
+{
+	int rc = sql == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(c->db, sql, -1, statement, NULL);
+	sqlite3_free(sql);
+	return rc;
+}
+
+static char *select_shown(struct connection *c, struct optimize asked)
+{
+	return select_stale(c, asked, "shown AS optimize", "1");
+}
+
+int compile_list(struct connection *c, const char *mask, sqlite3_stmt **statement)
+{
+	struct optimize asked = { mask_of(mask), ALL_SCHEMAS };
+	bool lists = (asked.mask & DEBUG_ONLY) != 0 && (asked.mask & ANALYZES) != 0;
+	return lists ? compile_text(c, select_shown(c, asked), statement) : SQLITE_OK;
 }
 
 int compile_optimize(struct connection *c, sqlite3_stmt **statement)
@@ -235,9 +267,9 @@ int compile_optimize(struct connection *c, sqlite3_stmt **statement)
 	sqlite3_finalize(*statement);
 	*statement = NULL;
 	int rc = only_lists ? notice_schema(c) : SQLITE_OK;
-	char *sql = only_lists ? select_stale(c, asked, "shown AS optimize", "1") : sqlite3_mprintf(PLACEHOLDER, asked.mask, asked.schema);
-	rc = rc != SQLITE_OK ? rc : sql == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(c->db, sql, -1, statement, NULL);
-	sqlite3_free(sql);
+	if (rc == SQLITE_OK) {
+		rc = compile_text(c, only_lists ? select_shown(c, asked) : sqlite3_mprintf(PLACEHOLDER, asked.mask, asked.schema), statement);
+	}
 	c->run->actions = only_lists ? ACTION_OTHER : ACTION_OTHER | ACTION_WRITE | ACTION_OPTIMIZE;
 	c->run->work = WORK_ROWS;
 	return rc;

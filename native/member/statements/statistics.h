@@ -22,6 +22,10 @@ int authorize_optimize(struct connection *c, const char *value, const char *sche
 int compile_optimize(struct connection *c, sqlite3_stmt **statement);
 /* Whether that statement has nothing to do. */
 bool is_optimized(struct connection *c, sqlite3_stmt *statement);
+/* Compile a SELECT of the rows of PRAGMA optimize(mask), unless that mask has none. Return an error code of SQLite. */
+int compile_list(struct connection *c, const char *mask, sqlite3_stmt **statement);
+/* Give the connection the table of pragma_optimize.c. Return an error code of SQLite. */
+int add_pragma_optimize(struct connection *c);
 /* As sqlite3_step(), for a statement that gathers statistics, or may be a part of the rebuild of a table. */
 enum { ACTIONS_ON_STATISTICS = ACTION_OPTIMIZE | ACTION_ANALYZE | ACTION_DROP | ACTION_ALTER | ACTION_COMMIT };
 int step_with_statistics(struct connection *c, sqlite3_stmt *statement);
