@@ -17,7 +17,7 @@ from dqlite_node.binding import libdqlite
 from dqlite_node.data.directory import read_cluster, read_identity
 from dqlite_node.data.lineage import read_origin
 from dqlite_node.data.log_reader import LocalFiles, LogReader, RemoteFiles
-from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
+from dqlite_node.errors import ArchiveError, FileDamaged, LogCut, NodeStartError
 from dqlite_node.settings import Settings
 
 ANSWER_TIMEOUT = 3.0  #: seconds
@@ -47,8 +47,7 @@ class Peers:
         """Return what tells the cluster from others."""
         own = self._own_id()
         ids = {own, *(each.id for each in self._members())} - {0}
-        origin = read_origin(self._directory, own)
-        return Cluster(tuple(sorted(ids)), origin.founder if origin else 0)
+        return Cluster(tuple(sorted(ids)), self._founder(own))
 
     def checksums(self) -> tuple[int, dict[str, int]]:
         """Return a recent entry, and the checksum of each database at it.
@@ -109,8 +108,21 @@ class Peers:
         raise LogCut(problem.message)
 
     def _own_id(self) -> int:
-        identity = read_identity(self._directory)
+        try:
+            identity = read_identity(self._directory)
+        except NodeStartError:  # the file was damaged after the member had read it
+            with self._client() as client:
+                return client.inspect(self._settings.address).id
         return identity.id if identity else 0
+
+    def _founder(self, own: int) -> int:
+        """Return the first member's id if the cluster was restored or recovered, else 0."""
+        try:
+            origin = read_origin(self._directory, own)
+        except NodeStartError:  # as in `_own_id`
+            with self._client() as client:
+                return int(client.profile(self._settings.address).origin.get("founder", 0))
+        return origin.founder if origin else 0
 
     def _members(self) -> list[NodeInfo]:
         """Return the list that the member has; its file lags behind, but is there after a stop."""

@@ -59,6 +59,26 @@ def test_a_restored_member_that_stops_at_once_leaves_its_writes(make_node, folde
     assert last_number(folder, tmp_path / "then") == 1
 
 
+@pytest.mark.parametrize("name", ["origin.yaml", "info.yaml"])
+def test_a_file_that_is_damaged_after_the_start_stops_no_archive(
+    make_node, folder, tmp_path, eventually, name
+):
+    with make_node(archive=folder) as member:
+        begin([member.address])
+    restore_member(str(folder), tmp_path / "new", member.address, time.time())
+    folder.rename(tmp_path / "away")
+    folder.write_text("not a folder")
+    with Node(member.address, tmp_path / "new", archive=folder, archive_interval=SOON) as new:
+        new.wait_ready()
+        insert([new.address], 3)
+        founder = new.id
+        (new.data_dir / name).write_bytes(b"\0")
+        folder.unlink()
+        (tmp_path / "away").rename(folder)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 3, 30)
+    assert Generation(Archive(str(folder)), 2).term.cluster == Cluster((founder,), founder)
+
+
 def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventually):
     """The leader has copied its data while the archive was away."""
     options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT}
