@@ -194,12 +194,15 @@ def test_backups_from_the_files_while_they_are_committed(make_node, monkeypatch,
     """The first one is of a database that only the log has."""
     monkeypatch.setattr(dump_module, "_LARGE", 0)
     monkeypatch.setattr(dump_module, "_Download", None)
-    stop, written = threading.Event(), 0
+    stop, written, before = threading.Event(), 0, 0
 
     def write(address):
         nonlocal written
         with opened(address) as connection:
             while not stop.is_set():
+                if written >= before + 60:  # a member keeps 64 times `kept_log` for a slow backup
+                    stop.wait(0.01)
+                    continue
                 connection.execute(CHANGE)
                 written += 1
 
