@@ -119,7 +119,10 @@ def test_temporary_files_leave_the_reserve():
         for _ in range(20):
             held[0].execute("INSERT INTO t VALUES (zeroblob(1000000))")
         with Client(cluster.addresses) as client:
-            assert client.health(5).is_healthy
+            wait_until(lambda: client.health(5).members[0].trouble, 30)  # of the connections
+            health = client.health(5)
+            assert health.is_complete
+            assert "nearly all" in health.members[0].trouble
 
 
 def test_the_number_of_databases(monkeypatch):
