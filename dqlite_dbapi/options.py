@@ -19,6 +19,8 @@ DEFAULT_PORT = 9001
 DEFAULT_DATABASE = "main"
 #: Seconds after which a machine that answers no packet counts as gone: for clients and members.
 PEER_TIMEOUT = 8.0
+#: The values of `begin`.
+BEGIN_MODES = ("deferred", "immediate", "exclusive", "concurrent")
 #: A value for `autocommit`: `isolation_level` decides how transactions begin (as in `sqlite3`).
 LEGACY_TRANSACTION_CONTROL = -1
 #: A database of every cluster, in which members check that their copies are up to date.
@@ -507,7 +509,7 @@ _CONVERTERS: Mapping[str, tuple[Callable[[object], Any], str]] = {
     "peer_timeout": (_seconds, _TIME),
     "keepalive": (_seconds, _TIME),
     "tcp_user_timeout": (_seconds, _TIME),
-    "begin": (_one_of("deferred", "immediate", "exclusive"), "deferred, immediate or exclusive"),
+    "begin": (_one_of(*BEGIN_MODES), "deferred, immediate, exclusive or concurrent"),
     "autocommit": (check_autocommit, _SWITCH),
     "isolation_level": (check_isolation_level, "deferred, immediate, exclusive or none"),
     "consistency": (_one_of(*CONSISTENCIES), "leader, linearizable, session or stale"),

@@ -10,8 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi.core.conditional import is_read_only
 from dqlite_dbapi.core.retry import Policy, keep_token
-from dqlite_dbapi.core.transaction import TransactionState
-from dqlite_dbapi.errors import Error, ProgrammingError, Rollback
+from dqlite_dbapi.core.transaction import (
+    BEGIN_BY_MODE,
+    DEFAULT_BEGIN,
+    TransactionState,
+    begin_mode,
+)
+from dqlite_dbapi.errors import BusySnapshot, Error, ProgrammingError, Rollback
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.statement import lookup
@@ -29,7 +34,7 @@ class Transaction:
         savepoint_name: str | None = None,
         force_rollback: bool = False,
         *,
-        begin: str = "immediate",
+        begin: str = DEFAULT_BEGIN,
     ) -> None:
         """The arguments are those of `transaction()`."""
         if not isinstance(savepoint_name, str | None):
@@ -40,7 +45,7 @@ class Transaction:
         #: Name of the block's savepoint. None for the outermost block, unless it was given one.
         self.savepoint_name = savepoint_name or None
         self.force_rollback = force_rollback  #: True: roll back at the end; may be set in the block
-        self._mode = Policy(begin=begin).begin
+        self._mode = begin_mode(Policy(begin=begin).begin, connection.executor.begin)
         self._executor = connection.executor
         self._state = connection.executor.transaction
         self._is_used = self._is_outermost = False
@@ -112,7 +117,7 @@ class Transaction:
         self._is_outermost = self._state.state is TransactionState.IDLE
         if self._is_outermost:
             mode = "deferred" if is_read_only(self._executor) else self._mode
-            yield from self._send(f"BEGIN {mode}")
+            yield from self._executor.perform(BEGIN_BY_MODE[mode], ())
             self._state.blocks.append(self)
         elif self.savepoint_name is None:
             self.savepoint_name = f"dqlite_block_{len(self._state.blocks) + 1}"
@@ -134,11 +139,9 @@ class Transaction:
         if self._is_outermost:
             yield from self._executor.rollback()
         else:
-            yield from self._send_savepoint("ROLLBACK TO")
-            yield from self._send_savepoint("RELEASE")
+            with suppress(BusySnapshot):  # after a conflict, the member lets nothing commit
+                yield from self._send_savepoint("ROLLBACK TO")
+                yield from self._send_savepoint("RELEASE")
 
     def _send_savepoint(self, verb: str) -> Flow[object]:
-        return self._send(f"{verb} {quoted(self.savepoint_name or '')}")
-
-    def _send(self, sql: str) -> Flow[object]:
-        return self._executor.perform(lookup(sql), ())
+        return self._executor.perform(lookup(f"{verb} {quoted(self.savepoint_name or '')}"), ())

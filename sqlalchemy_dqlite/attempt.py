@@ -25,6 +25,7 @@ from dqlite_dbapi.sql import Kind, classify
 from . import internals
 from .base import driver_connection
 from .execution_options import CHARACTERISTICS
+from .for_update import take_write_lock
 
 _ORGANIZES = (Kind.BEGIN, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO, Kind.ROLLBACK)
 
@@ -51,8 +52,8 @@ class Participant:
 class Attempt:
     """Controls the transaction of each connection of an attempt, and watches their commits."""
 
-    def __init__(self, options: Callable[[], dict[str, Any]]) -> None:
-        """`options` returns the execution options for a connection to dqlite."""
+    def __init__(self, options: Callable[[str], dict[str, Any]]) -> None:
+        """`options` returns the execution options for a connection, given its mode of BEGIN."""
         self._options = options
         self._participants: list[Participant] = []
         self._by_bind: dict[Engine | Connection, Participant] = {}
@@ -149,7 +150,8 @@ class Attempt:
             self._may_have_committed |= transaction.commits_sent != before
 
         read_only = {"dqlite_read_only": True} if participant.is_read_only else {}
-        return {**self._options(), **read_only}
+        chosen = participant.connection.get_execution_options().get("dqlite_begin")
+        return {**self._options(chosen or participant.driver.executor.begin), **read_only}
 
     # -- which connection serves a bind
 
@@ -220,7 +222,10 @@ class Attempt:
 
     def _before_commit(self, connection: Connection) -> None:
         """Leave only COMMITs that matter. The session has flushed, and commits in any order."""
-        self._writers = self._writers or [each for each in self._participants if each.has_work]
+        if not self._writers:
+            self._writers = [each for each in self._participants if each.has_work]
+            if len(self._writers) > 1:
+                self._rule_out_conflicts()
         committing, needed = self._by_bind[connection], self._writers or self._participants[:1]
         # The COMMIT of a mere token could fail after the work was applied, or prevent a repetition.
         for each in self._participants:
@@ -233,6 +238,18 @@ class Attempt:
             # Else the session rolls it back if a later COMMIT fails, and warns that it has ended.
             for key in (connection, connection.engine):
                 self._known_to_session.pop(key, None)
+
+    def _rule_out_conflicts(self) -> None:
+        """Have concurrent transactions keep their locks: none may fail after another's COMMIT."""
+        drivers = [each.driver for each in self._writers if each.driver is not None]
+        try:
+            for driver in drivers:
+                if driver.executor.transaction.is_concurrent:
+                    take_write_lock(driver)
+        except DriverError as error:
+            for driver in drivers:  # SQLAlchemy sends no rollback after a commit
+                driver.rollback()
+            raise DBAPIError.instance(None, None, error, DriverError) from error
 
 
 def _is_dqlite(bind: Engine | Connection) -> bool:

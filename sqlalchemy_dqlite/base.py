@@ -14,8 +14,9 @@ from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContex
 from sqlalchemy.engine import reflection
 from sqlalchemy.exc import InvalidRequestError
 
+from dqlite_dbapi import Busy, ProgrammingError
 from dqlite_dbapi import Error as DriverError
-from dqlite_dbapi import ProgrammingError
+from dqlite_dbapi.core.transaction import BEGIN_BY_MODE, DEFAULT_BEGIN
 from dqlite_dbapi.options import FROM_COPIES
 from dqlite_dbapi.sql import split
 from dqlite_dbapi.sql.names import fold
@@ -208,11 +209,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         elif driver.autocommit:
             return
         if has_token:
-            mode, keep = settings.begin_mode or "immediate", settings.keep_tokens
+            mode, keep = settings.begin_mode or DEFAULT_BEGIN, settings.keep_tokens
             self._call_driver("begin_transaction", driver, begin=mode, keep_tokens=keep)
         else:
-            chosen = "deferred" if settings.read_only else settings.begin_mode
-            driver.execute(f"BEGIN {chosen}").close()
+            chosen = None if settings.read_only else settings.begin_mode
+            driver.execute(BEGIN_BY_MODE[chosen or "deferred"].text).close()
 
     def do_savepoint(self, connection: Connection, name: str) -> None:
         """Set a savepoint, and note if that begins the transaction on the server."""
@@ -230,11 +231,15 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         """
         driver = driver_connection(dbapi_connection)
         settings = self._settings.get(driver)
-        if settings is None or not (settings.begin_mode or settings.settle_timeout):
-            driver.commit()
-        else:
-            deadline, keep = settings.settle_timeout or 0, settings.keep_tokens
-            self._call_driver("commit_transaction", driver, deadline=deadline, keep_tokens=keep)
+        try:
+            if settings is None or not (settings.begin_mode or settings.settle_timeout):
+                driver.commit()
+            else:
+                deadline, keep = settings.settle_timeout or 0, settings.keep_tokens
+                self._call_driver("commit_transaction", driver, deadline=deadline, keep_tokens=keep)
+        except Busy:  # of a concurrent transaction; SQLAlchemy sends no rollback after a commit
+            driver.rollback()
+            raise
 
     def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
         """Call a function of `dqlite_dbapi`, or its asyncio version, with a connection."""

@@ -13,9 +13,8 @@ from sqlalchemy.engine.characteristics import ConnectionCharacteristic
 from sqlalchemy.exc import ArgumentError
 
 import dqlite_dbapi
-from dqlite_dbapi.options import CONSISTENCIES
+from dqlite_dbapi.options import BEGIN_MODES, CONSISTENCIES
 
-_BEGIN_MODES = ("deferred", "immediate", "exclusive")
 #: Default time, in seconds, to find out whether a COMMIT was applied whose answer was lost.
 _SETTLE_TIMEOUT = 60.0
 #: Default time, in seconds, for which a transaction's token is kept; as in the driver.
@@ -56,12 +55,12 @@ class _Option(ConnectionCharacteristic):
 
 
 class BeginMode(_Option):
-    """`dqlite_begin`: send BEGIN at once, as `deferred`, `immediate` or `exclusive`."""
+    """`dqlite_begin`: send BEGIN at once, in one of the modes of the driver's `begin`."""
 
     def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
         """Set the mode for the next transaction; nothing is sent now."""
-        if value not in _BEGIN_MODES:
-            raise ArgumentError(f"dqlite_begin is {value!r}; it takes {', '.join(_BEGIN_MODES)}")
+        if value not in BEGIN_MODES:
+            raise ArgumentError(f"dqlite_begin is {value!r}; it takes {', '.join(BEGIN_MODES)}")
         dialect.transaction_settings(dbapi_conn).begin_mode = value
 
     def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:

@@ -14,13 +14,13 @@ from sqlalchemy import CompoundSelect
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 
 from dqlite_dbapi import Busy, BusySnapshot, OperationalError
+from dqlite_dbapi.core.transaction import is_already_open
 from dqlite_dbapi.sql import BEGIN_BRIEFLY, Kind, quoted
 
 from . import internals
 
 #: Stands in the LIMIT of each SELECT with SKIP LOCKED, and is replaced if all rows are locked.
 _LIMIT, _NO_ROWS = "LIMIT /* SKIP LOCKED */", "LIMIT 0 AND"
-_SQLITE_ERROR = 1
 Execute = Callable[..., None]
 
 
@@ -102,7 +102,7 @@ def _lock(driver: Any, context: Any, begin: str) -> None:
     if transaction.is_open and transaction.has_write_lock and not driver.executor.is_altered:
         return
     try:
-        _begin(driver, begin)
+        take_write_lock(driver, begin)
     except BusySnapshot:
         # Another connection has committed since this one has read. If only a savepoint has begun
         # the transaction, the program has not asked for one snapshot: begin again with a new one.
@@ -114,18 +114,18 @@ def _lock(driver: Any, context: Any, begin: str) -> None:
         settings.begun_by_savepoint = transaction.serial
         for name in savepoints:
             driver.execute(f"SAVEPOINT {quoted(name)}").close()
-        _begin(driver, begin)
+        take_write_lock(driver, begin)
 
 
-def _begin(driver: Any, begin: str) -> None:
+def take_write_lock(driver: Any, begin: str = "BEGIN IMMEDIATE") -> None:
+    """Run `begin`. If a transaction is open already, that one keeps the lock to its end."""
     was_open = driver.in_transaction
     try:
         driver.execute(begin).close()
     except OperationalError as error:
-        # SQLite takes the lock, and keeps it, before it notices that a transaction is open.
-        if not (was_open and error.code == _SQLITE_ERROR and "within a transaction" in str(error)):
+        if not (was_open and is_already_open(error)):
             raise
-        driver.executor.transaction.has_write_lock = True
+        driver.executor.transaction.locked()
 
 
 def _can_skip(context: Any) -> bool:

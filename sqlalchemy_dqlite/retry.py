@@ -15,6 +15,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from dqlite_dbapi import Error as DriverError
+from dqlite_dbapi.core.transaction import DEFAULT_BEGIN, begin_mode
 from dqlite_dbapi.protocol.backoff import Retries, draw
 
 from .attempt import Attempt
@@ -53,7 +54,7 @@ class RetryState:
     retries: int | None = None
     deadline: float = 60.0
     exactly_once: bool = True
-    begin: str = "immediate"
+    begin: str = DEFAULT_BEGIN
     on_retry: OnRetry | None = None
     keep_tokens: float | None = None
     _repeats: Retries = field(init=False)
@@ -75,9 +76,12 @@ class RetryState:
         """Start the next attempt."""
         return Attempt(self._execution_options)
 
-    def _execution_options(self) -> dict[str, Any]:
+    def _execution_options(self, usual_begin: str) -> dict[str, Any]:
+        mode = begin_mode(self.begin, usual_begin)
+        if mode == "concurrent" and self._repeats.needs_lock:
+            mode = "immediate"
         # An engine with AUTOCOMMIT would otherwise commit each statement by itself.
-        options: dict[str, Any] = {"isolation_level": "SERIALIZABLE", "dqlite_begin": self.begin}
+        options: dict[str, Any] = {"isolation_level": "SERIALIZABLE", "dqlite_begin": mode}
         if self.exactly_once:
             options["dqlite_exactly_once"] = max(self._repeats.deadline - time.monotonic(), 0.001)
             if self.keep_tokens is not None:
@@ -131,7 +135,8 @@ def run_transaction(
     The function runs again after a database error that `is_retryable`: at most `retries` times
     (default None: no limit) and for at most `deadline` seconds (60). `on_retry(error, failures)` is
     called before each wait. Any other error rolls the transaction back and is raised. `begin` is
-    the mode of the BEGIN that starts each attempt (`immediate`).
+    the mode of the BEGIN that starts each attempt: `immediate`, or `concurrent` if the URL or the
+    execution option `dqlite_begin` says so. After two conflicts, an attempt keeps the write lock.
 
     If the answer to COMMIT is lost, this function finds out whether the transaction was applied,
     as `dqlite_dbapi.run_transaction` does. If that fails within the deadline, the error's `orig` is

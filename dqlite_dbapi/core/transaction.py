@@ -23,7 +23,9 @@ from dqlite_dbapi.errors import (
     ProtocolViolation,
     Timeout,
 )
-from dqlite_dbapi.sql import Kind, Statement
+from dqlite_dbapi.options import BEGIN_MODES
+from dqlite_dbapi.sql import BEGIN_CONCURRENT, Kind, Statement
+from dqlite_dbapi.sql.statement import lookup
 
 if TYPE_CHECKING:
     from dqlite_dbapi.core.retry import TransactionToken
@@ -34,6 +36,28 @@ if TYPE_CHECKING:
 _MAY_ROLL_BACK = frozenset({4, 7, 9, 10, 13, 19, 23})
 #: PRAGMAs whose value is stored in the database and replicated.
 _DURABLE_PRAGMAS = frozenset({"user_version", "application_id", "schema_version"})
+
+#: The statement that begins a transaction, for each value of `begin`.
+BEGIN_BY_MODE = {
+    mode: lookup(BEGIN_CONCURRENT if mode == "concurrent" else f"BEGIN {mode}")
+    for mode in BEGIN_MODES
+}
+#: The default of the argument `begin`. It is an object of its own, so that `begin_mode` can tell it
+#: from the same text that a program has passed.
+DEFAULT_BEGIN = "IMMEDIATE".lower()
+
+
+def begin_mode(argument: str, option: str) -> str:
+    """Return the mode for an argument `begin`; its default gives way to the option `concurrent`."""
+    return option if argument is DEFAULT_BEGIN and option == "concurrent" else argument
+
+
+def is_already_open(error: Error) -> bool:
+    """Whether BEGIN has failed because a transaction is open.
+
+    After BEGIN IMMEDIATE that transaction has the write lock, and keeps it: SQLite takes it first.
+    """
+    return error.code == 1 and "within a transaction" in error.message
 
 
 #: Statements before which a transaction is begun if autocommit is off.
@@ -85,7 +109,7 @@ class Transaction:
     __slots__ = (
         *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
-        *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new"),
+        *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new", "is_concurrent"),
     )
 
     def __init__(self) -> None:
@@ -101,6 +125,7 @@ class Transaction:
         self.may_have_written = False
         self.has_work = False  #: the same, apart from its token
         self.has_write_lock = False  #: whether its BEGIN or a write is known to have taken that
+        self.is_concurrent = False  #: whether its writes let other writers in while it is idle
         self.token: TransactionToken | None = None  #: by which a lost COMMIT is settled
         self.commits_sent = 0  #: number of statements that may have made work durable
         self.is_committing = False  #: whether its COMMIT, or the like, was sent and not answered
@@ -161,8 +186,9 @@ class Transaction:
             self.may_have_written = self.has_work = self.is_committing = False
             self.is_assumed = False
             self.has_write_lock = _LOCKS.search(statement.encoded) is not None
+            self.is_concurrent = statement.text == BEGIN_CONCURRENT
         elif kind is Kind.WRITE:
-            self.has_write_lock = self.is_open
+            self.has_write_lock = self.is_open and not self.is_concurrent
         elif kind in (Kind.COMMIT, Kind.ROLLBACK):
             self.ended()
         elif kind is Kind.SAVEPOINT:
@@ -179,12 +205,16 @@ class Transaction:
         elif kind is Kind.ROLLBACK_TO and statement.target in self.savepoints:
             del self.savepoints[_last(self.savepoints, statement.target) + 1 :]
 
+    def locked(self) -> None:
+        """Record that the open transaction has taken the write lock, and keeps it to its end."""
+        self.has_write_lock, self.is_concurrent = True, False
+
     def ended(self) -> None:
         """Record that no transaction is open any more."""
         self.state, self.opening = TransactionState.IDLE, None
         self.savepoints.clear()
         self.may_have_written = self.has_work = self.is_drivers = False
-        self.is_implicit = self.is_assumed = False
+        self.is_implicit = self.is_assumed = self.is_concurrent = False
         self.token, self.has_write_lock, self.lost_commit = None, False, None
         self.serial += 1
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator
 
-from dqlite_dbapi.errors import ConnectionLost, Error, NotLeader, Timeout
+from dqlite_dbapi.errors import BusySnapshot, ConnectionLost, Error, NotLeader, Timeout
 
 #: A number in [0, 1). Never the `random` module's own generator: whoever seeds that one gets the
 #: numbers that they would get without a driver, whatever its threads draw meanwhile.
@@ -22,6 +22,8 @@ def delays(first: float, cap: float, chance: Callable[[], float]) -> Iterator[fl
 
 #: How many connections a piece of work may cost.
 _MOST_LOSSES = 2
+#: After how many conflicts a concurrent transaction is repeated under the write lock.
+_MOST_CONFLICTS = 2
 
 
 class Losses:
@@ -57,6 +59,13 @@ class Retries:
         self._most = most
         self._pauses = delays(0.01, 0.25, chance)
         self._losses = Losses()
+        self._conflicts = 0
+
+    @property
+    def needs_lock(self) -> bool:
+        """Whether the next attempt has to keep the write lock, so that it meets no conflict."""
+        is_last = self.failures == self._most
+        return self._conflicts >= (1 if is_last else _MOST_CONFLICTS)
 
     def pause(self, error: Error, *, is_harmless: bool = False) -> float | None:
         """Return the seconds to wait before the next attempt; None to raise `error` instead.
@@ -64,6 +73,7 @@ class Retries:
         `is_harmless`: whether the work may be applied twice, so that its outcome may be unknown.
         """
         self.failures += 1
+        self._conflicts += isinstance(error, BusySnapshot)
         is_repeatable = error.is_retryable or (is_harmless and error.is_ambiguous)
         if not (self._losses.allow(error) and is_repeatable):
             return None

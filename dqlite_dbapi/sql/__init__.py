@@ -12,6 +12,7 @@ from dqlite_dbapi.sql.script import (
 )
 from dqlite_dbapi.sql.statement import (
     BEGIN_BRIEFLY,
+    BEGIN_CONCURRENT,
     BRIEFLY,
     Kind,
     Pragma,
@@ -23,6 +24,7 @@ from dqlite_dbapi.sql.tokenizer import Token, quoted, single_tokens, tokens, wit
 
 __all__ = [
     "BEGIN_BRIEFLY",
+    "BEGIN_CONCURRENT",
     "BRIEFLY",
     "Kind",
     "Line",

@@ -78,6 +78,9 @@ _BEFORE_TYPE = "\x1f"
 #: This statement waits at most `BRIEFLY` seconds for another writer. Our members know it by its
 #: text (native/member/statements/waiting.c).
 BEGIN_BRIEFLY, BRIEFLY = "BEGIN /*briefly*/ IMMEDIATE", 0.1
+#: Begins a transaction that lets other writers in while it is idle (native/member/replay). Members
+#: that cannot do that take it for an ordinary BEGIN.
+BEGIN_CONCURRENT = "BEGIN /*concurrent*/ DEFERRED"
 
 _READS = {"SELECT", "VALUES", "EXPLAIN"}
 _MAIN = {"SELECT", "VALUES", "INSERT", "REPLACE", "UPDATE", "DELETE"}

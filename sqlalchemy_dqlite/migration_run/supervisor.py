@@ -21,7 +21,7 @@ from alembic.util import CommandError
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.supervision import PROCEED, Steps, set_pragma
-from dqlite_dbapi.core.transaction import TransactionState, may_change_data
+from dqlite_dbapi.core.transaction import TransactionState, is_already_open, may_change_data
 from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
@@ -281,6 +281,8 @@ class MigrationSupervisor:
             return
         is_fit = not self.is_running and self._are_keys_on == keys
         if transaction.is_open and (transaction.may_have_written or is_fit):
+            if transaction.is_concurrent:
+                yield from self._keep_write_lock()
             if lock is not None:
                 yield from lock.join()
             opening = transaction.opening
@@ -299,6 +301,15 @@ class MigrationSupervisor:
                 self._is_savepoint = self._aside.opening.kind is Kind.SAVEPOINT
                 yield from _create_savepoints(self._aside.savepoints)
         self._serial, self.has_work = transaction.serial, True
+
+    def _keep_write_lock(self) -> Steps[None]:
+        """Let no other writer into the caller's concurrent transaction any more."""
+        try:
+            yield "BEGIN IMMEDIATE"
+        except Error as error:
+            if not is_already_open(error):
+                raise
+        self._transaction.locked()
 
     def _put_aside(self) -> Steps[None]:
         """End an open transaction that has not written, and remember it."""
