@@ -19,6 +19,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError, Operation
 from dqlite_dbapi.options import Options, split_address
 from dqlite_dbapi.protocol.effects import timed_out
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.x509 import Link, verified_chain
 
 if TYPE_CHECKING:
     import ssl
@@ -65,7 +66,7 @@ class TLS:
         `server_name`: the name in all members' certificates; None: each member's own host.
         """
         self.server_name = server_name
-        self._expiry = ""  # of the last member's certificate, as `getpeercert` writes it
+        self._chain: list[bytes] = []  # the last member's certificate, and its authorities
         self._files = source if isinstance(source, PairFiles) else None
         # The files' stamps, and the context that goes with them. Threads that ask members side by
         # side share this, so both are replaced in one step.
@@ -133,12 +134,9 @@ class TLS:
 
     @property
     def days_left(self) -> float | None:
-        """Days until the certificate of the last member expires; None before the first."""
-        import ssl
-
-        return (
-            (ssl.cert_time_to_seconds(self._expiry) - time.time()) / 86400 if self._expiry else None
-        )
+        """Days until the last member's certificate or its authority expires; None before one."""
+        ends = [Link.from_der(each).expires for each in self._chain]
+        return (min(ends) - time.time()) / 86400 if ends else None
 
     def shake_hands(self, connected: ssl.SSLSocket) -> None:
         """Do the handshake of a connected socket, and check the version of TLS."""
@@ -149,7 +147,7 @@ class TLS:
         """Raise `ssl.SSLError` for a version below TLS 1.2, which a program's context may allow."""
         import ssl
 
-        self._expiry = str((shaken.getpeercert() or {}).get("notAfter", ""))
+        self._chain = verified_chain(shaken) if shaken.getpeercert() else []
         if (version := shaken.version()) in _OLD:
             raise ssl.SSLError(ssl.SSL_ERROR_SSL, f"it chose {version}, less than TLS 1.2")
 

@@ -25,5 +25,6 @@ def _located(extension: str) -> str:
 
 def _absolute(location: str | os.PathLike[str] | None) -> str | None:
     """Return the absolute path of a folder or file; the address of a bucket stays as it is."""
-    text = os.fspath(location) if location else None
-    return text if text is None or "://" in text else os.path.abspath(text)
+    text = None if location is None else os.fspath(location)
+    # `Settings` refuses an empty one.
+    return text if not text or "://" in text else os.path.abspath(text)

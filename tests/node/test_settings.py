@@ -57,3 +57,9 @@ def test_an_app_has_the_defaults_of_the_settings():
     assert roles == astuple(RoleOptions())
     for name in defaults.keys() & NodeOptions.__annotations__.keys():
         assert defaults[name] == getattr(Settings, name), name
+
+
+@pytest.mark.parametrize("name", ["archive", "archive_key"])
+def test_an_empty_path_switches_nothing_off(name):
+    with pytest.raises(NodeError, match=f"{name} is empty"):
+        Node("127.0.0.1:9001", "unused", **{"archive": "folder", name: ""})

@@ -7,6 +7,7 @@ import os
 import secrets
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Protocol
@@ -16,6 +17,8 @@ from dqlite_node.archive.hidden import HIDDEN, is_hidden
 from dqlite_node.errors import ArchiveError
 
 SCHEMES = ("s3", "gs", "az")
+#: No rights for others. The umask decides about the group, which several accounts may share.
+_FOLDER_MODE, _FILE_MODE = 0o770, 0o660
 
 
 class Store(Protocol):
@@ -62,8 +65,9 @@ class FolderStore:
         path = self._folder / name
         new = path.with_name(f"{HIDDEN}{path.name}.{secrets.token_hex(8)}")
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            with new.open("wb") as file:
+            for folder in reversed(Path(name).parents[:-1]):
+                (self._folder / folder).mkdir(_FOLDER_MODE, exist_ok=True)
+            with open(new, "wb", opener=partial(os.open, mode=_FILE_MODE)) as file:
                 file.write(content)
                 file.flush()
                 os.fsync(file.fileno())

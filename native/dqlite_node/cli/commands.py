@@ -144,11 +144,15 @@ def run(log_level: str, **options: Any) -> None:
     )
     given = {name: value for name, value in options.items() if value is not None}
     files = {name[4:]: given.pop(name) for name in tuple(given) if name.startswith("tls_")}
-    if ("ca" in files) is not ("cert" in files):
-        raise click.UsageError("--tls-ca and --tls-cert must be used together")
+    if files and not (files.get("ca") and files.get("cert")):
+        raise click.UsageError("TLS needs a file for both --tls-ca and --tls-cert")
     if "join_role" in given:
         given["join_role"] = int(given["join_role"])
-    sys.exit(serve({**given, "tls": TLSFiles(**files) if files else None}))
+    try:
+        tls = TLSFiles(**files) if files else None
+    except NodeError as error:
+        raise click.UsageError(error.message) from error
+    sys.exit(serve({**given, "tls": tls}))
 
 
 def serve(options: dict[str, Any]) -> int:

@@ -32,7 +32,7 @@ from dqlite_node.errors import NodeError
 from dqlite_node.gate.loop import IN, OUT, EventLoop
 from dqlite_node.gate.relay import Hangup, Relay
 from dqlite_node.gate.request_filter import Forbidden, Malformed, RequestFilter, failure
-from dqlite_node.gate.tls import MEMBER, Certificate, Keyring
+from dqlite_node.gate.tls import DAY, MEMBER, WARN_DAYS, Certificate, Chain, Credentials, Keyring
 
 HANDSHAKE_TIMEOUT = 5.0
 HANDSHAKES = 32  #: unfinished ones that one address may have
@@ -48,6 +48,9 @@ DESCRIPTORS = 3  #: descriptors of this process for one connection
 HANDSHAKE_PART, LAST_DESCRIPTORS = 32, 8
 NOT_AUTHORISED = 23  #: SQLITE_AUTH; clients do not retry after it
 
+#: Returns why a peer that was let in is not trusted any more, or "".
+Distrust = Callable[[], str]
+
 _log = get_logger("dqlite_node")
 
 
@@ -58,10 +61,10 @@ class PeerLog:
         self._address = address
         self._logged: dict[tuple[str, str], float] = {}
 
-    def log(self, peer: str, what: str, level: int = logging.WARNING) -> None:
-        """Log `what` about `peer`."""
+    def log(self, peer: str, what: str, level: int = logging.WARNING, quiet: float = QUIET) -> None:
+        """Log `what` about `peer`, unless that was done in the last `quiet` seconds."""
         now = time.monotonic()
-        if now - self._logged.get((peer, what), -QUIET) < QUIET:
+        if now - self._logged.get((peer, what), -quiet) < quiet:
             return
         if len(self._logged) > MAX_LINES:
             self._logged.clear()
@@ -120,7 +123,7 @@ class TLSDialer(Dialer):
         keyring: Keyring,
         timeout: float,
         check: Callable[[str], None],
-        adopt: Callable[[ssl.SSLSocket, socket.socket, str], bool],
+        adopt: Callable[[ssl.SSLSocket, socket.socket, str, Distrust], bool],
         peer_timeout: float,
     ) -> None:
         """`adopt` takes over the peer and the other end of the pair; False if it cannot."""
@@ -132,27 +135,25 @@ class TLSDialer(Dialer):
         raw = self._open(address)
         try:
             raw.settimeout(self._timeout)
-            peer = self._shake_hands(raw, address)
+            peer, distrust = self._shake_hands(raw, address)
         except BaseException:
             raw.close()
             raise
         ours, theirs = socket.socketpair()
-        if not self._adopt(peer, ours, address):
+        if not self._adopt(peer, ours, address, distrust):
             for each in (peer, ours, theirs):
                 each.close()
             raise ConnectionAbortedError("the member is being stopped")
         return theirs.detach()
 
-    def _shake_hands(self, raw: socket.socket, address: str) -> ssl.SSLSocket:
-        files = self._keyring.files
-        peer = self._keyring.current.client.wrap_socket(
-            raw, server_hostname=files.name_for(address)
-        )
+    def _shake_hands(self, raw: socket.socket, address: str) -> tuple[ssl.SSLSocket, Distrust]:
+        files, credentials = self._keyring.files, self._keyring.current
+        peer = credentials.client.wrap_socket(raw, server_hostname=files.name_for(address))
         certificate = Certificate.from_peer(peer.getpeercert(), files.default_role)
         if MEMBER not in certificate.roles:
             peer.close()
             raise ConnectionRefusedError("its certificate does not have the role of a member")
-        return peer
+        return peer, partial(self._keyring.distrust, Chain.of(peer, credentials.authorities))
 
 
 class Gate:
@@ -182,7 +183,7 @@ class Gate:
         self._inner_address = ""
         self._is_paused = False  # whether it accepts nothing until the next tick
         self._handshakes: dict[Handshake, str] = {}
-        self._relays: dict[Relay, str] = {}
+        self._relays: dict[Relay, tuple[str, Distrust]] = {}
         self._descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         #: The function with which libdqlite connects to peers.
         self.dial = TLSDialer(keyring, connect_timeout, check_peer, self._adopt, peer_timeout)
@@ -249,8 +250,12 @@ class Gate:
         self._keyring.warn_of_expiry()
 
     def _tick_relays(self, now: float) -> None:
-        for relay in tuple(self._relays):
-            relay.tick(now)
+        for relay, (peer, distrust) in tuple(self._relays.items()):
+            if reason := distrust():
+                self._peer_log.log(peer, f"disconnected: {reason}")
+                relay.close()
+            else:
+                relay.tick(now)
 
     # -- incoming connections
 
@@ -279,9 +284,10 @@ class Gate:
             accepted.close()
             return
         accepted.setblocking(False)
+        credentials = self._keyring.current
         try:
             tune(accepted, self._peer_timeout)
-            peer = self._keyring.current.server.wrap_socket(
+            peer = credentials.server.wrap_socket(
                 accepted, server_side=True, do_handshake_on_connect=False
             )
         except (OSError, ValueError) as error:
@@ -289,7 +295,8 @@ class Gate:
             self._peer_log.log(host, f"disconnected at once: {error}", logging.DEBUG)
             return
         deadline = time.monotonic() + self._timeout
-        handshake = Handshake(self._entrance, peer, deadline, self._accept_peer, self._refuse_peer)
+        done = partial(self._accept_peer, credentials)
+        handshake = Handshake(self._entrance, peer, deadline, done, self._refuse_peer)
         self._handshakes[handshake] = host
 
     def _has_room(self, accepted: socket.socket, host: str) -> bool:
@@ -315,12 +322,19 @@ class Gate:
         level = logging.DEBUG if gone else logging.WARNING
         self._peer_log.log(host, f"TLS handshake failed: {reason}", level)
 
-    def _accept_peer(self, handshake: Handshake, peer: ssl.SSLSocket) -> None:
+    def _accept_peer(
+        self, credentials: Credentials, handshake: Handshake, peer: ssl.SSLSocket
+    ) -> None:
         host = self._handshakes.pop(handshake)
-        if not self._loop.call(partial(self._connect, peer, host)):
+        chain = Chain.of(peer, credentials.authorities)
+        if (days := (chain.end(credentials.authorities) - time.time()) / DAY) < WARN_DAYS:
+            warning = f"its certificate, or its authority, expires in {int(days)} days"
+            self._peer_log.log(host, warning, quiet=DAY)
+        distrust = partial(self._keyring.distrust, chain)
+        if not self._loop.call(partial(self._connect, peer, host, distrust)):
             peer.close()
 
-    def _connect(self, peer: ssl.SSLSocket, host: str) -> None:
+    def _connect(self, peer: ssl.SSLSocket, host: str, distrust: Distrust) -> None:
         """Connect a peer with a valid certificate to libdqlite."""
         files = self._keyring.files
         certificate = Certificate.from_peer(peer.getpeercert(), files.default_role)
@@ -336,7 +350,7 @@ class Gate:
         requests = RequestFilter(certificate.allowed, partial(self._refusal, certificate))
         check = partial(self._check, requests, certificate, host)
         relay = Relay(self._loop, peer, inner, check, self._forget, self._peer_timeout)
-        self._relays[relay] = host if is_client else ""
+        self._relays[relay] = host, distrust
 
     def _connect_inner(
         self, peer: ssl.SSLSocket, certificate: Certificate, most: int
@@ -386,19 +400,23 @@ class Gate:
             raise Hangup(reason, failure(NOT_AUTHORISED, reason)) from None
 
     def _forget(self, relay: Relay, error: BaseException | None) -> None:
-        host = self._relays.pop(relay, "")
+        peer, _ = self._relays.pop(relay)
         if isinstance(error, ssl.SSLError):
-            self._peer_log.log(host or "member", f"connection lost: {error}")
+            self._peer_log.log(peer, f"connection lost: {error}")
 
     # -- outgoing connections
 
-    def _adopt(self, peer: ssl.SSLSocket, inner: socket.socket, address: str) -> bool:
-        return self._loop.call(partial(self._relay_peer, peer, inner, address))
+    def _adopt(
+        self, peer: ssl.SSLSocket, inner: socket.socket, address: str, distrust: Distrust
+    ) -> bool:
+        return self._loop.call(partial(self._relay_peer, peer, inner, address, distrust))
 
-    def _relay_peer(self, peer: ssl.SSLSocket, inner: socket.socket, address: str) -> None:
+    def _relay_peer(
+        self, peer: ssl.SSLSocket, inner: socket.socket, address: str, distrust: Distrust
+    ) -> None:
         check = partial(self._note_refusal, address)
         relay = Relay(self._loop, peer, inner, check, self._forget, self.dial.silence)
-        self._relays[relay] = ""
+        self._relays[relay] = address, distrust
 
     def _note_refusal(self, address: str, chunk: bytes) -> bytes:
         """Log why the peer's gate disconnects us; a Raft connection brings no other answer."""

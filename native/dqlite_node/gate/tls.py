@@ -6,18 +6,24 @@ each role may do. A member's certificate can also be limited to member ids: `dql
 
 from __future__ import annotations
 
+import base64
 import ipaddress
+import math
 import os
+import re
 import ssl
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from dqlite_dbapi import Error, tls_context
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.tls import PairFiles
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.x509 import Link, verified_chain
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.gate.request_filter import ROLES
 
@@ -29,6 +35,8 @@ WARN_DAYS = 14
 _MAKE = "make a valid certificate with python -m dqlite_node certs"
 _DATES = (9, 10)  #: OpenSSL's errors for certificates that are not yet valid, or have expired
 _STEPS = 8  #: more than a handshake in memory takes
+_PEM = re.compile(rb"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----(.*?)-----END", re.DOTALL)
+_HASHED = "[0-9a-f]" * 8 + ".[0-9]*"  #: the files that OpenSSL reads in a folder of authorities
 
 _log = get_logger("dqlite_node")
 
@@ -100,6 +108,17 @@ class TLSFiles:
         context.load_cert_chain(self.cert, self.key, password=self.key_password or "")
         return context
 
+    def authorities(self) -> dict[bytes, float]:
+        """Return the keys of the authorities, and when each expires; their names may be equal."""
+        ca, found = Path(self.ca), []
+        for path in ca.glob(_HASHED) if ca.is_dir() else [ca]:
+            with suppress(OSError, ValueError, IndexError):  # OpenSSL passes over it as well
+                found += [
+                    Link.from_der(base64.b64decode(each))
+                    for each in _PEM.findall(path.read_bytes())
+                ]
+        return dict(sorted(found))  # of one key's certificates, the last to expire counts
+
 
 class Certificate(NamedTuple):
     """What a verified peer's certificate says; `expires` in seconds since 1970.
@@ -151,12 +170,34 @@ def _plain(host: str) -> str:
         return host.strip().lower().rstrip(".")
 
 
+class Chain(NamedTuple):
+    """What a peer was trusted for: the keys of these authorities, and certificates until then."""
+
+    authorities: frozenset[bytes]
+    expires: float
+
+    @classmethod
+    def of(cls, shaken: ssl.SSLSocket | ssl.SSLObject, authorities: Mapping[bytes, float]) -> Chain:
+        """Look at a finished handshake, for which `authorities` were trusted."""
+        links = [Link.from_der(each) for each in verified_chain(shaken)]
+        # A resumed session does not tell its authority, so it depends on all of them.
+        used = {link.key for link in links if link.key in authorities} or authorities
+        links = links or [Link.from_der(shaken.getpeercert(binary_form=True) or b"")]
+        ends = [link.expires for link in links if link.key not in authorities]
+        return cls(frozenset(used), min(ends, default=math.inf))
+
+    def end(self, authorities: Mapping[bytes, float]) -> float:
+        """Return when the trust ends, if these are the authorities now; 0 if one has left."""
+        return min([self.expires, *(authorities.get(key, 0.0) for key in self.authorities)])
+
+
 class Credentials(NamedTuple):
-    """The contexts for both directions, and the member's own certificate."""
+    """The contexts for both directions, the member's own certificate, and whom they trust."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
     own: Certificate
+    authorities: Mapping[bytes, float]
 
 
 def load(files: TLSFiles, address: str) -> Credentials:
@@ -167,7 +208,8 @@ def load(files: TLSFiles, address: str) -> Credentials:
     """
     try:
         client, server = files.client_context(), files.server_context()
-        decoded = _try_handshake(client, server, files.name_for(address))
+        authorities = files.authorities()
+        shaken = _try_handshake(client, server, files.name_for(address))
     except ssl.SSLCertVerificationError as error:
         reason = error.verify_message.rstrip(".")
         hint = f"check the clock, or {_MAKE}" if error.verify_code in _DATES else _MAKE
@@ -176,12 +218,13 @@ def load(files: TLSFiles, address: str) -> Credentials:
         raise _unusable(address, error.message, error.hint) from error
     except (OSError, ValueError) as error:
         raise _unusable(address, f"{files.cert}: {error}") from error
-    own = Certificate.from_peer(decoded, files.default_role)
+    own = Certificate.from_peer(shaken.getpeercert(), files.default_role)
+    own = own._replace(expires=Chain.of(shaken, authorities).end(authorities))
     if MEMBER not in own.roles:
         raise _unusable(address, f"{files.cert} has no role {ROLE_URI}{MEMBER}")
     if 0 in own.ids:
         raise _unusable(address, f"{files.cert} has a URI {ID_URI}... without a member's id")
-    return Credentials(server, client, own)
+    return Credentials(server, client, own, authorities)
 
 
 def _unusable(address: str, reason: str, hint: str | None = None) -> NodeStartError:
@@ -192,10 +235,8 @@ def _unusable(address: str, reason: str, hint: str | None = None) -> NodeStartEr
     )
 
 
-def _try_handshake(
-    client: ssl.SSLContext, server: ssl.SSLContext, name: str
-) -> Mapping[str, Any] | None:
-    """Do a handshake in memory; returns the server's certificate as the client sees it."""
+def _try_handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> ssl.SSLObject:
+    """Do a handshake in memory; returns the client's side."""
     upwards, downwards = ssl.MemoryBIO(), ssl.MemoryBIO()
     ours = client.wrap_bio(downwards, upwards, server_hostname=name)
     theirs = server.wrap_bio(upwards, downwards, server_side=True)
@@ -208,12 +249,12 @@ def _try_handshake(
                 continue
             waiting.remove(side)
         if not waiting:
-            return ours.getpeercert()
+            return ours
     raise ValueError("the handshake with itself does not end")
 
 
 class Keyring:
-    """The credentials in use; replaces them when the files change, for new connections."""
+    """The credentials in use; replaces them when the files change."""
 
     def __init__(self, files: TLSFiles, address: str) -> None:
         """Load the files; NodeStartError as from `load`."""
@@ -235,24 +276,35 @@ class Keyring:
         if versions == self._versions and not always:
             return
         try:
-            self.current = load(self.files, self._address)
+            loaded = load(self.files, self._address)
         except NodeStartError as error:
             if always or error.message != self._problem:
                 _log.error("member %s keeps its old certificate: %s", self._address, error.message)
             self._problem = error.message
         else:
+            if self._watched.stamps() != versions:  # half a file may lack an authority
+                return
+            self.current = loaded
             self._versions, self._problem, self._warned = versions, "", 0.0
             _log.info("member %s uses the new files of its certificate", self._address)
 
+    def distrust(self, chain: Chain) -> str:
+        """Return why a peer that was accepted with `chain` is not trusted any more, or ""."""
+        end = chain.end(self.current.authorities)
+        if not end:
+            return f"its authority is no longer in {self.files.ca}"
+        return "its certificate or its authority has expired" if time.time() > end else ""
+
     def warn_of_expiry(self) -> None:
-        """Log once a day that the certificate in use expires within WARN_DAYS."""
+        """Log once a day that the certificate in use, or its authority, ends within WARN_DAYS."""
         now = time.time()
         left = (self.current.own.expires - now) / DAY
         if left < WARN_DAYS and now - self._warned > DAY:
             self._warned = now
             _log.warning(
-                "member %s: its certificate %s expires in %d days",
+                "member %s: its certificate %s, or its authority in %s, expires in %d days",
                 self._address,
                 self.files.cert,
+                self.files.ca,
                 max(int(left), 0),
             )

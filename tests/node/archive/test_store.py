@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -65,3 +66,12 @@ def test_something_in_the_way_is_not_taken_for_the_content(tmp_path, name):
     (tmp_path / "folder").mkdir()
     with pytest.raises(ArchiveError, match="File exists"):
         FolderStore(tmp_path).create(name, b"content")
+
+
+def test_others_have_no_rights(tmp_path):
+    before = os.umask(0)
+    try:
+        FolderStore(tmp_path).create("a/b/1", b"content")
+    finally:
+        os.umask(before)
+    assert [each.stat().st_mode & 0o007 for each in tmp_path.rglob("*")] == [0, 0, 0]

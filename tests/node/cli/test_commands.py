@@ -67,7 +67,12 @@ def test_a_service_that_is_ended_while_it_joins(managers, addresses):
 
 @pytest.mark.parametrize(
     ("arguments", "status"),
-    [(["--voters", "2"], 1), (["--bind", "nowhere.invalid:1"], 1), (["--tls-ca", "ca"], 2)],
+    [
+        (["--voters", "2"], 1),
+        (["--bind", "nowhere.invalid:1"], 1),
+        (["--tls-ca", "ca"], 2),
+        (["--tls-key", "key"], 2),
+    ],
 )
 def test_what_cannot_start(managers, addresses, arguments, status):
     (service,) = managers(1)

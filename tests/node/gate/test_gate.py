@@ -10,6 +10,8 @@ import struct
 import threading
 import time
 from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -357,6 +359,49 @@ def test_files_are_looked_at_without_being_told(
     serial = dial().getpeercert()["serialNumber"]
     certificates.replace(tmp_path / "own", "ending")
     eventually(lambda: dial().getpeercert()["serialNumber"] != serial)
+
+
+def is_echoed(peer):
+    peer.sendall(message(16))
+    return read(peer, 16) == message(16)
+
+
+def test_a_removed_authority_ends_its_connections_only(make_gate, dial, certificates, tmp_path):
+    """Both authorities have the same name. The third connection is one that the gate has made."""
+    files = certificates.copy(tmp_path / "own")
+    ours, others = (
+        Path(certificates.path(each)).read_text() for each in ("ca.pem", "other/ca.pem")
+    )
+    Path(files.ca).write_text(others + ours)
+    gate = make_gate(files)
+    kept, stolen = dial(), dial("other/client")
+    for peer in (kept, stolen):
+        assert exchange(peer, LEADER) == LEADER
+    context, false_member = (
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+        certificates.member("other/member"),
+    )
+    context.load_cert_chain(false_member.cert, false_member.key)
+    with (
+        FakeServer(rest, context) as server,
+        socket.socket(fileno=gate.dial(server.address)) as raft,
+    ):
+        raft.settimeout(10)
+        Path(files.ca).write_text(ours)
+        assert rest(stolen) == rest(raft) == b""
+    assert is_echoed(kept)
+
+
+def test_an_expired_certificate_ends_its_connections(make_gate, dial, monkeypatch, caplog):
+    make_gate()
+    kept, ending = dial(), dial("ending")
+    for peer in (kept, ending):
+        assert exchange(peer, LEADER) == LEADER
+    assert caplog.text.count("its certificate, or its authority, expires in 6 days") == 1
+    later = SimpleNamespace(time=lambda: time.time() + 8 * 86400)
+    monkeypatch.setattr("dqlite_node.gate.tls.time", later)
+    assert rest(ending) == b""
+    assert is_echoed(kept)
 
 
 # -- dialling

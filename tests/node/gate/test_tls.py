@@ -3,13 +3,18 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
+import ssl
 import time
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
+from cryptography import x509
 
-from dqlite_node import NodeError, NodeStartError
-from dqlite_node.cli.certificates import issue
+from dqlite_dbapi import Client
+from dqlite_dbapi.util.x509 import Link
+from dqlite_node import LocalCluster, NodeError, NodeStartError
+from dqlite_node.cli.certificates import issue, make_authority
 from dqlite_node.gate.tls import Keyring, TLSFiles, load
 from tests.support.certificates import HOSTS
 
@@ -118,3 +123,36 @@ def test_the_end_is_told_two_weeks_before_once(certificates, own_log, name, warn
     ring.warn_of_expiry()
     ring.warn_of_expiry()
     assert [record.levelno for record in own_log.records] == [logging.WARNING] * warnings
+
+
+@pytest.mark.slow
+def test_an_authority_that_ends_first(tmp_path, own_log):
+    authority, _ = make_authority(tmp_path / "pki", days=3)
+    files = TLSFiles(authority.cert, *issue(tmp_path / "pki", "own", ["member"], hosts=HOSTS))
+    Keyring(files, ADDRESS).warn_of_expiry()
+    assert "expires in 2 days" in own_log.text
+    with (
+        LocalCluster(1, tls=files) as cluster,
+        Client(cluster.addresses, **files.client_options) as client,
+    ):
+        health = client.health(10)
+    assert 2.9 < health.members[0].certificate_days < 3
+    assert [each for each in health.warnings if "or its authority, expires in 3 days" in each]
+
+
+@pytest.mark.parametrize("days", [1, 40 * 365])  # from 2050 on, years have four digits
+def test_key_and_expiry_of_a_certificate(tmp_path, days):
+    pem = make_authority(tmp_path, days=days)[0].cert.read_text()
+    link, known = (
+        Link.from_der(ssl.PEM_cert_to_DER_cert(pem)),
+        x509.load_pem_x509_certificate(pem.encode()),
+    )
+    assert link.expires == known.not_valid_after_utc.timestamp()
+    assert link.key.endswith(known.public_key().public_numbers().y.to_bytes(32, "big"))
+
+
+def test_authorities_in_a_folder(certificates, tmp_path):
+    (tmp_path / "0123abcd.0").write_text(Path(certificates.path("ca.pem")).read_text())
+    (tmp_path / "unused.pem").write_text(Path(certificates.path("other/ca.pem")).read_text())
+    found = dataclasses.replace(certificates.member(), ca=tmp_path).authorities()
+    assert found == certificates.member().authorities() != {}
