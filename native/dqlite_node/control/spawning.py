@@ -13,7 +13,11 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 
 #: Runs the child with its owner's module path, whose folders follow the channel's descriptor.
-_CHILD = "import sys; sys.path[:] = sys.argv[2:]; from dqlite_node.process.child import run; run()"
+#: Imports leave no garbage, and looking for it would take a sixth of their time.
+_CHILD = (
+    "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2:];"
+    " from dqlite_node.process.child import run; gc.freeze(); gc.enable(); run()"
+)
 
 
 def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.socket, int]:
