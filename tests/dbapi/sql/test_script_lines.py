@@ -73,7 +73,9 @@ def test_a_long_insert_in_parts(tmp_path, head, last, is_split):
 @pytest.mark.slow
 def test_a_row_may_refer_to_a_later_one_of_its_statement(tmp_path):
     rows = ",".join(f"({number}, 9999)" for number in range(10_000))
-    table = "CREATE TABLE t (id INTEGER PRIMARY KEY, boss REFERENCES t); CREATE INDEX i ON t (boss)"
+    # Without the type, SQLite does not use the index to look for the children of each row.
+    table = "CREATE TABLE t (id INTEGER PRIMARY KEY, boss INTEGER REFERENCES t)"
+    table += "; CREATE INDEX i ON t (boss)"
     script = f"PRAGMA foreign_keys = ON; {table}; INSERT INTO t VALUES {rows}"
     loaded, whole = rows_of(tmp_path / "t.db", script)
     assert loaded == whole
