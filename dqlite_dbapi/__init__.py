@@ -21,8 +21,10 @@ from dqlite_dbapi.cluster import (
 from dqlite_dbapi.connection import Connection, connect
 from dqlite_dbapi.cursor import Cursor
 from dqlite_dbapi.errors import (
+    AuthenticationError,
     Busy,
     BusySnapshot,
+    CertificateError,
     ClusterConflict,
     CommitUnknown,
     ConnectionClosed,
@@ -43,6 +45,7 @@ from dqlite_dbapi.errors import (
     NotLeader,
     NotSupportedError,
     OperationalError,
+    PermissionDenied,
     PoolClosed,
     PoolTimeout,
     ProgrammingError,
@@ -108,9 +111,11 @@ __all__ = [
     "PARSE_DECLTYPES",
     "ROWID",
     "STRING",
+    "AuthenticationError",
     "Binary",
     "Busy",
     "BusySnapshot",
+    "CertificateError",
     "Change",
     "Client",
     "ClusterConflict",
@@ -146,6 +151,7 @@ __all__ = [
     "OperationalError",
     "Options",
     "PageCache",
+    "PermissionDenied",
     "PoolClosed",
     "PoolTimeout",
     "PrepareProtocol",

@@ -122,6 +122,10 @@ class InterfaceError(Error, standard.InterfaceError):
     """The program uses the driver wrongly, for example with an unknown option (PEP 249)."""
 
 
+class NoPassword(InterfaceError):
+    """The file, the function or the text that should give a password or a secret gives none."""
+
+
 class DatabaseError(Error, standard.DatabaseError):
     """Base class of the errors of the database (PEP 249)."""
 
@@ -186,6 +190,25 @@ class NoLeader(OperationalError, ClientError):
 
 
 NoLeaderError = NoLeader
+
+
+class CertificateError(NoLeader):
+    """TLS has failed with every member that answers, or a certificate lacks a role.
+
+    Nothing was sent. Another attempt fails too, until certificates or options have changed.
+    """
+
+    is_retryable = False
+
+
+class AuthenticationError(OperationalError, ClientError):
+    """The login has failed: user or password are wrong or missing, or the server is no member."""
+
+    is_disconnect = True
+
+
+class PermissionDenied(OperationalError):
+    """The user lacks the right for this. Nothing was applied, and the connection stays usable."""
 
 
 class ClusterConflict(OperationalError, ClientError):
@@ -319,6 +342,13 @@ DEADLOCK = 4102
 TOO_MANY_DATABASES, TOO_MANY_CONNECTIONS = 4109, 4110
 #: The last answer of our member when a statement has crashed it (native/member/common/member.h).
 MEMBER_CRASHED = 258
+#: A login has failed: for good, or at a member that may not know the newest users yet.
+LOGIN_REFUSED, LOGIN_LATER = 279, 535
+#: A member with certificates and without a secret sends it to a client that uses no TLS.
+CERTIFICATE_NEEDED = 791
+#: A right is missing: that of a certificate (SQLITE_AUTH, as for statements that are never
+#: allowed), and that of a user.
+NOT_AUTHORISED, PERMISSION_DENIED = 23, 4119
 
 _NAMES: dict[int, str] = {
     0: "SQLITE_OK", 1: "SQLITE_ERROR", 2: "SQLITE_INTERNAL", 3: "SQLITE_PERM", 4: "SQLITE_ABORT",
@@ -337,6 +367,10 @@ _NAMES: dict[int, str] = {
     3091: "SQLITE_CONSTRAINT_DATATYPE", 5386: "SQLITE_IOERR_SHMMAP",
     TOO_MANY_DATABASES: "DQLITE_TOO_MANY_DATABASES",
     TOO_MANY_CONNECTIONS: "DQLITE_TOO_MANY_CONNECTIONS",
+    LOGIN_REFUSED: "DQLITE_LOGIN_REFUSED",
+    LOGIN_LATER: "DQLITE_LOGIN_LATER",
+    CERTIFICATE_NEEDED: "DQLITE_CERTIFICATE_NEEDED",
+    PERMISSION_DENIED: "DQLITE_PERMISSION_DENIED",
     NOT_LEADER: "SQLITE_IOERR_NOT_LEADER",
     LEADERSHIP_LOST: "SQLITE_IOERR_LEADERSHIP_LOST",
 }  # fmt: skip
@@ -364,11 +398,17 @@ _CLASSES: dict[int, type[Error]] = {
     1001: DataError,
     1005: InternalError,
     DEADLOCK: Deadlock,
+    LOGIN_REFUSED: AuthenticationError,
+    LOGIN_LATER: AuthenticationError,
+    CERTIFICATE_NEEDED: CertificateError,
+    PERMISSION_DENIED: PermissionDenied,
     NOT_LEADER: NotLeader,
 }
 
 _HINTS = {
     MEMBER_CRASHED: "it may crash the next one, too: look at the member's log and its extensions",
+    LOGIN_REFUSED: "write dqlite://user:password@host/database, or give the option secret_file",
+    CERTIFICATE_NEEDED: "give the options tls_ca, tls_cert and tls_key",
 }
 
 #: After these codes, a COMMIT or an autocommit write may still be applied (protocol.md, 6.2).

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote
 
 from dqlite_dbapi.errors import InterfaceError
+from dqlite_dbapi.util.redaction import HIDDEN, shown_url
 
 DEFAULT_PORT = 9001
 DEFAULT_DATABASE = "main"
@@ -25,6 +26,8 @@ BEGIN_MODES = ("deferred", "immediate", "exclusive", "concurrent")
 LEGACY_TRANSACTION_CONTROL = -1
 #: A database of every cluster, in which members check that their copies are up to date.
 MEMBERS_DATABASE = "dqlite-members"
+#: The database with the users of a cluster, and what members keep of their passwords.
+USERS_DATABASE = "dqlite-users"
 #: What stands in the place of a removed database in a member's list of files. No client can open
 #: this name, and members of older versions, which copy the files, can load it.
 FREE_PLACE = "file:dqlite-free-place"
@@ -79,6 +82,9 @@ class Options:
     `sqlite3`); `consistency` of reads: `leader`, `linearizable`, or `session` and `stale` with a
     maximum age of `staleness`; `foreign_keys` (None: the member's default, which is on).
 
+    Login: a `user`, with a `password` (text, or a function that returns it) or a `password_file`;
+    or the members' own `secret`, or `secret_file`. A login always uses TLS.
+
     TLS: `ssl` (True or an `ssl.SSLContext`); the files `tls_ca`, `tls_cert` and `tls_key`;
     `tls_key_password`; `tls_server_name` if all members share one name in their certificates.
 
@@ -120,10 +126,20 @@ class Options:
     cluster: tuple[str, ...] = ()
     functions: tuple[str, ...] = ()
     member_options: Mapping[str, Any] | None = field(default=None, repr=False, hash=False)
+    user: str | None = None
+    password: str | Callable[[], Any] | None = field(default=None, repr=False)
+    password_file: str | None = None
+    secret: str | None = field(default=None, repr=False)
+    secret_file: str | None = None
+
+    @property
+    def logs_in(self) -> bool:
+        """Whether there is a user, or the members' secret."""
+        return (self.user, self.secret, self.secret_file) != (None, None, None)
 
     @property
     def uses_tls(self) -> bool:
-        """Whether `ssl` or any other option for TLS asks for it."""
+        """Whether `ssl` or a `tls_` option asks for TLS with certificates."""
         files = (self.tls_ca, self.tls_cert, self.tls_key, self.tls_key_password)
         return bool(self.ssl) or any(each is not None for each in (*files, self.tls_server_name))
 
@@ -135,10 +151,15 @@ def parse(
 ) -> Options:
     """Build `Options` from a target and keywords, which override the options in a URL.
 
-    `target`: `dqlite://h1:p,h2:p/db?option=value`, `dqlite:///db?dir=data`, `h1:p,h2:p`, or a list
-    of addresses. None: use `dir`, else `$DQLITE_URL`, else the file `node_store`, else
-    `$DQLITE_CLUSTER`, else 127.0.0.1:9001. Values may be text, as in a URL. `InterfaceError` for an
-    unknown option, a wrong value, or a target without an address. No member is started.
+    `target`: `dqlite://user:password@h1:p,h2:p/db?option=value`, `dqlite:///db?dir=data`,
+    `h1:p,h2:p`, or a list of addresses. None: use `dir`, else `$DQLITE_URL`, else the file
+    `node_store`, else `$DQLITE_CLUSTER`, else 127.0.0.1:9001. Values may be text, as in a URL.
+
+    A user without a password gets `$DQLITE_PASSWORD` or `$DQLITE_PASSWORD_FILE`. Without a user and
+    without options for TLS, `$DQLITE_SECRET` or `$DQLITE_SECRET_FILE` is used if it is set.
+
+    `InterfaceError` for an unknown option, a wrong value, a user without a password, or a target
+    without an address. No member is started.
     """
     given: dict[str, object] = {}
     if isinstance(target, Options):
@@ -152,22 +173,70 @@ def parse(
         addresses, name, given = _read_target(target)
         database = database or name
     given.pop("database", None)
+    for name in _REPLACES.keys() & keywords.keys():
+        if keywords[name] is not None:
+            given.update(dict.fromkeys(given.keys() & _REPLACES[name]))
     given.update(keywords)
-    if given.get("dir") is not None:  # before the cache, since it depends on the working directory
-        given["dir"] = _convert("dir", given["dir"])
-    elif not addresses and given.get("node_store") is None:
+    given.update(_login_of_environment(given))
+    for name in given.keys() & _PATHS:  # before the cache: they depend on the working directory
+        given[name] = _convert(name, given[name])
+    if not addresses and given.get("dir") is None and given.get("node_store") is None:
         addresses = _listed(os.environ.get("DQLITE_CLUSTER") or f"127.0.0.1:{DEFAULT_PORT}")
     if isinstance(target, Options):
         return _checked(tuple(addresses), database, given, keywords)
     # Pools and frameworks pass the same options again and again, so the result is cached; but not
     # passwords, and no values that cannot be compared.
     choices = tuple((name, value.__class__, value) for name, value in given.items())
-    if _PLAIN.issuperset(kind for _, kind, _ in choices) and "tls_key_password" not in given:
+    if _PLAIN.issuperset(kind for _, kind, _ in choices) and _SECRET.isdisjoint(given):
         return _remembered(tuple(addresses), database, choices)
     return _checked(tuple(addresses), database, given, given)
 
 
 _PLAIN = frozenset({str, int, float, bool, type(None)})
+_SECRET = frozenset({"password", "secret", "tls_key_password"})
+_PATHS = ("dir", "password_file", "secret_file")
+_PASSWORDS, _SECRETS = ("password", "password_file"), ("secret", "secret_file")
+#: With `dir`, the member reads the environment, and tells its connections how to log in.
+_INSTEAD_OF_SECRET = frozenset({
+    *_SECRETS, *_PASSWORDS, "dir",
+    "ssl", "tls_ca", "tls_cert", "tls_key", "tls_key_password", "tls_server_name",
+})  # fmt: skip
+#: Options of a URL that a keyword replaces, beside the one of its own name.
+_REPLACES = {
+    "user": _SECRETS,
+    **dict.fromkeys(_PASSWORDS, _PASSWORDS),
+    **dict.fromkeys(_SECRETS, ("user", *_PASSWORDS, *_SECRETS)),
+}
+
+
+def _login_of_environment(given: Mapping[str, object]) -> dict[str, str]:
+    """Return the password or the secret that the options lack, and variables have."""
+    chosen = {name for name, value in given.items() if value is not None}
+    if "user" in chosen:
+        return from_environment(*_PASSWORDS) if chosen.isdisjoint(_PASSWORDS) else {}
+    return from_environment(*_SECRETS) if chosen.isdisjoint(_INSTEAD_OF_SECRET) else {}
+
+
+def from_environment(*names: str) -> dict[str, str]:
+    """Return the one of these options that has a variable, such as DQLITE_SECRET, if any has.
+
+    `InterfaceError` if several are set, or an empty one.
+    """
+    found = {
+        name: value for name in names if (value := os.environ.get(_variable(name))) is not None
+    }
+    if len(found) > 1:
+        raise InterfaceError(
+            f"{' and '.join(map(_variable, found))} are both set", hint="unset one"
+        )
+    for name, value in found.items():
+        if not value:
+            raise InterfaceError(f"{_variable(name)} is empty", hint="give it a value, or unset it")
+    return found
+
+
+def _variable(option: str) -> str:
+    return f"DQLITE_{option.upper()}"
 
 
 @lru_cache(maxsize=64)
@@ -196,9 +265,36 @@ def _checked(
         database=check_database(database or DEFAULT_DATABASE),
         **values,
     )
-    for problem, hint in _member_problems(options):
+    for problem, hint in (*_login_problems(options), *_member_problems(options)):
         raise InterfaceError(problem, hint=hint)
     return options
+
+
+def _login_problems(options: Options) -> Iterator[tuple[str, str]]:
+    """Yield a message and a hint for each option of the login that is missing or one too many."""
+    passwords, secrets = (
+        [name for name in names if getattr(options, name) is not None]
+        for names in (_PASSWORDS, _SECRETS)
+    )
+    users = [] if options.user is None else ["user"]
+    for names in (passwords, users + secrets):
+        if len(names) > 1:
+            yield f"options {' and '.join(names)} cannot be combined", "remove one of them"
+    if passwords and not users:
+        yield f"option {passwords[0]} needs the option user", "write dqlite://user:password@host/db"
+    if users and not passwords:
+        yield (
+            "the user has no password",
+            "write dqlite://user:password@host/db, give the option password or password_file, or"
+            " set DQLITE_PASSWORD",
+        )
+    if options.ssl is False and options.logs_in:
+        yield "ssl is false, but a login always uses TLS", "remove the option ssl"
+    if users and options.dir is not None:
+        yield (
+            "option user cannot be combined with dir",
+            "a program with its own member has all rights; secure the member with secret_file",
+        )
 
 
 def _member_problems(options: Options) -> Iterator[tuple[str, str]]:
@@ -249,6 +345,11 @@ def _listed(target: str | Iterable[str]) -> list[str]:
     if isinstance(target, os.PathLike):  # a file, as for `sqlite3`
         target = str(target)
     if isinstance(target, str):
+        if re.search(r"[^\s,\[]@", target) and not target.startswith("@"):
+            raise InterfaceError(
+                f"{shown_url(target)!r} is not an address",
+                hint="a URL with a user is written dqlite://user:password@host:port/database",
+            )
         addresses = _split_hosts(target)
     else:
         target = list(target)
@@ -266,25 +367,46 @@ def _parse_url(url: str) -> tuple[list[str], str, dict[str, object]]:
     scheme, _, rest = url.partition("://")
     if scheme.lower() != "dqlite":
         raise InterfaceError(
-            f"the URL begins with '{scheme}://' instead of 'dqlite://'",
+            f"the URL begins with '{shown_url(scheme)}://' instead of 'dqlite://'",
             hint="use dqlite://host:port/database; other URLs are for SQLAlchemy's create_engine",
         )
     rest, _, query = rest.partition("?")
     hosts, _, name = rest.partition("/")
-    check_url_name(name)
-    if "@" in hosts and not hosts.startswith("@"):  # at the beginning: an abstract socket
-        raise InterfaceError("the URL contains a user name, but dqlite has no users")
-    addresses = _split_hosts(unquote(hosts))
     given: dict[str, object] = {}
-    for key, value in parse_qsl(query, keep_blank_values=True):
+    if "@" in hosts and not hosts.startswith("@"):  # at the beginning: an abstract socket
+        login, _, hosts = hosts.rpartition("@")
+        parts = zip(("user", "password"), login.split(":", 1), strict=False)
+        given = {key: unquote(value) for key, value in parts if value}
+    addresses = _split_hosts(unquote(hosts))
+    pairs = parse_qsl(query, keep_blank_values=True)
+    # Other errors would quote the pieces of a password that has a / or a ? in it.
+    if given:
+        is_cut = "@" in name or any("@" in key for key, _ in pairs)
+    else:
+        is_cut = "@" in name + query and not all(map(_is_address, addresses))
+    if is_cut:
+        raise InterfaceError(
+            "the URL has no valid address before its database",
+            hint="in a password or a name, write / as %2F, ? as %3F, @ as %40 and % as %25",
+        )
+    check_url_name(name)
+    for key, value in pairs:
         if key == "host":  # further hosts, as in SQLAlchemy's URLs
             addresses += _split_hosts(value)
             continue
         check_url_option(key, value)
-        if key in given and key in ("dir", "address", "bind_address"):
+        if key in given and key in ("dir", "address", "bind_address", "user", "password"):
             raise InterfaceError(f"option {key} is given twice in the URL")
         given[key] = f"{given[key]},{value}" if key in given and key in LIST_OPTIONS else value
     return addresses, unquote(name), given
+
+
+def _is_address(text: str) -> bool:
+    try:
+        parse_address(text)
+    except InterfaceError:
+        return False
+    return True
 
 
 def check_url_option(name: str, value: str) -> None:
@@ -293,8 +415,8 @@ def check_url_option(name: str, value: str) -> None:
         raise InterfaceError(f"option {name} cannot be given in a URL; pass it as a keyword")
     if name == "functions" and not set(_split_hosts(value)).issubset(BUILT_IN_FUNCTIONS):
         raise InterfaceError(
-            f"option functions is {value!r}, but a URL cannot load code: it may only name"
-            f" {' and '.join(BUILT_IN_FUNCTIONS)}",
+            f"option functions is {shown_url(value)!r}, but a URL cannot load code: it may only"
+            f" name {' and '.join(BUILT_IN_FUNCTIONS)}",
             hint="pass functions=[...] as a keyword, or in SQLAlchemy's connect_args",
         )
 
@@ -347,7 +469,7 @@ def split_address(text: str) -> tuple[str, int]:
     # A port alone would be taken for a host: 9001 is the IP address 0.0.35.41.
     if not (valid and host and _is_port(port) and not _is_port(host)):
         raise InterfaceError(
-            f"{text!r} is not an address",
+            f"{shown_url(text)!r} is not an address",
             hint="write host:port, [IPv6]:port or @name for an abstract Unix socket",
         )
     return host, int(port)
@@ -371,7 +493,7 @@ def check_url_name(name: str) -> None:
     found = _NO_NAME.search(name)
     if found is not None:
         raise InterfaceError(
-            f"the URL ends with {name[:60]!r}, which is no plain name of a database",
+            f"the URL ends with {shown_url(name)[:60]!r}, which is no plain name of a database",
             hint="options follow a '?', as in dqlite://host:port/database?timeout=5"
             if "&" in found[0]
             else f"remove {found[0]!r}, or write it as {quote(found[0], safe='')}",
@@ -396,7 +518,7 @@ def check_database(name: str) -> str:
     )
     if bad:
         raise InterfaceError(
-            f"{name[:60]!r} cannot be the name of a database",
+            f"{shown_url(name)[:60]!r} cannot be the name of a database",
             hint="use 1 to 255 UTF-8 bytes, no NUL, ':memory:', 'file:...', '*-wal' or '*-journal'",
         )
     return name
@@ -470,6 +592,26 @@ def _directory(value: Any) -> str:
         ) from None
 
 
+def _text(value: object) -> str:
+    if not isinstance(value, str) or not value:
+        raise ValueError
+    return value
+
+
+def _user(value: object) -> str:
+    if len(name := _text(value)) > _MAX_NAME:
+        raise ValueError
+    return name
+
+
+def _file(value: Any) -> str:
+    """Convert a path to an absolute one: the file is read again for each connection."""
+    try:
+        return _directory(value)
+    except InterfaceError:
+        raise ValueError from None
+
+
 def _texts(value: Any) -> tuple[str, ...]:
     """Convert a list, or a text with commas between its items."""
     items = tuple(_split_hosts(value) if isinstance(value, str) else value or ())
@@ -526,6 +668,14 @@ _CONVERTERS: Mapping[str, tuple[Callable[[object], Any], str]] = {
     "tls_key": (_optional(os.fspath), _FILE),  # type: ignore[arg-type]
     "tls_key_password": (_optional(str), "text"),
     "tls_server_name": (_optional(str), "a name"),
+    "user": (_optional(_user), "a name"),
+    "password": (
+        _optional(lambda value: value if callable(value) else _text(value)),
+        "text that is not empty, or a function that returns it",
+    ),
+    "password_file": (_optional(_file), _FILE),
+    "secret": (_optional(_text), "text that is not empty"),
+    "secret_file": (_optional(_file), _FILE),
     "dir": (_optional(_directory), "the path of a directory"),
     "address": (_optional(_address), "host:port"),
     "bind_address": (_optional(_address), "host:port"),
@@ -538,6 +688,7 @@ _KEYWORDS_ONLY = frozenset({"events", "row_factory", "member_options"})
 _NO_MEMBER_OPTIONS = {
     **{name: name for name in ("address", "bind_address", "cluster", "functions")},
     "data_dir": "dir",
+    **{name: name for name in _SECRETS},
     "start_timeout": "connect_timeout",
     "tls": "tls_ca, tls_cert and tls_key",
     "client_options": "the options of the connection",
@@ -546,14 +697,13 @@ _NO_MEMBER_OPTIONS = {
 _IGNORED = frozenset({
     "cached_statements", "check_same_thread", "factory", "uri", "guard", "vacuum",
 })  # fmt: skip
-_NO_PASSWORDS = "dqlite has no users or passwords; clients identify themselves by certificates"
 #: Arguments of other drivers, and what to use instead.
 _ELSEWHERE = {
     **dict.fromkeys(
         ("addresses", "host", "hostname", "port", "server"), "the first argument is host:port"
     ),
     **dict.fromkeys(("db", "dbname"), "the second argument is the name of the database"),
-    **dict.fromkeys(("passwd", "password", "user", "username"), _NO_PASSWORDS),
+    **dict.fromkeys(("passwd", "username"), "the options are user and password"),
     **dict.fromkeys(("data_dir", "directory", "path"), "the option dir is a member's directory"),
     "bind": "the option bind_address says where a member listens",
     **dict.fromkeys(
@@ -580,7 +730,7 @@ def _convert(name: str, value: object) -> Any:
     try:
         return convert(value)
     except (ValueError, TypeError, KeyError):
-        shown = "***" if name == "tls_key_password" else repr(value)
+        shown = HIDDEN if name in _SECRET else shown_url(repr(value))
         raise InterfaceError(f"option {name} is {shown}; it takes {expected}") from None
 
 

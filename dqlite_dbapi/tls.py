@@ -1,6 +1,7 @@
 """TLS of the client: certificates, the expected name of a member, and errors of the handshake.
 
-Members are always verified; that cannot be switched off. `ssl` is imported on first use.
+Members are always verified, by their certificates or by the login; that cannot be switched off.
+`ssl` is imported on first use.
 """
 
 from __future__ import annotations
@@ -10,12 +11,20 @@ import re
 import socket
 import time
 import traceback
+from collections.abc import Generator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Any, cast
 
-from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError, OperationalError
+from dqlite_dbapi.credentials import Credentials
+from dqlite_dbapi.errors import (
+    CertificateError,
+    ConnectionLost,
+    Error,
+    InterfaceError,
+    OperationalError,
+)
 from dqlite_dbapi.options import Options, split_address
 from dqlite_dbapi.protocol.effects import timed_out
 from dqlite_dbapi.util.escaping import get_logger
@@ -49,6 +58,30 @@ class PairFiles:
         return tls_context(ca=self.ca, cert=self.cert, key=self.key, key_password=self.key_password)
 
 
+@lru_cache(maxsize=16)
+def _shared_context(files: PairFiles, *_stamps: object) -> ssl.SSLContext:
+    return files.load()
+
+
+def _context_of(files: PairFiles) -> tuple[list[Any], ssl.SSLContext]:
+    """Return the files' stamps, and a context that is shared for as long as these stay the same."""
+    stamps = files.stamps()
+    if files.ca is None or os.path.isdir(files.ca):  # no stamp tells that an authority has changed
+        return stamps, files.load()
+    return stamps, _shared_context(files, *stamps)
+
+
+@cache
+def login_context() -> ssl.SSLContext:
+    """Return a context for TLS 1.3 that accepts any certificate: safe only with `log_in`."""
+    import ssl
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 def _stamp(path: str) -> tuple[int, int, int] | None:
     try:
         found = os.stat(path)
@@ -60,19 +93,40 @@ def _stamp(path: str) -> tuple[int, int, int] | None:
 class TLS:
     """The TLS settings of a connection: an `ssl.SSLContext` and the expected name of a member."""
 
-    def __init__(self, source: ssl.SSLContext | PairFiles, server_name: str | None = None) -> None:
+    def __init__(
+        self,
+        source: ssl.SSLContext | PairFiles,
+        server_name: str | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
         """`source`: a context, or files, which are read again when they have changed.
 
         `server_name`: the name in all members' certificates; None: each member's own host.
         """
         self.server_name = server_name
         self._chain: list[bytes] = []  # the last member's certificate, and its authorities
+        self.credentials = credentials  #: for a login after each handshake, if any
         self._files = source if isinstance(source, PairFiles) else None
         # The files' stamps, and the context that goes with them. Threads that ask members side by
         # side share this, so both are replaced in one step.
-        self._loaded = (
-            (source.stamps(), source.load()) if isinstance(source, PairFiles) else ([], source)
-        )
+        self._loaded = _context_of(source) if isinstance(source, PairFiles) else ([], source)
+
+    @property
+    def is_off(self) -> bool:
+        """Whether the members' secret says that the next connection is to be a plain one."""
+        return self.credentials is not None and self.credentials.is_open
+
+    def log_in(
+        self, certificate: bytes, address: str, give_up: float
+    ) -> Generator[bytes, bytes, None]:
+        """Log in, if there is a password, before `give_up` (monotonic); a flow of exchanges."""
+        if (who := self.credentials) is not None and who.logs_in:
+            from dqlite_dbapi.protocol.login import log_in
+
+            password = who.password()
+            yield from log_in(
+                who.user, password, certificate, address, lambda: time.monotonic() > give_up
+            )
 
     @property
     def context(self) -> ssl.SSLContext:
@@ -85,7 +139,7 @@ class TLS:
         known, context = self._loaded
         if files is not None and (stamps := files.stamps()) != known:
             try:
-                context = files.load()
+                stamps, context = _context_of(files)
             except InterfaceError as error:
                 _log.warning("the TLS files in use stay: %s", error)
             self._loaded = stamps, context
@@ -169,8 +223,8 @@ class TLS:
         `error` None: the server has closed the connection. The first read counts because with
         TLS 1.3 the client learns only there that its certificate was refused.
 
-        The result is an `OperationalError` if one side refuses the other, so that another attempt
-        would fail too; else `Timeout` or `ConnectionLost`.
+        The result is an `OperationalError` if another attempt would fail too, `CertificateError` if
+        one side refuses the other; else `Timeout` or `ConnectionLost`.
         """
         import ssl
 
@@ -184,12 +238,14 @@ class TLS:
             return ConnectionLost(
                 "the server closed before answering; does it speak TLS, and trust this client?",
                 address=address,
-                hint="check that TLS is on at this address, and the client certificate (tls_cert)",
+                hint="check that TLS is on at this address, and the client certificate (tls_cert)"
+                if self.credentials is None
+                else "a login needs members with a secret: check that they have --secret-file",
             )
         reason = (getattr(error, "reason", None) or str(error)).replace("_", " ").lower()
         # An alert is the server's own message that it refuses.
         if "alert" in reason:
-            return OperationalError(
+            return CertificateError(
                 f"the server refused TLS: {reason}",
                 address=address,
                 hint="check the client's certificate (tls_cert) and its authority",
@@ -201,13 +257,13 @@ class TLS:
         )
 
 
-def _refused_server(error: ssl.SSLCertVerificationError, address: str) -> OperationalError:
+def _refused_server(error: ssl.SSLCertVerificationError, address: str) -> CertificateError:
     if error.verify_code in (_HOSTNAME_MISMATCH, _IP_MISMATCH):
         hint = "connect to a name in the certificate, or give that name as tls_server_name"
     else:
         hint = "give the authority that signed the members' certificates as tls_ca"
     reason = error.verify_message.rstrip(".")
-    return OperationalError(f"certificate verify failed: {reason}", address=address, hint=hint)
+    return CertificateError(f"certificate verify failed: {reason}", address=address, hint=hint)
 
 
 def clear_error_queue() -> None:
@@ -334,7 +390,7 @@ def _bad_file(option: str, path: str, error: Exception) -> InterfaceError:
 
 
 def from_options(options: Options) -> TLS | None:
-    """Return the TLS settings that follow from `ssl` and the `tls_` options; None for no TLS.
+    """Return the TLS settings that follow from the options; None for no TLS.
 
     `InterfaceError` for a file that cannot be used, for options that contradict each other, and for
     a context that does not verify the server.
@@ -346,15 +402,16 @@ def from_options(options: Options) -> TLS | None:
         wanted = True if has_files or options.tls_server_name is not None else None
     elif wanted is False and (has_files or options.tls_server_name is not None):
         raise InterfaceError("ssl is false, but tls_ options are given", hint="remove one of them")
+    credentials = Credentials(options) if options.logs_in else None
     if wanted is None or wanted is False:
-        return None
+        return credentials and TLS(login_context(), None, credentials)
     if wanted is not True:
         if has_files:
             raise InterfaceError(
                 "ssl is a context, but tls_ files are given", hint="load them into the context"
             )
-        return TLS(_checked(wanted), options.tls_server_name)
-    return TLS(PairFiles(*files), options.tls_server_name)
+        return TLS(_checked(wanted), options.tls_server_name, credentials)
+    return TLS(PairFiles(*files), options.tls_server_name, credentials)
 
 
 def _checked(given: object) -> ssl.SSLContext:

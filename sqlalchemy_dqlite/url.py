@@ -12,17 +12,21 @@ from dqlite_dbapi.options import LIST_OPTIONS, check_url_name, check_url_option
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
 
+_LOGIN = ("user", "password", "password_file")
+
 
 def connect_arguments(url: URL) -> dict[str, Any]:
     """Return keyword arguments for the driver's `connect`, with checked and typed options.
 
-    Accepts `dqlite://h1:p/db?host=h2:p`, `dqlite:///db?dir=data` and `dqlite://[h1:p,h2:p]/db`.
-    Every query item except `host` and `timezone` is an option of the driver. Raises `ArgumentError`
-    for an unknown option, a bad value or address, and for a user or password, which dqlite does not
-    have.
+    Accepts `dqlite://user:password@h1:p/db?host=h2:p`, `dqlite:///db?dir=data` and
+    `dqlite://[h1:p,h2:p]/db`. Every query item except `host` and `timezone` is an option of the
+    driver. Raises `ArgumentError` for an unknown option, and for a bad value or address.
     """
-    if url.username or url.password:
-        raise ArgumentError("dqlite has no users or passwords; leave them out of the URL")
+    if "@" in (url.host or "")[1:].replace(",@", "") or (
+        url.password and "@" in (url.database or "")
+    ):
+        # Other errors would quote the rest of the password.
+        raise ArgumentError("in the URL: write an @ in the password or the database as %40")
     given: dict[str, Any] = dict(url.query)
     given.pop("timezone", None)
     addresses = _host_part(url)
@@ -33,6 +37,7 @@ def connect_arguments(url: URL) -> dict[str, Any]:
             given[name] = ",".join(_all(value))
         elif not isinstance(value, str):
             raise ArgumentError(f"option {name} is given {len(value)} times in the URL")
+    login = _take_login(url, given)
     name = (url.database or "").strip()
     database = name or given.pop("database", None)
     try:
@@ -48,7 +53,22 @@ def connect_arguments(url: URL) -> dict[str, Any]:
         options["target"] = addresses
     if database:
         options["database"] = database
-    return options
+    return {**options, **login}
+
+
+def _take_login(url: URL, given: dict[str, Any]) -> dict[str, Any]:
+    """Return user and password, and remove them from the options in `given`.
+
+    The driver checks them when it connects: `connect_args` or an event may add what is missing.
+    """
+    login = {name: given.pop(name) for name in _LOGIN if name in given}
+    for name, value in (("user", url.username), ("password", url.password)):
+        if value and name in login:
+            raise ArgumentError(f"option {name} is given twice in the URL")
+        if value:
+            # SQLAlchemy allows an object whose text is the present password.
+            login[name] = value if isinstance(value, str) else value.__str__
+    return login
 
 
 def timezone_option(url: URL) -> str | None:

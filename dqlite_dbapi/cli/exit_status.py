@@ -17,7 +17,7 @@ import click
 
 from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.errors import Error
+from dqlite_dbapi.errors import AuthenticationError, Error
 
 DONE, FAILED, UNAVAILABLE, UNKNOWN, USAGE, INTERRUPTED = 0, 1, 3, 4, 64, 130
 _LONGEST = 3000  #: characters of a message
@@ -27,7 +27,8 @@ def status_of(error: Error) -> int:
     """Return the exit status for an error of the driver."""
     if error.is_ambiguous:
         return UNKNOWN
-    return UNAVAILABLE if error.is_disconnect else FAILED
+    is_refused = isinstance(error, AuthenticationError)
+    return UNAVAILABLE if error.is_disconnect and not is_refused else FAILED
 
 
 def explain(error: Exception) -> tuple[str, int]:

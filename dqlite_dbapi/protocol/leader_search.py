@@ -6,23 +6,33 @@ Standbys know no leader, but list the other members, which then take part in the
 
 A client stays with the cluster that it knows; another one's leader is believed only if that has
 none for a while. Before it takes up a cluster, it checks that its addresses lead to no second one.
+
+A refused login or certificate ends the search, unless another member lets the client in: then the
+first may have yet to learn of a change, or belong to another cluster.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Protocol
 
 from dqlite_dbapi.errors import (
+    LOGIN_LATER,
+    NOT_AUTHORISED,
+    PERMISSION_DENIED,
     TOO_MANY_CONNECTIONS,
     TOO_MANY_DATABASES,
+    AuthenticationError,
+    CertificateError,
     ConnectionLost,
     Error,
     Interrupted,
     NoLeader,
+    NoPassword,
     NotLeader,
+    NotSupportedError,
     Timeout,
 )
 from dqlite_dbapi.protocol.backoff import delays
@@ -45,8 +55,14 @@ LOYALTY = 2.0
 LAST_CHANCE = 0.3
 WIDTH = 16
 _MAX_HOPS = 3
-#: Only the leader refuses with these, so the search ends with them.
-_NO_ROOM = (TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES)
+#: Only the leader refuses with the first two, and all would with the others: the search ends.
+_FINAL = (TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES, PERMISSION_DENIED, NOT_AUTHORISED)
+#: After a member has refused the client, the others have so many seconds to let it in.
+SECOND_OPINION = 1.0
+#: Seconds for which members that may lag are asked again after a refused login, and the pause.
+CATCH_UP, _BETWEEN_LOGINS = 3.0, 0.5
+_REFUSALS = AuthenticationError, CertificateError
+_GLIMPSE = 0.01  # seconds between two looks at how the other members have answered
 #: Seconds for a member to say who leads, while another one is silent.
 _GLANCE = 0.3
 
@@ -86,24 +102,30 @@ class LeaderSearch:
         self._told: tuple[ListedMember, ...] = ()  # the last list that a member has given
         self._took = 0.0  # seconds of the attempt that has succeeded
         self._has_contact = False  # whether any address was ever reached
+        self._outcomes: dict[str, Error] = {}  # of the last attempt at each address, in this search
+        self._admitting: set[str] = set()  # the members that have let the client in
 
     def find(self, deadline: float, limit: float) -> Flow[Session]:
         """Return a READY session to the leader, its exchanges limited to `limit` seconds.
 
         `NoLeader` at `deadline` (of the clock), with each member's reason. `ClusterConflict` if the
-        addresses lead to two clusters, and the known one is not the one that was found.
+        addresses lead to two clusters, and the known one is not the one that was found. Without a
+        wait: `AuthenticationError`, `CertificateError` and `PermissionDenied`.
         """
         first = self._view.candidates()[0]
         self._race_began = math.inf
         self._known = self._told = self._view.members
         self._has_answer = False
         self._has_contact = bool(self._known)
+        self._outcomes, self._admitting = {}, set()
         try:
             patience = min(FIRST_ATTEMPT, self._remaining(deadline))
             session = yield from self._attempt(first, patience, follow=frozenset())
         except Error as error:
-            if isinstance(error, Interrupted) or error.code in _NO_ROOM:
+            if isinstance(error, Interrupted) or _is_final(error):
                 raise
+            if isinstance(error, _REFUSALS):
+                self._outcomes[error.address or first] = error
             self._race_began = self._clock()
             self._view.forget(first, is_slow=isinstance(error, Timeout))
             session = yield from self._race((*self._view.candidates(), *_named(error)), deadline)
@@ -129,7 +151,7 @@ class LeaderSearch:
             if isinstance(outcome.value, Session):
                 return outcome.value
             if isinstance(outcome.value, Error):
-                raise outcome.value from None
+                raise outcome.value from outcome.value.__cause__
             if outcome.value is None:
                 raise self._failure(dict(zip(candidates, outcome.errors, strict=True))) from None
 
@@ -139,6 +161,8 @@ class LeaderSearch:
         return tuple(member.address for member in ranked)
 
     def _failure(self, errors: dict[str, Error]) -> Error:
+        if self._is_refused() and (refusal := refusal_among(errors.values())):
+            return refusal
         reasons = "; ".join(f"{address}: {error.message}" for address, error in errors.items())
         # The search has limited each attempt itself, so the option that a `Timeout` names has not.
         hints = (error.hint for error in errors.values() if not isinstance(error, Timeout))
@@ -157,18 +181,26 @@ class LeaderSearch:
     ) -> Flow[Session | Error | tuple[str, ...]]:
         """Ask `address` until it, or the member that it names, leads.
 
-        Returns the listed members instead if not all of them are `racing` yet, and the error of a
-        leader that has no room.
+        Returns the listed members instead if not all of them are `racing` yet, and an error that
+        ends the search.
         """
         pauses = delays(0.05, 0.1, self._random)
         reason: Error | None = None
         while True:
+            last = self._outcomes.get(address)
+            if isinstance(last, _REFUSALS) and not (
+                yield from self._await_change(last, deadline, racing)
+            ):
+                return refusal_among(self._outcomes.values()) or last
             patience = min(RACED_ATTEMPT, self._remaining(deadline))
             try:
                 return (yield from self._attempt(address, patience, follow=racing))
             except Error as error:
-                if error.code in _NO_ROOM:
+                if _is_final(error):
                     return error
+                self._outcomes[address] = error
+                if isinstance(error, _REFUSALS) and self._clock() < deadline:
+                    continue
                 # The last attempt may have had no time: then the one before it tells more.
                 had_time = patience == RACED_ATTEMPT or not isinstance(error, Timeout)
                 reason = error if reason is None or had_time else reason
@@ -178,6 +210,24 @@ class LeaderSearch:
                 if not racing.issuperset(self._listed()):
                     return self._listed()
                 yield Sleep(min(next(pauses), self._remaining(deadline)))
+
+    def _await_change(self, refusal: Error, deadline: float, racing: frozenset[str]) -> Flow[bool]:
+        """Wait until a member that has refused is worth asking again; False if it never is."""
+        began = self._clock()
+        while not self._admitting and not racing.issubset(self._outcomes):
+            if self._clock() >= min(began + SECOND_OPINION, deadline):
+                break
+            yield Sleep(_GLIMPSE)
+        may_lag = bool(self._admitting) or refusal.code == LOGIN_LATER
+        if self._is_refused() and not (may_lag and self._clock() < self._race_began + CATCH_UP):
+            return False
+        yield Sleep(min(_BETWEEN_LOGINS, self._remaining(deadline)))
+        return True
+
+    def _is_refused(self) -> bool:
+        """Whether more members refuse the client than have let it in."""
+        refusals = sum(isinstance(each, _REFUSALS) for each in tuple(self._outcomes.values()))
+        return refusals > len(self._admitting)
 
     def _attempt(self, address: str, patience: float, follow: frozenset[str]) -> Flow[Session]:
         """Open a session at `address` or at the leader it names, unless that is in `follow`.
@@ -196,7 +246,12 @@ class LeaderSearch:
             self._has_contact = True
             try:
                 yield from self._opening(session)
+            except NotSupportedError as error:
+                if error.code != NOT_AUTHORISED:
+                    raise
+                raise CertificateError(error.message, code=error.code, address=address) from None
             except NotLeader:
+                self._admitting.add(address)
                 self._refuse_reused(session)
                 self._note_list(session.members)
                 target = session.leader
@@ -228,6 +283,16 @@ class LeaderSearch:
             return False
         loyalty = LOYALTY if self._has_answer else LAST_CHANCE
         return self._clock() < self._race_began + loyalty
+
+
+def refusal_among(errors: Iterable[Error]) -> Error | None:
+    """Return the error that says best why members refuse this client; None if none does."""
+    refusals = [error for error in tuple(errors) if isinstance(error, (*_REFUSALS, NoPassword))]
+    return min(refusals, key=lambda error: error.code == LOGIN_LATER, default=None)
+
+
+def _is_final(error: Error) -> bool:
+    return error.code in _FINAL or isinstance(error, NoPassword)
 
 
 def find_successor(silent: Session, view: MemberView, clock: Callable[[], float]) -> Flow[None]:

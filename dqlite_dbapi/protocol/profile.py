@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -16,7 +16,7 @@ from dqlite_dbapi.wire.responses import ListedMember
 NONE = "none"  #: the value of a setting that is not set
 SQLITE = "sqlite"  #: the name under which the settings have the version of SQLite
 _SQLITE_VERSION = "SELECT sqlite_version()"
-_TYPES = {
+_TYPES: Mapping[str, Callable[[Any], Any]] = {
     "id": int,
     "settings": dict,
     "voters": int,
@@ -29,6 +29,8 @@ _TYPES = {
     "is_founding": bool,
     "is_undecided": bool,
     "abstains": bool,
+    "access": str,
+    "users_revision": lambda number: None if number is None else int(number),
 }
 
 
@@ -49,6 +51,10 @@ class Profile:
     lets applications wait until the others have joined. `is_undecided`: it has found that
     copies differ, and that no majority agrees. `abstains`: it took its copy at such a time, so that
     copy does not count towards a majority.
+
+    `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
+    does not tell. `users_revision`: the last change of the users that it knows; None without a
+    secret.
     """
 
     leader: str = ""
@@ -65,6 +71,8 @@ class Profile:
     is_founding: bool = False
     is_undecided: bool = False
     abstains: bool = False
+    access: str = ""
+    users_revision: int | None = None
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

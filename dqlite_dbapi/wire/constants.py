@@ -39,6 +39,7 @@ class Request(IntEnum):
     LONG_READ = 202
     LOCK = 203
     LINEARIZABLE_QUERY = 204
+    LOGIN = 210  #: all four messages of a login, before the version (protocol.md, 1.4)
 
 
 class LockOperation(IntEnum):

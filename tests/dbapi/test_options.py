@@ -147,7 +147,7 @@ def test_what_follows_a_url_is_not_taken_for_a_name(end):
     assert caught.value.hint
 
 
-@pytest.mark.parametrize("target", ["postgresql://h/d", "sqlite+dqlite://h/d", "dqlite://u:p@h/d"])
+@pytest.mark.parametrize("target", ["postgresql://h/d", "sqlite+dqlite://h/d", "dqlite://u@h/d"])
 def test_bad_urls(target):
     with pytest.raises(InterfaceError):
         parse(target)

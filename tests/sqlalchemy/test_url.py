@@ -65,7 +65,7 @@ def test_forms(scheme, rest, expected):
 @pytest.mark.parametrize(
     "rest",
     [
-        "user:secret@h1:9001/db",
+        "user:se@cret@h1:9001/db",
         "h1/db?busy_timeot=1",
         "h1/db?timeout=soon",
         "h1/db?timeout=1&timeout=2",

@@ -1,0 +1,164 @@
+"""The login with a password: SCRAM-SHA-256-PLUS (RFC 7677), bound to the TLS connection.
+
+Both sides prove that they know the password and see the same certificate, so that needs no
+authority, name or date. scramp does the cryptography; it is imported at the first login.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable, Generator
+from functools import cache, lru_cache
+from typing import Any
+
+from dqlite_dbapi.errors import (
+    LOGIN_LATER,
+    LOGIN_REFUSED,
+    AuthenticationError,
+    Error,
+    NoPassword,
+    ProtocolViolation,
+)
+from dqlite_dbapi.protocol.effects import timed_out
+from dqlite_dbapi.util.escaping import printable, shortened
+from dqlite_dbapi.wire.constants import WORD, Request, Response
+from dqlite_dbapi.wire.requests import HEADER
+from dqlite_dbapi.wire.responses import decode_failure
+from dqlite_dbapi.wire.values import encode_text
+
+MECHANISM = "SCRAM-SHA-256-PLUS"
+ITERATIONS = 4096
+LONGEST = 1024  #: bytes of one message
+#: A peer that has proved nothing yet must not choose how much work the client does.
+_MOST_ITERATIONS = 100_000
+_CHALLENGE = re.compile(r"r=[^,]+,s=[^,]+,i=([0-9]{4,6})")
+_CHECK = "check user and password, and that no proxy ends TLS in front of the member"
+
+
+def pack(text: str) -> bytes:
+    """Encode one message of a login."""
+    body = encode_text(text)
+    return HEADER.pack(len(body) // WORD, Request.LOGIN, 0, 0) + body
+
+
+def unpack(data: bytes) -> str | None:
+    """Decode exactly one message of a login; None if more has to come, else ValueError."""
+    body = _body(data, Request.LOGIN)
+    return None if body is None else body.rstrip(b"\0").decode()
+
+
+def _body(data: bytes, expected: int) -> bytes | None:
+    if len(data) < WORD:
+        return None
+    words, kind, _, _ = HEADER.unpack_from(data)
+    size = WORD + words * WORD
+    if kind != expected or not len(data) <= size <= LONGEST:
+        raise ValueError("no message of a login")
+    return data[WORD:] if len(data) == size else None
+
+
+def binding(certificate: bytes) -> tuple[str, bytes]:
+    """Return scramp's channel binding for a member's certificate in DER form."""
+    return "tls-server-end-point", hashlib.sha256(certificate).digest()
+
+
+def derive(password: str, salt: bytes) -> bytes:
+    """Return what members keep of a password: its StoredKey and its ServerKey, 32 bytes each.
+
+    `InterfaceError` for a password that SCRAM does not allow.
+    """
+    scram = _scram()
+    try:
+        keys = scram.ScramMechanism(MECHANISM).make_auth_info(password, ITERATIONS, salt)
+    except scram.ScramException:
+        raise _unusable() from None
+    return bytes(keys[1] + keys[2])
+
+
+def _unusable() -> Error:
+    return NoPassword(
+        "the user or the password has characters that a login cannot have (RFC 4013)",
+        hint="remove line ends and other control characters",
+    )
+
+
+def log_in(
+    user: str, password: str, certificate: bytes, address: str, is_late: Callable[[], bool]
+) -> Generator[bytes, bytes, None]:
+    """Log in at the member that has shown `certificate`; a flow that only sends and receives.
+
+    `AuthenticationError` if the member refuses, or cannot prove that it knows the password.
+    `Timeout` if a message is incomplete while `is_late()`. Close the connection after any error.
+    """
+
+    def ask(text: str) -> Generator[bytes, bytes, str]:
+        data = yield pack(text)
+        while (answer := _answer(data, user, address)) is None:
+            if is_late():
+                raise timed_out("no login in time", address)
+            data += yield b""
+        return answer
+
+    scram = _scram()
+    try:
+        scram.saslprep(password)  # some releases check it only after the challenge
+        client = scram.ScramClient([MECHANISM], user, password, binding(certificate))
+    except scram.ScramException:
+        raise _unusable() from None
+    try:
+        challenge = yield from ask(client.get_client_first())
+        asked = _CHALLENGE.fullmatch(challenge)
+        if asked is None or not ITERATIONS <= int(asked[1]) <= _MOST_ITERATIONS:
+            raise ValueError("no challenge that a member would send")
+        client.set_server_first(challenge)
+        client.set_server_final((yield from ask(client.get_client_final())))
+    except (scram.ScramException, ProtocolViolation, ValueError, TypeError):
+        raise AuthenticationError(
+            f"the server did not prove that it knows the password of {user!r}",
+            code=LOGIN_REFUSED,
+            address=address,
+            hint="check that the address is that of a member of this cluster",
+        ) from None
+
+
+def _answer(data: bytes, user: str, address: str) -> str | None:
+    """Do as `unpack`, and raise a FAILURE. Whatever code that has, it only ends this login."""
+    if len(data) < WORD or HEADER.unpack_from(data)[1] != Response.FAILURE:
+        return unpack(data)
+    if (body := _body(data, Response.FAILURE)) is None:
+        return None
+    code, reason = decode_failure(body)
+    raise AuthenticationError(
+        f"the login of {user!r} was refused: {printable(shortened(reason, 200))}",
+        code=LOGIN_LATER if code == LOGIN_LATER else LOGIN_REFUSED,
+        address=address,
+        hint=_CHECK,
+    )
+
+
+@cache
+def _scram() -> Any:
+    """Return a copy of the module `scramp.core` that remembers the keys that it has derived.
+
+    Deriving one takes longer than all the rest of a login, and scramp has no option for a cache.
+    Other users of scramp in this process keep the module as it is.
+    """
+    from importlib.util import module_from_spec
+
+    import scramp.core
+
+    spec: Any = scramp.core.__spec__
+    module = module_from_spec(spec)
+    spec.loader.exec_module(module)
+    for name in ("hi", "_make_salted_password"):  # its name in scramp 1.5, and in 1.4.17
+        if hasattr(module, name):
+            setattr(module, name, _remembering(getattr(module, name)))
+    return module
+
+
+def _remembering(function: Callable[..., bytes]) -> Callable[..., bytes]:
+    remembered = lru_cache(maxsize=128)(function)
+    return lambda digest, password, salt, count: remembered(
+        digest, password, bytes(salt), int(count)
+    )
