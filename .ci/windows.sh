@@ -30,8 +30,11 @@ fi
 if ! cmp -s pyproject.toml "$folder/pyproject.toml"; then
     echo "windows: installing this checkout and its dependencies" >&2
     # The pip of Linux has this machine's index and certificates, but does not know what only Windows needs.
-    DQLITE_NATIVE=off "$linux" -m pip download --quiet --dest "$folder/wheels" --only-binary :all: \
-        --platform win_amd64 --python-version "$version" "$own" $for_tests setuptools colorama tzdata
+    # It also takes what only Linux needs, a newer cryptography, and so gets two lists.
+    for wanted in "$own" "$for_tests setuptools colorama tzdata"; do
+        DQLITE_NATIVE=off "$linux" -m pip download --quiet --dest "$folder/wheels" --only-binary :all: \
+            --platform win_amd64 --python-version "$version" $wanted
+    done
     "$linux" -m tests.windows.host "$folder" -m ensurepip >/dev/null
     "$linux" -m tests.windows.host "$folder" -m pip --isolated install --quiet --disable-pip-version-check \
         --no-index --find-links "Z:$folder/wheels" --editable "$own" $for_tests

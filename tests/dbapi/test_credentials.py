@@ -1,0 +1,147 @@
+"""Where user, password and secret come from, and that no message shows them."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from urllib.parse import quote
+
+import pytest
+
+from dqlite_dbapi import InterfaceError, parse_options
+from dqlite_dbapi.credentials import Credentials, Secrets
+from dqlite_dbapi.tls import from_options
+from dqlite_dbapi.util.redaction import shown_url
+
+ODD = "p@ss:/w?o#r%d +,&=ü"
+OLD, NEW = "o" * 32, "n" * 32
+
+
+def test_user_and_password_in_a_url():
+    options = parse_options(f"dqlite://ann:{quote(ODD, safe='')}@h1:1,h2:2/db?timeout=3")
+    assert (options.user, options.password) == ("ann", ODD)
+    assert (options.addresses, options.database, options.timeout) == (("h1:1", "h2:2"), "db", 3)
+    assert ODD not in repr(options)
+    assert parse_options("dqlite://ann:a@b:c@h/db").password == "a@b:c"
+    assert parse_options(options) == options
+
+
+def test_keywords_replace_the_login_of_a_url():
+    url = "dqlite://ann:first@h/db"
+    assert parse_options(url, password="second").password == "second"
+    assert parse_options(url, password_file="/p").password is None
+    assert parse_options(url, secret=OLD).user is None
+    assert parse_options("dqlite://h/?secret_file=s", user="ann", password="p").secret_file is None
+
+
+def test_the_environment_gives_what_is_missing(monkeypatch):
+    monkeypatch.setenv("DQLITE_PASSWORD", "of-environment")
+    monkeypatch.setenv("DQLITE_SECRET_FILE", "/secret")
+    found = parse_options("dqlite://ann@h/db")
+    assert (found.password, found.secret_file) == ("of-environment", None)
+    assert parse_options("dqlite://ann:own@h/db").password == "own"
+    assert parse_options("h:1").secret_file == "/secret"
+    for options in ({"ssl": False}, {"tls_ca": "ca.pem"}):
+        assert not parse_options("h:1", **options).logs_in
+    monkeypatch.setenv("DQLITE_SECRET", OLD)
+    with pytest.raises(InterfaceError, match="are both set"):
+        parse_options("h:1")
+    monkeypatch.setenv("DQLITE_PASSWORD", "")
+    with pytest.raises(InterfaceError, match="DQLITE_PASSWORD is empty"):
+        parse_options("dqlite://ann@h/db")
+
+
+@pytest.mark.parametrize(
+    ("url", "problem"),
+    [
+        ("dqlite://ann@h/db", "the user has no password"),
+        ("dqlite://ann:@h/db", "the user has no password"),
+        ("dqlite://:hush@h/db", "needs the option user"),
+        ("dqlite://ann:hush@h/db?password_file=f", "cannot be combined"),
+        ("dqlite://ann:hush@h/db?secret_file=f", "cannot be combined"),
+        ("dqlite://ann:hush@h/db?password=hush", "given twice"),
+        ("dqlite://ann:hush@h/db?ssl=false", "always uses TLS"),
+        ("dqlite://ann:hush@/db?dir=data", "cannot be combined with dir"),
+        ("dqlite://h/db?secret=", "not empty"),
+        ("dqlite://h/db?secret=hush", "fewer than 32"),
+        ("dqlite://h/db?secret=open", "is missing"),
+        ("dqlite://ann@h/db?password_file=/no/such/file", "cannot be read"),
+        # Mistyped ones
+        ("dqlite://ann:hush/hush@h/db", "%2F"),
+        ("dqlite://ann:hush?hush@h/db", "%3F"),
+        ("dqlite://ann:hush@hush/hush@h/db", "%40"),
+        ("dqlite://ann:hush@h:port/db", "not an address"),
+        ("dqlite:/ann:hush@h/db", "not an address"),
+        ("dqlite//ann:hush@h/db", "not an address"),
+        ("ann:hush,hush@h:1", "not an address"),
+        ("postgresql://ann:hush@h/db", "instead of"),
+        ("dqlite://h/db&tls_key_password=hush", "no plain name"),
+        ("h:1?tls_key_password=hush", "not an address"),
+        ("dqlite://h/db?timeout=5?password=hush", "takes seconds"),
+    ],
+)
+def test_errors_name_the_problem_and_not_the_password(url, problem):
+    with pytest.raises(InterfaceError, match=problem) as caught:
+        from_options(parse_options(url))
+    assert "hush" not in caught.value.details
+
+
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("dqlite://ann:a@b@h:1/db?timeout=1", "dqlite://ann:***@h:1/db?timeout=1"),
+        ("dqlite://ann:1234@h/db", "dqlite://ann:***@h/db"),
+        ("dqlite://h/db?secret=a&tls_key_password=b", "dqlite://h/db?secret=***&tls_key_password=***"),
+        ("dqlite://ann@h:1/db?password_file=/a", None),
+        ("dqlite://h1:1,h2:2/db?tls_ca=/a@b", None),
+        ("dqlite://[::1]:1/db?host=@name", None),
+        ("dqlite:///db?address=@name", None),
+    ],
+)  # fmt: skip
+def test_shown_url(url, shown):
+    assert shown_url(url) == (shown or url)
+
+
+def test_files_are_read_again_and_may_be_empty_for_a_moment(tmp_path):
+    file = tmp_path / "password"
+    file.write_text(" first \r\n")
+    credentials = Credentials(parse_options("h:1", user="ann", password_file=file))
+    for content, password in (("", " first "), ("second\n", "second")):
+        file.write_text(content)
+        assert credentials.password() == password
+
+
+def test_the_first_secret_is_used(tmp_path):
+    file = tmp_path / "secret"
+    file.write_text(f"open\n{NEW}\n")
+    credentials = Credentials(parse_options("h:1", secret_file=file))
+    assert credentials.is_open
+    file.write_text(f"{NEW}\n{OLD}\n")
+    assert (credentials.is_open, credentials.password()) == (False, NEW)
+    file.write_text("short")
+    assert credentials.password() == NEW
+    with pytest.raises(InterfaceError, match="fewer than 32"):
+        Secrets(path=str(file)).read()
+
+
+@pytest.mark.parametrize(
+    ("function", "problem"), [(lambda: None, "returned NoneType"), (lambda: 1 / 0, "ZeroDivision")]
+)
+def test_a_function_that_gives_no_password(driver_connect, function, problem):
+    with pytest.raises(InterfaceError, match=problem):
+        driver_connect("@nobody-listens", user="ann", password=function)
+
+
+def test_connections_share_a_context(trusted):
+    for options in (trusted.options, {"user": "ann", "password": "p"}):
+        first, second = (from_options(parse_options("h:1", **options)) for _ in range(2))
+        assert first.context is second.context
+
+
+def test_without_a_login_no_cryptography_is_imported(single, database):
+    program = (
+        "import sys, dqlite_dbapi; dqlite_dbapi.connect(*sys.argv[1:]).execute('SELECT 1');"
+        " print({'scramp', 'cryptography', 'asn1crypto'} & set(sys.modules))"
+    )
+    command = [sys.executable, "-c", program, single.addresses[0], database]
+    assert subprocess.check_output(command, text=True).strip() == "set()"
