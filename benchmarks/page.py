@@ -75,8 +75,10 @@ def _run(report: dict[str, Any]) -> str:
 def tables(report: dict[str, Any]) -> dict[str, str]:
     """Markdown by the name of its mark; none for a kind of cases that was not measured."""
     found = {name: _table(*table) for name, table in writers.tables(report["writers"]).items()}
-    if found:
+    if found.keys() & {"writers", "cheap writers"}:
         found["run of writers"] = _run(report)
+    if "service" in found:
+        found["run of service"] = _run(report)
     if report["cases"]:
         found["run"] = _run(report)
         found["cases"] = _table(("case", *COLUMNS), _rows(report))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from io import BytesIO
 from pathlib import Path
+from textwrap import fill
 from typing import Any
 
 import matplotlib as mpl
@@ -28,6 +30,7 @@ COLOURS = {
     "driver": "tab:blue",
     "driver asyncio": "tab:green",
 }
+SIDES = {writers.OURS: "tab:blue", writers.CONCURRENT: "tab:green", writers.POSTGRES: "silver"}
 CONNECTIONS = (1, 16, 64)
 SIZES = {**{n: f"size-{n}" for n in (10, 100, 1000, 10_000)}, 100_000: "fetch"}
 
@@ -70,32 +73,44 @@ def _latency(axes: Axes, summary: Summary) -> None:
     axes.set_xticks(range(len(PERCENTILES)), map(str, PERCENTILES))
 
 
-def _bars(axes: Axes, summary: writers.Summary, work: str, slow: bool) -> None:
-    sides = {
-        writers.OURS: ("dqlite, three members", "tab:blue", -0.2),
-        writers.POSTGRES: ("PostgreSQL, two synchronous standbys", "silver", 0.2),
-    }
-    cells = [writers.Cell(work, slow, clients) for clients in writers.CLIENTS]
-    for name, (label, colour, shift) in sides.items():
-        found = (summary.get(cell.key, {}).get("contestants", {}).get(name) for cell in cells)
-        rates = [each["rate"] if each else 0 for each in found]
-        places = [place + shift for place in range(len(cells))]
-        axes.bar(places, rates, width=0.4, color=colour, label=label)
-    axes.set_xticks(range(len(cells)), map(str, writers.CLIENTS))
-    axes.set_title(f"{writers.WORK[work]}\n{writers.DISKS[slow]}", fontsize=9)
-    axes.set(xlabel="writers", axisbelow=True)
+def _bars(axes: Axes, summary: writers.Summary, cells: Sequence[writers.Cell]) -> None:
+    """Draw a group of bars for each cell, with a bar for each contestant."""
+    names = cells[0].contestants
+    width = 0.8 / len(names)
+    for number, name in enumerate(names):
+        rates = [writers.figures_of(summary, cell).get(name, {}).get("rate", 0) for cell in cells]
+        places = [place - 0.4 + width * (number + 0.5) for place in range(len(cells))]
+        axes.bar(places, rates, width=width, color=SIDES[name], label=writers.LABELS[name])
+    axes.set(axisbelow=True)
     axes.grid(axis="y", alpha=0.3)
     axes.spines[["top", "right"]].set_visible(False)
 
 
-def _writers(summary: writers.Summary) -> Figure:
+def _loopback(summary: writers.Summary) -> Figure:
     panels = [(work, slow) for work in writers.COMPARED for slow in writers.DISKS]
     figure, row = plt.subplots(1, len(panels), figsize=(10, 3.6), layout="constrained", sharey=True)
-    for axes, panel in zip(row, panels, strict=True):
-        _bars(axes, summary, *panel)
+    for axes, (work, slow) in zip(row, panels, strict=True):
+        _bars(axes, summary, [writers.Cell(work, slow, clients) for clients in writers.CLIENTS])
+        axes.set_xticks(range(len(writers.CLIENTS)), map(str, writers.CLIENTS))
+        axes.set_title(f"{writers.WORK[work]}\n{writers.DISKS[slow]}", fontsize=9)
+        axes.set(xlabel="writers")
     row[0].set(ylabel="commits a second, through SQLAlchemy")
     legend = row[0].get_legend_handles_labels()
     figure.legend(*legend, loc="outside upper center", ncols=2, frameon=False)
+    return figure
+
+
+def _service(summary: writers.Summary) -> Figure:
+    figure, axes = plt.subplots(figsize=(10, 3.6), layout="constrained")
+    _bars(axes, summary, writers.SERVICE_CELLS)
+    axes.set_xticks(
+        range(len(writers.SERVICE)), [fill(work, 20) for work in writers.SERVICE.values()]
+    )
+    axes.set(
+        xlabel="16 writers; 1 ms of network for each statement, 2 ms for each write of the log",
+        ylabel="commits a second, through SQLAlchemy",
+    )
+    figure.legend(loc="outside upper center", ncols=3, frameon=False)
     return figure
 
 
@@ -108,10 +123,13 @@ def _save(figure: Figure, path: Path) -> None:
 
 
 def draw(report: dict[str, Any], folder: Path) -> None:
-    """Write writers.png, and connections.png, sizes.png and latency.png, if they were measured."""
+    """Write a PNG file for each kind of case that was measured."""
     folder.mkdir(parents=True, exist_ok=True)
-    if "writers" in writers.tables(report["writers"]):
-        _save(_writers(report["writers"]), folder / "writers.png")
+    measured = writers.tables(report["writers"])
+    if "writers" in measured:
+        _save(_loopback(report["writers"]), folder / "loopback.png")
+    if "service" in measured:
+        _save(_service(report["writers"]), folder / "writers.png")
     drawings = {"connections": _connections, "sizes": _sizes, "latency": _latency}
     for name, drawing in drawings.items() if report["cases"] else ():
         figure, axes = plt.subplots(figsize=(7, 3.6), layout="constrained")

@@ -17,22 +17,35 @@ from benchmarks.worlds import Arena, Places, Process, Reply, World
 from dqlite_node import NodeError
 
 OURS, POSTGRES, C = "writers", "writers, PostgreSQL", "C"  #: the contestants
+CONCURRENT = "writers, concurrent"  #: ours, with `begin=concurrent` in the URL
 WORK = {
     "insert": "one INSERT in a transaction",
     "orm": "ORM: get, change, add, commit",
     "autocommit": "autocommit INSERTs",
     "selects": "SELECTs of 4 clients beside writers",
 }
+#: The work of 16 writers of a service: each statement takes 1 ms more, and the disk is slow.
+SERVICE = {
+    "service-orm": "get, change, add, commit",
+    "service-eight": "eight statements",
+    "service-call": "a call of 20 ms after the flush",
+    "service-slow": "one request in 100 takes a second",
+    "service-hot": "like TPC-B, one hot row",
+}
+SLEEPER = "service-sleeper"  #: one request of a service sleeps for 10 s, beside three writers
 COMPARED = ("insert", "orm")  #: through SQLAlchemy; the others are the work of the C client
 DISKS = {False: "this disk", True: "2 ms slower"}
 CLIENTS = (1, 16, 64)
 PROCESSES = 4
 SHARE = 0.3  #: of the rounds
 WARM_MS, WINDOW_MS = 200, 1300
+#: A service's requests take longer, and a turn has to have several of the slow ones.
+SERVICE_MS = {**dict.fromkeys(SERVICE, 3500), "service-slow": 8000, SLEEPER: 10_500}
 _DELAY = 0.002  # seconds, as in slow_log.c
 
-#: By the key of a cell: its fields, `absent`, and by contestant `rate` (a second), `p50` and `p99`
-#: (seconds) as medians of the rounds, and the rate of each of the `rounds`.
+#: By the key of a cell: its fields, `absent`, and by contestant `rate` (a second), `p50`, `p99` and
+#: `longest` (seconds) and `repeated` (requests) as medians of the rounds, and the rate of each of
+#: the `rounds`.
 Summary = dict[str, dict[str, Any]]
 
 
@@ -51,20 +64,26 @@ class Cell(NamedTuple):
     @property
     def title(self) -> str:
         """For people."""
-        return f"{WORK[self.work]}, {DISKS[self.slow]}, {self.clients} writer(s)"
+        work = {**WORK, **SERVICE, SLEEPER: "one request sleeps for 10 s"}[self.work]
+        return f"{work}, {DISKS[self.slow]}, {self.clients} writer(s)"
 
     @property
     def contestants(self) -> tuple[str, ...]:
         """Those who do this work."""
+        if self.work in SERVICE_MS:
+            return OURS, CONCURRENT, POSTGRES
         return (OURS, POSTGRES) if self.work in COMPARED else (C,)
 
 
-CELLS = tuple(
+LOOPBACK_CELLS = tuple(
     Cell(work, slow, clients)
     for work in WORK
     for slow in DISKS
     for clients in ((16,) if work == "selects" else CLIENTS)
 )
+SERVICE_CELLS = tuple(Cell(work, True, 16) for work in SERVICE)
+SLEEPER_CELL = Cell(SLEEPER, True, PROCESSES)
+CELLS = (*LOOPBACK_CELLS, *SERVICE_CELLS, SLEEPER_CELL)
 
 
 def chosen(patterns: tuple[str, ...]) -> list[Cell]:
@@ -97,7 +116,11 @@ class Clients:
 
     def turn(self, cell: Cell) -> dict[str, float]:
         """Work for one window; the rate, and percentiles of the time of a call."""
-        replies = self._all(cell.work, int(time.monotonic() * 1000) + WARM_MS, cell.clients)
+        window = SERVICE_MS.get(cell.work, WINDOW_MS)
+        if self._is_counted:
+            self._all("window", window, PROCESSES)
+        begin = int(time.monotonic() * 1000) + WARM_MS
+        replies = self._all(cell.work.replace("-", "_"), begin, cell.clients)
         laps = sorted(lap for reply in replies for lap in reply["laps"])
         if not laps:
             raise TurnError("no call was answered in time")
@@ -108,7 +131,9 @@ class Clients:
             if (rows := _order(self._processes[0], "count")["rows"]) != self._made:
                 raise TurnError(f"{self._made} commits have left {rows} rows")
         return {
-            "rate": sum(reply["calls"] for reply in replies) / WINDOW_MS * 1000,
+            "rate": sum(reply["calls"] for reply in replies) / window * 1000,
+            "longest": laps[-1],
+            "repeated": sum(reply.get("repeated", 0) for reply in replies),
             **{f"p{percent}": laps[len(laps) * percent // 100] for percent in (50, 99)},
         }
 
@@ -134,8 +159,8 @@ class Stage:
             addresses, database, more = self._servers(contestant.name)
             environment = {"MEMBER_CLOCKS": "", "WINDOW_MS": str(WINDOW_MS), **more}
             started = (
-                Process(contestant, addresses, database, environment)
-                for _ in range(1 if contestant.name == C else PROCESSES)
+                Process(contestant, addresses, database, {**environment, "PROCESS": str(number)})
+                for number in range(1 if contestant.name == C else PROCESSES)
             )
             processes = [self._stack.enter_context(closing(each)) for each in started]
             self._clients[contestant.name] = Clients(processes)
@@ -159,6 +184,8 @@ def _measure_on(
     absent: dict[str, str] = {}  # after an error, a contestant takes part no more
     for number in range(rounds):
         for cell in cells:
+            if cell is SLEEPER_CELL and number:  # it is long, and shows no close contest
+                continue
             for name in cell.contestants[:: -1 if number % 2 else 1]:
                 if name not in ready or name in absent:
                     continue
@@ -204,12 +231,27 @@ COMPARED_HEADS = (
     "slowest of 100, ms: dqlite, PostgreSQL",
 )
 CHEAP_HEADS = ("C client", "writers", "calls/s", "median, ms", "slowest of 100, ms")
+SERVICE_HEADS = (
+    *("work", "dqlite, commits/s", "with `begin=concurrent`", "PostgreSQL"),
+    *("ratio", "ratio with `begin=concurrent`"),
+)
+SLEEPER_HEADS = ("beside a request that sleeps", "longest other request, ms", "errors", "commits/s")
+LABELS = {
+    OURS: "dqlite, three members",
+    CONCURRENT: "dqlite with begin=concurrent",
+    POSTGRES: "PostgreSQL, two synchronous standbys",
+}
+
+
+def figures_of(summary: Summary, cell: Cell) -> dict[str, Any]:
+    """The figures of a cell by contestant; none if it was not measured."""
+    return summary.get(cell.key, {}).get("contestants", {})
 
 
 def _measured(summary: Summary, name: str) -> Iterator[tuple[list[str], dict[str, Any]]]:
     """Yield the first two columns and the contestants of each cell in which `name` has figures."""
-    for cell in CELLS:
-        found = summary.get(cell.key, {}).get("contestants", {})
+    for cell in LOOPBACK_CELLS:
+        found = figures_of(summary, cell)
         if name in found:
             yield [f"{WORK[cell.work]}, {DISKS[cell.slow]}", str(cell.clients)], found
 
@@ -233,10 +275,28 @@ def _cheap_rows(summary: Summary) -> Iterator[list[str]]:
         yield [*first, f"{found[C]['rate']:,.0f}", *times]
 
 
+def _service_rows(summary: Summary) -> Iterator[list[str]]:
+    """Rows for `SERVICE_HEADS`."""
+    for cell in SERVICE_CELLS:
+        if found := figures_of(summary, cell):
+            *ours, theirs = rates = [found.get(name, {}).get("rate") for name in cell.contestants]
+            ratios = (f"{rate / theirs:.2f}" if rate and theirs else "" for rate in ours)
+            yield [SERVICE[cell.work], *(f"{rate:,.0f}" if rate else "" for rate in rates), *ratios]
+
+
+def _sleeper_rows(summary: Summary) -> Iterator[list[str]]:
+    """Rows for `SLEEPER_HEADS`."""
+    for name, each in figures_of(summary, SLEEPER_CELL).items():
+        numbers = each["longest"] * 1e3, each["repeated"], each["rate"]
+        yield [LABELS[name], *(f"{number:,.0f}" for number in numbers)]
+
+
 def tables(summary: Summary) -> dict[str, tuple[Sequence[str], list[list[str]]]]:
     """Heads and rows of the tables that have any, by the name of their mark in a page."""
-    both = {
+    every = {
         "writers": (COMPARED_HEADS, list(_compared_rows(summary))),
         "cheap writers": (CHEAP_HEADS, list(_cheap_rows(summary))),
+        "service": (SERVICE_HEADS, list(_service_rows(summary))),
+        "sleeper": (SLEEPER_HEADS, list(_sleeper_rows(summary))),
     }
-    return {name: table for name, table in both.items() if table[1]}
+    return {name: table for name, table in every.items() if table[1]}

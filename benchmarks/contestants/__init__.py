@@ -171,6 +171,7 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "web application, PostgreSQL": lambda: _postgres("web.py"),
     "web application": _own("web.py", "driver"),
     "writers": _own("writers.py", "driver"),
+    "writers, concurrent": _own("writers.py", "concurrent"),
     "writers, PostgreSQL": lambda: _postgres("writers.py", "postgres"),
     "website, on a file": _own("website.py", "file"),
     "website": _own("website.py", "members"),

@@ -1,12 +1,14 @@
 """Clients that commit through SQLAlchemy as fast as they can: threads that share a pool.
 
-Usage: writers.py driver|postgres ADDRESSES DATABASE. In an order, `n` is the time at which counting
-begins, in ms of the monotonic clock, and `m` the number of threads. It ends WINDOW_MS later.
+Usage: writers.py driver|concurrent|postgres ADDRESSES DATABASE. In an order, `n` is the time at
+which counting begins, in ms of the monotonic clock, and `m` the number of threads. It ends as much
+later as the last order `window` has said. PROCESS is the number of this process.
 """
 
 from __future__ import annotations
 
 import gc
+import itertools
 import os
 import random
 import sys
@@ -20,7 +22,17 @@ import sqlalchemy as sa
 from harness import Reply
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-ACCOUNTS = 1000
+from dqlite_dbapi import Busy
+
+ACCOUNTS, TELLERS = 1000, 10
+#: Seconds that a service's statement takes on the network, and that its requests wait for others.
+NETWORK, CALL, SLOW_CALL, SLEEP = 0.001, 0.02, 1.0, 10.0
+PROCESS = int(os.environ["PROCESS"])
+URLS = {
+    "driver": "dqlite://{}/{}",
+    "concurrent": "dqlite://{}/{}?begin=concurrent",
+    "postgres": "postgresql+psycopg://postgres@{}/{}",
+}
 TEXT = "x" * 40
 _STANDBYS = sa.text("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")
 
@@ -46,11 +58,63 @@ class Order(Base):
     text: Mapped[str]
 
 
+class Total(Base):
+    """A hot row: one of the tellers, or the only branch, whose number follows theirs."""
+
+    __tablename__ = "total"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    amount: Mapped[int]
+
+
+def _place_order(session: Session) -> None:
+    """Get an object, change it, and add another one."""
+    account = session.get_one(Account, random.randrange(ACCOUNTS))
+    account.orders += 1
+    session.add(Order(account=account.id, text=TEXT))
+
+
+def _eight_statements(session: Session) -> None:
+    """Four SELECTs, two of them after the first write; three UPDATEs and an INSERT."""
+    one, other = sorted(random.sample(range(ACCOUNTS), 2))  # PostgreSQL would have deadlocks
+    first, second = session.get_one(Account, one), session.get_one(Account, other)
+    order = Order(account=one, text=TEXT)
+    first.orders += 1
+    session.add(order)
+    session.refresh(second)  # flushes first
+    second.orders += 1
+    session.flush()
+    order.text = session.scalars(sa.select(Order.text).filter_by(id=order.id)).one().upper()
+
+
+def _hot_rows(session: Session) -> None:
+    """The five statements of TPC-B, with one branch: each transaction changes that row."""
+    number = random.randrange(ACCOUNTS)
+    connection = session.connection()
+    connection.execute(sa.update(Account).filter_by(id=number).values(orders=Account.orders + 1))
+    connection.scalar(sa.select(Account.orders).filter_by(id=number))
+    for row in (random.randrange(TELLERS), TELLERS):
+        connection.execute(sa.update(Total).filter_by(id=row).values(amount=Total.amount + 1))
+    connection.execute(sa.insert(Order), {"account": number, "text": TEXT})
+
+
+def _order_and_wait(session: Session, seconds: float) -> None:
+    _place_order(session)
+    session.flush()
+    time.sleep(seconds)
+
+
 class Contestant:
     """One engine, and an operation a method."""
 
     def __init__(self, url: str) -> None:
         self._engine = sa.create_engine(url, pool_size=16, max_overflow=0)
+        self._window = 0.0  # seconds
+        self._failures: list[Exception] = []
+        self._requests = itertools.count(25 * PROCESS)  # so that slow ones do not come together
+        # The same pool, as if there were a network between it and the server.
+        self._distant = self._engine.execution_options()
+        for name in ("before_cursor_execute", "commit"):
+            sa.event.listen(self._distant, name, lambda *_: time.sleep(NETWORK))
 
     def prepare(self, _n: int, _m: int) -> Reply:
         """Make the tables, when the server has all its copies."""
@@ -62,6 +126,7 @@ class Contestant:
         Base.metadata.create_all(self._engine)
         with Session(self._engine) as session:
             session.add_all(Account(id=number, orders=0) for number in range(ACCOUNTS))
+            session.add_all(Total(id=number, amount=0) for number in range(TELLERS + 1))
             session.commit()
         return {}
 
@@ -75,17 +140,74 @@ class Contestant:
         gc.freeze()
         return {"made": 2}
 
+    def window(self, milliseconds: int, _m: int) -> Reply:
+        """Set for how long the next orders count."""
+        self._window = milliseconds / 1000
+        return {}
+
     def count(self, _n: int, _m: int) -> Reply:
         """Count the commits that the database has kept."""
         return {"rows": self._scalar(sa.select(sa.func.count(Order.id)))}
 
     def insert(self, begin: int, threads: int) -> Reply:
         """One INSERT in `engine.begin()`."""
-        return _repeat(self._insert, begin / 1000, threads)
+        return self._repeat(self._insert, begin, threads)
 
     def orm(self, begin: int, threads: int) -> Reply:
         """Get an object, change it, add another one, and commit."""
-        return _repeat(self._unit_of_work, begin / 1000, threads)
+        return self._repeat(self._unit_of_work, begin, threads)
+
+    def service_orm(self, begin: int, threads: int) -> Reply:
+        """The same across a network, like all work of a service."""
+        return self._serve(_place_order, begin, threads)
+
+    def service_eight(self, begin: int, threads: int) -> Reply:
+        """Eight statements."""
+        return self._serve(_eight_statements, begin, threads)
+
+    def service_call(self, begin: int, threads: int) -> Reply:
+        """Call another service between flush and COMMIT."""
+        return self._serve(lambda session: _order_and_wait(session, CALL), begin, threads)
+
+    def service_slow(self, begin: int, threads: int) -> Reply:
+        """One request in 100 makes a slow call between flush and COMMIT."""
+
+        def request(session: Session) -> None:
+            _order_and_wait(session, 0 if next(self._requests) % 100 else SLOW_CALL)
+
+        return self._serve(request, begin, threads)
+
+    def service_hot(self, begin: int, threads: int) -> Reply:
+        """Like TPC-B."""
+        return self._serve(_hot_rows, begin, threads)
+
+    def service_sleeper(self, begin: int, threads: int) -> Reply:
+        """The first process has one request that sleeps after its flush; the others are timed."""
+        if PROCESS:
+            return self._serve(_place_order, begin, threads)
+        time.sleep(max(begin / 1000 - time.monotonic(), 0))
+        self._request(lambda session: _order_and_wait(session, SLEEP))
+        return {"made": 1, "calls": 0, "laps": []}
+
+    def _serve(self, work: Callable[[Session], object], begin: int, threads: int) -> Reply:
+        self._failures.clear()
+        reply = self._repeat(lambda: self._request(work), begin, threads)
+        return {**reply, "repeated": len(self._failures)}
+
+    def _request(self, work: Callable[[Session], object]) -> None:
+        """Commit `work`; repeat it after a conflict, or if the database was locked."""
+        while True:
+            try:
+                with Session(self._distant) as session, session.begin():
+                    work(session)
+                return
+            except sa.exc.OperationalError as error:
+                if not isinstance(error.orig, Busy):
+                    raise
+                self._failures.append(error)
+
+    def _repeat(self, action: Callable[[], None], begin: int, threads: int) -> Reply:
+        return _repeat(action, begin / 1000, begin / 1000 + self._window, threads)
 
     def _scalar(self, query: sa.Executable) -> int:
         with self._engine.connect() as connection:
@@ -97,15 +219,12 @@ class Contestant:
 
     def _unit_of_work(self) -> None:
         with Session(self._engine) as session:
-            account = session.get_one(Account, random.randrange(ACCOUNTS))
-            account.orders += 1
-            session.add(Order(account=account.id, text=TEXT))
+            _place_order(session)
             session.commit()
 
 
-def _repeat(action: Callable[[], None], begin: float, threads: int) -> Reply:
+def _repeat(action: Callable[[], None], begin: float, end: float, threads: int) -> Reply:
     """`calls` ended within the window. `laps` has those, and the ones that it left waiting."""
-    end = begin + int(os.environ["WINDOW_MS"]) / 1000
 
     def work(_number: int) -> list[tuple[float, float]]:
         spans = []
@@ -125,8 +244,7 @@ def _repeat(action: Callable[[], None], begin: float, threads: int) -> Reply:
 
 def main(kind: str, addresses: str, database: str) -> None:
     """Obey orders until the input ends."""
-    scheme = "dqlite://" if kind == "driver" else "postgresql+psycopg://postgres@"
-    harness.serve(Contestant(f"{scheme}{addresses.split(',', maxsplit=1)[0]}/{database}"))
+    harness.serve(Contestant(URLS[kind].format(addresses.split(",", maxsplit=1)[0], database)))
 
 
 if __name__ == "__main__":

@@ -81,6 +81,7 @@ def test_a_quick_run_measures_the_floor_and_the_driver(tmp_path: Path) -> None:
 def test_writers_are_measured_on_a_slow_disk(tmp_path: Path) -> None:
     out = tmp_path / "figures.json"
     keys = ["writers-orm-slow-16", "writers-autocommit-slow-1", "writers-selects-slow-16"]
+    keys.append("writers-service-eight-slow-16")
     options = ["--no-peers", "--rounds=1", f"--disk={tmp_path}", f"--json={out}"]
     options += [f"--plots={tmp_path}", *(f"--case={key}" for key in keys)]
     done = subprocess.run([*RUN, *options], capture_output=True, text=True, check=False)
@@ -89,20 +90,28 @@ def test_writers_are_measured_on_a_slow_disk(tmp_path: Path) -> None:
     assert {key: cell["absent"] for key, cell in found.items()} == {key: {} for key in keys}
     assert found[keys[0]]["contestants"][writers.OURS]["rate"] > 0
     assert 0 < found[keys[1]]["contestants"][writers.C]["rate"] <= 500  # 2 ms each
-    assert [path.name for path in tmp_path.glob("*.png")] == ["writers.png"]
+    assert found[keys[3]]["contestants"][writers.CONCURRENT]["rate"] > 0
+    assert {path.name for path in tmp_path.glob("*.png")} == {"loopback.png", "writers.png"}
 
 
-def test_twelve_cells_are_compared_with_postgresql() -> None:
+def test_eighteen_cells_are_compared_with_postgresql() -> None:
     compared = [
         cell for cell in writers.chosen(("writers",)) if writers.POSTGRES in cell.contestants
     ]
-    assert len(compared) == 12
+    assert len(compared) == 18
     assert writers.chosen(("select1",)) == []
 
 
 def test_the_table_of_writers_has_medians_of_the_rounds() -> None:
     _, rows = writers.tables(side_by_side())["writers"]
     assert [row[1:] for row in rows] == [["1", "300", "200", "1.50", "10.0, 15.0"]]
+
+
+def test_the_table_of_a_service_compares_both_modes_with_postgresql() -> None:
+    cell = writers.SERVICE_CELLS[0]
+    turns = {name: [{"rate": 100 * 2**number}] for number, name in enumerate(cell.contestants)}
+    _, rows = writers.tables({cell.key: writers.summarise(cell, turns, {})})["service"]
+    assert [row[1:] for row in rows] == [["100", "200", "400", "0.25", "0.50"]]
 
 
 def test_writers_that_have_failed_have_no_figures() -> None:
