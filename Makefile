@@ -144,6 +144,12 @@ slice: ready-test-core $(network) ## short version of `make matrix`: each fault 
 shapes: ready-test-core $(network) ## KILLS=100 under writers in each shape: standby, five, founding, resizing
 	@$(run) -m tests.faults.matrix --kills $(or $(KILLS),100) --lanes 2 $(ARGS)
 
+serial-order: ready-test-core $(network) ## COMMITS=50000 of concurrent transactions under all faults, repeated in order on SQLite
+	@$(run) -m tests.faults.matrix --shape three --workload serial --commits $(or $(COMMITS),50000) --seconds 10 --lanes 2 $(ARGS)
+
+uncompared: ready-test-core ## the same checker must fail a build whose replays compare no answers
+	@sh .ci/uncompared.sh
+
 life: ready-test-core ready-network ## restores throughout clusters' lives under faults (ARGS=--quick: two minutes)
 	@$(run) -m tests.faults.life $(ARGS)
 

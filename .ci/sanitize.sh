@@ -14,24 +14,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 # Usage: build -fsanitize=...
-# Makes `$work/code`, a copy of the project with such C parts.
 build() {
-    rm -rf "$work/code" "$work/temp"
-    mkdir -p "$work/code/docs" "$work/code/native"
-    cp -R dqlite_dbapi native/dqlite_node tests pyproject.toml "$work/code"
-    cp -R docs/reference "$work/code/docs"
-    # Some tests build an extension, others read the sources and the page beside them.
-    cp -R native/native_*.py native/libdqlite native/member native/rows "$work/code/native"
-    ln -s "$PWD/.engines" "$work/code"
-    rm -f "$work"/code/dqlite_*/*.so
-    CFLAGS="-g -O1 -fno-omit-frame-pointer $1" LDFLAGS="$1" PYTHONPATH=native "$python" -c '
-import native_build, setuptools
-for each in native_build.extensions():
-    each.extra_link_args = [word for word in each.extra_link_args or () if word != "-s"]
-    each.extra_compile_args = [word for word in each.extra_compile_args or () if word != "-g0"]
-setuptools.setup(
-    ext_modules=native_build.extensions(), cmdclass={"build_ext": native_build.build_ext}
-)' --quiet build_ext --build-lib "$work/code" --build-temp "$work/temp"
+    CFLAGS="-g -O1 -fno-omit-frame-pointer $1" LDFLAGS="$1" sh .ci/build_copy.sh "$work"
 }
 
 # Usage: run "NAME OF LIBRARY..." ARGUMENT OF PYTEST...

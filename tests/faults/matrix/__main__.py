@@ -34,6 +34,7 @@ def _arguments() -> argparse.Namespace:
     fixed.add_argument("--slice", action="store_true", help="a fixed choice: each fault once")
     fixed.add_argument("--kills", type=int, metavar="N", help="a fixed choice: N in each shape")
     parser.add_argument("--seconds", type=float, help=f"of each pair; {SECONDS:g} by default")
+    parser.add_argument("--commits", type=int, default=0, metavar="N", help="at least, in all")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
     parser.add_argument("--clients", type=int, default=8)
     parser.add_argument("--lanes", type=int, default=1, help="pairs at a time")
@@ -80,6 +81,7 @@ def main() -> int:
         seed=given.seed,
         folder=folder.absolute(),
         is_local=given.local,
+        commits=given.commits,
     )
     length = f"{given.kills} kills in each shape" if given.kills else f"{seconds:g} s each"
     header = (
@@ -96,6 +98,8 @@ def main() -> int:
     results.sort(key=lambda result: result.pair.port)
     failed = sum(not result.passed for result in results)
     end = f"{len(results) - failed} passed, {failed} failed in {time.monotonic() - started:.0f} s"
+    if given.commits:
+        end += f"; {sum(result.count('ok') for result in results):,} operations acknowledged"
     if hits := sum(result.hits for result in results):
         end += f"; {hits} faults began in the middle of a large COMMIT"
     write_page(folder / "index.html", f"{header}\n{end}", results)

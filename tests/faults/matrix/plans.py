@@ -31,6 +31,8 @@ class Choice(NamedTuple):
 IN_THE_SLICE = [
     Choice(USUAL, "parts", "kill leader"),
     Choice(USUAL, "parts", "disk full"),
+    Choice(USUAL, "serial", "kill leader"),
+    Choice(USUAL, "serial", "partition one"),
     Choice("standby", "large", "kill on slow disk", 6),
     Choice("five", "set", "kill in commit", 5),
     Choice("founding", "set", "kill in commit", 8),
@@ -60,6 +62,7 @@ class Pair:
     port: int
     folder: Path
     is_local: bool = False
+    commits: int = 0  #: it goes on after its seconds until so many operations are acknowledged
 
     @property
     def history(self) -> Path:
@@ -80,7 +83,7 @@ def pairs() -> list[Choice]:
 
 def chosen_slice() -> list[Choice]:
     """Each fault once, each workload several times, and some kills in each shape."""
-    kinds = list(WORKLOADS)
+    kinds = [name for name in WORKLOADS if name != "serial"]  # which has pairs of its own
     elsewhere = {each.fault for each in IN_THE_SLICE if each.shape != USUAL}
     in_turn = [
         Choice(USUAL, kinds[number % len(kinds)], fault)
@@ -108,8 +111,12 @@ def plan(
     seed: int,
     folder: Path,
     is_local: bool = False,
+    commits: int = 0,
 ) -> list[Pair]:
-    """Trials with a seed of their own each, which depends on `seed` and their names only."""
+    """Trials with a seed of their own each, which depends on `seed` and their names only.
+
+    They share the `commits`.
+    """
     named = [trial for choice in chosen for trial in _trials(choice, seconds)]
     return [
         Pair(
@@ -121,6 +128,7 @@ def plan(
             FIRST_PORT + number,
             folder,
             is_local,
+            math.ceil(commits / len(named)),
         )
         for number, (name, choice) in enumerate(named)
     ]

@@ -195,7 +195,9 @@ def _rounds(shape: Shape, fault: Fault, workload: Workload, result: Result) -> N
         left = end - time.monotonic()
         if result.different or len(fault.bands) == pair.rounds:
             return
-        if not pair.rounds and left < fault.hold[0] + fault.rest[0] and fault.is_done:
+        has_enough = workload.history.acknowledged >= pair.commits or workload.surprises
+        is_over = left < fault.hold[0] + fault.rest[0] and fault.is_done
+        if not pair.rounds and is_over and has_enough:
             time.sleep(max(left, 0.0))
             return
 

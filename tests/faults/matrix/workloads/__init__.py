@@ -11,6 +11,7 @@ from tests.faults.matrix.workloads.copies import CopiesWorkload
 from tests.faults.matrix.workloads.large import LargeWorkload
 from tests.faults.matrix.workloads.parts import PartsWorkload
 from tests.faults.matrix.workloads.register import RegisterWorkload
+from tests.faults.matrix.workloads.serial import SerialWorkload
 from tests.faults.matrix.workloads.sessions import SessionsWorkload
 from tests.faults.matrix.workloads.sets import AutocommitWorkload, SetWorkload
 
@@ -27,6 +28,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         LargeWorkload,
         CopiesWorkload,
         PartsWorkload,
+        SerialWorkload,
     )
 }
 
