@@ -28,6 +28,7 @@ from dqlite_dbapi.drop_in.links import (
 )
 from dqlite_dbapi.snapshot import restore
 from dqlite_dbapi.util.escaping import shell_words
+from dqlite_dbapi.util.redaction import shown_url
 
 _STARTUP = Path(dqlite_dbapi.__file__).with_name("startup")
 
@@ -35,7 +36,7 @@ _STARTUP = Path(dqlite_dbapi.__file__).with_name("startup")
 def _split_link(text: str) -> tuple[Path, str]:
     name, _, url = text.partition("=")
     if not name or not url.startswith(SCHEME):
-        raise click.BadParameter(f"{text!r} is not FILE=dqlite://host:port/database")
+        raise click.BadParameter(f"{shown_url(text)!r} is not FILE=dqlite://host:port/database")
     read_url(url)
     return Path(os.path.abspath(name)), with_absolute_dir(url, os.curdir)
 
@@ -46,8 +47,8 @@ def _lay(file: Path, url: str) -> None:
         return
     if file.exists() and file.stat().st_size and read_link(file) is None:
         raise click.ClickException(
-            f"{file} has data of its own: move it with `dqlite-py link {shell_words(file, url)}`,"
-            " or rename it"
+            f"{file} has data of its own: move it with"
+            f" `dqlite-py link {shell_words(file, shown_url(url))}`, or rename it"
         )
     try:
         write_link(file, url, is_kept=False)
@@ -204,7 +205,7 @@ def link(file: Path, url: str) -> None:
     url = (os.environ.get("DQLITE_URL") or url) if url == "-" else url
     read_url(url)
     if not url.startswith(SCHEME):
-        raise click.BadParameter(f"{url!r} does not begin with {SCHEME}")
+        raise click.BadParameter(f"{shown_url(url)!r} does not begin with {SCHEME}")
     if file.is_symlink():  # programs may open the file under its own name, too
         file = file.resolve()
     done = ""
@@ -212,4 +213,4 @@ def link(file: Path, url: str) -> None:
         done = _move(file, url)
     else:
         write_link(file, url)
-    say(f"{file} is now {url}{done}")
+    say(f"{file} is now {shown_url(url)}{done}")

@@ -25,6 +25,7 @@ from typing import Any
 from urllib.parse import parse_qs, quote, unquote, unquote_plus, urlsplit
 
 from dqlite_dbapi.util.escaping import get_logger, shell_words
+from dqlite_dbapi.util.redaction import shown_url
 
 SCHEME = "dqlite://"
 VARIABLE = "DQLITE_LINKS"
@@ -85,12 +86,12 @@ def _follow(file: Path) -> str | None:
 @cache  # once for each file: some programs connect for each request
 def _warn_of_content(file: str, url: str, *, is_ignored: bool) -> None:
     if is_ignored:
-        _log.warning("the content of %s is ignored: the file stands for %s", file, url)
+        _log.warning("the content of %s is ignored: the file stands for %s", file, shown_url(url))
         return
     _log.warning(
         "%s was a link to %s and is a local file now, so the cluster gets none of its changes;"
         " if that is intended, run `rm -f %s`",
-        *(file, url, shell_words(copy_of(Path(file)))),
+        *(file, shown_url(url), shell_words(copy_of(Path(file)))),
     )
 
 
@@ -107,7 +108,7 @@ def _lay_again(file: Path, url: str) -> None:
         _log.warning(
             "%s was missing or empty, and is a link to %s again: that database still has its"
             " tables and rows, which `dqlite-py drop-database` removes",
-            *(file, url),
+            *(file, shown_url(url)),
         )
 
 
@@ -173,7 +174,9 @@ def _write(file: Path, url: str) -> None:
     if len(content) % _PAGE == 0:
         content += b"\n"
     new = file.with_name(f".{file.name}.{os.getpid()}.{threading.get_ident()}")
-    with new.open("wb") as written:
+    mode = 0o666 if shown_url(url) == url else 0o600  # only its owner may read a password
+    new.unlink(missing_ok=True)  # one that a crash has left would keep its mode
+    with open(new, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as written:
         written.write(content)
         written.flush()
         os.fsync(written.fileno())  # after a power cut, an empty file would be a new database

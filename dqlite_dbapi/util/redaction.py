@@ -6,7 +6,7 @@ import re
 
 HIDDEN = "***"
 _IN_QUERY = re.compile(r"(?i)((?:password|passwd|secret)=)[^&]+")
-_SCHEME = re.compile(r"\W*[\w+]+(?::/+|//)")
+_SCHEME = re.compile(r"[^@]*?\w://|\W*[\w+]+(?::/|//)")
 #: A user's name and its colon; not a host and its port.
 _USER = re.compile(r"[^:/?\[]*:(?!\d{1,5}(?:,[^@/?]*)?[/?])")
 

@@ -90,6 +90,7 @@ def test_errors_name_the_problem_and_not_the_password(url, problem):
     ("url", "shown"),
     [
         ("dqlite://ann:a@b@h:1/db?timeout=1", "dqlite://ann:***@h:1/db?timeout=1"),
+        ("app.db=dqlite://ann:hush@h/db", "app.db=dqlite://ann:***@h/db"),
         ("dqlite://ann:1234@h/db", "dqlite://ann:***@h/db"),
         ("dqlite://h/db?secret=a&tls_key_password=b", "dqlite://h/db?secret=***&tls_key_password=***"),
         ("dqlite://ann@h:1/db?password_file=/a", None),

@@ -129,8 +129,12 @@ def test_statements_are_traced(connection, table):
 
 def test_slow_statements_are_logged_without_their_values(connect, caplog):
     with caplog.at_level(logging.WARNING, "dqlite_dbapi"):
-        connect(slow_query=0).execute("SELECT ?", ("hunter2",))
-    assert "SELECT ?" in caplog.text
+        connection = connect(slow_query=0)
+        connection.execute("SELECT ?, 'hunter2'", ("hunter2",))
+        connection.execute("CREATE TABLE t (a, b)")
+        connection.executemany("INSERT INTO t VALUES (?, 'hunter2')", [(1,), (2,), (3,)])
+    assert "VALUES (?, ?)" in caplog.text
+    assert "SELECT ?, ?" in caplog.text
     assert "hunter2" not in caplog.text
 
 

@@ -12,6 +12,7 @@ from rich import filesize
 from dqlite_dbapi import Health, Inspection, MemberHealth
 from dqlite_dbapi.cli.status import STATES, describe_member, describe_reach, state_of
 from dqlite_dbapi.cli.status_server.history import HistoryView, LogEntry, Sample
+from dqlite_dbapi.sql import without_values
 
 _MARKS = ("\N{CHECK MARK}", "!", "\N{MULTIPLICATION X}", "?")
 _TITLES = {
@@ -157,7 +158,8 @@ def _statements(view: HistoryView, token: str) -> str:
     """List what clients run for more than a moment, the oldest first."""
     running = [each for member in view.inspections.values() for each in member.statements]
     rows = "".join(
-        f"<tr>{_number(f'{statement.seconds:.1f} s')}<td><code>{escape(statement.sql)}</code></td>"
+        f"<tr>{_number(f'{statement.seconds:.1f} s')}"
+        f"<td><code>{escape(without_values(statement.sql))}</code></td>"
         f"{_end_form('/cancel', statement.session, token)}</tr>"
         for statement in sorted(running, key=lambda each: -each.seconds)
     )

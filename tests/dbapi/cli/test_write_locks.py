@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from unittest.mock import patch
 from urllib.parse import urlencode, urlsplit
@@ -12,6 +13,7 @@ from urllib.request import urlopen
 import pytest
 from litecli.packages.special.main import COMMANDS
 
+import dqlite_dbapi
 from dqlite_dbapi import Client, ConnectionLost, connect
 from tests.support.pools import wait_until
 from tests.support.status_site import ask, served
@@ -59,6 +61,23 @@ def test_the_shell_shows_and_ends_it(run, url, lock):
     assert done.exit_code == 0, done.stderr
     assert lock.address in done.stdout
     assert WRITE in done.stdout
+
+
+def test_the_page_shows_a_running_statement_without_its_values(url):
+    endless = (
+        "WITH RECURSIVE n (i) AS (SELECT 'hush' UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
+    )
+    with (
+        served(url) as site,
+        closing(dqlite_dbapi.connect(url)) as db,
+        ThreadPoolExecutor() as pool,
+    ):
+        running = pool.submit(db.execute, endless)
+        try:
+            wait_until(lambda: "RECURSIVE n (i) AS (SELECT ? UNION" in ask(site, "/")[2])
+            assert "hush" not in ask(site, "/")[2]
+        finally:
+            wait_until(lambda: db.cancel() or running.done())
 
 
 def test_the_page_shows_and_ends_it(url, lock):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sqlite3
 from contextlib import closing
 
@@ -40,6 +41,18 @@ def test_programs_find_a_database_in_a_link(tmp_path):
 def test_a_file_with_only_the_url_is_a_link(tmp_path):
     (tmp_path / "shop.db").write_text(f"{URL}\n")
     assert find_database(tmp_path / "shop.db") == URL
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
+@pytest.mark.parametrize("url", ["dqlite://ann:hush@h:1/db", f"{URL}&tls_key_password=hush"])
+def test_a_link_keeps_its_password_to_its_owner(tmp_path, caplog, url):
+    file = tmp_path / "shop.db"
+    write_link(file, url)
+    file.unlink()
+    assert find_database(file) == url
+    assert {each.stat().st_mode & 0o077 for each in (file, copy_of(file))} == {0}
+    assert "***" in caplog.text
+    assert "hush" not in caplog.text
 
 
 def test_a_url_stands_for_itself():

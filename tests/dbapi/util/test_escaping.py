@@ -50,14 +50,14 @@ def test_a_path_in_a_hint_is_one_word_and_no_option():
 
 
 def test_a_slow_statement_is_one_line(cluster, database, caplog):
-    texts = [text.replace("'", "") for text in odd_texts(20)]
+    texts = [text.replace("`", "") for text in odd_texts(20)]
     with closing(dqlite_dbapi.connect(cluster.addresses, database, slow_query=0)) as connection:
         caplog.set_level(logging.WARNING, "dqlite_dbapi.statements")
         for text in texts:
-            connection.execute(f"SELECT '\n{text}'").fetchall()
-    lines = [each for each in caplog.messages if "SELECT '" in each]
+            connection.execute(f"SELECT NULL AS `\n{text}`").fetchall()
+    lines = [each for each in caplog.messages if "SELECT NULL" in each]
     assert [line.partition(" s: ")[2] for line in lines] == [
-        printable(f"SELECT '\n{text}'") for text in texts
+        printable(f"SELECT NULL AS `\n{text}`") for text in texts
     ]
 
 
