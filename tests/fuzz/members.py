@@ -13,7 +13,7 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.responses import Progress
 from dqlite_node import LocalCluster
-from dqlite_node.gate.request_filter import ROLES, Forbidden, Malformed, RequestFilter
+from dqlite_node.gate.request_filter import Forbidden, Malformed, RequestFilter
 from tests.support.raw import RawClient
 
 _HEADER = struct.Struct("<IBBH")
@@ -70,7 +70,7 @@ class Member:
         body = content + bytes(-len(content) % 8)
         message = _HEADER.pack(len(body) // 8, Request.EXEC_MANY, schema, 0) + body
         try:
-            RequestFilter(ROLES["client"], lambda *_: None).feed(_HANDSHAKE + message)
+            RequestFilter(lambda *_: None).feed(_HANDSHAKE + message)
         except (Forbidden, Malformed):
             return
         client = RawClient(self._address, "other")

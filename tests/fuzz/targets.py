@@ -20,7 +20,6 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode
 from dqlite_node.gate.request_filter import (
     NAMES,
-    ROLES,
     VERSIONS,
     Forbidden,
     Malformed,
@@ -153,18 +152,17 @@ def inspect_frames(data: bytes) -> None:
     """The gate: the same verdict however the stream is cut, and nothing forbidden passes."""
     if len(data) < 2:
         return
-    role = sorted(ROLES)[data[0] % len(ROLES)]
     cut = data[1] % 32 + 1
     stream = struct.pack("<Q", 1) * (data[0] >= 128) + data[2:]
-    verdicts = [_verdict(stream, role, step) for step in (len(stream) or 1, 1, cut)]
+    verdicts = [_verdict(stream, step) for step in (len(stream) or 1, 1, cut)]
     assert verdicts[0][1] == verdicts[1][1] == verdicts[2][1], verdicts
     for passed, _ in verdicts:
         assert stream.startswith(passed)
-        _check_passed(passed, role)
+        _check_passed(passed)
 
 
-def _verdict(stream: bytes, role: str, step: int) -> tuple[bytes, str]:
-    inspector = RequestFilter(ROLES[role], lambda node_id, _: "no" if node_id == 3 else None)
+def _verdict(stream: bytes, step: int) -> tuple[bytes, str]:
+    inspector = RequestFilter(lambda node_id, _: "no" if node_id == 3 else None)
     passed = b""
     for at in range(0, len(stream), step):
         try:
@@ -174,7 +172,7 @@ def _verdict(stream: bytes, role: str, step: int) -> tuple[bytes, str]:
     return passed, "raft" if inspector.is_raft else "fine"
 
 
-def _check_passed(passed: bytes, role: str) -> None:
+def _check_passed(passed: bytes) -> None:
     """Read what went to the engine as it would; a message may be cut short, not wrong."""
     if len(passed) < 8:
         return
@@ -185,7 +183,6 @@ def _check_passed(passed: bytes, role: str) -> None:
         assert words, "a message without a body"
         assert schema <= 1, f"schema {schema}"
         assert kind in NAMES, f"type {kind}"
-        assert kind in ROLES[role], f"{NAMES[kind]} from a {role}"
         body = passed[at + 8 : at + 8 + words * 8]
         if NAMES[kind] == "CONNECT":
             assert struct.unpack_from("<Q", body)[0] != 3

@@ -6,6 +6,8 @@ import socket
 import threading
 import uuid
 
+from dqlite_node.gate.rights import receive_rights
+
 
 class EchoEngine:
     """Listens on an abstract socket, echoes all that it receives, and keeps it in `got`."""
@@ -31,6 +33,7 @@ class EchoEngine:
 
     def _echo(self, peer: socket.socket) -> None:
         try:
+            receive_rights(peer)
             while chunk := peer.recv(65536):
                 self.got.append(chunk)
                 peer.sendall(chunk)

@@ -150,9 +150,9 @@ def prepare_sql(
     lib.member_describe(json.dumps(facts).encode())
 
 
-def set_profile(text: str) -> None:
-    """Set what the member answers to `dqlite_profile()`."""
-    _binding()[1].member_set_profile(text.encode())
+def set_profile(whole: str, redacted: str) -> None:
+    """Set what the member answers to `dqlite_profile()`, and to users of named databases."""
+    _binding()[1].member_set_profile(whole.encode(), redacted.encode())
 
 
 def limit_statements(threads: int, statement_memory: int, member_memory: int) -> None:

@@ -17,7 +17,7 @@ import click
 
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.errors import NodeError
-from dqlite_node.gate.request_filter import ROLES
+from dqlite_node.gate.rights import ROLES
 from dqlite_node.gate.tls import ID_URI, MEMBER, ROLE_URI
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from dqlite_node.channel import SERVING
 from dqlite_node.cli.flags import app_flag, member_flags
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
-from dqlite_node.gate.request_filter import ROLES
+from dqlite_node.gate.rights import ROLES
 from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.node import Node
 from dqlite_node.process.child import take

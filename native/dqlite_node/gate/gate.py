@@ -14,7 +14,6 @@ from __future__ import annotations
 import errno
 import logging
 import resource
-import secrets
 import socket
 import ssl
 import time
@@ -26,12 +25,12 @@ from dqlite_dbapi import InterfaceError
 from dqlite_dbapi.network.liveness import tune
 from dqlite_dbapi.options import PEER_TIMEOUT
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_dbapi.wire.constants import Request
 from dqlite_node.addresses import Dialer, bound_socket
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.loop import IN, OUT, EventLoop
 from dqlite_node.gate.relay import Hangup, Relay
 from dqlite_node.gate.request_filter import Forbidden, Malformed, RequestFilter, failure
+from dqlite_node.gate.rights import Identity, connect_as
 from dqlite_node.gate.tls import DAY, MEMBER, WARN_DAYS, Certificate, Chain, Credentials, Keyring
 
 HANDSHAKE_TIMEOUT = 5.0
@@ -39,7 +38,6 @@ HANDSHAKES = 32  #: unfinished ones that one address may have
 BACKLOG = 128
 UNREAD = 65536  #: bytes to read before a close, which would reset the connection otherwise
 ACCEPT_BATCH = 16  #: connections to accept before other descriptors get their turn
-INNER_TIMEOUT = 1.0  #: seconds to connect to libdqlite
 QUIET = 60.0  #: seconds in which the same line is logged once
 MAX_LINES = 1000  #: lines that are remembered for that
 DESCRIPTORS = 3  #: descriptors of this process for one connection
@@ -339,41 +337,30 @@ class Gate:
         files = self._keyring.files
         certificate = Certificate.from_peer(peer.getpeercert(), files.default_role)
         is_client = MEMBER not in certificate.roles
+        most = files.connections if is_client else 0
         try:
-            inner = self._connect_inner(peer, certificate, files.connections if is_client else 0)
+            inner = self._connect_inner(peer, certificate.identity, most)
         except OSError as error:
             has_left = error.errno == errno.ENOTCONN  # as clients do that ask several members
             level = logging.WARNING if self._server and not has_left else logging.DEBUG
             self._peer_log.log(host, f"cannot be connected to libdqlite: {error}", level)
             peer.close()
             return
-        requests = RequestFilter(certificate.allowed, partial(self._refusal, certificate))
+        requests = RequestFilter(partial(self._refusal, certificate))
         check = partial(self._check, requests, certificate, host)
         relay = Relay(self._loop, peer, inner, check, self._forget, self._peer_timeout)
         self._relays[relay] = host, distrust
 
-    def _connect_inner(
-        self, peer: ssl.SSLSocket, certificate: Certificate, most: int
-    ) -> socket.socket:
-        """Connect to libdqlite; `most`: connections that the peer's host may have, 0 for any.
-
-        The name of the socket tells native/member/server/peers.c who the peer is.
-        """
+    def _connect_inner(self, peer: ssl.SSLSocket, identity: Identity, most: int) -> socket.socket:
+        """Connect to libdqlite; `most`: connections that the peer's host may have, 0 for any."""
         host, port, *_ = peer.getpeername()
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        role = "o" if Request.REMOVE in certificate.allowed else "c"  # operator, or client
-        inner = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            inner.settimeout(INNER_TIMEOUT)
-            inner.bind(f"\0{secrets.token_hex(8)} {role} {min(most, 2**31 - 1)} {address}")
-            inner.connect(self._inner_address)
-        except BaseException:
-            inner.close()
-            raise
-        return inner
+        return connect_as(identity, self._inner_address, address, most)
 
     def _refusal(self, certificate: Certificate, node_id: int, address: str) -> str | None:
         """Return why a peer may not connect as this member, or None if it may."""
+        if MEMBER not in certificate.roles:
+            return "it needs the role member"
         try:
             name = self._keyring.files.name_for(address)
         except InterfaceError as error:

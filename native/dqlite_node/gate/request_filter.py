@@ -1,6 +1,7 @@
 """Decides what may pass from a peer to libdqlite: checks a byte stream, without input or output.
 
 It looks at the headers of all requests and at the first words of some, and never stores a body.
+The member checks the rights for all requests but CONNECT, which libdqlite answers by itself.
 """
 
 from __future__ import annotations
@@ -15,30 +16,13 @@ from dqlite_dbapi.wire.requests import HEADER
 
 #: First word of a connection: the present version, and the one from before dqlite 1.0.
 VERSIONS = frozenset({PROTOCOL_VERSION, 0x86104DD760433FE5})
-MAX_WORDS = 2**27  #: 1 GiB; libdqlite counts sizes in 32 bits
+MAX_WORDS = 2**29 - 1  #: less than 4 GiB; libdqlite counts sizes in 32 bits
 MAX_NAME = 255
 _U64 = struct.Struct("<Q")
 
 #: The request with which a member takes over a connection for Raft. Clients never send it.
 CONNECT = 11
 NAMES: Mapping[int, str] = {CONNECT: "CONNECT", **{int(each): each.name for each in Request}}
-
-_DISCOVERY = frozenset({Request.LEADER, Request.CLIENT, Request.CLUSTER, Request.DESCRIBE})
-_SQL = frozenset({
-    Request.OPEN, Request.PREPARE, Request.EXEC, Request.QUERY, Request.FINALIZE,
-    Request.EXEC_SQL, Request.QUERY_SQL, Request.INTERRUPT,
-    Request.READ, Request.EXEC_MANY, Request.LONG_READ, Request.LOCK, Request.LINEARIZABLE_QUERY,
-})  # fmt: skip
-_MEMBERSHIP = frozenset({
-    Request.ADD, Request.ASSIGN, Request.REMOVE, Request.TRANSFER, Request.WEIGHT,
-})  # fmt: skip
-#: Role in a certificate -> request types that it allows; several roles add up.
-ROLES: Mapping[str, frozenset[int]] = {
-    "client": _DISCOVERY | _SQL,
-    "backup": _DISCOVERY | {Request.DUMP, Request.READ},
-    "operator": _DISCOVERY | _SQL | _MEMBERSHIP | {Request.DUMP},
-    "member": _DISCOVERY | _SQL | _MEMBERSHIP | {Request.DUMP, CONNECT},
-}
 
 #: Request types that exist in schema 1 too; for LEADER it is how clients recognise older servers.
 _SCHEMA_1 = frozenset({
@@ -63,19 +47,17 @@ class Malformed(Exception):
 
 
 class Forbidden(Exception):
-    """A correct request that the certificate's roles do not allow."""
+    """A correct CONNECT of a peer that may not be this member."""
 
 
 class RequestFilter:
     """Checks the requests of one connection, from its first byte; call `feed` until it raises."""
 
-    def __init__(self, allowed: frozenset[int], connects: Callable[[int, str], str | None]) -> None:
-        """`allowed`: request types that may pass.
+    def __init__(self, connects: Callable[[int, str], str | None]) -> None:
+        """`connects` is called with id and address of a CONNECT, and returns why it is refused.
 
-        `connects` is called with id and address of a CONNECT, and returns why it is refused, or
-        None. After a CONNECT that passed, the rest of the stream is Raft's and is not checked.
+        After a CONNECT for which it returns None, the rest of the stream is Raft's, and unchecked.
         """
-        self._allowed = allowed
         self._connects = connects
         self._is_raft = False
         self._has_version = False
@@ -127,8 +109,6 @@ class RequestFilter:
             raise Malformed(f"request type {kind}")
         if schema > (kind in _SCHEMA_1):
             raise Malformed(f"{NAMES[kind]} with schema {schema}")
-        if kind not in self._allowed:
-            raise Forbidden(NAMES[kind])
         needed = min(_NEEDED.get(kind, 0), words * WORD)
         if available < WORD + needed:
             return 0

@@ -1,6 +1,6 @@
 """A member's certificate: its files, what it allows, and new files without a restart.
 
-A certificate has roles, as URIs such as `dqlite://role/member`; `request_filter.ROLES` says what
+A certificate has roles, as URIs such as `dqlite://role/member`; `rights.ROLES` says what
 each role may do. A member's certificate can also be limited to member ids: `dqlite://id/17`.
 """
 
@@ -25,7 +25,7 @@ from dqlite_dbapi.tls import PairFiles
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.x509 import Link, verified_chain
 from dqlite_node.errors import NodeError, NodeStartError
-from dqlite_node.gate.request_filter import ROLES
+from dqlite_node.gate.rights import ROLES, Identity
 
 ROLE_URI = "dqlite://role/"
 ID_URI = "dqlite://id/"
@@ -130,6 +130,7 @@ class Certificate(NamedTuple):
     roles: frozenset[str]
     ids: frozenset[int]
     expires: float
+    subject: str = ""
 
     @classmethod
     def from_peer(
@@ -148,12 +149,13 @@ class Certificate(NamedTuple):
             frozenset(roles & ROLES.keys()),
             frozenset(int(each) if each.isascii() and each.isdigit() else 0 for each in ids),
             ssl.cert_time_to_seconds(decoded["notAfter"]) if "notAfter" in decoded else 0.0,
+            ", ".join(value for part in decoded.get("subject", ()) for _, value in part),
         )
 
     @property
-    def allowed(self) -> frozenset[int]:
-        """Request types that any of the roles allows."""
-        return frozenset().union(*(ROLES[role] for role in self.roles))
+    def identity(self) -> Identity:
+        """Its holder, with the rights of all its roles."""
+        return Identity.of_certificate(self.subject, self.roles)
 
     def holds(self, host: str) -> bool:
         """Whether the certificate is valid for a host; `*.domain` stands for one label."""

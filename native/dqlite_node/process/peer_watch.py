@@ -24,6 +24,7 @@ from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB, DiskSpace, folder_size
 from dqlite_node.data.finding import Finding
 from dqlite_node.data.log_reader import HISTORY
+from dqlite_node.gate.rights import redacted
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
@@ -100,7 +101,8 @@ class PeerWatch:
             self._shared = self._shared or shared_settings(self._settings)
         self._exchange_takers()
         with self._publishing:
-            libdqlite.set_profile(self.profile().to_json())
+            profile = self.profile()
+            libdqlite.set_profile(profile.to_json(), redacted(profile).to_json())
 
     def announce(self, is_replacing: bool) -> None:
         """Tell the peers whether this member takes a new copy."""

@@ -26,15 +26,17 @@ from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.requests import HEADER
 from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
-from dqlite_node.addresses import bind_error
+from dqlite_node.addresses import PRIVATE, bind_error
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.request_filter import failure
+from dqlite_node.gate.rights import Right, receive_rights, redacted
 from dqlite_node.process.lending import Lending
 
 PATIENCE = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
 _TEXT, _BLOB, _NULL = 3, 4, 5  # the codes of the types
 _FAILED = 1  # SQLITE_ERROR
+_WAITS = "this member waits for its cluster"
 POLL = 0.01  #: seconds until `stop` is noticed, at most
 
 
@@ -49,13 +51,14 @@ class _Talk(BaseRequestHandler):
         requests = FrameBuffer(CHUNK)
         is_new = True
         try:
+            rights = receive_rights(self.request)
             while data := self.request.recv(CHUNK):
                 requests.feed(data[WORD:] if is_new else data)
                 is_new = False
                 while (request := requests.next_frame()) is not None:
                     if request.kind not in list(Request):  # another member's, for Raft
                         return
-                    self.request.sendall(self.server.answer(request))
+                    self.request.sendall(self.server.answer(request, rights))
         except (OSError, Error):
             return
 
@@ -125,20 +128,32 @@ class _Server(ThreadingMixIn, TCPServer):
             raise
 
     def verify_request(self, request: Any, _address: Any) -> bool:
-        """Keep other accounts away from an abstract socket, which has no permissions."""
-        return self.address_family != socket.AF_UNIX or Peer.of(request).uid in (0, os.geteuid())
+        """Keep others away from an abstract socket, which has no permissions, as libdqlite does.
 
-    def answer(self, request: Frame) -> bytes:
-        """Return the response to a request; after a refusal clients go on to another member."""
+        That of a private member is for its account, and that behind a gate for this process.
+        """
+        if self.address_family != socket.AF_UNIX:
+            return True
+        peer = Peer.of(request)
+        is_private = self.socket.getsockname()[1:].startswith(PRIVATE[1:].encode())
+        return peer.uid in (0, os.geteuid()) if is_private else peer.pid == os.getpid()
+
+    def answer(self, request: Frame, rights: Right) -> bytes:
+        """Return the response to a request; after a refusal clients go on to another member.
+
+        That one also tells them which right they lack.
+        """
+        if Right.READ not in rights:
+            return failure(NOT_LEADER, _WAITS)
         if request.kind in self._answers:
             return self._answers[request.kind]
-        profile = self._profile()
+        profile = self._profile() if Right.ALL_DATABASES in rights else redacted(self._profile())
         if request.kind == Request.READ and PROFILE.encode() in bytes(request.body):
             return _one_value(profile.to_json())
-        lending = self._lending if request.kind == Request.READ else None
+        lending = self._lending if request.kind == Request.READ and Right.BACKUP in rights else None
         if lending and (lent := _lend(lending, bytes(request.body))):
             return lent
-        return failure(NOT_LEADER, profile.halt.get("reason", "this member waits for its cluster"))
+        return failure(NOT_LEADER, profile.halt.get("reason", _WAITS))
 
 
 class WaitingRoom:

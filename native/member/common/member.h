@@ -42,7 +42,11 @@
 	"the member has no file descriptor left for " file ": close unused connections and cursors, or raise its limit" \
 	" (LimitNOFILE, ulimit -Hn)"
 
+/* The code for what a user has no right to do: see rights.c. */
+#define MEMBER_PERMISSION_DENIED (SQLITE_AUTH | 16 << 8)
+
 #define MEMBERS_DATABASE "dqlite-members" /* in which members check each other */
+#define USERS_DATABASE "dqlite-users"
 /* The code of the last answer of a member that a statement has crashed. */
 #define MEMBER_CRASHED (SQLITE_INTERNAL | 1 << 8)
 
@@ -55,6 +59,7 @@ struct buffer;
 struct db;
 struct gateway;
 struct handle;
+struct identity;
 struct leader;
 struct raft;
 struct raft_configuration;
@@ -72,6 +77,9 @@ struct connection {
 	sqlite3_int64 session;   /* random; whoever knows it may cancel the running statement */
 	atomic_int ends;         /* why the running statement has to end: enum ending */
 	atomic_bool waits;       /* for the client to read a part of its result */
+
+	const struct identity *_Atomic identity; /* of its client; NULL between the reads that clients share it for */
+	bool is_read_only;                       /* its client may write to temporary tables only */
 
 	/* The error of the running statement if it is not SQLite's own; `code` is 0 without one. */
 	int code;
@@ -160,6 +168,12 @@ void free_in_pool(void *memory, void (*release)(void *memory));
 /* shortage.c */
 /* What the process lacks, after something has failed; NULL if it lacks nothing. `is_memory`: the error says so. */
 const char *shortage(bool is_memory);
+
+/* Whether the members keep their own data in a database. */
+static inline bool is_clusters_own(const char *database)
+{
+	return strcmp(database, MEMBERS_DATABASE) == 0 || strcmp(database, USERS_DATABASE) == 0;
+}
 
 /* Whether a member uses the virtual file system `vfs`. SQLite has others, for example for temporary files. */
 static inline bool is_members(const char *vfs)

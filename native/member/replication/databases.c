@@ -170,7 +170,7 @@ bool is_database_in_use(const char *name)
 
 long used_databases(void)
 {
-	long count = existing - is_database_in_use(MEMBERS_DATABASE);
+	long count = existing - is_database_in_use(MEMBERS_DATABASE) - is_database_in_use(USERS_DATABASE);
 	for (struct database *d = unsettled; d != NULL; d = d->next_unsettled) {
 		count += !d->exists && is_in_use(d);
 	}

@@ -5,6 +5,7 @@
  * come meanwhile make up the next one.
  */
 #include "commits.h"
+#include "common/rights.h"
 
 #include <stdlib.h>
 
@@ -189,7 +190,7 @@ void list_commits(sqlite3_context *context, int count, sqlite3_value **values)
 	sqlite3_str *out = sqlite3_str_new(NULL);
 	sqlite3_str_appendchar(out, 1, '[');
 	for (struct line *line = lines; line != NULL; line = line->next) {
-		if (line->keeper != NULL && line->last->part != 0) {
+		if (line->keeper != NULL && line->last->part != 0 && may_read(caller_of(context), line->store->name)) {
 			sqlite3_str_appendf(out, ",[%lld,", line->keeper->session);
 			append_json(out, line->store->name);
 			sqlite3_str_appendf(out, ",%lld,%lld]", line->first == line->last ? (long long)line->progress.pages * PAGE : 0,

@@ -28,11 +28,27 @@ static void id(sqlite3_context *context, int count, sqlite3_value **values)
 	sqlite3_result_int64(context, (sqlite3_int64)member_raft()->id);
 }
 
-static bool append_name(const char *name, long long number, void *out)
+/* A JSON array of what the caller of a function may see. */
+struct list {
+	const struct identity *caller;
+	sqlite3_str *out;
+};
+
+static struct list begin_list(sqlite3_context *context)
+{
+	struct list list = { caller_of(context), sqlite3_str_new(NULL) };
+	sqlite3_str_appendchar(list.out, 1, '[');
+	return list;
+}
+
+static bool append_name(const char *name, long long number, void *list)
 {
 	(void)number;
-	sqlite3_str_appendchar(out, 1, ',');
-	append_json(out, name);
+	struct list *l = list;
+	if (may_read(l->caller, name)) {
+		sqlite3_str_appendchar(l->out, 1, ',');
+		append_json(l->out, name);
+	}
 	return false;
 }
 
@@ -40,36 +56,38 @@ static bool append_name(const char *name, long long number, void *out)
 static void list_databases(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
-	sqlite3_str *out = sqlite3_str_new(NULL);
-	sqlite3_str_appendchar(out, 1, '[');
-	each_database(0, append_name, out);
-	return_array(context, out);
+	struct list list = begin_list(context);
+	each_database(0, append_name, &list);
+	return_array(context, list.out);
 }
 
-static bool append_size(const char *name, long long number, void *out)
+static bool append_size(const char *name, long long number, void *list)
 {
-	sqlite3_str_appendf(out, ",[%lld,%lld,", number, database_size(name));
-	append_json(out, name);
-	sqlite3_str_appendchar(out, 1, ']');
-	return sqlite3_str_length(out) > PART;
+	struct list *l = list;
+	if (may_read(l->caller, name)) {
+		sqlite3_str_appendf(l->out, ",[%lld,%lld,", number, database_size(name));
+		append_json(l->out, name);
+		sqlite3_str_appendchar(l->out, 1, ']');
+	}
+	return sqlite3_str_length(l->out) > PART;
 }
 
 /* dqlite_sizes(number): a JSON array of [number, bytes, name] for some of the databases behind that one; empty at the end. */
 static void list_sizes(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
-	sqlite3_str *out = sqlite3_str_new(NULL);
-	sqlite3_str_appendchar(out, 1, '[');
-	each_database(sqlite3_value_int64(values[0]), append_size, out);
-	return_array(context, out);
+	struct list list = begin_list(context);
+	each_database(sqlite3_value_int64(values[0]), append_size, &list);
+	return_array(context, list.out);
 }
 
-static bool append_statement(struct connection *c, void *out)
+static bool append_statement(struct connection *c, void *list)
 {
-	if (c->run->shown[0] != '\0') {
-		sqlite3_str_appendf(out, ",[%lld,%lld,", c->session, now_ms() - c->run->begun_at);
-		append_json(out, c->run->shown);
-		sqlite3_str_appendchar(out, 1, ']');
+	struct list *l = list;
+	if (c->run->shown[0] != '\0' && may_see(l->caller, c)) {
+		sqlite3_str_appendf(l->out, ",[%lld,%lld,", c->session, now_ms() - c->run->begun_at);
+		append_json(l->out, c->run->shown);
+		sqlite3_str_appendchar(l->out, 1, ']');
 	}
 	return false;
 }
@@ -80,28 +98,42 @@ static bool append_statement(struct connection *c, void *out)
 static void list_statements(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count, (void)values;
-	sqlite3_str *out = sqlite3_str_new(NULL);
-	sqlite3_str_appendchar(out, 1, '[');
-	each_connection(append_statement, out);
-	return_array(context, out);
+	struct list list = begin_list(context);
+	each_connection(append_statement, &list);
+	return_array(context, list.out);
 }
 
-static bool cancel_if(struct connection *c, void *session)
+struct cancellation {
+	const struct identity *caller;
+	sqlite3_int64 session;
+	bool is_refused;
+};
+
+static bool cancel_if(struct connection *c, void *cancellation)
 {
-	if (c->session != *(sqlite3_int64 *)session) {
+	struct cancellation *asked = cancellation;
+	if (c->session != asked->session) {
 		return false;
 	}
-	atomic_store(&c->ends, CANCELLED);
+	asked->is_refused = !may_see(asked->caller, c);
+	if (!asked->is_refused) {
+		atomic_store(&c->ends, CANCELLED);
+	}
 	return true;
 }
 
 /* dqlite_cancel(number of a connection): end the statement that it runs. */
 static void cancel(sqlite3_context *context, int count, sqlite3_value **values)
 {
-	(void)context, (void)count;
-	sqlite3_int64 session = sqlite3_value_int64(values[0]);
-	each_connection(cancel_if, &session);
-	cancel_waits(session);
+	(void)count;
+	struct cancellation asked = { caller_of(context), sqlite3_value_int64(values[0]), false };
+	each_connection(cancel_if, &asked);
+	if (asked.is_refused) {
+		require_rights(connection_of(sqlite3_context_db_handle(context)), RIGHT_OPERATE, "cancelling", "the statement of another");
+		sqlite3_result_error_code(context, SQLITE_AUTH);
+	} else {
+		cancel_waits(asked.session);
+	}
 }
 
 /* dqlite_disconnect(database): close the sockets of all clients that have it open. */
@@ -114,12 +146,12 @@ static void disconnect(sqlite3_context *context, int count, sqlite3_value **valu
 	}
 }
 
-/* dqlite_size(database): in bytes; NULL if it is empty or unknown. */
+/* dqlite_size(database): in bytes; NULL if it is empty or unknown, or not the caller's. */
 static void size(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
 	const char *name = (const char *)sqlite3_value_text(values[0]);
-	sqlite3_int64 found = name == NULL ? 0 : database_size(name);
+	sqlite3_int64 found = name == NULL || !may_read(caller_of(context), name) ? 0 : database_size(name);
 	if (found > 0) {
 		sqlite3_result_int64(context, found);
 	}

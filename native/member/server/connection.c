@@ -56,6 +56,8 @@ static int watch(sqlite3 *db, const char *vfs)
 	c->socket = -1;
 	if (client != NULL) {
 		uv_fileno((uv_handle_t *)client, &c->socket);
+		c->identity = peer_identity(c->socket);
+		c->is_read_only = sqlite3_db_readonly(db, "main") == 1;
 	}
 	int rc = list_connection(c, forget); /* also frees it if it fails */
 	if (rc == SQLITE_OK && vfs != NULL) {
@@ -95,6 +97,9 @@ int __wrap_leader__init(struct leader *l, struct db *db, struct raft *raft)
 
 int __wrap_sqlite3_open_v2(const char *name, sqlite3 **db, int flags, const char *vfs)
 {
+	if (client != NULL && !has_rights(peer_identity(client_socket()), rights_to_write(name))) {
+		flags = SQLITE_OPEN_READONLY | SQLITE_OPEN_EXRESCODE;
+	}
 	int rc = sqlite3_open_v2(name, db, flags, vfs);
 	if (rc != SQLITE_OK || !is_members(vfs)) {
 		return rc;

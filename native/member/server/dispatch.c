@@ -53,7 +53,7 @@ int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int s
 int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
 {
 	note_request();
-	if (!admits(g, request, type, buffer)) {
+	if (!is_allowed(g, request, type, buffer) || !admits(g, request, type, buffer)) {
 		request->schema = schema;
 		cb(request, 0, FAILURE, 0);
 		return 0;

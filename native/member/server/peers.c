@@ -34,13 +34,23 @@ enum {
 
 enum standing { SILENT, VISITOR, CLIENT, CLOSING, STANDINGS }; /* SILENT: a visitor that has sent nothing yet */
 
+/* What a gate tells about its peer. */
+struct introduction {
+	struct identity identity; /* it points into `text` */
+	uv_alloc_cb offer;        /* libdqlite's functions, for what follows */
+	uv_read_cb read;
+	size_t size, received;
+	char text[];
+};
+
 struct peer {
 	struct peer *older, *newer; /* of the same standing: clients by their admission, visitors by their last request */
 	enum standing standing;
 	struct conn *conn;
 	uv_stream_t *stream;
 	int socket;
-	bool is_operator;
+	const struct identity *identity;
+	struct introduction *introduction; /* NULL unless it has come through a gate */
 	long most_of_host; /* clients at its address; 0: no limit */
 	size_t host_size;  /* bytes of the address before the port */
 	char address[MOST_ADDRESS];
@@ -122,6 +132,7 @@ static void forget(struct peer *p)
 	if (p != NULL) {
 		by_socket[p->socket] = NULL;
 		unlist(p);
+		free(p->introduction);
 		free(p);
 	}
 }
@@ -175,10 +186,16 @@ int __wrap_getsockopt(int socket, int level, int option, void *restrict value, s
 	return 0;
 }
 
-/* The TLS gate tells about its peer by the name of its socket (dqlite_node/gate/gate.py). Without TLS everybody may do
- * everything.
+static void note_host(struct peer *p)
+{
+	const char *port = strrchr(p->address, ':');
+	p->host_size = port == NULL ? strlen(p->address) : (size_t)(port - p->address);
+}
+
+/* Return the size of the introduction that a gate sends first, which the name of its socket tells (dqlite_node/gate/rights.py).
+ * Other peers have none, and all rights.
  */
-static void identify(struct peer *p)
+static size_t identify(struct peer *p)
 {
 	union {
 		struct sockaddr any;
@@ -188,19 +205,70 @@ static void identify(struct peer *p)
 		char ended[sizeof(struct sockaddr_un) + 1];
 	} name = { .ended = { 0 } };
 	socklen_t size = sizeof name.local;
-	char host[INET6_ADDRSTRLEN], role = 'o';
+	char host[INET6_ADDRSTRLEN];
+	size_t introduction = 0;
 	strcpy(p->address, "unknown");
-	getpeername(p->socket, &name.any, &size);
+	bool is_named = getpeername(p->socket, &name.any, &size) == 0;
 	if (name.any.sa_family == AF_INET && inet_ntop(AF_INET, &name.v4.sin_addr, host, sizeof host) != NULL) {
 		snprintf(p->address, sizeof p->address, "%s:%u", host, ntohs(name.v4.sin_port));
 	} else if (name.any.sa_family == AF_INET6 && inet_ntop(AF_INET6, &name.v6.sin6_addr, host, sizeof host) != NULL) {
 		snprintf(p->address, sizeof p->address, "[%s]:%u", host, ntohs(name.v6.sin6_port));
 	} else if (name.any.sa_family == AF_UNIX) {
-		sscanf(name.local.sun_path + 1, "%*s %c %ld %79s", &role, &p->most_of_host, p->address);
+		sscanf(name.local.sun_path + 1, "dqlite-gate %8zu", &introduction);
 	}
-	p->is_operator = role == 'o';
-	const char *port = strrchr(p->address, ':');
-	p->host_size = port == NULL ? strlen(p->address) : (size_t)(port - p->address);
+	p->identity = is_named && introduction == 0 ? &unrestricted : NULL;
+	note_host(p);
+	return introduction;
+}
+
+/* The peer has no rights if its introduction cannot be understood. */
+static void introduce(struct peer *p)
+{
+	struct introduction *i = p->introduction;
+	int is_certificate;
+	if (sscanf(i->text, "%u %d %ld %79s", &i->identity.rights, &is_certificate, &p->most_of_host, p->address) == 4) {
+		i->identity.is_certificate = is_certificate != 0;
+		i->identity.name = i->text + strlen(i->text) + 1;
+		i->identity.databases = i->identity.name + strlen(i->identity.name) + 1;
+		p->identity = &i->identity;
+		note_host(p);
+	}
+}
+
+static void offer_introduction(uv_handle_t *stream, size_t suggested, uv_buf_t *room)
+{
+	(void)suggested;
+	struct introduction *i = peer_of(stream)->introduction;
+	*room = (uv_buf_t){ .base = i->text + i->received, .len = i->size - i->received };
+}
+
+static void read_introduction(uv_stream_t *stream, ssize_t count, const uv_buf_t *room)
+{
+	struct peer *p = peer_of((uv_handle_t *)stream);
+	struct introduction *i = p->introduction;
+	if (count < 0) {
+		i->read(stream, count, room);
+	} else if ((i->received += (size_t)count) == i->size) {
+		introduce(p);
+		stream->alloc_cb = i->offer;
+		stream->read_cb = i->read;
+	}
+}
+
+/* libdqlite has begun to read. It gets what follows the introduction. */
+static void await_introduction(struct peer *p, size_t size)
+{
+	enum { ENDS = 3 }; /* of the first text, the name and the list, whatever was sent */
+	struct introduction *i = p->introduction = calloc(1, sizeof *i + size + ENDS);
+	if (i == NULL) {
+		disconnect(p);
+		return;
+	}
+	i->size = size;
+	i->offer = p->stream->alloc_cb;
+	i->read = p->stream->read_cb;
+	p->stream->alloc_cb = offer_introduction;
+	p->stream->read_cb = read_introduction;
 }
 
 static bool has_place_for(int socket)
@@ -231,10 +299,14 @@ int __wrap_conn__start(struct conn *conn, struct config *config, struct uv_loop_
 	p->conn = conn;
 	p->stream = stream;
 	p->socket = socket;
-	identify(p);
+	size_t introduction = identify(p);
 	by_socket[socket] = p;
 	list_as(p, SILENT);
-	return conn__start(conn, config, loop, registry, raft, stream, transport, closed);
+	int rc = conn__start(conn, config, loop, registry, raft, stream, transport, closed);
+	if (rc == 0 && introduction > 0) {
+		await_introduction(p, introduction);
+	}
+	return rc;
 }
 
 void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed)
@@ -264,10 +336,10 @@ const char *peer_address(int socket)
 	return p == NULL ? "unknown" : p->address;
 }
 
-bool is_operator(int socket)
+const struct identity *peer_identity(int socket)
 {
 	struct peer *p = peer_at(socket);
-	return p != NULL && p->is_operator;
+	return p == NULL ? NULL : p->identity;
 }
 
 /* --- becoming a client ---------------------------------------------------------------------------- */
@@ -317,22 +389,17 @@ static int check_room(const struct peer *p, const char *name, bool creates, char
 	return 0;
 }
 
-/* The database that a request is about to use; NULL if it uses none, or cannot be decoded. */
-static const char *wanted_database(struct gateway *g, struct cursor body, int type)
+/* The database that a request is about to use; NULL if it uses none that counts, or cannot be decoded. */
+static const char *wanted_database(struct gateway *g, const struct handle *request, int type)
 {
-	const char *name = NULL;
-	unsigned long long unused;
-	if (type == OPEN && g->leader == NULL && raft_state(g->raft) == RAFT_LEADER) {
-		take_text(&body, &name);
-	} else if ((type == READ || type == LONG_READ) && take_number(&body, &unused) && take_number(&body, &unused)) {
-		take_text(&body, &name);
-	}
-	return name != NULL && name[0] != '\0' && strcmp(name, MEMBERS_DATABASE) != 0 ? name : NULL;
+	bool uses = type == OPEN ? g->leader == NULL && raft_state(g->raft) == RAFT_LEADER : type == READ || type == LONG_READ;
+	const char *name = uses ? named_database(request, type) : NULL;
+	return name != NULL && !is_clusters_own(name) ? name : NULL;
 }
 
 bool admits(struct gateway *g, struct handle *request, int type, struct buffer *out)
 {
-	const char *name = wanted_database(g, request->cursor, type);
+	const char *name = wanted_database(g, request, type);
 	struct peer *p = name == NULL ? NULL : peer_at(client_socket());
 	if (p == NULL) {
 		return true;

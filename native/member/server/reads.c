@@ -16,6 +16,7 @@ enum {
 };
 
 struct read {
+	const struct identity *identity;
 	unsigned long long most_age;    /* ms */
 	unsigned long long least_index; /* of the log, that has to be applied */
 	const char *database;
@@ -55,6 +56,7 @@ static int run(sqlite3 *db, struct read *read, struct buffer *out, int most_ms)
 	__wrap_sqlite3_progress_handler(db, 0, NULL, NULL); /* a new statement begins */
 	c->run->until = most_ms == 0 ? 0 : worked_ms() + most_ms;
 	c->run->resumed_at = now_ms();
+	c->identity = read->identity;
 	meter(c);
 	int rc = compile_statement(c, read->sql, &statement, &tail);
 	if (rc == SQLITE_OK && !is_plain_select(c, statement, tail)) {
@@ -80,6 +82,7 @@ static int run(sqlite3 *db, struct read *read, struct buffer *out, int most_ms)
 		type = write_failure(out, (unsigned)code_of(db), __wrap_sqlite3_errmsg(db));
 	}
 	__wrap_sqlite3_finalize(statement);
+	c->identity = NULL;
 	return type;
 }
 
@@ -212,7 +215,7 @@ static int answer(struct gateway *g, struct handle *request, struct read *read, 
 
 int handle_read(struct gateway *g, struct handle *request, bool is_long, int schema, struct buffer *out, handle_cb respond)
 {
-	struct read read;
+	struct read read = { .identity = peer_identity(client_socket()) };
 	if (!decode(&request->cursor, schema, &read)) {
 		return SQLITE_ERROR; /* libdqlite closes the connection */
 	}

@@ -1,7 +1,8 @@
-/* Refuses requests with which a client could end the member or stop the cluster.
+/* Refuses requests for which a client has no right, or with which it could end the member or stop the cluster.
  *
  * libdqlite closes the connection of a client whose request cannot be decoded.
  */
+#include "common/wire.h"
 #include "engine.h"
 #include "server.h"
 
@@ -22,6 +23,31 @@ bool is_database_name(const char *name)
 {
 	return name[0] != '\0' && strlen(name) <= MOST_NAME && strcmp(name, ":memory:") != 0 &&
 	       strncmp(name, "file:", 5) != 0 && !ends_with(name, "-wal") && !ends_with(name, "-journal");
+}
+
+const char *named_database(const struct handle *request, int type)
+{
+	struct cursor body = request->cursor;
+	const char *name = "";
+	unsigned long long unused;
+	bool is_read = type == READ || type == LONG_READ;
+	bool has_name = is_read ? take_number(&body, &unused) && take_number(&body, &unused) : type == OPEN || type == DUMP;
+	return has_name && take_text(&body, &name) && name[0] != '\0' ? name : NULL;
+}
+
+bool is_allowed(struct gateway *g, struct handle *request, int type, struct buffer *out)
+{
+	const struct identity *who = peer_identity(client_socket());
+	if (has_rights(who, ALL_RIGHTS)) {
+		return true;
+	}
+	const char *database = named_database(request, type);
+	struct refusal why;
+	if (allows_request(who, type, database == NULL && g->leader != NULL ? g->leader->db->filename : database, &why)) {
+		return true;
+	}
+	write_failure(out, (unsigned)why.code, why.text);
+	return false;
 }
 
 int __wrap_request_open__decode(struct cursor *cursor, struct request_open *request)

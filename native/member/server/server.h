@@ -2,6 +2,7 @@
 #ifndef DQLITE_MEMBER_SERVER_H
 #define DQLITE_MEMBER_SERVER_H
 
+#include "common/rights.h"
 #include "functions/functions.h"
 
 /* about.c */
@@ -61,9 +62,9 @@ void list_locks(sqlite3_context *context, int count, sqlite3_value **values);
 /* Whether there is room for a request; else the reason is in `out`. */
 bool admits(struct gateway *g, struct handle *request, int type, struct buffer *out);
 void note_heard(struct uv_stream_s *stream);
-/* Host and port of the client with this socket, also behind the TLS gate; and whether it may administer the cluster. */
+/* Host and port of the client with this socket, also behind the gate; and who it is. */
 const char *peer_address(int socket);
-bool is_operator(int socket);
+const struct identity *peer_identity(int socket);
 /* dqlite_usage(): a JSON array of the number of clients, its limit, the number of databases, and its limit. */
 void tell_usage(sqlite3_context *context, int count, sqlite3_value **values);
 
@@ -93,6 +94,10 @@ bool closes_after_read(struct gateway *g, void (*close)(struct gateway *g));
 /* requests.c */
 /* Whether a client may give a database this name. */
 bool is_database_name(const char *name);
+/* The database that an OPEN, READ, LONG_READ or DUMP names; NULL for other requests, an empty name, or a body that is too short. */
+const char *named_database(const struct handle *request, int type);
+/* Whether the client has the rights for a request; else the reason is in `out`. */
+bool is_allowed(struct gateway *g, struct handle *request, int type, struct buffer *out);
 
 /* writers.c */
 /* Write a line to the log for each lock that is held for long. Called between libdqlite's work. */

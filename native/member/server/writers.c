@@ -47,6 +47,7 @@ void log_long_writers(void)
 }
 
 struct listing {
+	const struct identity *caller;
 	const char *database; /* NULL: all */
 	struct connection *oldest[MOST_LISTED + 1];
 	int count;
@@ -55,7 +56,8 @@ struct listing {
 static bool list_if_holder(struct connection *c, void *listing)
 {
 	struct listing *l = listing;
-	if (holds_lock(c) && (l->database == NULL || strcmp(c->leader->db->filename, l->database) == 0)) {
+	const char *held = holds_lock(c) ? c->leader->db->filename : NULL;
+	if (held != NULL && (l->database == NULL || strcmp(held, l->database) == 0) && may_read(l->caller, held)) {
 		int i = l->count;
 		for (; i > 0 && l->oldest[i - 1]->run->writing.since > c->run->writing.since; i--) {
 			l->oldest[i] = l->oldest[i - 1];
@@ -75,7 +77,7 @@ static int count_waiting(const struct db *db)
 	return count;
 }
 
-static void append_holder(sqlite3_str *out, const struct connection *c)
+static void append_holder(sqlite3_str *out, const struct connection *c, const struct identity *caller)
 {
 	long long now = now_ms();
 	sqlite3_str_appendall(out, ",{\"database\":");
@@ -83,7 +85,7 @@ static void append_holder(sqlite3_str *out, const struct connection *c)
 	sqlite3_str_appendall(out, ",\"address\":");
 	append_json(out, peer_address(c->socket));
 	sqlite3_str_appendall(out, ",\"sql\":");
-	append_json(out, c->run->writing.last);
+	append_json(out, may_see(caller, c) ? c->run->writing.last : "");
 	sqlite3_str_appendf(out, ",\"session\":%lld,\"ms\":%lld,\"waiting\":%d,\"idle_ms\":", c->session, now - c->run->writing.since,
 			    count_waiting(c->leader->db));
 	if (c->leader->pending > 0 && !atomic_load(&c->waits)) {
@@ -95,12 +97,12 @@ static void append_holder(sqlite3_str *out, const struct connection *c)
 
 void list_writers(sqlite3_context *context, int count, sqlite3_value **values)
 {
-	struct listing listing = { .database = count == 0 ? NULL : (const char *)sqlite3_value_text(values[0]) };
+	struct listing listing = { .caller = caller_of(context), .database = count == 0 ? NULL : (const char *)sqlite3_value_text(values[0]) };
 	sqlite3_str *out = sqlite3_str_new(NULL);
 	each_connection(list_if_holder, &listing);
 	sqlite3_str_appendchar(out, 1, '[');
 	for (int i = 0; i < listing.count; i++) {
-		append_holder(out, listing.oldest[i]);
+		append_holder(out, listing.oldest[i], listing.caller);
 	}
 	return_array(context, out);
 }
@@ -132,11 +134,6 @@ static bool terminate_if(struct connection *c, void *search)
 void terminate_session(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
-	if (!is_operator(client_socket())) {
-		sqlite3_result_error(context, "ending a session is not allowed for this certificate: it needs the role operator", -1);
-		sqlite3_result_error_code(context, SQLITE_AUTH);
-		return;
-	}
 	struct search search = { sqlite3_value_int64(values[0]), false };
 	each_connection(terminate_if, &search);
 	cancel_waits(search.session);

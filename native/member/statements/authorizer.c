@@ -1,4 +1,6 @@
 /* Decides which statements clients may run. SQLite asks while it compiles one. */
+#include "common/rights.h"
+#include "engine.h"
 #include "statements.h"
 
 #include <stdio.h>
@@ -106,16 +108,29 @@ static int authorize_removal(struct connection *c, const char *value, const char
 	return SQLITE_IGNORE;
 }
 
+static int authorize_setting(struct connection *c, const char *value, const char *schema)
+{
+	(void)schema;
+	return statement_callbacks.authorize_program(c, value);
+}
+
+/* Those that the member carries out itself. */
+static const struct own_pragma {
+	const char *name;
+	int (*authorize)(struct connection *c, const char *value, const char *schema);
+} own_pragmas[] = {
+	{ "delete_database", authorize_removal },
+	{ "dqlite_program", authorize_setting },
+	{ "optimize", authorize_optimize },
+	{ NULL, NULL },
+};
+
 static int authorize_pragma(struct connection *c, const char *name, const char *value, const char *schema)
 {
-	if (sqlite3_stricmp(name, "delete_database") == 0) {
-		return authorize_removal(c, value, schema);
-	}
-	if (sqlite3_stricmp(name, "optimize") == 0) {
-		return authorize_optimize(c, value, schema);
-	}
-	if (sqlite3_stricmp(name, "dqlite_program") == 0) {
-		return statement_callbacks.authorize_program(c, value);
+	for (const struct own_pragma *own = own_pragmas; own->name != NULL; own++) {
+		if (sqlite3_stricmp(name, own->name) == 0) {
+			return require_rights(c, rights_for_pragma(name), "PRAGMA", own->name) ? own->authorize(c, value, schema) : SQLITE_DENY;
+		}
 	}
 	size_t i = 0;
 	while (i < sizeof pragmas / sizeof pragmas[0] && sqlite3_stricmp(name, pragmas[i].name) != 0) {
@@ -148,10 +163,23 @@ static bool is_one_of(const char *name, const char *const *names)
 	return *names != NULL;
 }
 
+static bool allows_function(struct connection *c, const char *name)
+{
+	if (sqlite3_strnicmp(name, "dqlite_", strlen("dqlite_")) != 0) {
+		return true;
+	}
+	unsigned rights = rights_for_function(name);
+	c->run->is_privileged |= rights != RIGHT_READ;
+	return require_rights(c, rights, "the function", name);
+}
+
 static int authorize_function(struct connection *c, const char *name)
 {
 	static const char *const short_functions[] = { "dqlite_member", "dqlite_session", NULL };
 	c->run->work |= is_one_of(name, short_functions) ? 0 : WORK_ROWS;
+	if (!allows_function(c, name)) {
+		return SQLITE_DENY;
+	}
 	if (is_one_of(name, refused_functions)) {
 		refuse(c, SQLITE_AUTH, "the function %s() is not allowed: it can damage the member", name);
 		return SQLITE_DENY;
@@ -209,6 +237,12 @@ static unsigned action_on_rows(int action, const char *table)
 	}
 }
 
+void refuse_reader(struct connection *c)
+{
+	const char *database = c->leader->db->filename;
+	require_rights(c, rights_to_write(database), "a write to the database", database);
+}
+
 void refuse_write(struct connection *c)
 {
 	/* No SELECT, but such as DROP TRIGGER IF EXISTS: the schema has changed, so it may have something to write now.
@@ -223,6 +257,10 @@ void refuse_write(struct connection *c)
 /* A statement that was taken for a read has not waited for its turn among the writers. */
 bool allows_write(struct connection *c)
 {
+	if (c->is_read_only) {
+		refuse_reader(c);
+		return false;
+	}
 	if (c->run->is_stepping && !c->run->may_write) {
 		refuse_write(c);
 		return false;

@@ -43,7 +43,7 @@ static void begin(struct connection *c, sqlite3_stmt *statement)
 		       sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE;
 	c->run->had_written = sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE;
 	if (c->view != NULL) {
-		c->view->looks_ahead = c->run->may_write;
+		c->view->looks_ahead = c->run->may_write && !c->is_read_only;
 	}
 	/* A statement that fails may keep the rows that it has changed before, as INSERT OR FAIL does. libdqlite
 	 * would not replicate them, and the database would stay locked. So nothing is kept.
@@ -120,6 +120,8 @@ static int finish(struct connection *c, int rc)
 		note_result(c, c->run->handle);
 	} else if (rc == SQLITE_TOOBIG && !was_too_long_here(rc)) {
 		keep_error(c);
+	} else if ((rc & 0xff) == SQLITE_READONLY && c->is_read_only) {
+		refuse_reader(c);
 	}
 	if (rc != SQLITE_DONE || !c->run->many.is_running) { /* else many.c ends it */
 		rc = end_own_transaction(c, rc);

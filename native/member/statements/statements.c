@@ -221,6 +221,7 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 	}
 	c->run->actions = c->run->work = 0;
 	c->run->searches = 0;
+	c->run->is_privileged = false;
 	c->run->instead[0] = '\0';
 	int rc = sqlite3_prepare_v2(c->db, sql, -1, out, end);
 	if (rc == SQLITE_OK && c->run->instead[0] != '\0') {
@@ -289,7 +290,7 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 		 * then only reads, so it must not be used when there is one.
 		 */
 		bool is_known = (c->run->actions | c->run->work) != 0;
-		s->length = is_known && *end == '\0' && length <= MOST_LENGTH && s->size <= MOST_SIZE ? length : 0;
+		s->length = is_known && !c->run->is_privileged && *end == '\0' && length <= MOST_LENGTH && s->size <= MOST_SIZE ? length : 0;
 		put_first(c, s);
 	}
 	if (s != NULL && is_prepared) {

@@ -66,6 +66,7 @@ struct run_state {
 	unsigned actions;         /* see authorizer.c */
 	unsigned work;            /* the same */
 	int searches;             /* by LIKE and GLOB */
+	bool is_privileged;       /* not all clients may run it, so it is not kept */
 	char instead[64];         /* a harmless statement to compile in its place; empty for none */
 	struct optimize optimize; /* with ACTION_OPTIMIZE */
 	struct statement *statements;
@@ -126,6 +127,8 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 /* The running statement wants to write, or could have, although it was taken for one that only reads. */
 void refuse_write(struct connection *c);
 bool allows_write(struct connection *c);
+/* The running statement of a read-only connection wants to write. */
+void refuse_reader(struct connection *c);
 
 /* buffer.c */
 /* Let all of the response to a READ or LONG_READ be one part. */

@@ -68,6 +68,10 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 	next = statement;
 	bool is_read = sqlite3_stmt_readonly(statement);
 	struct connection *c = connection_of(sqlite3_db_handle(statement));
+	if (c != NULL && c->is_read_only) { /* SQLite refuses its writes, so it never needs a turn */
+		c->run->is_out_of_turn = (statement_actions(c, statement) & ACTION_OPTIMIZE) != 0;
+		return true;
+	}
 	if (c != NULL) {
 		struct leader *writer = c->leader->db->active_leader;
 		bool would_wait = writer != NULL && writer != c->leader;
@@ -79,6 +83,13 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 		note_statement(c, statement, is_read);
 	}
 	return is_read;
+}
+
+/* libdqlite aborts if a connection writes without its turn, be it to a temporary table. */
+int __wrap_sqlite3_txn_state(sqlite3 *db, const char *schema)
+{
+	int state = sqlite3_txn_state(db, schema);
+	return state == SQLITE_TXN_WRITE && sqlite3_db_readonly(db, "main") == 1 ? sqlite3_txn_state(db, "main") : state;
 }
 
 int __wrap_raft_timer_start(struct raft *r, struct raft_timer *timer, uint64_t ms, uint64_t repeat_ms, raft_timer_cb done)

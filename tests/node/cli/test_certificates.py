@@ -131,7 +131,7 @@ def test_a_certificate_of_strangers():
     }
     found = Certificate.from_peer(decoded)
     assert not found.roles
-    assert not found.allowed
+    assert not found.identity.rights
     assert not Certificate.from_peer(decoded, "client").roles
     assert Certificate.from_peer({}, "client").roles == {"client"}
     assert found.holds("db1.example.org")

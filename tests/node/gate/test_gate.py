@@ -272,20 +272,11 @@ def test_malformed_frames_are_cut_before_the_engine(make_gate, dial, echo, strea
     assert not echo.got
 
 
-@pytest.mark.parametrize(
-    ("name", "stream"),
-    [
-        ("client", connect()),
-        ("operator", connect()),
-        ("backup", message(8)),
-        *[("client", message(kind)) for kind in (12, 13, 14, 15, 17, 19)],
-    ],
-    ids=range(9),
-)
-def test_what_a_role_does_not_allow_is_answered_and_cut(make_gate, dial, echo, name, stream):
+@pytest.mark.parametrize("name", ["client", "backup", "operator"])
+def test_only_a_member_may_connect_for_raft(make_gate, dial, echo, name):
     make_gate()
     peer = dial(name)
-    peer.sendall(HELLO + stream)
+    peer.sendall(HELLO + connect())
     answer = rest(peer)
     assert answer[4] == FAILURE
     assert struct.unpack_from("<Q", answer, 8) == (23,)

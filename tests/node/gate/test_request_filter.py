@@ -8,8 +8,6 @@ from hypothesis import strategies as st
 
 from dqlite_node.gate.request_filter import (
     CONNECT,
-    NAMES,
-    ROLES,
     VERSIONS,
     Forbidden,
     Malformed,
@@ -38,16 +36,15 @@ def connect(node_id=2, address="127.0.0.1:9002"):
     return message(CONNECT, struct.pack("<Q", node_id) + text(address))
 
 
-def request_filter(*roles, connects=lambda _id, _address: None):
-    allowed = frozenset().union(*(ROLES[role] for role in roles or ["member"]))
-    return RequestFilter(allowed, connects)
+def request_filter(connects=lambda _id, _address: None):
+    return RequestFilter(connects)
 
 
-def bad(stream, *roles):
+def bad(stream):
     """Feed the stream at once and byte by byte; returns the exception, which must be the same."""
     outcomes = []
     for step in (len(stream), 1):
-        requests = request_filter(*roles)
+        requests = request_filter()
         passed = b""
         try:
             for at in range(0, len(stream), step):
@@ -104,7 +101,7 @@ def test_a_version_that_passes(version):
 @pytest.mark.parametrize("name", ["x", "x" * 255, "a/b.db", "é", "wal", ":memory:x", "my-wal2"])
 def test_names_that_pass(name):
     stream = HELLO + message(3, text(name[:255]) + bytes(16))
-    assert request_filter("client").feed(stream) == stream
+    assert request_filter().feed(stream) == stream
 
 
 def test_names_are_checked_as_bytes():
@@ -112,23 +109,8 @@ def test_names_are_checked_as_bytes():
         check_name("é".encode() * 128)
 
 
-@pytest.mark.parametrize(
-    ("roles", "may", "may_not"),
-    [
-        (["client"], {0, 1, 3, 4, 5, 6, 7, 8, 9, 10, 16, 18}, {11, 12, 13, 14, 15, 17, 19}),
-        (["backup"], {0, 1, 15, 16, 18}, {3, 8, 9, 11, 14}),
-        (["client", "backup"], {0, 3, 8, 15}, {11, 14}),
-        (["operator"], set(NAMES) - {11}, {11}),
-        (["member"], set(NAMES), set()),
-    ],
-)
-def test_roles(roles, may, may_not):
-    bodies = {3: text("x") + bytes(16), 15: text("x"), 11: struct.pack("<Q", 2) + text("h:1")}
-    for kind in may:
-        stream = HELLO + message(kind, bodies.get(kind, bytes(8)))
-        assert bad(stream, *roles) is None
-    for kind in may_not:
-        assert bad(HELLO + message(kind, bodies.get(kind, bytes(8))), *roles) is Forbidden
+def test_a_request_may_have_almost_4_gib():
+    assert request_filter().feed(HELLO + header(2**29 - 1, 8)) == HELLO + header(2**29 - 1, 8)
 
 
 def test_who_connects_is_asked_about():
@@ -166,7 +148,7 @@ def test_any_cut_of_a_proper_stream_passes_whole(sizes, cuts):
     stream = HELLO + b"".join(
         part + message(16) + message(3, text("name") + bytes(16)) for part in parts
     )
-    requests = request_filter("client")
+    requests = request_filter()
     passed, at, turn = b"", 0, 0
     while at < len(stream):
         size = cuts[turn % len(cuts)]
@@ -177,7 +159,7 @@ def test_any_cut_of_a_proper_stream_passes_whole(sizes, cuts):
 
 @given(st.binary(max_size=200))
 def test_any_bytes_give_a_verdict(noise):
-    requests = request_filter("client")
+    requests = request_filter()
     try:
         passed = requests.feed(HELLO + noise)
     except (Malformed, Forbidden):

@@ -88,9 +88,12 @@ def test_a_plain_client_is_kept_out(secured):
         dqlite_dbapi.connect(secured.addresses, "app", connect_timeout=0.5)
 
 
-def test_a_certificate_for_copies_may_not_use_sql_and_is_told_so(open_as):
-    with pytest.raises(dqlite_dbapi.OperationalError, match="OPEN is not allowed for this cert"):
-        open_as("backup", connect_timeout=0.5)
+def test_a_certificate_for_copies_reads_and_may_not_write(open_as):
+    open_as(autocommit=True).execute("CREATE TABLE IF NOT EXISTS copied AS SELECT 1 AS a")
+    assert open_as("backup").execute("SELECT a FROM copied").fetchall() == [(1,)]
+    assert open_as("backup", consistency="stale").execute("SELECT 2").fetchall() == [(2,)]
+    with pytest.raises(dqlite_dbapi.NotSupportedError, match="is not allowed for this cert"):
+        open_as("backup").execute("DELETE FROM copied")
 
 
 def test_a_client_may_not_change_the_cluster(secured, certificates, open_as):
