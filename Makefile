@@ -171,7 +171,7 @@ suites: ready-test ## test suites that others wrote, on a live member and beside
 sanitize: ready-test ## the C parts under the sanitizers for addresses, undefined behaviour and threads
 	@sh .ci/sanitize.sh $(ARGS)
 
-fuzz: ready-fuzz ## decoders, gate, options, classifier, members and large SQL, MINUTES=10 each (ARGS=rows: one of them)
+fuzz: ready-fuzz ## decoders, gate, login, options, classifier, members and large SQL, MINUTES=10 each (ARGS=rows: one of them)
 	@$(run) -m tests.fuzz.run --minutes $(or $(MINUTES),10) $(ARGS)
 
 soak: ready-test-core ## MINUTES=30 of churn: memory, descriptors, threads and latency must stay flat

@@ -57,7 +57,7 @@ class _Key(NamedTuple):
     directory: str | None
     address: str | None
     has_cluster: bool
-    others: str  # "" if there are none
+    others: str  # "" if there are none; it may have the secret, so never show a key
 
     def replaces(self, other: _Key) -> bool:
         """Whether this asks for another member than `other`, in the same directory."""
@@ -169,12 +169,12 @@ def store_of(options: Options) -> MemoryNodeStore:
     member = None if options.dir is None else _members.get(_key(options))
     if member is None:
         return shared_store(options.addresses, options.node_store, options.uses_tls)
-    uses_tls = options.uses_tls or bool(member.client_options)
+    uses_tls = options.uses_tls or "tls_cert" in member.client_options
     return shared_store(tuple(member.addresses), None, uses_tls)
 
 
 def with_members_tls(options: Options) -> Options:
-    """Return `options` with the TLS files of the member that runs in their `dir`, if it has any."""
+    """Return `options` with the secret or certificate of the member that runs in their `dir`."""
     member = _members.get(_key(options))
     if member is None or not member.client_options:
         return options
@@ -189,7 +189,8 @@ def _key(options: Options) -> _Key:
 
 def _arguments(options: Options) -> dict[str, Any]:
     """Return the keywords for the member, except for its address and TLS."""
-    given = {name: getattr(options, name) for name in ("bind_address", "cluster", "functions")}
+    names = ("bind_address", "cluster", "functions", "secret", "secret_file")
+    given = {name: getattr(options, name) for name in names}
     named = {name: value for name, value in given.items() if value}
     return {**named, **(options.member_options or {})}
 

@@ -22,6 +22,7 @@ from dqlite_dbapi.own_member import leave_unused
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.control.call_lock import CallLock
+from dqlite_node.credentials import SECRET_OPTIONS, unless_user
 from dqlite_node.data.directory import read_cluster
 from dqlite_node.earlier import EarlierApp
 from dqlite_node.errors import ClusterJoinError, NodeNotRunningError, NodeStartError
@@ -63,6 +64,8 @@ class App(EarlierApp):
         vote to another.
     bootstrap: True: found a new cluster without waiting for the others; False: never found one.
     tls: certificate for peers and clients, and for the connections that the application makes.
+    secret_file, secret: as for `Node`. The application's connections use it, unless they get a
+        `user`.
     client_options: further options for every connection that the application makes.
     """
 
@@ -187,7 +190,7 @@ class App(EarlierApp):
 
     def connect(self, database: str, **options: Any) -> Connection[Any]:
         """Connect to the leader of this cluster; options as for `dqlite_dbapi.connect`."""
-        connection = connect(self._addresses(), database, **{**self._options, **options})
+        connection = connect(self._addresses(), database, **unless_user(self._options, options))
         self._stay_for(connection.executor)  # which outlives a connection that holds a lock
         return connection
 
@@ -209,15 +212,15 @@ class App(EarlierApp):
 
     def client(self, **options: Any) -> Client:
         """Make a cluster client for this cluster; options as for `Client`."""
-        client = Client(self._addresses(), **{**self._options, **options})
+        client = Client(self._addresses(), **unless_user(self._options, options))
         self._stay_for(client)
         return client
 
     def url(self, database: str) -> str:
         """Return the URL of a database, for the driver, SQLAlchemy, Alembic and `dqlite-py`.
 
-        It has the members' addresses and the files for TLS, or for a private member its directory.
-        It has no password for a key, and no `client_options`.
+        It has the members' addresses and the files of the secret or for TLS, or for a private
+        member its directory. It has no `secret`, no password for a key, and no `client_options`.
         """
         if not self._is_closed:
             _in_use_by_url.add(self)
@@ -246,7 +249,7 @@ class App(EarlierApp):
 
     @property
     def _options(self) -> dict[str, Any]:
-        return {**self._node.client_options, **self._given_options}
+        return unless_user(self._node.client_options, self._given_options)
 
     def _not_running(self) -> NodeNotRunningError:
         return NodeNotRunningError("the application is not running", address=self.address or None)
@@ -260,12 +263,10 @@ class App(EarlierApp):
         from sqlalchemy import event, make_url
 
         def aim(_dialect: object, _record: object, _args: object, keywords: dict[str, Any]) -> None:
-            keywords |= {
-                "target": self._addresses(),
-                "database": database,
-                **self._options,
-                **given,
-            }
+            for name in SECRET_OPTIONS:  # of the engine's URL
+                keywords.pop(name, None)
+            keywords |= {"target": self._addresses(), "database": database}
+            keywords |= unless_user(self._options, given)
 
         event.listen(engine, "do_connect", aim)
         engine.url = make_url(self._url(engine.url.drivername, database))
@@ -276,7 +277,8 @@ class App(EarlierApp):
         else:
             first, *others = self._addresses()
             query = [*(("host", each) for each in others), *self._node.client_options.items()]
-        shown = urlencode([each for each in query if each[0] != "tls_key_password"], safe="/:")
+        hidden = ("secret", "tls_key_password")
+        shown = urlencode([each for each in query if each[0] not in hidden], safe="/:")
         return f"{scheme}://{first}/{quote(database, safe='')}{shown and '?'}{shown}"
 
     def _addresses(self) -> list[str]:

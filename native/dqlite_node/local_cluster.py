@@ -83,8 +83,11 @@ class LocalCluster:
                 )
                 self.members.append(node)
             self._resources = stack.pop_all()
-        tls = node_options.get("tls")
-        self._options = {} if tls is None else tls.client_options
+
+    @property
+    def client_options(self) -> dict[str, Any]:
+        """Options of the driver with the members' secret or certificate; empty without one."""
+        return self.members[0].client_options
 
     @property
     def addresses(self) -> list[str]:
@@ -112,7 +115,7 @@ class LocalCluster:
 
     def wait_leader(self, timeout: float = TIMEOUT) -> str:
         """Return the leader's address; waits for one, `NoLeader` after `timeout` seconds."""
-        with Client(self.addresses, timeout=timeout, **self._options) as client:
+        with Client(self.addresses, timeout=timeout, **self.client_options) as client:
             return client.leader()
 
     def leader_index(self, timeout: float = TIMEOUT) -> int:
@@ -160,7 +163,7 @@ class LocalCluster:
         Before that, a member may still start an election.
         """
         deadline = time.monotonic() + timeout
-        with Client(self.addresses, **self._options) as client:
+        with Client(self.addresses, **self.client_options) as client:
             while not self._agree(health := client.health()):
                 if time.monotonic() > deadline:
                     raise ClusterError(
@@ -174,7 +177,7 @@ class LocalCluster:
         return health.is_complete and views == {(health.leader, len(self.members))}
 
     def _add(self, members: Sequence[Node]) -> None:
-        with Client(self.addresses, **self._options) as client:
+        with Client(self.addresses, **self.client_options) as client:
             for member in members:
                 client.add(member.id, member.address)
 

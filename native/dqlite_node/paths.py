@@ -9,9 +9,8 @@ from typing import Any
 
 def absolute_paths(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return those of `options` that name files, with absolute paths."""
-    found: dict[str, Any] = {
-        name: _absolute(options.get(name)) for name in ("archive", "archive_key")
-    }
+    named = options.keys() & ("archive", "archive_key", "secret_file")
+    found: dict[str, Any] = {name: _absolute(options[name]) for name in named}
     if not isinstance(extensions := options.get("extensions", ()), str):  # `Settings` refuses that
         found["extensions"] = tuple(map(_located, extensions))
     return found

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlencode
 
 import pytest
 
@@ -63,18 +64,26 @@ def dqlite_node(dqlite_session_node: LocalCluster) -> Iterator[Node]:
 
 
 @pytest.fixture
-def dqlite_url(dqlite_cluster: LocalCluster) -> str:
-    """URL of a new, empty database, for the driver's `connect` and for SQLAlchemy."""
+def dqlite_url(dqlite_cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> str:
+    """URL of a new, empty database, for the driver's `connect` and for SQLAlchemy.
+
+    It has the files of the members' secret or certificate, if they have one.
+    """
     import uuid
 
-    return url_of(dqlite_cluster.addresses, f"test_{uuid.uuid4().hex}")
+    options = dqlite_cluster.client_options
+    if "secret" in options:  # pytest prints the URL when a test fails
+        path = options["secret_file"] = tmp_path_factory.getbasetemp() / "dqlite-secret"
+        path.touch(0o600)
+        path.write_text(options.pop("secret"))
+    return url_of(dqlite_cluster.addresses, f"test_{uuid.uuid4().hex}", **options)
 
 
-def url_of(addresses: Sequence[str], database: str, scheme: str = "dqlite") -> str:
-    """Return a URL with the first address as host and the others as query items."""
+def url_of(addresses: Sequence[str], database: str, scheme: str = "dqlite", **options: Any) -> str:
+    """Return a URL with the first address as host, and the others and `options` as query items."""
     first, *others = addresses
-    hosts = "&".join(f"host={address}" for address in others)
-    return f"{scheme}://{first}/{database}?{hosts}".rstrip("?")
+    query = urlencode([*(("host", each) for each in others), *options.items()], safe="/:[]@")
+    return f"{scheme}://{first}/{database}?{query}".rstrip("?")
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ from typing import Any
 from dqlite_dbapi import Error
 from dqlite_node.channel import Message, is_replaced
 from dqlite_node.control.supervisor import Supervisor
+from dqlite_node.credentials import with_secret
 from dqlite_node.errors import NodeError
 from dqlite_node.paths import absolute_paths
 
@@ -38,6 +39,7 @@ class SharedMember(Supervisor):
         """Only keep the arguments; `start` reports wrong ones."""
         if isinstance(cluster, str):
             raise NodeError(f"cluster must be a list of addresses, not {cluster!r}")
+        options = with_secret(options, address)
         own = {name: options.pop(name) for name in _OF_SUPERVISOR if name in options}
         super().__init__(address or "", data_dir, **own)
         roles = {n.removeprefix("adjust_"): options.pop(n) for n in _OF_ROLES if n in options}

@@ -6,7 +6,9 @@ import sys
 
 import atheris
 
-with atheris.instrument_imports(include=["dqlite_dbapi", "dqlite_node.gate.request_filter"]):
+with atheris.instrument_imports(include=["dqlite_dbapi", "dqlite_node.gate", "scramp"]):
+    import scramp  # noqa: F401 - the product imports it too late to be instrumented
+
     from tests.fuzz.targets import TARGETS
 
 

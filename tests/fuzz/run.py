@@ -27,6 +27,7 @@ TARGETS = {
     "rows": (600, True),
     "session": (600, True),
     "gate": (300, False),
+    "login": (200, False),
     "options": (150, False),
     "statements": (100, False),
     "many": (60, False),

@@ -26,6 +26,7 @@ from dqlite_node.gate.request_filter import (
     RequestFilter,
 )
 from tests.fuzz.fragments import sentence
+from tests.fuzz.logins import spoil_login
 from tests.fuzz.members import Member
 from tests.fuzz.statements import Judge
 
@@ -236,6 +237,7 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
     "rows": decode_rows,
     "session": read_session,
     "gate": inspect_frames,
+    "login": spoil_login,
     "options": parse_options,
     "statements": judge_statements,
     "many": run_many,

@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.backup.snapshot import beside
-from dqlite_dbapi.options import MEMBERS_DATABASE
+from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
@@ -33,6 +33,7 @@ from dqlite_node.errors import ArchiveError
 T = TypeVar("T")
 NOTHING = "there was no database at that time"
 _FIRST_TERM = 1
+_OWN = frozenset({MEMBERS_DATABASE, USERS_DATABASE})  #: restored only with a whole cluster
 _MAX_NAMED = 50  #: databases in a message
 
 _log = get_logger("dqlite_node")
@@ -148,7 +149,7 @@ def restore_file(
     """
 
     def is_wanted(name: str) -> bool:
-        return name != MEMBERS_DATABASE and database in (None, name)
+        return name not in _OWN and database in (None, name)
 
     def restore(history: History) -> Restored:
         with beside(target.absolute()) as place:
@@ -251,7 +252,7 @@ def _weight(error: Error) -> tuple[bool, ...]:
 
 def _chosen(copy: Copy, database: str | None) -> str:
     """Return the name of the wanted database, by default of the only one that there was."""
-    names = sorted(copy.databases - {MEMBERS_DATABASE})
+    names = sorted(copy.databases - _OWN)
     if database in names or (database is None and len(names) == 1):
         return database or names[0]
     if not names:

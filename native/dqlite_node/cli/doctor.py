@@ -25,7 +25,17 @@ from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_re
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.sql import quoted
 
-_PACKAGES = ("cffi", "PyYAML", "SQLAlchemy", "alembic", "click", "rich", "litecli", "cryptography")
+_PACKAGES = (
+    "cffi",
+    "PyYAML",
+    "SQLAlchemy",
+    "alembic",
+    "click",
+    "rich",
+    "litecli",
+    "cryptography",
+    "scramp",
+)
 _MIB = 1 << 20
 _FEW_FILES = 1024
 _MANY_FILES = 100

@@ -25,6 +25,7 @@ from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.member_process import MemberProcess
 from dqlite_node.control.restarts import LONGEST_DELAY, RestartPolicy, restart_after_delays
 from dqlite_node.control.starting import start_or_attach
+from dqlite_node.credentials import SECRET_VARIABLES, client_options
 from dqlite_node.errors import (
     ClusterJoinError,
     NodeAlreadyRunningError,
@@ -162,11 +163,9 @@ class Supervisor:
     @property
     def client_options(self) -> dict[str, Any]:
         """Options of the driver for connections to the member, as it has run last."""
-        if not (tls := self.known_cluster.options.get("tls")):
-            return {}
-        from dqlite_node.gate.tls import TLSFiles
-
-        return TLSFiles(**tls).client_options
+        found = client_options(self.known_cluster.options)
+        # Without `ssl`, the driver would offer the environment's secret to a member that has none.
+        return found or ({"ssl": False} if os.environ.keys() & SECRET_VARIABLES else {})
 
     @property
     def is_running(self) -> bool:

@@ -5,6 +5,8 @@ All bytes of a member go through it, so a ready descriptor costs one function ca
 
 from __future__ import annotations
 
+import heapq
+import itertools
 import os
 import select
 import threading
@@ -33,6 +35,8 @@ class EventLoop:
         self._handlers: dict[int, Callable[[int], None]] = {}
         self._jobs: deque[Callable[[], None]] = deque()
         self._ticks: list[Callable[[float], None]] = []
+        self._timers: list[tuple[float, int, Callable[[], None]]] = []  # a heap
+        self._order = itertools.count()
         self._wake, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._lock = threading.Lock()
         self._ended = False
@@ -68,6 +72,10 @@ class EventLoop:
                 _log.debug("the loop is awake")
         return True
 
+    def call_later(self, seconds: float, job: Callable[[], None]) -> None:
+        """Run `job` after some time, unless the loop has ended by then."""
+        heapq.heappush(self._timers, (time.monotonic() + seconds, next(self._order), job))
+
     def each_tick(self, action: Callable[[float], None]) -> None:
         """Call `action` with the monotonic time about every TICK seconds; add it before `start`."""
         self._ticks.append(action)
@@ -92,10 +100,12 @@ class EventLoop:
             self._guarded(self._jobs.popleft())
 
     def _run(self) -> None:
-        handlers, poll = self._handlers, self._epoll.poll
-        next_tick = time.monotonic() + TICK
+        handlers, poll, timers = self._handlers, self._epoll.poll, self._timers
+        self.call_later(TICK, self._tick)
         while not self._ended or self._jobs:
-            for descriptor, mask in poll(TICK):
+            while (left := timers[0][0] - time.monotonic()) <= 0:
+                self._guarded(heapq.heappop(timers)[2])
+            for descriptor, mask in poll(left):
                 handler = handlers.get(descriptor)
                 if handler is not None:
                     try:
@@ -103,11 +113,11 @@ class EventLoop:
                     except Exception:
                         _log.exception("a connection through the gate failed")
                         self.forget(descriptor)
-            now = time.monotonic()
-            if now >= next_tick:
-                next_tick = now + TICK
-                for action in self._ticks:
-                    self._guarded(partial(action, now))
+
+    def _tick(self) -> None:
+        for action in self._ticks:
+            self._guarded(partial(action, time.monotonic()))
+        self.call_later(TICK, self._tick)
 
     @staticmethod
     def _guarded(job: Callable[[], None]) -> None:

@@ -1,4 +1,4 @@
-"""One connection through the gate: carries bytes between a TLS peer and libdqlite."""
+"""One connection through the gate: carries bytes between a peer and libdqlite."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ RECORD = 16384
 CHUNK = 65536
 HIGH = 262144  #: bytes that may wait for one side; above that the other side is not read
 LINGER = 5.0  #: seconds to deliver the remaining bytes after one side has closed
+_NOT_READY = (ssl.SSLWantReadError, ssl.SSLWantWriteError, BlockingIOError)
 
 #: Returns what may pass of the peer's bytes; raises Hangup to close the connection.
 Filter = Callable[[bytes], bytes]
@@ -36,13 +37,13 @@ class Relay:
     def __init__(
         self,
         loop: EventLoop,
-        outer: ssl.SSLSocket,
+        outer: socket.socket,
         inner: socket.socket,
         check: Filter,
         ended: Callable[[Relay, BaseException | None], None],
         silence: float,
     ) -> None:
-        """`outer`: the peer, after its handshake. `inner`: libdqlite.
+        """`outer`: the peer, after its handshake if it uses TLS. `inner`: libdqlite.
 
         `ended` is called at the end, with the error or, after an orderly end, with None.
         `silence`: seconds for which the peer's machine may answer no packet.
@@ -59,6 +60,15 @@ class Relay:
         loop.watch(outer.fileno(), IN, self._on_outer)
         loop.watch(inner.fileno(), IN, self._on_inner)
 
+    def begin_with(self, received: bytes) -> None:
+        """Pass on what was read from the peer before this relay was made."""
+        try:
+            self._to_inner += self._check(received)
+        except Hangup as hangup:
+            self._end(hangup, answer=hangup.answer)
+        else:
+            self._settle()
+
     def tick(self, now: float) -> None:
         """Close the connection if the peer has gone, or the last bytes took LINGER seconds."""
         if self._deadline is not None and now > self._deadline:
@@ -74,8 +84,9 @@ class Relay:
         self._closed = True
         for side in (self._outer, self._inner):
             self._loop.forget(side.fileno())
-        with suppress(OSError, ValueError):
-            self._outer.unwrap()  # after an error, this also empties the thread's queue in OpenSSL
+        if isinstance(self._outer, ssl.SSLSocket):
+            with suppress(OSError, ValueError):
+                self._outer.unwrap()  # after an error, it also empties OpenSSL's queue of errors
         self._outer.close()
         self._inner.close()
         self._ended(self, reason)
@@ -111,7 +122,7 @@ class Relay:
     def _pull_outer(self) -> None:
         try:
             chunk = self._outer.recv(RECORD)
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except _NOT_READY:
             return
         if not chunk:
             self._end(None)
@@ -135,7 +146,7 @@ class Relay:
 
     def _flush_outer(self) -> None:
         # OpenSSL needs the same bytes again after an interrupted write: `_to_outer` only grows.
-        with suppress(ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        with suppress(*_NOT_READY):
             sent = self._outer.send(self._to_outer)
             del self._to_outer[:sent]
 

@@ -16,6 +16,7 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -194,19 +195,25 @@ class Chain(NamedTuple):
 
 
 class Credentials(NamedTuple):
-    """The contexts for both directions, the member's own certificate, and whom they trust."""
+    """The contexts for both directions, the member's own certificate, and whom they trust.
+
+    `shown`: the member's certificate in DER form, to which logins are bound.
+    """
 
     server: ssl.SSLContext
     client: ssl.SSLContext
     own: Certificate
     authorities: Mapping[bytes, float]
+    shown: bytes
 
 
-def load(files: TLSFiles, address: str) -> Credentials:
+def load(files: TLSFiles, address: str, *, has_logins: bool = False) -> Credentials:
     """Read the files, and check that a peer would accept this member at `address`.
 
     NodeStartError if they cannot be used, do not belong together or have expired, or if the
     certificate lacks the address's host or the role of a member.
+
+    `has_logins`: peers may come without a certificate.
     """
     try:
         client, server = files.client_context(), files.server_context()
@@ -226,7 +233,9 @@ def load(files: TLSFiles, address: str) -> Credentials:
         raise _unusable(address, f"{files.cert} has no role {ROLE_URI}{MEMBER}")
     if 0 in own.ids:
         raise _unusable(address, f"{files.cert} has a URI {ID_URI}... without a member's id")
-    return Credentials(server, client, own, authorities)
+    if has_logins:
+        server.verify_mode = ssl.CERT_OPTIONAL
+    return Credentials(server, client, own, authorities, shaken.getpeercert(True) or b"")
 
 
 def _unusable(address: str, reason: str, hint: str | None = None) -> NodeStartError:
@@ -258,15 +267,16 @@ def _try_handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) ->
 class Keyring:
     """The credentials in use; replaces them when the files change."""
 
-    def __init__(self, files: TLSFiles, address: str) -> None:
-        """Load the files; NodeStartError as from `load`."""
+    def __init__(self, files: TLSFiles, address: str, *, has_logins: bool = False) -> None:
+        """Load the files; arguments and NodeStartError as for `load`."""
         self.files = files
+        self._load = partial(load, files, address, has_logins=has_logins)
         self._address = address
         self._watched = PairFiles(files.ca, files.cert, files.key, None)
         self._versions = self._watched.stamps()
         self._problem = ""  # with the newest files
         self._warned = 0.0  # when `warn_of_expiry` last logged
-        self.current = load(files, address)
+        self.current = self._load()
 
     def refresh(self, *, always: bool = False) -> None:
         """Load changed files; if they cannot be used, log that and keep the old credentials.
@@ -278,7 +288,7 @@ class Keyring:
         if versions == self._versions and not always:
             return
         try:
-            loaded = load(self.files, self._address)
+            loaded = self._load()
         except NodeStartError as error:
             if always or error.message != self._problem:
                 _log.error("member %s keeps its old certificate: %s", self._address, error.message)

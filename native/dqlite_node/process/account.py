@@ -14,6 +14,7 @@ from dqlite_node.channel import LOCK_FILE
 from dqlite_node.cluster import founding_wait
 from dqlite_node.cluster.catch_up import TOKENS_FILE
 from dqlite_node.cluster.takers import TAKERS_FILE
+from dqlite_node.cluster.user_copy import USERS_FILE
 from dqlite_node.data.comparison import DOUBTED
 from dqlite_node.data.directory import INFO_FILE, LIBDQLITE_LOCK, MEMBERS_FILE, data_files
 from dqlite_node.data.lineage import ORIGIN_FILE, REPLACED_FILE
@@ -23,7 +24,7 @@ from dqlite_node.settings import Settings
 #: What a member reads or writes besides its `data_files`. The directory may have foreign files.
 _FILES = (
     *(INFO_FILE, MEMBERS_FILE, LOCK_FILE, LIBDQLITE_LOCK, ORIGIN_FILE, REPLACED_FILE),
-    *(TOKENS_FILE, TAKERS_FILE, DOUBTED, founding_wait.FILE, "copy", "older-copy"),
+    *(TOKENS_FILE, TAKERS_FILE, USERS_FILE, DOUBTED, founding_wait.FILE, "copy", "older-copy"),
 )
 
 
@@ -79,7 +80,8 @@ def _owner(directory: Path) -> os.stat_result | None:
 def _needed(settings: Settings) -> list[tuple[str, int]]:
     """Return the files and folders that the member uses, with the modes of `os.access`."""
     tls, archive = settings.tls, os.fspath(settings.archive or "")
-    read = [sys.executable, os.__file__, __file__, settings.archive_key, *settings.extensions]
+    read = [sys.executable, os.__file__, __file__, settings.archive_key, settings.secret_file]
+    read += settings.extensions
     read += [*((tls.ca, tls.cert, tls.key) if tls else ()), *(settings.functions and sys.path)]
     written = [settings.data_dir, archive if os.path.exists(archive) else os.path.dirname(archive)]
     wanted = [*((each, os.R_OK) for each in read), *((each, os.W_OK) for each in written)]

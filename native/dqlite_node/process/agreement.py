@@ -18,7 +18,7 @@ from dqlite_node.settings import Settings, check_cluster
 Options = dict[str, Any]
 
 #: Who the member is, and who can reach it. A process that asks for others cannot use the member.
-_STRICT = ("address", "bind_address", "tls", "node_id")
+_STRICT = ("address", "bind_address", "tls", "secret", "secret_file", "node_id")
 #: A process without an address takes these as they are.
 _NETWORK = (*_STRICT, "cluster")
 #: They do not tell how a member runs.
@@ -82,7 +82,7 @@ def completed(options: Options, running: Options | None) -> Options:
         return options
     is_bare = not _differences(options, read_options({"data_dir": options["data_dir"]}))
     names = (running.keys() & options.keys()) - set(_IGNORED) if is_bare else _NETWORK
-    return {**options, **{name: running[name] for name in names}}
+    return {**options, **{name: running[name] for name in names if name in running}}
 
 
 def compare(hello: Message, running: Options, *, is_needed: bool) -> Verdict:
@@ -129,8 +129,8 @@ def _differences(one: Options, other: Options) -> list[str]:
 
 
 def _describe(name: str, wanted: Options, running: Options) -> str:
-    if name == "tls":  # it may have a password
-        return "other settings for tls"
+    if name in ("tls", "secret"):  # their values are not for the log
+        return f"other settings for {name}"
     theirs, ours = running[name], wanted[name]
     if name == "roles" and theirs and ours:
         theirs, ours = (dict(a.items() - b.items()) for a, b in ((theirs, ours), (ours, theirs)))

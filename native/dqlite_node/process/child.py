@@ -22,6 +22,7 @@ from typing import TypeVar
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import ALL, NOTHING, Message
+from dqlite_node.credentials import SECRET_VARIABLES
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.data.directory import (
     DirectoryLock,
@@ -37,7 +38,7 @@ from dqlite_node.process.member import HostedMember, check_return, disk_problem,
 from dqlite_node.process.memory import DISK_THREADS, statement_threads
 from dqlite_node.process.placement import settle_address
 from dqlite_node.process.users import Users
-from dqlite_node.settings import Settings, layout_warnings
+from dqlite_node.settings import Settings, exposure_warning, layout_warnings
 
 T = TypeVar("T")
 RELOAD = "reload"  #: the order to read the certificate again
@@ -116,6 +117,12 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
             settings, users.report, lambda: users.end(NOTHING, wants_restart=True)
         )
         facts = member.start(returns=hello["returns"])
+        if (
+            member.is_open
+            and not hello["returns"]
+            and (text := exposure_warning(settings, facts.bind_address))
+        ):
+            _log.warning("%s", text)
         account.give_files()
         users.report(facts=facts)
         while (order := take(users.orders, SIGNAL_CHECK)) in (None, RELOAD):
@@ -145,6 +152,8 @@ def main(descriptor: int) -> int:
         return 1
     settings = replace(Settings.from_json(options), fresh_id=options["fresh_id"] or generate_id())
     os.environ[channel.OWN_DIRECTORY] = os.path.realpath(settings.data_dir)
+    for name in SECRET_VARIABLES:  # the options count, and SQL functions need no secret
+        os.environ.pop(name, None)
     users = Users(starter, hello, options)
     # SIGTERM gives away leadership and role before the stop, as a service manager wants it.
     signal.signal(signal.SIGTERM, lambda *_: users.orders.put(ALL))

@@ -24,6 +24,7 @@ from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB, DiskSpace, folder_size
 from dqlite_node.data.finding import Finding
 from dqlite_node.data.log_reader import HISTORY
+from dqlite_node.gate.accounts import Accounts
 from dqlite_node.gate.rights import redacted
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
@@ -43,13 +44,23 @@ class PeerWatch:
     """
 
     def __init__(
-        self, settings: Settings, members: MemberList, member_id: int, stopping: threading.Event
+        self,
+        settings: Settings,
+        members: MemberList,
+        member_id: int,
+        stopping: threading.Event,
+        accounts: Accounts | None = None,
     ) -> None:
-        """NodeStartError if a file in the directory is damaged. `stopping` ends the thread."""
+        """NodeStartError if a file in the directory is damaged. `stopping` ends the thread.
+
+        `accounts`: who may log in, if the member has a secret.
+        """
         self.succession = Succession(settings, members, member_id)
         self._settings = settings
         self._members = members
         self._id = member_id
+        self._accounts = accounts
+        self._shown_access = self._access()
         self._task = PeriodicTask(
             "peers",
             self._step,
@@ -74,6 +85,7 @@ class PeerWatch:
 
     def profile(self) -> Profile:
         """Return what the member says about itself."""
+        access, users_revision = self._access()
         return Profile(
             id=self._id,
             settings=self._shared,
@@ -87,7 +99,15 @@ class PeerWatch:
             is_founding=self._is_founding,
             is_undecided=self._finding.is_undecided,
             abstains=self._finding.abstains,
+            access=access,
+            users_revision=users_revision,
         )
+
+    def _access(self) -> tuple[str, int | None]:
+        """Return who gets in, and the revision of the users; see `Profile`."""
+        if (accounts := self._accounts) is None:
+            return "open" if self._settings.tls is None else "secured", None
+        return "half" if accounts.is_open else "secured", accounts.table.revision
 
     def show_trouble(self, trouble: str) -> None:
         """Put the member's trouble into its profile, which every client can read; "" ends it."""
@@ -133,7 +153,8 @@ class PeerWatch:
             size = folder_size(Path(self._settings.data_dir, HISTORY))
             self._history = size, space.free
         libdqlite.note_room(space.free, space.limit - size)  # the history gives way
-        if self._exchange_takers():
+        before, self._shown_access = self._shown_access, self._access()
+        if self._exchange_takers() or self._shown_access != before:
             self.publish()
         with suppress(OSError):  # a full disk: the next call tries again
             self._takers.store(self._members.ids)

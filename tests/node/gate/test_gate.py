@@ -16,9 +16,10 @@ from types import SimpleNamespace
 import pytest
 
 from dqlite_dbapi import tls_context
+from dqlite_dbapi.errors import CERTIFICATE_NEEDED
 from dqlite_dbapi.network.sockets import is_readable
 from dqlite_node import NodeError
-from dqlite_node.gate.gate import HANDSHAKES, Gate
+from dqlite_node.gate.gate import Gate
 from dqlite_node.gate.tls import Keyring, TLSFiles
 from tests.node.gate.test_request_filter import HELLO, connect, header, message
 from tests.support.echo import EchoEngine
@@ -95,7 +96,7 @@ def exchange(peer, sent):
     while len(got) < len(sent) and time.monotonic() < give_up:
         with suppress(ssl.SSLWantReadError, ssl.SSLWantWriteError):
             waiting = waiting[peer.send(waiting[:16384]) :] if waiting else waiting
-        with suppress(ssl.SSLWantReadError):
+        with suppress(ssl.SSLWantReadError, BlockingIOError):
             got += peer.recv(65536)
     peer.settimeout(10)
     return got
@@ -195,7 +196,7 @@ def test_a_plain_client(make_gate, port, echo):
     make_gate()
     with socket.create_connection(("127.0.0.1", port), timeout=10) as raw:
         raw.sendall(LEADER)
-        rest(raw)
+        assert struct.unpack_from("<Q", rest(raw), 8) == (CERTIFICATE_NEEDED,)
     assert not echo.got
 
 
@@ -209,9 +210,10 @@ def test_a_stalled_handshake(make_gate, port):
 
 
 @pytest.mark.parametrize("begin", [b"", b"\x16\x03\x01\x02\x00\x01"], ids=["silent", "half"])
-def test_stalled_handshakes_do_not_keep_members_out(make_gate, port, dial, begin):
+def test_stalled_handshakes_do_not_keep_members_out(make_gate, port, dial, begin, monkeypatch):
+    monkeypatch.setattr("dqlite_node.gate.gate.HANDSHAKES", (32, 32))
     make_gate(handshake_timeout=30.0)
-    stalled = [socket.create_connection(("127.0.0.1", port)) for _ in range(HANDSHAKES + 8)]
+    stalled = [socket.create_connection(("127.0.0.1", port)) for _ in range(40)]
     for each in stalled:
         each.sendall(begin)
     peer = dial()

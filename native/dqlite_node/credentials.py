@@ -1,0 +1,46 @@
+"""A member's secret or certificate among its options, and how its own clients get them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dqlite_dbapi import Error
+from dqlite_dbapi.credentials import secret_from_environment
+from dqlite_node.errors import NodeError
+
+SECRET_OPTIONS = ("secret", "secret_file")
+SECRET_VARIABLES = ("DQLITE_SECRET", "DQLITE_SECRET_FILE")
+
+
+def with_secret(options: Mapping[str, Any], address: str | None) -> dict[str, Any]:
+    """Return a member's options, with the environment's secret if they have none.
+
+    A private member, which has no `address`, needs none. NodeError for an empty variable.
+    """
+    if not address or _secret_in(options):
+        return dict(options)
+    try:
+        return {**options, **secret_from_environment()}
+    except Error as error:
+        raise NodeError(error.message, address=address, hint=error.hint) from None
+
+
+def client_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the driver's options for the member that has these, also after a way through JSON."""
+    if not (tls := options.get("tls")):
+        return _secret_in(options)
+    from dqlite_node.gate.tls import TLSFiles
+
+    return (TLSFiles(**tls) if isinstance(tls, Mapping) else tls).client_options
+
+
+def unless_user(own: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge options of the driver; a user or a secret in `given` replaces the member's secret."""
+    has_login = given.get("user") is not None or _secret_in(given)
+    kept = {name: value for name, value in own.items() if name not in SECRET_OPTIONS}
+    return {**(kept if has_login else own), **given}
+
+
+def _secret_in(options: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: options[name] for name in SECRET_OPTIONS if options.get(name) is not None}

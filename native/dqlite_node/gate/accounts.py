@@ -1,0 +1,150 @@
+"""Who may log in at a member: the holders of its secrets, and the users of its cluster."""
+
+from __future__ import annotations
+
+import hmac
+import json
+import math
+import os
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from dqlite_dbapi import Error
+from dqlite_dbapi.credentials import MEMBER_USER, OPEN, Secrets
+from dqlite_dbapi.protocol.login import ITERATIONS, derive
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.errors import NodeStartError
+from dqlite_node.gate.rights import UNRESTRICTED, Identity
+
+SALT_SIZE, KEYS_SIZE = 16, 64  #: bytes
+CURRENT = 2.0  #: seconds for which the users count as up to date after the leader has told them
+_ROLES = {"reader": {"read_only": True}, "client": {}, "operator": {"operator": True}}
+
+_log = get_logger("dqlite_node")
+
+
+class Account(NamedTuple):
+    """What a login is checked with. `keys`: StoredKey and ServerKey of each valid password.
+
+    `identity` is None, and there are no keys, for a name that no user has.
+    """
+
+    identity: Identity | None
+    salt: bytes
+    keys: tuple[bytes, ...] = ()
+    iterations: int = ITERATIONS
+
+
+class UserTable(NamedTuple):
+    """The content of the users' database, in plain values.
+
+    `decoy`: a random text, from which all members make the same salt for an unknown name.
+    `rows`: name, role, databases, salt, iterations, keys and previous keys of each user.
+    """
+
+    revision: int = 0
+    decoy: str = ""
+    rows: Sequence[Sequence[Any]] = ()
+
+
+class Accounts:
+    """The secrets and users of one member. Any thread may read; attributes are replaced whole."""
+
+    def __init__(self, source: Secrets, address: str, *, has_certificate: bool = False) -> None:
+        """Read the secrets; NodeStartError if they cannot be used. There are no users yet."""
+        self.secrets: tuple[str, ...] = ()  #: the member logs in with the first, and accepts all
+        self.table = UserTable()
+        self.on_change: Callable[[], object] = lambda: None  #: called when the users have changed
+        self._source, self._address, self._has_certificate = source, address, has_certificate
+        self._members = Account(UNRESTRICTED, os.urandom(SALT_SIZE))
+        self._users: dict[str, Account] = {}
+        self._confirmed = -math.inf
+        self._problem = ""  # with the newest file
+        try:
+            self._read_secrets()
+        except Error as error:
+            raise NodeStartError(error.message, address=address, hint=error.hint) from None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the member still accepts connections without TLS and without a login."""
+        return OPEN in self.secrets
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the leader has confirmed the users a moment ago."""
+        return time.monotonic() < self._confirmed + CURRENT
+
+    def refresh(self) -> None:
+        """Read the secrets again; if they cannot be used, log that and keep the old ones."""
+        before = self.secrets
+        try:
+            self._read_secrets()
+        except Error as error:
+            if error.message != self._problem:
+                _log.error("member %s keeps its old secrets: %s", self._address, error.message)
+            self._problem = error.message
+            return
+        self._problem = ""
+        if self.secrets != before:
+            state = "is open to everybody" if self.is_open else "is secured"
+            _log.info("member %s uses the new lines of its secret, and %s", self._address, state)
+
+    def take(self, table: UserTable) -> None:
+        """Replace the users. Rows that cannot be read, as of a later release, admit nobody."""
+        self._users = dict(_accounts(table.rows))
+        self.on_change()
+        self.table = table  # last: a client that sees the revision relies on its effect
+
+    def confirm(self) -> None:
+        """Note that the leader has the same users now."""
+        self._confirmed = time.monotonic()
+
+    def find(self, name: str) -> Account:
+        """Return the account of a name; that of an unknown one looks the same from outside."""
+        decoy = hmac.digest(self.table.decoy.encode(), name.encode(), "sha256")[:SALT_SIZE]
+        return self._known(name) or Account(None, decoy)
+
+    def distrust(self, name: str, identity: Identity, keys: bytes) -> str:
+        """Return why a peer that has logged in with `keys` could not do so again, or ""."""
+        account = self._known(name)
+        if account is None:
+            return f"user {name} was removed"
+        if keys not in account.keys:
+            what = "its secret" if name == MEMBER_USER else f"its password of user {name}"
+            return f"{what} is no longer valid"
+        return "" if account.identity == identity else f"the rights of user {name} have changed"
+
+    def distrust_secret(self, secret: str) -> str:
+        """Return why a connection that relies on this secret, or on OPEN, has to end, or ""."""
+        if secret in self.secrets:
+            return ""
+        return "the member is no longer open" if secret == OPEN else "its secret is no longer valid"
+
+    def _known(self, name: str) -> Account | None:
+        return self._members if name == MEMBER_USER else self._users.get(name)
+
+    def _read_secrets(self) -> None:
+        found = self._source.read()
+        if found == self.secrets:
+            return
+        if OPEN in found and self._has_certificate:
+            raise NodeStartError(
+                f"the secret has the line {OPEN}, which would undo the member's certificates",
+                hint="remove that line: members with certificates need no steps to take a secret",
+            )
+        keys = tuple(derive(each, self._members.salt) for each in set(found) - {OPEN})
+        self._members, self.secrets = self._members._replace(keys=keys), found
+
+
+def _accounts(rows: Iterable[Sequence[Any]]) -> Iterable[tuple[str, Account]]:
+    for row in rows:
+        with suppress(KeyError, TypeError, ValueError):
+            name, role, databases, salt, iterations, *passwords = row
+            names = json.loads(databases)
+            keys = tuple(bytes.fromhex(each) for each in passwords if each)
+            if isinstance(names, list) and all(len(each) == KEYS_SIZE for each in keys):
+                identity = Identity.of_user(name, databases=names or None, **_ROLES[role])
+                yield name, Account(identity, bytes.fromhex(salt), keys, int(iterations))

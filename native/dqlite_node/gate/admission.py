@@ -1,0 +1,243 @@
+"""Finds out who a new peer is: the TLS handshake, and then its certificate or its login."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from dqlite_dbapi.credentials import MEMBER_USER, OPEN
+from dqlite_dbapi.errors import CERTIFICATE_NEEDED, LOGIN_LATER, LOGIN_REFUSED
+from dqlite_dbapi.protocol.login import pack, unpack
+from dqlite_dbapi.wire.constants import WORD, Request
+from dqlite_dbapi.wire.requests import HEADER
+from dqlite_node.gate.accounts import Accounts
+from dqlite_node.gate.login import Login
+from dqlite_node.gate.loop import IN, OUT, EventLoop
+from dqlite_node.gate.own_certificate import own_context
+from dqlite_node.gate.peer_log import PeerLog
+from dqlite_node.gate.relay import RECORD
+from dqlite_node.gate.request_filter import failure
+from dqlite_node.gate.rights import UNRESTRICTED, Identity
+from dqlite_node.gate.throttle import Key, Throttle
+from dqlite_node.gate.tls import DAY, WARN_DAYS, Certificate, Chain, Credentials, Keyring
+
+UNREAD = 65536  #: bytes to read before a close, which would reset the connection otherwise
+_HANDSHAKE = b"\x16"  #: the first byte of TLS
+_NEEDS_LOGIN = failure(LOGIN_REFUSED, "this cluster needs a login: dqlite://user:password@host/db")
+_NEEDS_CERTIFICATE = failure(CERTIFICATE_NEEDED, "this member needs TLS and a certificate")
+
+T = TypeVar("T")
+#: Returns why a peer that was let in is not trusted any more, or "".
+Distrust = Callable[[], str]
+
+
+class Pause(NamedTuple):
+    """What steps yield to wait for some time."""
+
+    seconds: float
+
+
+#: Yields what it waits for: IN or OUT of the peer's socket, or a `Pause`.
+Steps = Generator[int | Pause, None, T]
+
+
+class Peer(NamedTuple):
+    """Somebody who is let in. `received`: what it has sent for libdqlite so far."""
+
+    identity: Identity
+    distrust: Distrust
+    certificate: Certificate | None = None
+    received: bytes = b""
+
+
+class Refused(Exception):
+    """The peer is not let in. The message is for the log, `answer` for the peer."""
+
+    def __init__(self, reason: str, answer: bytes) -> None:
+        super().__init__(reason)
+        self.answer = answer
+
+
+class Newcomer:
+    """A connection that is not let in yet; make and use it in the event loop's thread only."""
+
+    def __init__(
+        self,
+        loop: EventLoop,
+        accepted: socket.socket,
+        host: str,
+        admit: Callable[[Newcomer], Steps[Peer]],
+        ended: Callable[[Newcomer, Peer | Exception], None],
+    ) -> None:
+        """`accepted` is not blocking. `ended` gets who the peer is, or why its socket is closed."""
+        self.socket, self.host = accepted, host
+        self.since = time.monotonic()
+        self._loop, self._ended, self._descriptor = loop, ended, accepted.fileno()
+        self._steps = admit(self)
+        self._is_paused = self._has_failed = False
+        loop.watch(self._descriptor, IN, self._go_on)
+
+    def fail(self, error: Exception) -> None:
+        """Close the connection so that the peer can still read the TLS alert or the answer."""
+        self._has_failed = True
+        self._steps.close()
+        self._loop.forget(self._descriptor)
+        if isinstance(error, Refused):
+            with suppress(OSError):
+                self.socket.send(error.answer)
+        if self.socket.fileno() >= 0:  # a failed `wrap_socket` may have closed it
+            # A close with unread bytes resets the connection, and the answer would be lost.
+            with socket.socket(fileno=self.socket.detach()) as raw, suppress(OSError):
+                raw.recv(UNREAD)
+        self._ended(self, error)
+
+    def shake_hands(self, context: ssl.SSLContext) -> Steps[ssl.SSLSocket]:
+        """Put a TLS socket in the place of the plain one."""
+        secured = context.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
+        self.socket = secured
+        yield from _when_ready(secured.do_handshake)
+        return secured
+
+    def receive(self, size: int = RECORD, flags: int = 0) -> Steps[bytes]:
+        """Return the next bytes; ConnectionResetError if the peer has closed the connection."""
+        if chunk := (yield from _when_ready(partial(self.socket.recv, size, flags))):
+            return chunk
+        raise ConnectionResetError("it has closed the connection")
+
+    def read_message(self, data: bytes = b"") -> Steps[str]:
+        """Return the message of a login that begins with `data`; ValueError for anything else."""
+        while (text := unpack(data)) is None:
+            data += yield from self.receive()
+        return text
+
+    def send_message(self, text: str) -> Steps[None]:
+        """Send a message of a login. TLS takes all of it or nothing."""
+        yield from _when_ready(partial(self.socket.send, pack(text)))
+
+    def _go_on(self, _mask: int) -> None:
+        try:
+            if self._is_paused:  # only the end of the connection is reported then
+                raise ConnectionResetError("it has closed the connection")
+            wanted = next(self._steps)
+        except StopIteration as stop:
+            self._loop.forget(self._descriptor)
+            self._ended(self, stop.value)
+        except Exception as error:
+            self.fail(error)
+        else:
+            if isinstance(wanted, Pause):
+                self._is_paused = True
+                self._loop.call_later(wanted.seconds, self._resume)
+            self._loop.change(self._descriptor, wanted if isinstance(wanted, int) else 0)
+
+    def _resume(self) -> None:
+        self._is_paused = False
+        if not self._has_failed:
+            self._go_on(0)
+
+
+def _when_ready(call: Callable[[], T]) -> Steps[T]:
+    while True:
+        try:
+            return call()
+        except (ssl.SSLWantReadError, BlockingIOError):
+            yield IN
+        except ssl.SSLWantWriteError:
+            yield OUT
+
+
+class Admission:
+    """The rules by which a member lets peers in: with certificates, logins, or both."""
+
+    def __init__(self, keyring: Keyring | None, accounts: Accounts | None, log: PeerLog) -> None:
+        """`keyring` and `accounts`: whom the member trusts; at least one of them."""
+        self._keyring, self._accounts, self._log = keyring, accounts, log
+        self._throttle = Throttle()
+        if keyring is None:
+            own_context()  # now, so that the first peer does not wait for it
+
+    def admit(self, newcomer: Newcomer) -> Steps[Peer]:
+        """Return who the peer is; raises Refused, OSError or ValueError if it is not let in."""
+        if (yield from newcomer.receive(1, socket.MSG_PEEK)) != _HANDSHAKE:
+            return self._admit_plain()
+        credentials = self._keyring and self._keyring.current
+        context, shown = (credentials.server, credentials.shown) if credentials else own_context()
+        secured = yield from newcomer.shake_hands(context)
+        data = b""
+        if self._accounts is not None:
+            while len(data) < WORD:
+                data += yield from newcomer.receive()
+            if HEADER.unpack_from(data)[1] == Request.LOGIN:
+                return (yield from self._log_in(newcomer, self._accounts, data, shown))
+        if not credentials or not secured.getpeercert():
+            raise Refused("it has neither logged in nor shown a certificate", _NEEDS_LOGIN)
+        return self._admit_certificate(secured, newcomer.host, credentials)._replace(received=data)
+
+    def _admit_plain(self) -> Peer:
+        if (accounts := self._accounts) is None:
+            raise Refused("it does not use TLS", _NEEDS_CERTIFICATE)
+        accounts.refresh()
+        if not accounts.is_open:
+            raise Refused("it does not use TLS, and does not log in", _NEEDS_LOGIN)
+        return Peer(UNRESTRICTED, partial(accounts.distrust_secret, OPEN))
+
+    def _admit_certificate(self, secured: ssl.SSLSocket, host: str, used: Credentials) -> Peer:
+        assert self._keyring is not None  # noqa: S101 - `used` came from it
+        chain = Chain.of(secured, used.authorities)
+        if (days := (chain.end(used.authorities) - time.time()) / DAY) < WARN_DAYS:
+            warning = f"its certificate, or its authority, expires in {int(days)} days"
+            self._log.log(host, warning, quiet=DAY)
+        certificate = Certificate.from_peer(secured.getpeercert(), self._keyring.files.default_role)
+        return Peer(certificate.identity, partial(self._keyring.distrust, chain), certificate)
+
+    def _log_in(
+        self, newcomer: Newcomer, accounts: Accounts, data: bytes, shown: bytes
+    ) -> Steps[Peer]:
+        login = Login((yield from newcomer.read_message(data)), shown, accounts.find)
+        yield from newcomer.send_message(login.challenge)
+        proof = yield from newcomer.read_message()
+        key, is_member = (newcomer.host, login.name), login.name == MEMBER_USER
+        found = login.check(proof) if is_member or not self._throttle.is_full(key) else None
+        if found is None and is_member:  # the file may have changed since the last tick
+            accounts.refresh()
+            login.account = accounts.find(MEMBER_USER)
+            found = login.check(proof)
+        # A right password waits too, or silence would tell that one is wrong. The secret is too
+        # long to be guessed, and members must never wait.
+        if found is None or not is_member:
+            yield from self._delay(key, is_failure=found is None)
+        identity = login.account.identity
+        if found is None or identity is None:
+            raise _refusal(login, accounts)
+        self._throttle.note_success(key)
+        answer, keys = found
+        yield from newcomer.send_message(answer)
+        return Peer(identity, partial(accounts.distrust, login.name, identity, keys))
+
+    def _delay(self, key: Key, *, is_failure: bool) -> Steps[None]:
+        throttle = self._throttle
+        if throttle.is_full(key):
+            answer = failure(LOGIN_LATER, "too many logins from this address have failed")
+            raise Refused("too many of its logins fail at the same time", answer)
+        seconds = throttle.delay(key)
+        if is_failure:
+            throttle.note_failure(key)
+        if seconds:
+            self._log.log(key[0], "its logins are delayed, since many have failed")
+            with throttle.waiting(key):
+                yield Pause(seconds)
+
+
+def _refusal(login: Login, accounts: Accounts) -> Refused:
+    if login.name == MEMBER_USER:
+        answer = failure(LOGIN_REFUSED, "the member does not have this secret")
+        return Refused("its login with the members' secret has failed", answer)
+    # An unknown name stays out of the log: it may be a password in the wrong place.
+    who = f"user {login.name}" if login.account.identity else "an unknown user"
+    code = LOGIN_REFUSED if accounts.is_current else LOGIN_LATER
+    return Refused(f"the login of {who} has failed", failure(code, "wrong user or password"))

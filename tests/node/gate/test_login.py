@@ -1,0 +1,349 @@
+"""Logins at a gate in front of a fake libdqlite; test_secret.py has tests with real members."""
+
+from __future__ import annotations
+
+import json
+import socket
+import struct
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from dqlite_dbapi import AuthenticationError, tls_context
+from dqlite_dbapi.credentials import MEMBER_USER, Secrets
+from dqlite_dbapi.errors import CERTIFICATE_NEEDED, LOGIN_LATER, LOGIN_REFUSED
+from dqlite_dbapi.protocol.login import ITERATIONS, derive, log_in, pack
+from dqlite_dbapi.tls import login_context
+from dqlite_node import NodeStartError
+from dqlite_node.gate import throttle
+from dqlite_node.gate.accounts import Accounts, UserTable
+from dqlite_node.gate.gate import Gate
+from dqlite_node.gate.loop import EventLoop
+from dqlite_node.gate.tls import Keyring
+from tests.node.gate.test_gate import LEADER, exchange, is_echoed, rest
+from tests.node.gate.test_request_filter import HELLO, connect
+from tests.support.echo import EchoEngine
+from tests.support.logins import NEW, OLD, replace_secrets
+
+PASSWORD, NEXT = "the first password", "the second password"
+SALT = bytes(range(16))
+
+
+def row(name="shop", role="client", databases=(), passwords=(PASSWORD, None)):
+    keys = [each and derive(each, SALT).hex() for each in passwords]
+    return (name, role, json.dumps(list(databases)), SALT.hex(), ITERATIONS, *keys)
+
+
+class Member:
+    """A gate with a secret and the user `shop`, and connections to it."""
+
+    def __init__(self, stack, folder, port, secrets, files=None):
+        self._stack, self._port = stack, port
+        self.address, self.file = f"127.0.0.1:{port}", folder / "secret"
+        replace_secrets(self.file, *secrets)
+        self.accounts = Accounts(
+            Secrets(path=str(self.file)), self.address, has_certificate=bool(files)
+        )
+        self.set_users(row())
+        self.echo = EchoEngine()
+        stack.callback(self.echo.close)
+        keyring = files and Keyring(files, self.address, has_logins=True)
+        self.gate = Gate(
+            keyring,
+            self.address,
+            30.0,
+            lambda _: None,
+            accounts=self.accounts,
+            handshake_timeout=60.0,
+        )
+        stack.callback(self.gate.close)
+        self.gate.bind(self.address)
+        self.gate.listen(self.echo.name)
+
+    def set_users(self, *rows):
+        self.accounts.take(UserTable(1, "decoy", rows))
+
+    def plain(self, host="127.0.0.1"):
+        opened = socket.create_connection(("127.0.0.1", self._port), 30, (host, 0))
+        return self._stack.enter_context(opened)
+
+    def tls(self, host="127.0.0.1", context=None):
+        wrap = (context or login_context()).wrap_socket
+        return self._stack.enter_context(wrap(self.plain(host), server_hostname="127.0.0.1"))
+
+    def log_in(self, user="shop", password=PASSWORD, shown=None, **options):
+        peer = self.tls(**options)
+        flow = log_in(user, password, shown or peer.getpeercert(True), self.address, lambda: False)
+        answer = None
+        with suppress(StopIteration):
+            while answer != b"":
+                peer.sendall(flow.send(answer))
+                answer = peer.recv(4096)
+        return peer
+
+    def enter(self, *login, **options):
+        """Log in, and see that requests pass."""
+        peer = self.log_in(*login, **options)
+        assert exchange(peer, LEADER) == LEADER
+        return peer
+
+    def refusal(self, *login, **options):
+        with pytest.raises(AuthenticationError) as caught:
+            self.log_in(*login, **options)
+        return caught.value
+
+
+@pytest.fixture
+def make_member(port, tmp_path):
+    with ExitStack() as stack:
+        yield lambda *secrets, files=None: Member(stack, tmp_path, port, secrets or [OLD], files)
+
+
+@pytest.fixture
+def member(make_member):
+    return make_member()
+
+
+def code_of(answer):
+    assert answer[4] == 0, "no FAILURE"
+    return struct.unpack_from("<Q", answer, 8)[0]
+
+
+def test_each_password_and_each_secret_gets_in(make_member):
+    member = make_member(OLD, NEW)
+    member.set_users(row(passwords=(NEXT, PASSWORD)))
+    for login in (("shop", PASSWORD), ("shop", NEXT), (MEMBER_USER, OLD), (MEMBER_USER, NEW)):
+        assert member.enter(*login).version() == "TLSv1.3"
+
+
+@pytest.mark.parametrize(
+    "login",
+    [
+        ("shop", NEXT),
+        ("shop", OLD),
+        ("nobody", PASSWORD),
+        (MEMBER_USER, NEW),
+        (MEMBER_USER, "open"),
+    ],
+)
+def test_a_wrong_login_is_refused_and_logged(make_member, login, caplog, eventually):
+    member = make_member(OLD, "open")
+    assert "was refused" in member.refusal(*login).message
+    eventually(lambda: "peer 127.0.0.1: refused: " in caplog.text and "has failed" in caplog.text)
+    assert "nobody" not in caplog.text
+    assert not member.echo.got
+
+
+def test_a_proof_for_another_certificate(member):
+    """As it comes through a proxy that ends TLS."""
+    assert "was refused" in member.refusal(shown=b"the proxy's certificate").message
+
+
+def test_an_unknown_user_looks_like_a_known_one(member):
+    def challenge(name):
+        peer = member.tls()
+        peer.sendall(pack(f"p=tls-server-end-point,,n={name},r=abcdef"))
+        return peer.recv(4096).partition(b",s=")[2]
+
+    assert challenge("nobody") == challenge("nobody") != challenge("nobody else")
+    assert len(challenge("nobody")) == len(challenge("shop")) > 0
+
+
+def test_a_member_that_may_lag_says_so(member, monkeypatch):
+    assert member.refusal("new").code == LOGIN_LATER
+    monkeypatch.setattr("dqlite_node.gate.accounts.CURRENT", 1e6)
+    member.accounts.confirm()
+    assert member.refusal("new").code == LOGIN_REFUSED
+
+
+def test_rows_that_cannot_be_read_admit_nobody(member):
+    odd = [row("later", "auditor"), ("short",), (*row("text")[:2], '"app"', *row()[3:])]
+    member.set_users(*odd, row(MEMBER_USER), row())
+    for name in ("later", "short", "text", MEMBER_USER):
+        member.refusal(name)
+    member.enter()
+
+
+@pytest.mark.parametrize("kind", ["plain", "tls"])
+def test_requests_without_a_login(member, kind):
+    peer = getattr(member, kind)()
+    peer.sendall(LEADER)
+    assert code_of(rest(peer)) == LOGIN_REFUSED
+    assert not member.echo.got
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        pack("n,,n=shop,r=abc"),
+        pack("nonsense"),
+        pack("a" * 2000),
+        pack("p=,,")[:8] + b"\xff" * 8,
+        pack("p=tls-server-end-point,,n=shop,r=abc") + LEADER,
+    ],
+    ids=["no binding", "nonsense", "long", "no text", "requests at once"],
+)
+def test_a_malformed_login_is_cut(member, sent):
+    peer = member.tls()
+    peer.sendall(sent)
+    assert rest(peer) == b""
+    assert not member.echo.got
+    member.enter()
+
+
+def test_only_the_secret_makes_a_member(member):
+    member.set_users(row(role="operator"))
+    operator, peer = member.log_in(), member.log_in(MEMBER_USER, OLD)
+    operator.sendall(HELLO + connect())
+    assert b"is not allowed for user shop" in rest(operator)
+    assert exchange(peer, HELLO + connect()) == HELLO + connect()
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [[], [row(passwords=(NEXT, None))], [row(role="reader")], [row(databases=["app"])]],
+    ids=["removed", "password", "role", "databases"],
+)
+def test_a_change_of_a_user_ends_that_users_connections(member, rows):
+    member.set_users(row(), row("other"))
+    ended, kept = member.enter(), member.enter("other")
+    member.set_users(*rows, row("other", passwords=(NEXT, PASSWORD)))
+    assert rest(ended) == b""
+    assert is_echoed(kept)
+
+
+@pytest.mark.parametrize("first", [OLD, "open"])
+def test_a_line_that_leaves_the_secret_ends_its_connections(make_member, first):
+    """Also one for Raft, which the gate has made with it."""
+    member = make_member(first, NEW)
+    ended = member.plain() if first == "open" else member.log_in(MEMBER_USER, first)
+    assert exchange(ended, LEADER) == LEADER
+    kept = [member.enter(MEMBER_USER, NEW), member.enter()]
+    with socket.socket(fileno=member.gate.dial(member.address)) as raft:
+        raft.settimeout(30)
+        replace_secrets(member.file, NEW)
+        assert rest(ended) == rest(raft) == b""
+    assert all(map(is_echoed, kept))
+
+
+def test_a_peer_that_has_had_an_old_secret_gets_no_more_of_raft(make_member, tmp_path, addresses):
+    member = make_member(OLD, NEW)
+    (tmp_path / "thief").mkdir()
+    with ExitStack() as stack:
+        thief = Member(stack, tmp_path / "thief", int(addresses[0].split(":")[1]), [OLD])
+        raft = stack.enter_context(socket.socket(fileno=member.gate.dial(thief.address)))
+        raft.settimeout(30)
+        replace_secrets(member.file, NEW)
+        assert rest(raft) == b""
+        assert member.gate.dial(thief.address) is None
+        assert isinstance(member.gate.dial.failures[thief.address], AuthenticationError)
+
+
+@pytest.mark.parametrize("lines", [[], ["short"], ["open"], [NEW, "short"]])
+def test_a_bad_file_changes_nothing(member, lines, caplog, eventually):
+    kept = member.enter(MEMBER_USER, OLD)
+    replace_secrets(member.file, *lines)
+    member.refusal(MEMBER_USER, NEW)
+    eventually(lambda: "keeps its old secrets" in caplog.text)
+    assert is_echoed(kept)
+    member.enter(MEMBER_USER, OLD)
+
+
+def test_certificates_beside_logins(make_member, certificates):
+    member = make_member(files=certificates.member())
+    files = certificates.member("client")
+    pair = tls_context(ca=files.ca, cert=files.cert, key=files.key)
+    assert exchange(member.tls(context=pair), LEADER) == LEADER
+    for context in (None, tls_context(ca=files.ca), pair):
+        member.enter(context=context)
+    member.refusal("shop", NEXT, context=pair)
+    anonymous = member.tls()
+    anonymous.sendall(LEADER)
+    assert code_of(rest(anonymous)) == LOGIN_REFUSED != CERTIFICATE_NEEDED
+
+
+def test_certificates_are_never_opened(make_member, certificates):
+    with pytest.raises(NodeStartError, match="line open"):
+        make_member("open", NEW, files=certificates.member())
+
+
+# -- throttling
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """The delays that the gate asks for; they end at once."""
+    asked, call_later = [], EventLoop.call_later
+
+    def note(loop, seconds, job):
+        is_delay = job.__name__ == "_resume"
+        if is_delay:
+            asked.append(seconds)
+        call_later(loop, 0 if is_delay else seconds, job)
+
+    monkeypatch.setattr(EventLoop, "call_later", note)
+    return asked
+
+
+def test_guessing_is_delayed_and_keeps_nobody_out(member, pauses):
+    member.set_users(row(), row("other"))
+    for _ in range(throttle.FREE + 12):
+        member.refusal("shop", NEXT)
+    assert pauses == pytest.approx([*(0.1 * n for n in range(1, 11)), 1.0, 1.0])
+    member.enter("other")
+    member.enter(host="127.0.0.2")
+    assert len(pauses) == 12
+    member.enter()
+    assert len(pauses) == 13  # or silence would tell that a password is wrong
+    member.enter()
+    assert len(pauses) == 13
+
+
+def test_members_never_wait(member, pauses, monkeypatch):
+    for _ in range(throttle.FREE + 1):
+        member.refusal(MEMBER_USER, NEW)
+    monkeypatch.setattr(throttle, "MOST_WAITING", 0)
+    member.enter(MEMBER_USER, OLD)
+    assert len(pauses) == 1
+
+
+def test_guesses_side_by_side_are_limited(member, monkeypatch):
+    for name, value in (("FREE", 0), ("STEP", 600), ("LONGEST", 600), ("MOST_WAITING", 2)):
+        monkeypatch.setattr(throttle, name, value)
+    answered = threading.Event()
+
+    def guess():
+        with suppress(OSError):
+            try:
+                member.log_in("shop", NEXT)
+            except AuthenticationError as error:
+                answered.set()
+                return error.message
+        return None
+
+    with ThreadPoolExecutor(3) as pool:
+        guesses = [pool.submit(guess) for _ in range(3)]
+        answered.wait(30)
+        member.gate.close()
+    (answer,) = filter(None, (each.result() for each in guesses))
+    assert "too many logins" in answer
+
+
+def test_the_failures_take_bounded_memory():
+    failures = throttle.Throttle()
+    for number in range(throttle.MOST_KEYS + 1):
+        for _ in range(throttle.FREE):
+            failures.note_failure(("host", str(number)))
+    assert (failures.delay(("host", "0")), failures.delay(("host", "1"))) == (0, throttle.STEP)
+
+
+def test_a_host_that_floods_the_gate_harms_only_itself(member, monkeypatch):
+    monkeypatch.setattr("dqlite_node.gate.gate.HANDSHAKES", (8, 8))
+    slow = member.plain("127.0.0.2")
+    flood = [member.plain() for _ in range(20)]
+    assert [rest(each) for each in flood[:13]] == [b""] * 13
+    slow.sendall(LEADER)
+    assert code_of(rest(slow)) == LOGIN_REFUSED  # it was still there
+    member.enter()
