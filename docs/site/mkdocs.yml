@@ -86,6 +86,7 @@ nav:
       - how-to/app.md
       - how-to/services.md
       - how-to/containers.md
+      - how-to/passwords.md
       - how-to/tls.md
       - how-to/backup.md
       - how-to/go-back.md

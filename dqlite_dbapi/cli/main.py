@@ -15,6 +15,7 @@ COMMANDS = {
     "shell": "dqlite_dbapi.cli.repl.shell",
     "sql": "dqlite_dbapi.cli.sql",
     "cluster": "dqlite_dbapi.cli.cluster",
+    "user": "dqlite_dbapi.cli.user",
     "serve-status": "dqlite_dbapi.cli.status_server.serve",
     "dump": "dqlite_dbapi.cli.backup",
     "history": "dqlite_node.cli.history",

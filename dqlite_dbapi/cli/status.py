@@ -75,6 +75,7 @@ def as_json(health: Health) -> dict[str, Any]:
                 "cache": member.cache and member.cache._asdict(),
                 "error": member.error,
                 "trouble": member.trouble,
+                "access": member.access or None,
             }
             for member in health.members
         ],

@@ -22,7 +22,7 @@ from dqlite_dbapi.errors import (
     NotSupportedError,
     OperationalError,
 )
-from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE
+from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.protocol.effects import Flow, Open, Sleep
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Request, Response, Role
@@ -182,7 +182,8 @@ def databases(session: Session) -> Flow[dict[str, int]]:
             last = some[-1][0]
     except NotSupportedError:
         sizes = yield from _older_databases(session)
-    return {name: sizes[name] for name in sorted(sizes.keys() - {MEMBERS_DATABASE, FREE_PLACE})}
+    hidden = {MEMBERS_DATABASE, USERS_DATABASE, FREE_PLACE}
+    return {name: sizes[name] for name in sorted(sizes.keys() - hidden)}
 
 
 def _older_databases(session: Session) -> Flow[dict[str, int]]:

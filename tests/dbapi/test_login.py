@@ -1,0 +1,401 @@
+"""Users and passwords on secured members, in every place that takes a URL; both drivers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+import ssl
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+import sqlalchemy as sa
+from click.testing import CliRunner
+from sqlalchemy.ext.asyncio import create_async_engine
+
+import dqlite_dbapi
+import dqlite_dbapi.aio
+import dqlite_dbapi.sqlite3
+from dqlite_dbapi import (
+    AuthenticationError,
+    Client,
+    IntegrityError,
+    InterfaceError,
+    Interrupted,
+    NoLeader,
+    NotSupportedError,
+    OperationalError,
+    PermissionDenied,
+    User,
+)
+from dqlite_dbapi.cli.main import cli
+from dqlite_dbapi.drop_in.links import write_link
+from dqlite_dbapi.protocol import login, users
+from dqlite_dbapi.tls import login_context
+from dqlite_node import LocalCluster
+from tests.support.fakeserver import FakeServer
+from tests.support.pools import wait_until
+from tests.support.reader import Reader, blocks
+from tests.support.tlsproxy import Authority
+
+pytestmark = pytest.mark.slow
+
+SECRET = "the-secret-of-these-three-members"
+ODD = "p@ss:/w?o#r%d +,&=ü and more"
+ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "passwords.md"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def patience():
+    """A stall of the machine must not end the wait for a member."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dqlite_dbapi.core.cluster._SPREAD", 60)
+        patch.setattr("dqlite_dbapi.protocol.users._ANSWER", 60)
+        patch.setattr("dqlite_dbapi.protocol.leader_search.SECOND_OPINION", 60)
+        yield
+
+
+@pytest.fixture(scope="module")
+def secured():
+    """Three members with a secret, and the user `odd` of all databases."""
+    with LocalCluster(3, secret=SECRET) as cluster:
+        with Client(cluster.addresses, secret=SECRET) as client:
+            client.add_user("odd", ODD)
+        yield cluster
+
+
+@pytest.fixture(params=["sync", "aio"])
+def operator(request, secured):
+    if request.param == "sync":
+        client = Client(secured.addresses, secret=SECRET)
+    else:
+        loop = request.getfixturevalue("loop_thread")
+        client = loop.call(dqlite_dbapi.aio.AsyncClient, secured.addresses, secret=SECRET)
+    with closing(client):
+        yield client
+
+
+@pytest.fixture
+def name(database):
+    """The name of a user who does not exist yet."""
+    return database.lower()
+
+
+@pytest.fixture
+def url(secured, database):
+    first, *others = secured.addresses
+    return f"dqlite://odd:{quote(ODD, safe='')}@{first}/{database}?host={','.join(others)}"
+
+
+def works_everywhere(cluster, user, password):
+    """Whether each member takes the login now; they must agree."""
+    answers = set()
+    for address in cluster.addresses:
+        with Client(address, user=user, password=password) as client:
+            try:
+                answers.add(bool(client.describe(address)))
+            except AuthenticationError:
+                answers.add(False)
+    (answer,) = answers
+    return answer
+
+
+# -- where a login works
+
+
+def test_a_connection(driver_connect, url, caplog):
+    caplog.set_level("DEBUG", "dqlite_dbapi")
+    with closing(driver_connect(url, autocommit=True)) as db, ThreadPoolExecutor() as threads:
+        db.execute("CREATE TABLE t AS SELECT 7 AS a")
+        for consistency in ("leader", "linearizable", "session"):
+            assert db.execute("SELECT a FROM t", consistency=consistency).fetchall() == [(7,)]
+        running = threads.submit(db.execute, ENDLESS)
+        with Client(url) as client:
+            wait_until(lambda: any(each.sql == ENDLESS for each in client.inspect().statements))
+        db.cancel()
+        assert isinstance(running.exception(), Interrupted)
+        assert ODD not in f"{db!r} {db.options!r} {caplog.text}"
+
+
+def test_both_engines(secured, database):
+    host, port = secured.addresses[0].split(":")
+    url = sa.URL.create("dqlite", "odd", ODD, host, int(port), database)
+
+    async def select(url):
+        engine = create_async_engine(url)
+        async with engine.connect() as connection:
+            found = await connection.scalar(sa.text("SELECT 7"))
+        await engine.dispose()
+        return found
+
+    assert asyncio.run(select(url.set(drivername="dqlite+aio"))) == 7
+    for given, arguments in (
+        (url.render_as_string(hide_password=False), {}),
+        (f"dqlite://odd@{host}:{port}/{database}", {"password": lambda: ODD}),
+    ):
+        engine = sa.create_engine(given, connect_args=arguments)
+        with engine.connect() as connection:
+            assert connection.scalar(sa.text("SELECT 7")) == 7
+        engine.dispose()
+    with pytest.raises(sa.exc.OperationalError) as caught:
+        sa.create_engine(url.set(password="wrong")).connect()
+    assert isinstance(caught.value.orig, AuthenticationError)
+    with pytest.raises(sa.exc.InterfaceError, match="no password"):
+        sa.create_engine(f"dqlite://odd@{host}:{port}/{database}").connect()
+
+
+@pytest.mark.programs
+def test_alembic(url, tmp_path):
+    from alembic import command, config
+
+    settings = config.Config(tmp_path / "alembic.ini")
+    command.init(settings, str(tmp_path / "migrations"))
+    text = (tmp_path / "alembic.ini").read_text()
+    line = next(each for each in text.splitlines() if each.startswith("sqlalchemy.url"))
+    (tmp_path / "alembic.ini").write_text(
+        text.replace(line, f"sqlalchemy.url = {url.replace('%', '%%')}")
+    )
+    for words in (["revision", "--rev-id", "first"], ["upgrade", "head"]):
+        subprocess.run([sys.executable, "-m", "alembic", *words], cwd=tmp_path, check=True)
+    with closing(dqlite_dbapi.connect(url)) as db:
+        assert db.execute("SELECT * FROM alembic_version").fetchall() == [("first",)]
+
+
+def test_a_link_and_the_commands(url, tmp_path):
+    write_link(tmp_path / "app.db", url)
+    with closing(dqlite_dbapi.sqlite3.connect(tmp_path / "app.db")) as db:
+        db.executescript("CREATE TABLE t AS SELECT 7 AS a")
+    for words in (
+        ["sql", url, "SELECT a FROM t"],
+        ["cluster", "ready", url, "--timeout", "30"],
+        ["dump", url, str(tmp_path / "copy.db")],
+        ["link", str(tmp_path / "other.db"), url],
+    ):
+        done = CliRunner().invoke(cli, words)
+        assert done.exit_code == 0, done.output
+        assert "p%40ss" not in done.output
+
+
+def test_a_coroutine_function_gives_the_password(secured, database):
+    async def password():
+        return ODD
+
+    async def select():
+        options = {"user": "odd", "password": password}
+        async with dqlite_dbapi.aio.AsyncConnectionPool(
+            secured.addresses, database, min_size=1, **options
+        ) as pool, pool.connection() as db:  # fmt: skip
+            return await (await db.execute("SELECT 7")).fetchall()
+
+    assert asyncio.run(select()) == [(7,)]
+
+
+# -- refusals
+
+
+@pytest.mark.parametrize(
+    "options", [{"user": "odd", "password": "wrong"}, {"user": "nobody", "password": ODD}, {}]
+)
+def test_a_wrong_login_is_not_retried(driver_connect, secured, database, options):
+    with pytest.raises(AuthenticationError) as caught:
+        driver_connect(secured.addresses, database, connect_timeout=1000, **options)
+    assert not caught.value.is_retryable
+    assert not isinstance(caught.value, NoLeader)
+
+
+def test_a_pool_and_a_command_raise_a_wrong_password(secured):
+    url = f"dqlite://somebody:wrong@{secured.addresses[0]}/db"
+    with dqlite_dbapi.ConnectionPool(url, min_size=1, timeout=1000) as pool:  # noqa: SIM117
+        with pytest.raises(AuthenticationError):
+            pool.getconn()
+    done = CliRunner().invoke(cli, ["sql", url, "SELECT 1"])
+    assert (done.exit_code, "was refused" in done.stderr) == (1, True)
+
+
+def test_a_server_that_refuses_does_not_outvote_the_members(driver_connect, secured, database):
+    def refuse(peer):
+        peer.recv(login.LONGEST)
+        peer.sendall(login.pack("no challenge"))
+
+    with FakeServer(refuse, Authority().server("127.0.0.1")) as other:
+        addresses = [other.address, *secured.addresses]
+        with closing(driver_connect(addresses, database, user="odd", password=ODD)) as db:
+            assert db.server.address in secured.addresses
+
+
+def test_a_proxy_that_ends_tls_gets_no_password_and_no_request(driver_connect, secured):
+    seen = []
+
+    def relay(client):
+        host, port = secured.addresses[0].split(":")
+        with (
+            socket.create_connection((host, int(port))) as raw,
+            login_context().wrap_socket(raw) as member,
+            suppress(ssl.SSLError),
+        ):
+            while data := client.recv(65536):
+                seen.append(data)
+                member.sendall(data)
+                client.sendall(member.recv(65536))
+
+    with (
+        FakeServer(relay, Authority().server("127.0.0.1")) as proxy,
+        pytest.raises(AuthenticationError, match="proxy"),
+    ):
+        driver_connect(proxy.address, "payroll", user="odd", password=ODD)
+    messages = [login.unpack(data) for data in seen]
+    assert {message[:2] for message in messages} == {"p=", "c="}
+    assert not any(word in "".join(messages) for word in (ODD, "payroll"))
+
+
+def test_an_open_member_gets_no_login_and_no_user(single):
+    with pytest.raises(NoLeader, match="TLS"):
+        dqlite_dbapi.connect(single.addresses, user="odd", password=ODD, connect_timeout=1)
+    with Client(single.addresses) as client:
+        with pytest.raises(NotSupportedError, match="no secret"):
+            client.add_user("ann")
+        assert client.users() == []
+
+
+# -- users
+
+
+def test_rights_are_given_changed_and_taken(operator, secured, name, database):
+    password = operator.add_user(name, role="reader", databases=[database])
+    assert User(name, "reader", (database,), False) in operator.users()
+    assert works_everywhere(secured, name, password)
+    options = {"user": name, "password": password, "autocommit": True, "connect_timeout": 1000}
+    with pytest.raises(PermissionDenied):
+        dqlite_dbapi.connect(secured.addresses, "another", **options)
+    with Client(secured.addresses, **options) as own, pytest.raises(PermissionDenied):
+        own.change_user(name, role="operator")
+    with closing(dqlite_dbapi.connect(secured.addresses, database, **options)) as db:
+        with pytest.raises(PermissionDenied):
+            db.execute("CREATE TABLE t (a)")
+        assert db.execute("SELECT 7").fetchall() == [(7,)]
+    operator.change_user(name, role="client")
+    assert User(name, "client", (database,), False) in operator.users()
+    with closing(dqlite_dbapi.connect(secured.addresses, database, **options)) as db:
+        db.execute("CREATE TABLE t (a)")
+        operator.remove_user(name)
+
+        def is_refused():
+            try:
+                db.execute("SELECT 7")
+            except OperationalError as error:
+                return isinstance(error, AuthenticationError)
+
+        wait_until(is_refused)
+    assert "dqlite-users" not in operator.databases()
+
+
+def test_a_pool_follows_a_rotation(secured, name, database, tmp_path):
+    file = tmp_path / "password"
+    with ExitStack() as stack:
+        operator = stack.enter_context(Client(secured.addresses, secret=SECRET))
+        file.write_text(old := operator.add_user(name))
+        options = {"min_size": 1, "user": name, "password_file": file}
+        pool = stack.enter_context(
+            dqlite_dbapi.ConnectionPool(secured.addresses, database, **options)
+        )
+
+        def write(sql):
+            dqlite_dbapi.run_transaction(pool, lambda db: db.execute(sql))
+
+        write("CREATE TABLE t (a)")
+        new = operator.rotate_password(name)
+        assert all(works_everywhere(secured, name, each) for each in (old, new))
+        with pytest.raises(OperationalError, match="two passwords already"):
+            operator.rotate_password(name)
+        file.write_text(new)
+        write("INSERT INTO t VALUES (1)")
+        operator.finish_rotation(name)
+        assert not works_everywhere(secured, name, old)
+        write("INSERT INTO t VALUES (2)")
+        with closing(dqlite_dbapi.connect(secured.addresses, database, secret=SECRET)) as db:
+            assert db.execute("SELECT a FROM t").fetchall() == [(1,), (2,)]
+
+
+def test_what_a_change_of_users_refuses(operator):
+    for kind, problem, call in (
+        (IntegrityError, "exists already", lambda: operator.add_user("odd")),
+        (InterfaceError, "cannot be the name", lambda: operator.add_user("dqlite-member")),
+        (InterfaceError, "16 characters", lambda: operator.add_user("ann", "short")),
+        (InterfaceError, "control characters", lambda: operator.add_user("ann", "x" * 16 + "\n")),
+        (InterfaceError, "role is", lambda: operator.add_user("ann", role="root")),
+        (InterfaceError, "not 0", lambda: operator.add_user("ann", databases=[])),
+        (InterfaceError, "belongs to", lambda: operator.add_user("a", databases=["dqlite-users"])),
+        (InterfaceError, "has all", lambda: operator.add_user("a", role="operator", databases="a")),
+        (InterfaceError, "nothing", lambda: operator.change_user("odd")),
+        (OperationalError, "no previous", lambda: operator.finish_rotation("odd", undo=True)),
+        (OperationalError, "no user 'ann'", lambda: operator.remove_user("ann")),
+        (NotSupportedError, "members need it", lambda: operator.drop_database("dqlite-users")),
+    ):
+        with pytest.raises(kind, match=problem):
+            call()
+
+
+def test_a_change_whose_answer_is_lost_is_made_once(secured, name, monkeypatch):
+    execute, lost = users._execute, []
+
+    def lose_the_answer(session, sql, *values):
+        yield from execute(session, sql, *values)
+        if sql == "COMMIT":
+            lost.append(sql)
+            if len(lost) % 2:
+                raise dqlite_dbapi.ConnectionLost("the answer was lost")
+
+    monkeypatch.setattr(users, "_execute", lose_the_answer)
+    with Client(secured.addresses, secret=SECRET) as operator:
+        first = operator.add_user(name)
+        operator.rotate_password(name)
+        operator.finish_rotation(name, undo=True)
+        assert works_everywhere(secured, name, first)
+        operator.remove_user(name)
+    assert len(lost) >= 8
+
+
+def test_the_command(secured, name, monkeypatch):
+    monkeypatch.setenv("DQLITE_URL", f"dqlite://{secured.addresses[0]}")
+    monkeypatch.setenv("DQLITE_SECRET", SECRET)
+
+    def run(*words, text=None):
+        done = CliRunner().invoke(cli, ["user", *words], input=text)
+        assert done.exit_code == 0, done.output
+        return done.stdout
+
+    assert run("add", name, "--database", "a", "--password-stdin", text=f"{ODD}\n") == ""
+    assert works_everywhere(secured, name, ODD)
+    new = json.loads(run("rotate", name, "--now", "--json"))["password"]
+    assert [works_everywhere(secured, name, each) for each in (ODD, new)] == [False, True]
+    assert f"{name}: client of a\n" in run("list")
+    run("change", name, "--all-databases")
+    listed = {"name": name, "role": "client", "databases": None, "is_rotating": False}
+    assert listed in json.loads(run("list", "--json"))
+
+
+@pytest.mark.programs
+def test_the_commands_of_the_manual(secured, tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    script = "".join(block.code for block in blocks(PAGE, "sh")[1:])
+    assert "reports: reader of shop\n" in Reader(secured.addresses, tmp_path).run(script)
+    assert works_everywhere(secured, "shop", (tmp_path / "new-password").read_text().strip())
+
+
+def test_the_status_warns_until_the_cluster_is_secured(tmp_path):
+    file = tmp_path / "secret"
+    file.write_text(f"open\n{SECRET}\n")
+    with (
+        LocalCluster(1, secret_file=file) as cluster,
+        Client(cluster.addresses, secret=SECRET) as client,
+    ):
+        assert "half secured" in "".join(client.health(30).warnings)
+        file.write_text(SECRET)
+        wait_until(lambda: client.health(30).members[0].access == "secured")
+        assert "half secured" not in "".join(client.health(30).warnings)
