@@ -141,6 +141,7 @@ def prepare_sql(
         "locks": True,  # whether it knows the request LOCK
         "read_index": True,  # whether it knows the request LINEARIZABLE_QUERY
         "writers": True,  # whether it tells who holds write locks
+        "concurrent": True,  # whether it parks the transactions that ask for that
         "delete_database": True,  # whether that PRAGMA has its effect
         "optimize": True,  # the same
         "program": True,  # whether it takes a time zone, and PRAGMA dqlite_program

@@ -10,9 +10,14 @@ long long now_ms(void)
 	return now.tv_sec * 1000LL + now.tv_nsec / 1000000;
 }
 
-long long worked_ms(void)
+long long worked_ns(void)
 {
 	struct timespec worked;
 	clock_gettime(CLOCK_THREAD_CPUTIME_ID, &worked);
-	return worked.tv_sec * 1000LL + worked.tv_nsec / 1000000;
+	return worked.tv_sec * 1000000000LL + worked.tv_nsec;
+}
+
+long long worked_ms(void)
+{
+	return worked_ns() / 1000000;
 }

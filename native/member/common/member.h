@@ -90,12 +90,14 @@ struct connection {
 	struct commit_state *commit;   /* replication */
 	struct run_state *run;         /* statements */
 	struct program_state *program; /* functions */
+	struct replay_state *replay;   /* replay; NULL until it begins a concurrent transaction, or meets the keys of one */
 	struct locker *locker;         /* server: its named locks; NULL until it asks for one */
 };
 
 /* clock.c */
 long long now_ms(void);
-long long worked_ms(void); /* the processor time of this thread */
+long long worked_ns(void); /* the processor time of this thread */
+long long worked_ms(void);
 
 /* connections.c */
 /* The record of a client's connection; NULL for others, which libdqlite uses by itself. */

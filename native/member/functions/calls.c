@@ -286,19 +286,20 @@ static sqlite3_str *message_of(int count, sqlite3_value **values)
 }
 
 /* A read of this member's copy has no thread in which it could wait. */
-static bool is_for_leader(struct connection *c, const struct function *f)
+static bool may_call(struct connection *c, const struct function *f)
 {
+	c->program->calls++;
 	if (c->leader == NULL) {
 		refuse(c, MEMBER_FOR_LEADER, "%s() is for the leader, not for a read of this member's copy", f->name);
 	}
-	return c->leader == NULL;
+	return c->leader != NULL;
 }
 
 static void call(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	const struct function *f = sqlite3_user_data(context);
 	struct connection *c = connection_of(sqlite3_context_db_handle(context));
-	struct worker *w = is_for_leader(c, f) ? NULL : take_worker();
+	struct worker *w = may_call(c, f) ? take_worker() : NULL;
 	if (w != NULL && request(c, w, f, CALL, message_of(count, values)) && receive_result(context, c, w)) {
 		give_back(w);
 	} else {
@@ -313,7 +314,7 @@ static void pass_on(sqlite3_context *context, unsigned type, int count, sqlite3_
 	const struct function *f = sqlite3_user_data(context);
 	struct connection *c = connection_of(sqlite3_context_db_handle(context));
 	struct worker **w = sqlite3_aggregate_context(context, sizeof *w);
-	if (w != NULL && *w == NULL && !is_for_leader(c, f)) {
+	if (w != NULL && *w == NULL && may_call(c, f)) {
 		*w = take_worker();
 	}
 	if (w == NULL || *w == NULL || !request(c, *w, f, type, message_of(count, values))) {
@@ -373,7 +374,7 @@ static int compare(void *order, int size, const void *text, int other_size, cons
 {
 	struct order *o = order;
 	struct connection *c = o->connection;
-	struct worker *w = is_for_leader(c, o->function) ? NULL : take_worker();
+	struct worker *w = may_call(c, o->function) ? take_worker() : NULL;
 	struct value v = { .type = SQLITE_NULL };
 	char *bytes = NULL;
 	sqlite3_str *message = sqlite3_str_new(NULL);

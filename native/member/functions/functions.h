@@ -6,7 +6,8 @@
 
 /* This layer's part of a connection. */
 struct program_state {
-	int stand_ins; /* how many client_functions.c has added */
+	int stand_ins;  /* how many client_functions.c has added */
+	unsigned calls; /* changes when a function or a collation in Python is called */
 };
 
 /* calls.c */

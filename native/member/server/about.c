@@ -169,6 +169,7 @@ static const struct {
 	{ "dqlite_checksum", 1, show_checksum },
 	{ "dqlite_checksums", 2, list_checksums },
 	{ "dqlite_commits", 0, list_commits },
+	{ "dqlite_concurrent", 0, describe_concurrent },
 	{ "dqlite_databases", 0, list_databases },
 	{ "dqlite_disconnect", 1, disconnect },
 	{ "dqlite_files", 0, list_files },

@@ -23,7 +23,9 @@ static void respond(struct handle *request, int status, uint8_t type, uint8_t sc
 	if (leader == NULL) {
 		pass_on(request, status, type, schema);
 	} else {
-		answer_in_time(connection_of(leader->conn), request, status, type, schema, pass_on);
+		struct connection *c = connection_of(leader->conn);
+		note_response(c);
+		answer_in_time(c, request, status, type, schema, pass_on);
 	}
 }
 

@@ -203,7 +203,7 @@ static void answer_error(struct locker *l, int code, const char *text)
 
 static bool has_uncommitted_writes(const struct locker *l)
 {
-	return sqlite3_txn_state(l->connection->db, "main") == SQLITE_TXN_WRITE;
+	return sqlite3_txn_state(l->connection->db, "main") == SQLITE_TXN_WRITE || is_parked(l->connection);
 }
 
 /* What was written under a lock must not be committed after another client has got it. */

@@ -3,7 +3,7 @@
 #define DQLITE_MEMBER_SERVER_H
 
 #include "common/rights.h"
-#include "functions/functions.h"
+#include "replay/replay.h"
 
 /* about.c */
 /* The database without a name, or NULL. */

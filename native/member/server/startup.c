@@ -18,8 +18,13 @@ __attribute__((constructor)) static void set_callbacks(void)
 		.stop_measuring = stop_measuring,
 		.forget_copy = forget_copy,
 	};
+	parking_callbacks = (struct parking_callbacks){
+		.needs_replay = needs_replay,
+		.before_statement = prepare_to_run,
+		.ask_for_lock = schedule_parking,
+	};
 	statement_callbacks = (struct statement_callbacks){
-		.step = step_for_program,
+		.step = step_and_record,
 		.authorize_program = authorize_program,
 	};
 }

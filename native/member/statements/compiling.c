@@ -9,7 +9,7 @@
  * what to do if the member stops or loses its leadership.
  */
 #include "engine.h"
-#include "statements.h"
+#include "parking.h"
 
 struct connection *connection_for(struct exec *exec)
 {
@@ -26,7 +26,7 @@ const char *statement_text(struct connection *c, sqlite3_stmt *statement)
 
 static bool may_run_at_once(struct connection *c, struct exec *exec)
 {
-	bool has_turn = c->run->compiling.is_writer || sqlite3_stmt_readonly(exec->stmt);
+	bool has_turn = c->run->compiling.is_writer || (sqlite3_stmt_readonly(exec->stmt) && !waits_for_replay(c, exec->stmt));
 	/* libdqlite refuses a query that something follows. */
 	return c->run->compiling.work != NULL && has_turn && (!c->run->is_query || exec->tail == NULL);
 }
@@ -120,6 +120,9 @@ void __wrap_leader_exec(struct leader *l, struct exec *exec, exec_work_cb work, 
 		exec->stmt = c->run->placeholder;
 		work = work == NULL ? only_compile : work;
 		done = finish;
+	}
+	if (l->pending > 0) { /* a further statement of a text */
+		note_waiter(c);
 	}
 	leader_exec(l, exec, work, done);
 }

@@ -177,6 +177,7 @@ void __wrap_sqlite3_progress_handler(sqlite3 *db, int steps, int (*handler)(void
 		atomic_store(&c->ends, GOES_ON);
 		c->code = 0;
 		c->run->is_bound = c->run->is_ahead = c->run->has_begun = c->run->is_committed = c->run->returns_rows = false;
+		c->run->is_ready = c->run->begins_again = false;
 		c->run->worked = c->run->taken = c->run->held = 0;
 		c->run->begun_at = c->run->looked_at = now_ms();
 	}

@@ -5,7 +5,7 @@
  */
 #include "common/wire.h"
 #include "engine.h"
-#include "statements.h"
+#include "parking.h"
 
 enum {
 	MOST_MS = 250, /* after which no row or statement begins; the client sends the others again */
@@ -64,7 +64,7 @@ void note_values(struct connection *c, unsigned long wanted, struct tuple_decode
 static sqlite3_stmt *bind_next(struct connection *c, sqlite3_stmt *statement)
 {
 	sqlite3_reset(statement);
-	if (bind__params(statement, c->run->many.values) != 0) {
+	if (bind_values(c, statement, c->run->many.values) != 0) {
 		refuse(c, SQLITE_RANGE, "the values of row %llu cannot be read", c->run->many.done + 1);
 	}
 	return statement;
@@ -79,6 +79,8 @@ static sqlite3_stmt *compile_next(struct connection *c)
 		keep_error(c);
 	} else if (next != NULL && sqlite3_bind_parameter_count(next) > 0) {
 		refuse(c, SQLITE_RANGE, "a statement that follows others cannot have parameters");
+	} else if (next != NULL) {
+		before_statement(c, &next);
 	}
 	return next;
 }

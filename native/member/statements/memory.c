@@ -6,7 +6,7 @@
  *
  * The pages of the databases are not counted here: they have the store's cache.
  */
-#include "statements.h"
+#include "parking.h"
 
 #include <limits.h>
 #include <malloc.h>
@@ -43,6 +43,11 @@ void member_limit_memory(long long statement, long long member)
 {
 	statement_limit = statement;
 	member_limit = member;
+}
+
+long long memory_for_statements(void)
+{
+	return member_limit;
 }
 
 void meter(struct connection *c)

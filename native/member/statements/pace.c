@@ -4,7 +4,7 @@
  * each database has another one for that. It stays open, because SQLite reads the whole schema for the first statement of a
  * connection: 10 ms for 1000 tables. For the same reason it is used in the threads of libuv's pool only.
  */
-#include "statements.h"
+#include "parking.h"
 
 #include <pthread.h>
 
@@ -24,10 +24,16 @@ static sqlite3 *find(sqlite3 *db)
 	return i < MOST_KEPT ? kept[i] : NULL;
 }
 
+static void never_called(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)context, (void)count, (void)values;
+}
+
 /* In the thread of the event loop, without a look at the schema. */
 static int open_measuring(const char *name, sqlite3 **db, const char *vfs)
 {
 	int rc = sqlite3_open_v2(name, db, SQLITE_OPEN_READWRITE, vfs);
+	rc = rc != SQLITE_OK ? rc : sqlite3_create_function(*db, KEY_FUNCTION, 1, SQLITE_UTF8, NULL, never_called, NULL, NULL);
 	return rc != SQLITE_OK ? rc : sqlite3_db_config(*db, SQLITE_DBCONFIG_ENABLE_FKEY, 1, NULL);
 }
 
@@ -101,7 +107,8 @@ static enum pace pace_of(sqlite3_stmt *operations)
 			pace = LONG;
 		} else if (is_one_of(name, long_operations)) {
 			/* A function without arguments, such as current_timestamp, is short. */
-			pace = function != NULL && strstr(function, "(0)") != NULL ? pace : LONG;
+			bool is_short = function != NULL && (strstr(function, "(0)") != NULL || strcmp(function, KEY_FUNCTION "(1)") == 0);
+			pace = is_short ? pace : LONG;
 		} else if (is_one_of(name, loops)) {
 			pace = LOOPS;
 		} else if (is_one_of(name, transaction_ends)) {

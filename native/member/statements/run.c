@@ -1,10 +1,11 @@
 /* Runs clients' statements. */
 #include "engine.h"
-#include "statements.h"
+#include "parking.h"
 
 #include <sys/socket.h>
 
 struct statement_callbacks statement_callbacks;
+struct parking_callbacks parking_callbacks;
 
 /* Whose statement runs in this thread. */
 static __thread struct connection *running;
@@ -206,6 +207,23 @@ static int advance(struct connection *c, sqlite3_stmt *statement)
 	return rc;
 }
 
+bool before_statement(struct connection *c, sqlite3_stmt **statement)
+{
+	return !meets_concurrent(c) || parking_callbacks.before_statement(c, statement);
+}
+
+int bind_values(struct connection *c, sqlite3_stmt *statement, struct tuple_decoder *decoder)
+{
+	if (c->replay == NULL || tuple_decoder__remaining(decoder) == 0) {
+		return bind__params(statement, decoder);
+	}
+	struct bound_values *values = &c->run->values;
+	*values = (struct bound_values){ .types = decoder->header + decoder->i, .bytes = decoder->cursor->p };
+	int rc = bind__params(statement, decoder);
+	values->size = (size_t)(decoder->cursor->p - values->bytes);
+	return rc;
+}
+
 /* libdqlite calls this before it runs a statement. */
 int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder)
 {
@@ -224,7 +242,7 @@ int __wrap_bind__params(sqlite3_stmt *statement, struct tuple_decoder *decoder)
 		       given);
 	}
 	note_values(c, wanted, decoder);
-	int rc = bind__params(statement, decoder);
+	int rc = bind_values(c, statement, decoder);
 	if (rc != 0 && (sqlite3_errcode(c->db) == SQLITE_TOOBIG || c->code == SQLITE_NOMEM)) { /* libdqlite would blame the format */
 		keep_error(c);
 		decoder->i = decoder->n;
@@ -304,6 +322,7 @@ int __wrap_query__batch(sqlite3_stmt *statement, struct buffer *buffer)
 		buffer__advance(buffer, start);
 		if (was_too_long_here(rc)) {
 			c->run->has_begun = false;
+			c->run->begins_again = true;
 			sqlite3_reset(statement);
 		}
 	}

@@ -4,7 +4,7 @@
  * SQLite compiles a kept statement again by itself if the schema has changed.
  */
 #include "engine.h"
-#include "statements.h"
+#include "parking.h"
 
 #include <stdlib.h>
 
@@ -109,6 +109,12 @@ bool is_large(struct connection *c, sqlite3_stmt *handle)
 {
 	struct statement *s = *find(c, handle);
 	return s != NULL && s->size > MOST_SIZE;
+}
+
+bool is_prepared_statement(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	return s == NULL || s->is_prepared;
 }
 
 bool ends_transaction(struct connection *c, sqlite3_stmt *handle)

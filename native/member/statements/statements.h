@@ -69,6 +69,7 @@ struct run_state {
 	bool is_privileged;       /* not all clients may run it, so it is not kept */
 	char instead[64];         /* a harmless statement to compile in its place; empty for none */
 	struct optimize optimize; /* with ACTION_OPTIMIZE */
+	void (*observer)(struct connection *c, int action, const char *a, const char *b, const char *trigger); /* of the authorizer */
 	struct statement *statements;
 	struct compiling compiling;
 	sqlite3_stmt *placeholder;
@@ -90,6 +91,9 @@ struct run_state {
 	long long until;          /* ms, of this thread's processor time, when a READ has to be done; 0 for others */
 	long long resumed_at;
 	bool is_bound;            /* its parameters have their values, although it has not begun */
+	struct bound_values { const uint8_t *types; const char *bytes; size_t size; } values; /* in the request */
+	bool is_ready;            /* before_statement() is done with it */
+	bool begins_again;        /* in another thread */
 	bool returns_rows;
 	bool has_begun;
 	bool is_stepping;

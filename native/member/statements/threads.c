@@ -11,7 +11,7 @@
  * it is ended then, and begins again in the pool; nothing of it was sent yet. Others run here only if the cache has their database.
  */
 #include "engine.h"
-#include "statements.h"
+#include "parking.h"
 
 #include <stdlib.h>
 
@@ -61,6 +61,19 @@ void end_statement(struct connection *c)
 	here.ending--;
 }
 
+static void do_nothing(struct exec *exec)
+{
+	(void)exec;
+}
+
+/* libdqlite looks for the next writer when a statement of the last one ends. */
+void pass_lock(struct connection *c)
+{
+	here.ending++;
+	leader_exec(c->leader, &(struct exec){ .stmt = c->run->placeholder }, NULL, do_nothing);
+	here.ending--;
+}
+
 /* The work for a statement, or for a part of its result, is done. A query has succeeded with SQLITE_DONE, others with 0. */
 static void finish_work(struct connection *c, struct raft_io_async_work *request, int status)
 {
@@ -77,6 +90,9 @@ static int run_elsewhere(struct raft_io_async_work *work)
 	int status = 0;
 	meter(c);
 	task->has_run = compile_first(c, task->exec);
+	if (task->has_run && !c->run->is_ready) {
+		c->run->is_ready = before_statement(c, &task->exec->stmt);
+	}
 	if (task->has_run) {
 		status = task->request->work(task->request);
 	}
@@ -114,18 +130,38 @@ int give_to_pool(struct exec *exec, struct raft_io_async_work *request)
 	return rc;
 }
 
+static void restore_length(struct connection *c)
+{
+	if (here.most_length != 0) {
+		sqlite3_limit(c->db, SQLITE_LIMIT_LENGTH, here.most_length);
+		here.most_length = 0;
+	}
+}
+
+/* What comes before a statement can begin again as a read can, although it may write. */
+static bool get_ready_here(struct connection *c, struct exec *exec)
+{
+	here.may_move = c->view->never_waits = true;
+	here.most_length = sqlite3_limit(c->db, SQLITE_LIMIT_LENGTH, MOST_BYTES);
+	bool is_ready = before_statement(c, &exec->stmt);
+	restore_length(c);
+	here.may_move = here.moves = c->view->never_waits = false;
+	here.calls = 0;
+	return is_ready;
+}
+
 /* Return whether the work is done, with `*status`. */
 static bool run_here(struct connection *c, struct raft_io_async_work *request, int *status)
 {
 	here.is_running = true;
 	here.calls = 0;
 	here.until = 0;
-	*status = request->work(request);
-	if (here.most_length != 0) {
-		sqlite3_limit(c->db, SQLITE_LIMIT_LENGTH, here.most_length);
-		here.most_length = 0;
+	c->run->is_ready = !meets_concurrent(c) || get_ready_here(c, request->data);
+	if (c->run->is_ready) {
+		*status = request->work(request);
 	}
-	bool moves = here.moves;
+	restore_length(c);
+	bool moves = here.moves || !c->run->is_ready;
 	here.is_running = here.moves = false;
 	return !moves;
 }
@@ -138,7 +174,7 @@ int __wrap_UvAsyncWork(struct raft_io *io, struct raft_io_async_work *request, r
 	struct connection *c = connection_for(exec);
 	bool is_good_time = here.asker == c || (here.ending > 0 && here.ending < MOST_IN_A_ROW && can_write_log());
 	bool is_offered = c->run->may_run_here && is_good_time && exec->stmt != c->run->placeholder;
-	int status;
+	int status = 0;
 	c->run->may_run_here = false;
 	request->cb = done;
 	end_abandoned();
@@ -154,7 +190,7 @@ int __wrap_UvAsyncWork(struct raft_io *io, struct raft_io_async_work *request, r
 	return rc;
 }
 
-static bool is_large_transaction(struct connection *c)
+bool is_large_transaction(struct connection *c)
 {
 	int bytes = 0, highest;
 	sqlite3_db_status(c->db, SQLITE_DBSTATUS_CACHE_USED, &bytes, &highest, 0);

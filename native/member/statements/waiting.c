@@ -4,7 +4,7 @@
  * (protocol.md, 2.3). All of this happens in the thread of the event loop.
  */
 #include "engine.h"
-#include "statements.h"
+#include "parking.h"
 
 /* For NOWAIT and SKIP LOCKED: this statement waits only for as long as a short write takes. */
 #define BEGIN_BRIEFLY "BEGIN /*briefly*/ IMMEDIATE"
@@ -62,6 +62,21 @@ bool has_nothing_to_write(struct connection *c, sqlite3_stmt *statement)
 	return !writes && rc == SQLITE_DONE;
 }
 
+bool waits_for_replay(struct connection *c, sqlite3_stmt *statement)
+{
+	return c->replay != NULL && parking_callbacks.needs_replay(c, statement);
+}
+
+/* connection_of() would wait for a statement that runs. The answer of that asks for the lock, too. */
+void note_waiter(struct connection *c)
+{
+	struct leader *writer = c->leader->db->active_leader;
+	struct connection *holder = writer != NULL && writer->pending == 0 ? connection_of(writer->conn) : NULL;
+	if (holder != NULL && holder->replay != NULL) {
+		parking_callbacks.ask_for_lock(holder);
+	}
+}
+
 /* libdqlite calls this right before it lets a statement run or wait. */
 int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 {
@@ -80,6 +95,9 @@ int __wrap_sqlite3_stmt_readonly(sqlite3_stmt *statement)
 		c->run->is_out_of_turn = is_optional ? would_wait || c->run->has_nothing_to_write
 						     : !is_read && would_wait && c->run->has_nothing_to_write;
 		is_read |= c->run->is_out_of_turn;
+		if (waits_for_replay(c, statement)) {
+			is_read = c->run->is_out_of_turn = false;
+		}
 		note_statement(c, statement, is_read);
 	}
 	return is_read;
@@ -106,6 +124,7 @@ int __wrap_raft_timer_start(struct raft *r, struct raft_timer *timer, uint64_t m
 	if (rc == 0 && c != NULL) {
 		c->run->wait = (struct wait){ .timer = timer, .end = done, .next = first };
 		first = c;
+		note_waiter(c);
 	}
 	return rc;
 }

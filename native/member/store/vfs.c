@@ -12,7 +12,8 @@ enum { LOOK_EVERY = 16 }; /* pages: some steps of SQLite's machine, such as coun
 
 struct store_callbacks store_callbacks;
 
-static sqlite3_vfs *current;
+static sqlite3_vfs *current, *systems;
+static __thread sqlite3_int64 fixed_time;
 
 const char *member_vfs(void)
 {
@@ -92,7 +93,9 @@ static bool gives_up(struct connection *c)
 int read_for_sqlite(struct file *f, uint32_t number, unsigned offset, unsigned count, void *out, int options)
 {
 	int rc = read_page(&f->view, number, offset, count, out, is_event_loop() ? options : options | MAY_WAIT);
-	if (rc == WOULD_WAIT && (options & BEFORE_DRAFT || !gives_up(f->connection))) {
+	if (rc == WOULD_WAIT && f->view.never_waits) {
+		store_callbacks.leaves_loop();
+	} else if (rc == WOULD_WAIT && (options & BEFORE_DRAFT || !gives_up(f->connection))) {
 		rc = read_page(&f->view, number, offset, count, out, options | MAY_WAIT);
 	}
 	if (rc == SQLITE_ABORT && f->connection != NULL && f->connection->leader == NULL) {
@@ -297,6 +300,25 @@ static int keep_name(sqlite3_vfs *vfs, const char *name, int size, char *out)
 	return SQLITE_OK;
 }
 
+sqlite3_int64 system_time(void)
+{
+	sqlite3_int64 now = 0;
+	systems->xCurrentTimeInt64(systems, &now);
+	return now;
+}
+
+void fix_time(sqlite3_int64 time)
+{
+	fixed_time = time;
+}
+
+static int tell_time(sqlite3_vfs *vfs, sqlite3_int64 *now)
+{
+	(void)vfs;
+	*now = fixed_time != 0 ? fixed_time : system_time();
+	return SQLITE_OK;
+}
+
 IN_PLACE_OF_VFS int VfsInit(sqlite3_vfs *vfs, const struct vfsConfig *config)
 {
 	sqlite3_vfs *system = sqlite3_vfs_find("unix");
@@ -310,6 +332,8 @@ IN_PLACE_OF_VFS int VfsInit(sqlite3_vfs *vfs, const struct vfsConfig *config)
 	vfs->xDelete = remove_file;
 	vfs->xAccess = has_file;
 	vfs->xFullPathname = keep_name;
+	vfs->xCurrentTimeInt64 = tell_time;
+	systems = system;
 	current = vfs;
 	return SQLITE_OK;
 }

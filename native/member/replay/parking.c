@@ -1,0 +1,73 @@
+/* Takes the write lock from an idle concurrent transaction when another writer waits. */
+#include "inside.h"
+
+/* A holder may be idle for so many times as long as its replay would take. So replays add a bounded share to the time for which it
+ * would have held the lock anyway, however many statements it has.
+ */
+enum { PATIENCE = 4, MOST_PATIENCE_MS = 50 };
+
+/* The open transaction keeps the limit for idle ones running, and is what the client expects. If SQLite cannot read a page for the
+ * rollback, it drops its cache instead; so the event loop need not wait for the disk.
+ */
+void empty_transaction(struct connection *c)
+{
+	bool never_waited = c->view->never_waits;
+	c->view->never_waits = true;
+	end_by_rollback(c);
+	c->view->never_waits = never_waited;
+	if (sqlite3_exec(c->db, "BEGIN", NULL, NULL, NULL) != SQLITE_OK) { /* the system has no memory */
+		shutdown(c->socket, SHUT_RDWR);
+	}
+}
+
+static int note_switch(void *is_on, int count, char **values, char **columns)
+{
+	(void)count, (void)columns;
+	*(bool *)is_on = values[0] == NULL || values[0][0] != '0';
+	return 0;
+}
+
+/* That PRAGMA may come before BEGIN, and a rollback would end it. */
+static bool defers_foreign_keys(struct connection *c)
+{
+	bool is_on = true;
+	sqlite3_exec(c->db, "PRAGMA defer_foreign_keys", note_switch, &is_on, NULL);
+	return is_on;
+}
+
+bool park(struct connection *c)
+{
+	struct transaction *t = &c->replay->transaction;
+	bool is_large = changed_pages(c->view) > 0 || is_large_transaction(c); /* the store gets pages when SQLite's cache is full */
+	if (t->record.size != t->record.complete || is_large || (!t->was_parked && defers_foreign_keys(c))) {
+		keep_lock(c);
+		return false;
+	}
+	t->was_parked = true;
+	empty_transaction(c);
+	set_phase(c, IS_PARKED);
+	return true;
+}
+
+static void park_if_idle(struct raft_timer *timer)
+{
+	struct connection *c = ((struct replay_state *)timer)->connection;
+	raft_timer_stop(member_raft(), timer);
+	/* A request that is under way comes here again with its answer. A writer that has given up meanwhile may ask again. */
+	if (holds_lock(c) && c->leader->pending == 0 && phase_of(c) == IS_RECORDING && can_write_log() && park(c)) {
+		pass_lock(c);
+	}
+}
+
+/* By a timer even if the time is over, since libdqlite is in the middle of something. */
+void schedule_parking(struct connection *holder)
+{
+	struct replay_state *r = holder->replay;
+	if (phase_of(holder) == IS_RECORDING && can_write_log()) {
+		long long patience = PATIENCE * r->transaction.cost / NS_PER_MS;
+		long long idle = now_ms() - atomic_load(&holder->run->writing.answered_at);
+		patience = patience < MOST_PATIENCE_MS ? patience : MOST_PATIENCE_MS;
+		raft_timer_stop(member_raft(), &r->timer);
+		raft_timer_start(member_raft(), &r->timer, patience > idle ? (uint64_t)(patience - idle) : 0, 0, park_if_idle);
+	}
+}

@@ -1,0 +1,151 @@
+/* The record of a concurrent transaction: its statements, their values, what they have generated, and their answers.
+ *
+ * A replay makes the same calls as the first run. What the one has appended, the other compares, byte by byte.
+ */
+#include "inside.h"
+
+enum {
+	MOST_BYTES = 256 << 10,   /* of a record */
+	MOST_OF_ALL = 64 << 20,   /* of all records, with their spare room */
+	SHARE_OF_MEMORY = 8,      /* nor do they take more than this part of what all statements may */
+	FIRST_ROOM = 1024
+};
+
+bool has_difference(const struct record *record)
+{
+#ifdef DQLITE_UNCOMPARED_REPLAYS /* to show that the tests notice it */
+	(void)record;
+	return false;
+#else
+	return record->differs;
+#endif
+}
+
+void free_record(struct record *record)
+{
+	atomic_fetch_sub(&concurrent_counters.record_bytes, (long long)record->room);
+	sqlite3_free(record->bytes);
+	*record = (struct record){ 0 };
+}
+
+/* SQLite's memory counts as the member's: see statements/memory.c. */
+static bool make_room(struct record *record, size_t size)
+{
+	size_t room = record->room == 0 ? FIRST_ROOM : record->room;
+	while (room < record->size + size && room <= MOST_BYTES) {
+		room *= 2;
+	}
+	long long more = (long long)(room - record->room), all = atomic_load(&concurrent_counters.record_bytes) + more;
+	bool is_allowed = room <= MOST_BYTES && all <= MOST_OF_ALL && all <= memory_for_statements() / SHARE_OF_MEMORY;
+	char *bytes = is_allowed ? sqlite3_realloc64(record->bytes, room) : NULL;
+	if (bytes != NULL) {
+		atomic_fetch_add(&concurrent_counters.record_bytes, more);
+		record->bytes = bytes;
+		record->room = room;
+	}
+	return bytes != NULL;
+}
+
+static void append(struct connection *c, const void *bytes, size_t size)
+{
+	struct record *record = &c->replay->transaction.record;
+	if (phase_of(c) != IS_RECORDING || size == 0) {
+		return;
+	}
+	if (bytes == NULL || (size > record->room - record->size && !make_room(record, size))) {
+		keep_lock(c);
+		return;
+	}
+	memcpy(record->bytes + record->size, bytes, size);
+	record->size += size;
+}
+
+static void append_or_compare(struct connection *c, const void *bytes, size_t size)
+{
+	struct record *record = &c->replay->transaction.record;
+	if (phase_of(c) != IS_REPLAYING) {
+		append(c, bytes, size);
+	} else if (!record->differs && size > 0) {
+		record->differs = bytes == NULL || size > record->size - record->at || memcmp(record->bytes + record->at, bytes, size) != 0;
+		record->at += size;
+	}
+}
+
+static void record_number(struct connection *c, char kind, sqlite3_int64 number)
+{
+	char bytes[1 + sizeof number] = { kind };
+	memcpy(bytes + 1, &number, sizeof number);
+	append_or_compare(c, bytes, sizeof bytes);
+}
+
+static void record_text(struct connection *c, const char *text)
+{
+	append_or_compare(c, text, text == NULL ? 1 : strlen(text) + 1);
+}
+
+void record_statement(struct connection *c, sqlite3_stmt *statement, const char *text)
+{
+	const struct bound_values *values = &c->run->values;
+	size_t count = (size_t)sqlite3_bind_parameter_count(statement);
+	struct entry e = {
+		.values_size = count == 0 ? 0 : values->size,
+		.value_count = count,
+		.text_size = strlen(text) + 1,
+		.last_key = sqlite3_last_insert_rowid(c->db),
+		.time = c->replay->time,
+	};
+	append(c, &e, sizeof e);
+	append(c, values->bytes, e.values_size);
+	append(c, values->types, e.value_count);
+	append(c, text, e.text_size);
+}
+
+void record_value(struct connection *c, char kind, void *value, size_t size)
+{
+	struct record *record = &c->replay->transaction.record;
+	if (!c->replay->is_recorded) {
+		return;
+	}
+	record_number(c, kind, (sqlite3_int64)size);
+	if (phase_of(c) == IS_REPLAYING && !record->differs && size <= record->size - record->at) {
+		memcpy(value, record->bytes + record->at, size);
+	}
+	append_or_compare(c, value, size);
+}
+
+void record_row(struct connection *c, sqlite3_stmt *statement)
+{
+	for (int i = 0; i < sqlite3_column_count(statement); i++) {
+		char type = (char)sqlite3_column_type(statement, i);
+		if (type == SQLITE_TEXT || type == SQLITE_BLOB) {
+			int size = sqlite3_column_bytes(statement, i);
+			const void *bytes = size > MOST_BYTES ? NULL
+					    : type == SQLITE_TEXT ? sqlite3_column_text(statement, i) : sqlite3_column_blob(statement, i);
+			record_number(c, type, size);
+			append_or_compare(c, bytes, (size_t)size);
+		} else if (type == SQLITE_FLOAT) {
+			append_or_compare(c, &type, 1);
+			append_or_compare(c, &(double){ sqlite3_column_double(statement, i) }, sizeof(double));
+		} else {
+			record_number(c, type, sqlite3_column_int64(statement, i));
+		}
+	}
+}
+
+/* After any error but that of a constraint, the record stays incomplete. */
+void record_end(struct connection *c, sqlite3_stmt *statement, int rc)
+{
+	struct record *record = &c->replay->transaction.record;
+	record_number(c, 'e', rc);
+	record_text(c, rc == SQLITE_DONE ? "" : sqlite3_errmsg(c->db));
+	record_number(c, 'c', sqlite3_stmt_readonly(statement) ? 0 : sqlite3_changes64(c->db));
+	record_number(c, 'l', sqlite3_last_insert_rowid(c->db));
+	for (int i = 0; i < sqlite3_column_count(statement); i++) { /* the schema may change */
+		record_text(c, sqlite3_column_name(statement, i));
+	}
+	append(c, &(uint64_t){ 0 }, -record->size % WORD);
+	if (phase_of(c) == IS_RECORDING && c->code == 0 && (rc == SQLITE_DONE || (rc & 0xff) == SQLITE_CONSTRAINT)) {
+		((struct entry *)(record->bytes + record->complete))->size = record->size - record->complete;
+		record->complete = record->size;
+	}
+}

@@ -1,0 +1,115 @@
+/* Runs a parked transaction again on the newest version. Its connection holds the write lock.
+ *
+ * The event loop tries that under the limits of a read (statements/threads.c), since a replay can begin again at any point.
+ */
+#include "inside.h"
+
+enum { MOST_HERE = 32 }; /* statements that the event loop replays */
+
+enum outcome { IS_SAME, DIFFERS, IS_TOO_LONG };
+
+static enum outcome failure(int rc)
+{
+	return was_too_long_here(rc) ? IS_TOO_LONG : DIFFERS;
+}
+
+static enum outcome run_entry(struct connection *c, const struct entry *e, sqlite3_stmt *statement)
+{
+	struct record *record = &c->replay->transaction.record;
+	struct cursor bytes = { (const char *)(e + 1), e->values_size };
+	struct tuple_decoder values = {
+		.n = e->value_count, .cursor = &bytes, .format = TUPLE__PARAMS32, .header = (const uint8_t *)(e + 1) + e->values_size
+	};
+	if (!is_event_loop()) {
+		measure_statement(c, statement);
+	} else if (statement_pace(c, statement) == LONG || is_too_long_here()) {
+		return IS_TOO_LONG;
+	}
+	if (bind__params(statement, &values) != 0) {
+		return failure(sqlite3_errcode(c->db));
+	}
+	record->at = (size_t)(text_of_entry(e) + e->text_size - record->bytes);
+	record->differs = false;
+	c->replay->time = e->time;
+	sqlite3_set_last_insert_rowid(c->db, e->last_key);
+	c->run->handle = statement;
+	c->run->resumed_at = now_ms();
+	int rc = run_to_end(c, statement);
+	c->run->has_begun = false;
+	atomic_fetch_add(&concurrent_counters.replayed_statements, 1);
+	bool has_ended = rc == SQLITE_DONE || (rc & 0xff) == SQLITE_CONSTRAINT;
+	return has_ended && !has_difference(record) && c->code == 0 && !sqlite3_get_autocommit(c->db) ? IS_SAME : failure(rc);
+}
+
+static enum outcome replay_entry(struct connection *c, const struct entry *e)
+{
+	sqlite3_stmt *statement = statement_for(c, text_of_entry(e));
+	enum outcome outcome = is_event_loop() ? IS_TOO_LONG : DIFFERS;
+	if (statement != NULL && choose_statement(c, &statement)) {
+		outcome = run_entry(c, e, statement);
+	}
+	__wrap_sqlite3_finalize(statement);
+	return outcome;
+}
+
+/* `*last`: the statement that has run last; NULL if none has. */
+static enum outcome replay_all(struct connection *c, const struct entry **last)
+{
+	const struct record *record = &c->replay->transaction.record;
+	forget_rows(c);
+	c->view->looks_ahead = true;
+	int rc = sqlite3_exec(c->db, "ROLLBACK; BEGIN IMMEDIATE", NULL, NULL, NULL);
+	c->view->looks_ahead = false;
+	enum outcome outcome = rc == SQLITE_OK ? IS_SAME : failure(rc);
+	for (size_t at = 0, count = 0; outcome == IS_SAME && at < record->size; at += (*last)->size) {
+		*last = (const struct entry *)(record->bytes + at);
+		outcome = ++count > MOST_HERE && is_event_loop() ? IS_TOO_LONG : replay_entry(c, *last);
+	}
+	return outcome;
+}
+
+/* Any failure counts as a conflict. After another code, the client could not know what has become of its transaction. */
+static void end_by_conflict(struct connection *c, const struct entry *last)
+{
+	const char *text = last == NULL ? "BEGIN" : text_of_entry(last);
+	if (c->code == 0) {
+		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "another one has changed the result of: %s", text);
+	} else {
+		char reason[sizeof c->text];
+		strcpy(reason, c->text);
+		c->code = 0;
+		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "its replay has failed (%s) at: %s", reason, text);
+	}
+	atomic_fetch_add(&concurrent_counters.conflicts, 1);
+	end_concurrent(c, HAS_CONFLICT);
+}
+
+bool replay(struct connection *c)
+{
+	struct transaction *t = &c->replay->transaction;
+	if (t->is_long && is_event_loop()) {
+		return false;
+	}
+	const struct entry *last = NULL;
+	sqlite3_int64 changes = sqlite3_total_changes64(c->db);
+	set_phase(c, IS_REPLAYING);
+	t->cost = 0;
+	enum outcome outcome = replay_all(c, &last);
+	c->replay->repeated_changes += sqlite3_total_changes64(c->db) - changes;
+	c->commit->answer.tells = TELLS_PAGES;
+	if (outcome != IS_SAME) {
+		empty_transaction(c);
+	}
+	set_phase(c, outcome == IS_SAME ? IS_RECORDING : IS_PARKED);
+	if (outcome == IS_TOO_LONG) {
+		t->is_long = true;
+		return false;
+	}
+	atomic_fetch_add(&concurrent_counters.replays, 1);
+	if (outcome == DIFFERS && (c->code & 0xff) != SQLITE_INTERRUPT) { /* a cancelled one stays parked */
+		end_by_conflict(c, last);
+	} else if (outcome == IS_SAME && t->is_last_replay) {
+		keep_lock(c);
+	}
+	return true;
+}

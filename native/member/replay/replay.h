@@ -1,0 +1,24 @@
+/* Concurrent transactions: write transactions that are open side by side. README.md has the design and its invariants. */
+#ifndef DQLITE_MEMBER_REPLAY_H
+#define DQLITE_MEMBER_REPLAY_H
+
+#include "functions/functions.h"
+#include "statements/parking.h"
+
+/* transaction.c */
+/* For `parking_callbacks` and `statement_callbacks`. */
+bool needs_replay(struct connection *c, sqlite3_stmt *statement);
+bool prepare_to_run(struct connection *c, sqlite3_stmt **statement);
+int step_and_record(struct connection *c, sqlite3_stmt *statement);
+/* The others are for the event loop. The connection gets an answer; it is closed. */
+void note_response(struct connection *c);
+void free_replay_state(struct connection *c);
+/* Whether the connection has an open transaction that only its record has. */
+bool is_parked(const struct connection *c);
+/* dqlite_concurrent(): a JSON object with the counters. */
+void describe_concurrent(sqlite3_context *context, int count, sqlite3_value **values);
+
+/* parking.c: for `parking_callbacks`. */
+void schedule_parking(struct connection *holder);
+
+#endif
