@@ -52,7 +52,7 @@ def pairs_under_load(cluster, rotation, writers):
 
 
 def authority_under_load(cluster, rotation, writers):
-    """Writers stay connected while the authority changes; they know the old one only."""
+    """Writers lose their connections with the old authority, and come back with the new one."""
     moments = [time.monotonic()]
     rotation.new_authority()
     time.sleep(NOTICED)

@@ -115,3 +115,15 @@ def test_members_are_healed(dqlite_session_cluster):
     cluster.heal()
     assert all(member.is_running for member in cluster.members)
     assert cluster.wait_leader() in cluster.addresses
+
+
+def test_members_with_a_secret(outside, tmp_path):
+    options = "def dqlite_options(): return {'n': 1, 'secret': 'hush' * 8}"
+    conftest = f"import pytest\n@pytest.fixture(scope='session')\n{options}"
+    (tmp_path / "conftest.py").write_text(conftest)
+    done = outside(
+        "def test_it(dqlite_engine, dqlite_url):\n"
+        "    assert 'hush' not in dqlite_url and 'secret_file' in dqlite_url\n"
+        "    dqlite_engine.connect().close()"
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

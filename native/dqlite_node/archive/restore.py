@@ -213,6 +213,11 @@ def _restore_all(
     write_file(base / "mark", mark.to_json())
     own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
     make_alone(directory, identity, _FIRST_TERM, restored_origin(identity, own))
+    if USERS_DATABASE in names:
+        _log.warning(
+            "users and passwords are those of that time, also if they were removed later: check"
+            " `dqlite-py user list`"
+        )
     size = sum((base / str(place)).stat().st_size for place in range(len(names)))
     return _restored(copy, size)
 

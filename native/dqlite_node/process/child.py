@@ -12,6 +12,7 @@ import queue
 import resource
 import signal
 import socket
+import stat
 import sys
 import time
 from contextlib import suppress
@@ -19,6 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
+from dqlite_dbapi.options import is_loopback
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import ALL, NOTHING, Message
@@ -38,7 +40,7 @@ from dqlite_node.process.member import HostedMember, check_return, disk_problem,
 from dqlite_node.process.memory import DISK_THREADS, statement_threads
 from dqlite_node.process.placement import settle_address
 from dqlite_node.process.users import Users
-from dqlite_node.settings import Settings, exposure_warning, layout_warnings
+from dqlite_node.settings import Settings, layout_warnings
 
 T = TypeVar("T")
 RELOAD = "reload"  #: the order to read the certificate again
@@ -97,6 +99,20 @@ def _check_inherited(settings: Settings, hello: Message) -> None:
             )
 
 
+def _warn_of_exposure(settings: Settings, bound: str, *, is_open: bool) -> None:
+    """Log who else can get at the data; `bound` is the numeric address that the member has."""
+    if is_open and not (bound.startswith("@") or is_loopback(bound)):
+        _log.warning(
+            "member %s is open: anyone who can reach %s can read and change all data; secure the"
+            " cluster with a secret (docs/how-to/passwords.md)",
+            settings.address,
+            bound,
+        )
+    with suppress(OSError):  # the file is being replaced
+        if (file := settings.secret_file) and os.stat(file).st_mode & stat.S_IROTH:
+            _log.warning("other users of this machine can read %s: give it mode 0600", file)
+
+
 def _host(users: Users, settings: Settings, hello: Message) -> None:
     """Run the member until it is told to stop; NodeError, OSError."""
     with run_as_owner(settings, is_shared=hello["is_shared"]) as account:
@@ -117,12 +133,8 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
             settings, users.report, lambda: users.end(NOTHING, wants_restart=True)
         )
         facts = member.start(returns=hello["returns"])
-        if (
-            member.is_open
-            and not hello["returns"]
-            and (text := exposure_warning(settings, facts.bind_address))
-        ):
-            _log.warning("%s", text)
+        if not hello["returns"]:
+            _warn_of_exposure(settings, facts.bind_address, is_open=member.is_open)
         account.give_files()
         users.report(facts=facts)
         while (order := take(users.orders, SIGNAL_CHECK)) in (None, RELOAD):

@@ -6,6 +6,7 @@ import argparse
 import os
 import platform
 import random
+import secrets
 import signal
 import sys
 import tempfile
@@ -40,6 +41,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--lanes", type=int, default=1, help="pairs at a time")
     parser.add_argument("--report", type=Path, metavar="DIR", help="for page, histories and logs")
     parser.add_argument("--local", action="store_true", help="on loopback, without root rights")
+    parser.add_argument("--secret", action="store_true", help="members have one; clients log in")
     given = parser.parse_args()
     possible = [name for name, fault in FAULTS.items() if not (given.local and fault.needs_root)]
     if refused := [name for name in given.fault or () if name not in possible]:
@@ -73,6 +75,9 @@ def main() -> int:
     folder = given.report or Path(tempfile.mkdtemp(prefix="matrix-report-"))
     folder.mkdir(parents=True, exist_ok=True)
     place = "on loopback; no faults of links or disks" if given.local else NAMESPACES
+    if given.secret:  # members and the judges' clients take it from there, in all lanes
+        os.environ["DQLITE_SECRET"] = secrets.token_hex(32)
+        place += "; with a secret"
     seconds = given.seconds or (SLICE_SECONDS if given.slice else SECONDS)
     trials = plan(
         given.chosen,

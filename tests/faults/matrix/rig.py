@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -153,6 +154,7 @@ class Rig:
         self.voters = voters
         self.disks: Disks | None = None
         self.rotation: Rotation | None = None
+        self.login: dict[str, Any] = {}  #: user and password of clients, if members have a secret
         self.interposer: Interposer | None = None
         self.present = list(range(len(addresses)))
         self.node_options: dict[str, Any] = {}
@@ -192,7 +194,7 @@ class Rig:
     @property
     def options(self) -> dict[str, Any]:
         """Options for clients to connect with."""
-        return self.rotation.clients.files.client_options if self.rotation else {}
+        return self.rotation.clients.files.client_options if self.rotation else self.login
 
     @property
     def pasts(self) -> list[str]:
@@ -323,4 +325,7 @@ def running_rig(
             rig.together(Host.start, rig.present)
             rig.together(Host.ready, rig.present)
             rig.wait_well()
+            if "DQLITE_SECRET" in os.environ:
+                with rig.client(READY) as client:
+                    rig.login = {"user": "matrix", "password": client.add_user("matrix")}
         yield rig
