@@ -137,7 +137,7 @@ def _addresses(_context: object, _parameter: object, values: tuple[str, ...]) ->
 def run(log_level: str, **options: Any) -> None:
     """Run a member. On SIGTERM or SIGINT it hands over to other members and stops.
 
-    On SIGHUP it reads the certificate's files again; in a terminal, which may be closed, it stops.
+    On SIGHUP it reads certificate and secret again; in a terminal, which may be closed, it stops.
     """
     logging.basicConfig(
         stream=sys.stderr, level=log_level.upper(), format="%(levelname)s %(name)s: %(message)s"

@@ -292,10 +292,10 @@ class Supervisor:
             self._running_process().send_signal(signal.SIGCONT)
 
     def reload_tls(self) -> None:
-        """Read the certificate's files again, for new connections; NodeNotRunningError.
+        """Read the files of the certificate and the secret again; NodeNotRunningError.
 
-        You rarely need this, since the member checks the files every second. Open connections stay.
-        If the new certificate cannot be used, the old one stays in use (see the log).
+        You rarely need this, since the member checks the files every second. If they cannot be
+        used, the old ones stay in use (see the log).
         """
         with self._transition("signal"):
             self._running_process().send_signal(signal.SIGHUP)

@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 from dqlite_dbapi.credentials import MEMBER_USER, OPEN
 from dqlite_dbapi.errors import CERTIFICATE_NEEDED, LOGIN_LATER, LOGIN_REFUSED
 from dqlite_dbapi.protocol.login import pack, unpack
+from dqlite_dbapi.tls import clear_error_queue
 from dqlite_dbapi.wire.constants import WORD, Request
 from dqlite_dbapi.wire.requests import HEADER
 from dqlite_node.gate.accounts import Accounts
@@ -90,6 +91,8 @@ class Newcomer:
         if isinstance(error, Refused):
             with suppress(OSError):
                 self.socket.send(error.answer)
+        if isinstance(self.socket, ssl.SSLSocket):
+            clear_error_queue()  # or a failed write would end the next peer's login, too
         if self.socket.fileno() >= 0:  # a failed `wrap_socket` may have closed it
             # A close with unread bytes resets the connection, and the answer would be lost.
             with socket.socket(fileno=self.socket.detach()) as raw, suppress(OSError):

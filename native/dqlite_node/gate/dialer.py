@@ -11,7 +11,7 @@ from functools import partial
 
 from dqlite_dbapi.credentials import MEMBER_USER, OPEN
 from dqlite_dbapi.protocol.login import LONGEST, log_in
-from dqlite_dbapi.tls import login_context
+from dqlite_dbapi.tls import clear_error_queue, login_context
 from dqlite_node.addresses import Dialer
 from dqlite_node.gate.accounts import Accounts
 from dqlite_node.gate.admission import Distrust
@@ -40,6 +40,7 @@ class TLSDialer(Dialer):
     def _connect(self, address: str) -> int:
         with ExitStack() as on_error:
             peer = on_error.enter_context(self._open(address))
+            on_error.callback(clear_error_queue)
             peer.settimeout(self._timeout)
             if isinstance(proof := self._proof, Keyring):
                 files, used = proof.files, proof.current

@@ -77,7 +77,7 @@ class Server:
                 self._engine.stop(exits=True)
 
     def reload_tls(self) -> None:
-        """Read the certificate's files again, if there are any, for new connections."""
+        """Read the files of the certificate and the secret again, if there are any."""
         engine = self._engine
         if engine is not None:
             engine.reload_tls()

@@ -25,6 +25,7 @@ from dqlite_node.gate.tls import Keyring
 from tests.node.gate.test_gate import LEADER, exchange, is_echoed, rest
 from tests.node.gate.test_request_filter import HELLO, connect
 from tests.support.echo import EchoEngine
+from tests.support.fakeserver import hang_up
 from tests.support.logins import NEW, OLD, replace_secrets
 
 PASSWORD, NEXT = "the first password", "the second password"
@@ -191,6 +192,27 @@ def test_a_malformed_login_is_cut(member, sent):
     assert rest(peer) == b""
     assert not member.echo.got
     member.enter()
+
+
+def test_a_peer_that_hangs_up_ends_no_other_login(member):
+    """The gate's answer to it fails, and OpenSSL keeps that error for the whole thread."""
+    slow, rude = member.tls(), member.tls()
+    first, find = pack("p=tls-server-end-point,,n=shop,r=abcdef"), member.accounts.find
+    has_left = threading.Event()
+
+    def find_after_hang_up(name):
+        if not has_left.is_set():
+            hang_up(rude)
+            has_left.set()
+        return find(name)
+
+    member.accounts.find = find_after_hang_up
+    rude.sendall(first)
+    assert has_left.wait(30)
+    slow.sendall(first[:8])  # the gate has to wait for the rest
+    member.enter()
+    slow.sendall(first[8:])
+    assert b",s=" in slow.recv(4096)
 
 
 def test_only_the_secret_makes_a_member(member):

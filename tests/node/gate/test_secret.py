@@ -39,7 +39,8 @@ def operator(secured):
 
 def rows(target, database, sql="SELECT 1", **options):
     with closing(connect(target, database, autocommit=True, **options)) as connection:
-        return connection.execute(sql).fetchall()
+        cursor = connection.execute(sql)
+        return cursor.description and cursor.fetchall()
 
 
 def is_let_in(address, **options):
