@@ -109,6 +109,7 @@ nav:
       - reference/errors.md
       - reference/types.md
       - reference/limits.md
+      - reference/rights.md
       - reference/differences-from-sqlite3.md
       - reference/dialects.md
       - reference/command-line.md

@@ -12,7 +12,13 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from dqlite_dbapi.backup.log_files import Damaged, read_mark, read_piece
-from dqlite_dbapi.errors import DAMAGED_PAGE, Error, NotSupportedError, OperationalError
+from dqlite_dbapi.errors import (
+    DAMAGED_PAGE,
+    Error,
+    NotSupportedError,
+    OperationalError,
+    PermissionDenied,
+)
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.protocol.session import Session, SessionState
@@ -71,11 +77,11 @@ class FileDownload:
             self._oldest = None
 
     def run(self, session: Session) -> Flow[bool]:
-        """Copy what is left; False if the member has no files of it, as those of older versions."""
+        """Copy what is left; False if the member has no files of it, or none for this user."""
         self._session, self._address = session, session.address
         try:
             yield from membership.begin_loan(session, self._loan)
-        except NotSupportedError:
+        except (NotSupportedError, PermissionDenied):
             return False
         try:
             is_copied = yield from self._copy(session)

@@ -27,10 +27,16 @@ class RawClient:
     """One socket to one member. `ConnectionLost` if the member closes it."""
 
     def __init__(
-        self, address: str, database: str | None = None, timeout: float = 10, patience: int = 0
+        self,
+        address: str | socket.socket,
+        database: str | None = None,
+        timeout: float = 10,
+        patience: int = 0,
     ) -> None:
-        """`patience`: ms for which statements may wait for another writer."""
-        self.socket = socket.create_connection(split_address(address), timeout)
+        """`address` may be a connected socket. `patience`: ms to wait for another writer."""
+        if isinstance(address, str):
+            address = socket.create_connection(split_address(address), timeout)
+        self.socket = address
         self._buffer = FrameBuffer()
         self.socket.sendall(HANDSHAKE)
         if database is not None:
