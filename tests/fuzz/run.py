@@ -19,6 +19,7 @@ from pathlib import Path
 
 from tests.fuzz import large, store
 from tests.fuzz.seeds import SEEDS
+from tests.support.compiler import CC
 
 ROOT = Path(__file__).resolve().parents[2]
 KEPT = ROOT / "build" / "fuzz"  #: inputs that reached something new, for the next time
@@ -57,7 +58,7 @@ def _build(folder: Path) -> None:
         compiled.append(str(folder / f"{source.stem}.o"))
         subprocess.run([*command, f"-I{include}", "-c", source, "-o", compiled[-1]], check=True)
     library = str(folder / "_rows.sanitized.so")
-    subprocess.run(["cc", "-shared", *compiled, "-o", library], check=True)
+    subprocess.run([CC, "-shared", *compiled, "-o", library], check=True)
 
 
 def _environment(folder: Path, *, is_sanitized: bool) -> dict[str, str]:

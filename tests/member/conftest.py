@@ -13,6 +13,7 @@ import pytest
 
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_node import LocalCluster, NodeCrashed
+from tests.support.compiler import CC
 from tests.support.large_pages import preload_for_pages
 from tests.support.raw import RawClient, Refused
 
@@ -103,7 +104,7 @@ def build_extension(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable
         source.write_text(EXTENSION % (functions, body))
         headers = [f"-I{each}" for each in native_engine.find_engine().include_dirs]
         command = [
-            "cc",
+            CC,
             "-shared",
             "-fPIC",
             *headers,

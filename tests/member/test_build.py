@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import dqlite_node._ffi
+from tests.support.compiler import CC
 
 pytestmark = pytest.mark.slow
 
@@ -66,7 +67,7 @@ def test_a_module_that_cannot_be_loaded_ends_the_build(tmp_path):
 
     source, module = tmp_path / "own.c", tmp_path / "own.so"
     source.write_text("int absent(void); int call(void) { return absent(); }")
-    subprocess.run(["cc", "-shared", "-fPIC", source, "-o", module], check=True)
+    subprocess.run([CC, "-shared", "-fPIC", source, "-o", module], check=True)
     with pytest.raises(native_trial.BuildError, match=r"cannot be loaded .*absent"):
         native_trial.check_loads(module)
 
@@ -191,7 +192,7 @@ def test_the_compiler_refuses_a_replaced_function_of_another_type(copy):
     change(copy / "src/lib/buffer.h", "void buffer__reset(", "int buffer__reset(")
     places = [f"-I{folder}" for folder in native_engine.find_engine().include_dirs]
     command = [
-        "cc",
+        CC,
         "-fsyntax-only",
         "-Inative/member",
         *places,
@@ -218,6 +219,6 @@ def test_functions_for_an_older_c_library_do_not_call_themselves(tmp_path):
     header = "#include_next <stdlib.h>\n#define strtol __isoc23_strtol\n"
     (tmp_path / "stdlib.h").write_text(header)
     source, target = ROOT / "native/libdqlite/prebuilt.c", tmp_path / "prebuilt.o"
-    subprocess.run(["cc", "-O2", f"-I{tmp_path}", "-c", source, "-o", target], check=True)
+    subprocess.run([CC, "-O2", f"-I{tmp_path}", "-c", source, "-o", target], check=True)
     names = subprocess.run(["nm", "-u", target], check=True, capture_output=True, text=True).stdout
     assert "strtol" in names.split()

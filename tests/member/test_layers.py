@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.compiler import CC
+
 ROOT = Path(__file__).parents[2]
 MEMBER = ROOT / "native" / "member"
 PAGE = (MEMBER / "README.md").read_text(encoding="utf-8")
@@ -38,7 +40,7 @@ def uses(tmp_path_factory):
 
     def symbols_of(source):
         target = folder / f"{source.parent.name}-{source.stem}.o"
-        subprocess.run(["cc", "-c", *places, source, "-o", target], check=True, cwd=ROOT)
+        subprocess.run([CC, "-c", *places, source, "-o", target], check=True, cwd=ROOT)
         listed = subprocess.check_output(["nm", "--extern-only", "-P", target], text=True)
         return [(source, *line.split()[:2]) for line in listed.splitlines()]
 

@@ -22,6 +22,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.compiler import CC
+
 
 class Interposer:
     """Give `launcher` to the members, and cause a fault in a `with` block."""
@@ -32,7 +34,7 @@ class Interposer:
         library = folder / "interposer.so"
         source = Path(__file__).with_suffix(".c")
         flags = ["-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"]
-        subprocess.run(["cc", *flags, source, "-o", library, "-ldl"], check=True)
+        subprocess.run([CC, *flags, source, "-o", library, "-ldl"], check=True)
         preload = f"{os.environ.get('LD_PRELOAD', '')} {library}"  # a sanitizer has to be first
         self.launcher = ("env", f"LD_PRELOAD={preload}", f"INTERPOSER={folder}")
 

@@ -14,6 +14,7 @@ from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.compiler import CC
 from tests.support.pools import wait_until
 
 _HEAD = struct.Struct("=4Q")  #: kind, offset or size, bytes of the path, bytes of the data
@@ -113,7 +114,7 @@ def enter_workspace(mountpoint: Path) -> Path:
     work = mountpoint.resolve() / str(os.getpid())  # all namespaces share the loop devices
     work.mkdir()
     flags = ("-O2", "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter")
-    run("cc", *flags, "-o", work / "recorder", Path(__file__).with_name("recorder.c"), "-lfuse3")
+    run(CC, *flags, "-o", work / "recorder", Path(__file__).with_name("recorder.c"), "-lfuse3")
     return work
 
 
