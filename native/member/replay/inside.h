@@ -71,6 +71,7 @@ struct transaction {
 	enum phase phase;
 	struct record record;
 	long long cost;      /* ns of processor time that its statements have taken */
+	bool has_written;
 	bool was_parked;
 	bool is_long;        /* the event loop has given up its replay */
 	bool is_last_replay; /* it keeps the write lock afterwards */
@@ -86,6 +87,7 @@ struct replay_state {
 	struct analysis *rewritten;     /* of the running statement, if that is a rewritten INSERT */
 	bool is_recorded;               /* the running statement is being recorded or replayed */
 	sqlite3_int64 time;             /* of that */
+	int row_locks;                  /* that it holds or waits for */
 	bool has_own_functions;         /* those of functions.c */
 	sqlite3_int64 repeated_changes; /* rows that replays have changed */
 };
@@ -160,6 +162,12 @@ char *rewrite_insert(const char *sql, const struct columns *columns);
 /* Whether a text of SQL has one of the names; whether a CREATE TRIGGER is for the time before an INSERT. */
 bool mentions(const char *sql, names list);
 bool runs_before_insert(const char *sql);
+
+/* row_locks.c */
+/* That statement has got another answer in a replay. Any thread may call this. */
+void note_conflict(struct connection *c, const struct entry *e);
+/* The transaction has ended or failed, or the connection is being closed. */
+void release_rows(struct connection *c);
 
 /* transaction.c */
 void set_phase(struct connection *c, enum phase phase);

@@ -80,6 +80,9 @@ static void end_by_conflict(struct connection *c, const struct entry *last)
 		c->code = 0;
 		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "its replay has failed (%s) at: %s", reason, text);
 	}
+	if (last != NULL) {
+		note_conflict(c, last);
+	}
 	atomic_fetch_add(&concurrent_counters.conflicts, 1);
 	end_concurrent(c, HAS_CONFLICT);
 }

@@ -21,4 +21,21 @@ void describe_concurrent(sqlite3_context *context, int count, sqlite3_value **va
 /* parking.c: for `parking_callbacks`. */
 void schedule_parking(struct connection *holder);
 
+/* row_locks.c; for the event loop */
+/* A request that `pass` is about to give to libdqlite, with the other fields as its arguments. */
+struct request_call {
+	struct gateway *gateway;
+	struct handle *request;
+	int type, schema;
+	struct buffer *buffer;
+	void (*respond)(struct handle *request, int status, uint8_t type, uint8_t schema);
+	int (*pass)(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,
+		    void (*respond)(struct handle *request, int status, uint8_t type, uint8_t schema));
+};
+/* Whether it has to wait for a hot row. If so, the call is made again later, or the request fails. */
+bool waits_for_row(struct connection *c, const struct request_call *call);
+void cancel_row_wait(sqlite3_int64 session);
+/* The client has gone. */
+void drop_row_wait(struct gateway *g);
+
 #endif

@@ -80,7 +80,11 @@ static bool takes_part(struct connection *c)
 void note_response(struct connection *c)
 {
 	if (c->replay != NULL) {
+		c->run->waited = 0;
 		notice_end(c);
+		if (phase_of(c) == HAS_CONFLICT || sqlite3_get_autocommit(c->db)) {
+			release_rows(c);
+		}
 		if (holds_lock(c) && !queue_empty(&c->leader->db->pending_queue)) {
 			schedule_parking(c);
 		}
@@ -91,6 +95,7 @@ void free_replay_state(struct connection *c)
 {
 	if (c->replay != NULL) {
 		raft_timer_stop(member_raft(), &c->replay->timer);
+		release_rows(c);
 		end_concurrent(c, IS_ORDINARY);
 		free_catalog(&c->replay->catalog);
 		free(c->replay);
@@ -100,11 +105,16 @@ void free_replay_state(struct connection *c)
 
 /* --- before a statement --------------------------------------------------------------------------- */
 
-/* ROLLBACK; or a plain BEGIN, by which clients ask whether a transaction is open. Neither cares what that has done. */
+/* Whether it is all the same to a statement what the transaction has done. That is so for ROLLBACK; for a plain BEGIN, by which
+ * clients ask whether one is open; and for the COMMIT of a parked one that has only read.
+ */
 static bool ignores_transaction(struct connection *c, sqlite3_stmt *statement)
 {
-	return statement == c->run->placeholder || ((statement_actions(c, statement) & (ACTION_TRANSACTION | ACTION_COMMIT)) ==
-							    ACTION_TRANSACTION && sqlite3_stmt_readonly(statement));
+	unsigned actions = statement_actions(c, statement);
+	if ((actions & ACTION_COMMIT) != 0) {
+		return is_parked(c) && !c->replay->transaction.has_written;
+	}
+	return statement == c->run->placeholder || ((actions & ACTION_TRANSACTION) != 0 && sqlite3_stmt_readonly(statement));
 }
 
 bool needs_replay(struct connection *c, sqlite3_stmt *statement)
@@ -223,6 +233,7 @@ static void begin_statement(struct connection *c, sqlite3_stmt *statement)
 		return;
 	}
 	r->time = system_time();
+	r->transaction.has_written |= !sqlite3_stmt_readonly(statement);
 	record_statement(c, statement, r->rewritten != NULL ? r->rewritten->text : sqlite3_sql(statement));
 }
 

@@ -38,6 +38,10 @@ static void respond_to_many(struct handle *request, int status, uint8_t type, ui
 int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
 {
 	struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
+	if (c != NULL && c->replay != NULL &&
+	    waits_for_row(c, &(struct request_call){ g, request, type, schema, buffer, cb, pass_to_libdqlite })) {
+		return 0;
+	}
 	if (c != NULL) {
 		c->run->is_query = type == QUERY_SQL;
 	}
@@ -82,6 +86,7 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 void __wrap_gateway__close(struct gateway *g, gateway_close_cb cb)
 {
 	drop_linearizable(g);
+	drop_row_wait(g);
 	if (!closes_after_read(g, cb) && !closes_after_dump(g, cb) && !closes_later(g, cb)) {
 		gateway__close(g, cb);
 	}

@@ -112,6 +112,7 @@ void cancel_waits(sqlite3_int64 session)
 	if (!cancel_wait(session)) {
 		cancel_lock_wait(session);
 		cancel_linearizable(session);
+		cancel_row_wait(session);
 	}
 }
 

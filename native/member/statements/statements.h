@@ -57,6 +57,7 @@ struct run_state {
 	bool has_settings;        /* that is done */
 	atomic_llong idle_since;  /* ms; 0 while a statement runs, or if no transaction is open */
 	unsigned patience;        /* ms, for which a statement may wait for another writer; 0: the member's default */
+	unsigned waited;          /* ms of that, which the request has spent before libdqlite got it */
 	struct wait wait;
 	struct writing writing;
 	enum removal_state removal;

@@ -120,6 +120,9 @@ int __wrap_raft_timer_start(struct raft *r, struct raft_timer *timer, uint64_t m
 	if (c != NULL && patience > BRIEF_MS && strcmp(sqlite3_sql(next), BEGIN_BRIEFLY) == 0) {
 		patience = BRIEF_MS;
 	}
+	if (c != NULL) {
+		patience -= c->run->waited < patience ? c->run->waited : patience;
+	}
 	int rc = raft_timer_start(r, timer, patience, repeat_ms, done);
 	if (rc == 0 && c != NULL) {
 		c->run->wait = (struct wait){ .timer = timer, .end = done, .next = first };
