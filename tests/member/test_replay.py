@@ -145,6 +145,18 @@ def test_a_deferred_foreign_key_is_checked_at_the_commit(db):
     a.execute("COMMIT")
 
 
+def test_a_pragma_holds_for_what_follows_it_and_not_for_the_replay(db):
+    db.plain.execute("CREATE TABLE u (t REFERENCES t); INSERT INTO t VALUES (1, 'A'), (2, 'a')")
+    a = db.begin()
+    assert a.execute("DELETE FROM t WHERE v LIKE 'a'").rows_affected == 2
+    db.park()
+    a.execute("PRAGMA case_sensitive_like = ON")
+    a.execute(f"COMMIT; {BEGIN}; {COUNT}")
+    db.park()
+    a.execute("PRAGMA defer_foreign_keys = ON")
+    a.execute("INSERT INTO u VALUES (7); INSERT INTO t VALUES (7, 7); COMMIT")
+
+
 def test_replays_do_not_show_in_the_counts_of_sqlite(db):
     a = db.begin()
     a.execute("INSERT INTO t (v) VALUES (1), (2)")

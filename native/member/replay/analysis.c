@@ -23,11 +23,6 @@ static const char *text_at(sqlite3_stmt *row, int column)
 	return text == NULL ? "" : text;
 }
 
-static bool begins_with(const char *text, const char *start)
-{
-	return sqlite3_strnicmp(text, start, (int)strlen(start)) == 0;
-}
-
 /* Return whether `visit` has got all rows. */
 static bool each_row(sqlite3 *db, const char *sql, void (*visit)(sqlite3_stmt *row, void *arg), void *arg)
 {

@@ -129,6 +129,7 @@ void release_keys(struct replay_state *r);
 void add_name(names *list, const char *name);
 bool has_name(names list, const char *name);
 void free_names(names *list);
+bool begins_with(const char *text, const char *start);
 uint64_t hash_of(const char *bytes, size_t size);
 
 /* parking.c */

@@ -1,4 +1,4 @@
-/* Lists of names, and hashes. */
+/* Compares names in any case, keeps lists of them, and hashes them. */
 #include "inside.h"
 
 void add_name(names *list, const char *name)
@@ -22,6 +22,11 @@ void free_names(names *list)
 {
 	sqlite3_free(sqlite3_str_finish(*list));
 	*list = NULL;
+}
+
+bool begins_with(const char *text, const char *start)
+{
+	return sqlite3_strnicmp(text, start, (int)strlen(start)) == 0;
 }
 
 /* FNV-1a. */

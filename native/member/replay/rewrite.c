@@ -48,8 +48,7 @@ static const char *next_token(const char *at)
 
 static bool is_word(const char *at, const char *word)
 {
-	size_t size = strlen(word);
-	return sqlite3_strnicmp(at, word, (int)size) == 0 && !is_in_word(at[size]);
+	return begins_with(at, word) && !is_in_word(at[strlen(word)]);
 }
 
 /* Whether the token, with or without quotes, is one of the names. */

@@ -105,16 +105,25 @@ void free_replay_state(struct connection *c)
 
 /* --- before a statement --------------------------------------------------------------------------- */
 
+/* A PRAGMA takes effect while it is compiled, also behind EXPLAIN. The replay has to come before that. */
+static bool may_be_pragma(const char *sql)
+{
+	return begins_with(skip_blanks(sql), "PRAGMA") || begins_with(skip_blanks(sql), "EXPLAIN");
+}
+
 /* Whether it is all the same to a statement what the transaction has done. That is so for ROLLBACK; for a plain BEGIN, by which
  * clients ask whether one is open; and for the COMMIT of a parked one that has only read.
  */
 static bool ignores_transaction(struct connection *c, sqlite3_stmt *statement)
 {
 	unsigned actions = statement_actions(c, statement);
+	if (statement == c->run->placeholder) {
+		return !may_be_pragma(c->run->compiling.sql);
+	}
 	if ((actions & ACTION_COMMIT) != 0) {
 		return is_parked(c) && !c->replay->transaction.has_written;
 	}
-	return statement == c->run->placeholder || ((actions & ACTION_TRANSACTION) != 0 && sqlite3_stmt_readonly(statement));
+	return (actions & ACTION_TRANSACTION) != 0 && sqlite3_stmt_readonly(statement);
 }
 
 bool needs_replay(struct connection *c, sqlite3_stmt *statement)
@@ -126,8 +135,8 @@ bool needs_replay(struct connection *c, sqlite3_stmt *statement)
 static bool has_to_begin_again(struct connection *c, sqlite3_stmt *statement)
 {
 	int state = sqlite3_txn_state(c->db, "main");
-	return state == SQLITE_TXN_WRITE ? always_replays
-					 : state == SQLITE_TXN_READ && !sqlite3_stmt_readonly(statement) && holds_lock(c) && !is_newest(c->view);
+	bool writes = !sqlite3_stmt_readonly(statement) && !c->run->is_out_of_turn;
+	return state == SQLITE_TXN_WRITE ? always_replays : state == SQLITE_TXN_READ && writes && !is_newest(c->view);
 }
 
 sqlite3_stmt *statement_for(struct connection *c, const char *sql)
@@ -261,7 +270,7 @@ static int step_recorded(struct connection *c, sqlite3_stmt *statement)
 
 static bool opts_in(sqlite3_stmt *statement)
 {
-	return strncmp(skip_blanks(sqlite3_sql(statement)), BEGIN_CONCURRENT, strlen(BEGIN_CONCURRENT)) == 0;
+	return begins_with(skip_blanks(sqlite3_sql(statement)), BEGIN_CONCURRENT);
 }
 
 int step_and_record(struct connection *c, sqlite3_stmt *statement)

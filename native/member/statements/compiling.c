@@ -38,7 +38,8 @@ bool compile_first(struct connection *c, struct exec *exec)
 		return true;
 	}
 	c->run->resumed_at = now_ms();
-	if (has_to_end(c) || compile_statement(c, c->run->compiling.sql, &statement, &exec->tail) != SQLITE_OK) {
+	before_statement(c, &exec->stmt);
+	if (has_to_end(c) || c->code != 0 || compile_statement(c, c->run->compiling.sql, &statement, &exec->tail) != SQLITE_OK) {
 		leader_exec_result(exec, RAFT_ERROR);
 	} else if (statement != NULL) {
 		exec->stmt = statement;

@@ -10,7 +10,9 @@
 extern struct parking_callbacks {
 	/* Whether a statement needs the write lock, since its transaction has to be replayed before it. */
 	bool (*needs_replay)(struct connection *c, sqlite3_stmt *statement);
-	/* A statement is about to get its values, and may be replaced by another. False: the event loop cannot do that. */
+	/* A statement is about to get its values, and may be replaced by another; or the placeholder's text is about to be compiled.
+	 * False: the event loop cannot do what that needs.
+	 */
 	bool (*before_statement)(struct connection *c, sqlite3_stmt **statement);
 	/* Another connection waits for the write lock that this one holds. */
 	void (*ask_for_lock)(struct connection *holder);
