@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
+from dqlite_dbapi import Client  # noqa: E402
 from dqlite_node import LocalCluster  # noqa: E402
 from tests.suites.histories.applications import APPLICATIONS  # noqa: E402
 from tests.suites.histories.replay import run_history  # noqa: E402
@@ -109,29 +110,47 @@ def on_sqlite(part: Part, label: str) -> dict[str, Outcome]:
     return found
 
 
-def main() -> int:
-    """Run the parts that are named, or all; returns 0 if every difference is listed."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    known = [*PARTS, *SUITES, *APPLICATIONS]
-    parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join([*known, *GROUPS]))
-    named = parser.parse_args().parts or known
-    chosen = [each for name in named for each in GROUPS.get(name, [name])]
-    if unknown := [name for name in chosen if name not in known]:
-        parser.error(f"unknown part {unknown[0]!r}; choose from {', '.join([*known, *GROUPS])}")
-    BUILD.mkdir(parents=True, exist_ok=True)
-    unexplained = sum(run_suite(name) for name in chosen if name in SUITES)
-    unexplained += sum(run_history(name) for name in chosen if name in APPLICATIONS)
-    with LocalCluster(1) as member:
-        for number, name in enumerate(each for each in chosen if each in PARTS):
+def run_parts(names: list[str], *, replays: bool) -> int:
+    """Run parts on a new member; returns the number of unexplained differences."""
+    unexplained = 0
+    query, suffix = ("?begin=concurrent", "-replay") if replays else ("", "")
+    with LocalCluster(1, launcher=("env", "DQLITE_ALWAYS_REPLAY=1") if replays else ()) as member:
+        for number, name in enumerate(names):
             part = PARTS[name]
             label = f"{name}-{version(part.package)}"
             theirs = on_sqlite(part, label)
             for scheme in part.schemes:
                 database = f"{scheme.replace('+', '_')}_{number}_suite"
-                ours = run(
-                    part, f"{label}-{scheme}", f"{scheme}://{member.addresses[0]}/{database}"
-                )
+                url = f"{scheme}://{member.addresses[0]}/{database}{query}"
+                ours = run(part, f"{label}-{scheme}{suffix}", url)
                 unexplained += compare(f"{label} by {scheme}", theirs, ours)
+        if replays:
+            with Client(member.addresses) as client:
+                counts = client.health(30).concurrency
+            print(counts)
+            unexplained += not (counts and counts.replays)  # then nothing was shown
+    return unexplained
+
+
+def main() -> int:
+    """Run the parts that are named, or all; returns 0 if every difference is listed."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    known = [*PARTS, *SUITES, *APPLICATIONS]
+    parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join([*known, *GROUPS]))
+    parser.add_argument(
+        "--replay", action="store_true", help="begin=concurrent, and a replay before each statement"
+    )
+    given = parser.parse_args()
+    named = given.parts or (PARTS if given.replay else known)
+    chosen = [each for name in named for each in GROUPS.get(name, [name])]
+    if unknown := [name for name in chosen if name not in known]:
+        parser.error(f"unknown part {unknown[0]!r}; choose from {', '.join([*known, *GROUPS])}")
+    if given.replay and not PARTS.keys() >= set(chosen):
+        parser.error(f"--replay works with these parts only: {', '.join(PARTS)}")
+    BUILD.mkdir(parents=True, exist_ok=True)
+    unexplained = sum(run_suite(name) for name in chosen if name in SUITES)
+    unexplained += sum(run_history(name) for name in chosen if name in APPLICATIONS)
+    unexplained += run_parts([name for name in chosen if name in PARTS], replays=given.replay)
     return 1 if unexplained else 0
 
 
