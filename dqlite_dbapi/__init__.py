@@ -5,6 +5,7 @@ from __future__ import annotations
 from dqlite_dbapi.cluster import (
     Change,
     Client,
+    Concurrency,
     Health,
     Inspection,
     LargeCommit,
@@ -121,6 +122,7 @@ __all__ = [
     "Client",
     "ClusterConflict",
     "CommitUnknown",
+    "Concurrency",
     "Connection",
     "ConnectionClosed",
     "ConnectionLost",

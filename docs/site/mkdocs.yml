@@ -72,6 +72,7 @@ nav:
       - how-to/change-tables.md
       - how-to/change-types.md
       - how-to/locks.md
+      - how-to/concurrent.md
       - how-to/pool.md
       - how-to/read-near.md
       - how-to/statistics.md

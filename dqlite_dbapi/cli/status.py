@@ -58,6 +58,7 @@ def as_json(health: Health) -> dict[str, Any]:
         "write_locks": [lock._asdict() for lock in health.write_locks],
         "usage": health.usage and health.usage._asdict(),
         "commits": [commit._asdict() for commit in health.commits],
+        "concurrency": health.concurrency and health.concurrency._asdict(),
         "members": [
             {
                 "id": member.id,
@@ -132,6 +133,8 @@ def table_lines(health: Health) -> list[str]:
         colour = ("yellow" if member.trouble else None) if member.reachable else "red"
         lines[number] = click.style(lines[number], fg=colour, bold=member.is_leader)
     lines += _cache_lines(health)
+    if health.concurrency is not None and health.concurrency.is_used:
+        lines.append(f"concurrent transactions: {health.concurrency.describe()}")
     state = state_of(health)
     reached = f": {health.voters_reachable} of {health.voters} voters, {health.quorum} needed"
     reached += f", survives the loss of {health.survives}"

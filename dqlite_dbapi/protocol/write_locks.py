@@ -77,8 +77,8 @@ def name_holder(error: Busy, session: Session, database: str) -> Flow[None]:
         for lock in (yield from holders(session, database)):
             if lock.session != session.number:
                 error.hint = lock.describe()
-                if session.has_concurrent and lock.idle_seconds is not None:
-                    error.hint += "; with begin=concurrent, an idle transaction lets others write"
+                if session.has_concurrent:
+                    error.hint += "; with begin=concurrent, idle transactions let others write"
 
 
 def terminate(session: Session, number: int) -> Flow[bool]:

@@ -58,6 +58,7 @@ class HealthGauges(Collector):
             yield from _clients(self.health)
             yield from _caches(self.health)
             yield from _commits(self.health)
+            yield from _concurrency(self.health)
             quorum = "1 when a member leads and a majority of the voters takes part."
             serves = self.health.has_quorum and self.health.leader is not None
             yield GaugeMetricFamily("dqlite_quorum_ok", quorum, value=float(serves))
@@ -152,6 +153,22 @@ def _commits(health: Health) -> Iterator[Metric]:
         metric = GaugeMetricFamily(f"dqlite_commit_{name}_bytes", text, labels=["database"])
         for commit in health.commits:
             metric.add_metric([commit.database], getattr(commit, name))
+        yield metric
+
+
+def _concurrency(health: Health) -> Iterator[Metric]:
+    """Each leader counts for itself, so a label tells them apart."""
+    if health.concurrency is None or health.leader is None:
+        return
+    for family, name, text in (
+        (GaugeMetricFamily, "parked", "Concurrent transactions that have let other writers in."),
+        (GaugeMetricFamily, "record_bytes", "Memory for the records of concurrent transactions."),
+        (CounterMetricFamily, "replays", "Parked transactions that were run again."),
+        (CounterMetricFamily, "replayed_statements", "Statements that were run again."),
+        (CounterMetricFamily, "conflicts", "Replays in which a result was different."),
+    ):
+        metric = family(f"dqlite_concurrent_{name}", text, labels=["node"])
+        metric.add_metric([health.leader], getattr(health.concurrency, name))
         yield metric
 
 

@@ -59,6 +59,7 @@ def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
         _warnings(view.health),
         _members(view),
         _commits(view.health),
+        _concurrency(view.health),
         _write_locks(view.health, token),
         _statements(view, token),
         _databases(view),
@@ -180,6 +181,16 @@ def _commits(health: Health) -> str:
     return rows and (
         '<section class="statements"><h2>Large commits</h2>'
         f"<table><tbody>{rows}</tbody></table></section>"
+    )
+
+
+def _concurrency(health: Health) -> str:
+    """Show the counts of concurrent transactions, if programs use them."""
+    if health.concurrency is None or not health.concurrency.is_used:
+        return ""
+    return (
+        '<section class="statements"><h2>Concurrent transactions</h2>'
+        f"<p>{escape(health.concurrency.describe())}</p></section>"
     )
 
 

@@ -1,0 +1,54 @@
+"""What the leader says about its concurrent transactions (protocol.md, 2.9)."""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.protocol.membership import read_recent
+from dqlite_dbapi.protocol.session import Session
+
+_COUNTS = "SELECT dqlite_concurrent()"
+
+
+class Concurrency(NamedTuple):
+    """The transactions with `begin="concurrent"` at one member.
+
+    Now: `parked` transactions have let other writers in, and wait for their clients. The records of
+    all open ones take `record_bytes` of memory.
+
+    Counted since the member's start: `replays` of parked transactions, their `replayed_statements`,
+    and `conflicts`, which are replays in which an answer was different.
+    """
+
+    parked: int
+    record_bytes: int
+    replays: int
+    replayed_statements: int
+    conflicts: int
+
+    @property
+    def is_used(self) -> bool:
+        """Whether a transaction is parked, or has been replayed."""
+        return bool(self.parked or self.replays)
+
+    def describe(self) -> str:
+        """Return for example `3 parked; 1,200 replays and 4 conflicts since the leader's start`."""
+        return (
+            f"{self.parked:,} parked; {self.replays:,} replays and {self.conflicts:,} conflicts"
+            " since the leader's start"
+        )
+
+
+def read(session: Session) -> Flow[Concurrency | None]:
+    """The counts of the asked member; None if it has no concurrent transactions."""
+    try:
+        found = json.loads((yield from read_recent(session, _COUNTS)))
+        return Concurrency(*(int(found[name]) for name in Concurrency._fields))
+    except NotSupportedError:
+        return None
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        reason = "the member sent counts of concurrent transactions that cannot be read"
+        raise ProtocolViolation(reason, address=session.address) from None

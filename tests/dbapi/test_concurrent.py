@@ -1,0 +1,221 @@
+"""`begin="concurrent"`: who follows the option, what a conflict leaves, and older leaders."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing, suppress
+
+import pytest
+from click.testing import CliRunner
+
+import dqlite_dbapi
+from dqlite_dbapi import BusySnapshot, Client, ConnectionPool
+from dqlite_dbapi.cli.main import cli
+from dqlite_dbapi.cli.status import table_lines
+from dqlite_dbapi.cli.status_server import page
+from dqlite_dbapi.cli.status_server.metrics import HealthGauges
+from dqlite_dbapi.protocol import concurrency
+from dqlite_node import LocalCluster
+from tests.support.locks import write_lock_error
+from tests.support.plain import plain
+
+READ, ADD = "SELECT n FROM t WHERE id = 1", "UPDATE t SET n = n + 1 WHERE id = 1"
+INSERT = "INSERT INTO t (n) VALUES (7)"
+PATIENT = {"busy_timeout": 60, "timeout": 120}
+
+
+@pytest.fixture
+def other(single, database):
+    """An ordinary writer. If it had to wait for the end of a transaction, its test would fail."""
+    with closing(dqlite_dbapi.connect(single.addresses, database, **PATIENT)) as connection:
+        connection.autocommit = True
+        connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, n)")
+        connection.execute("INSERT INTO t VALUES (1, 0)")
+        yield connection
+
+
+def numbers(connection):
+    return [n for (n,) in connection.execute("SELECT n FROM t ORDER BY id").fetchall()]
+
+
+@pytest.mark.parametrize("first", [None, "BEGIN", "SAVEPOINT s"])
+def test_others_write_while_a_transaction_is_idle(connect, other, first):
+    db = connect(begin="concurrent")
+    if first:
+        db.execute(first)
+    key = db.execute(INSERT).lastrowid
+    other.execute(ADD)
+    assert numbers(other) == [1]
+    db.commit()
+    assert other.execute("SELECT * FROM t").fetchall() == [(1, 1), (key, 7)]
+
+
+def test_a_read_begins_no_transaction(connect, other):
+    db = connect(begin="concurrent")
+    db.execute(READ).fetchall()
+    db.execute("CREATE TABLE IF NOT EXISTS t (id)")
+    assert (db.in_transaction, db.isolation_level) == (False, "")
+
+
+@pytest.mark.parametrize("first", ["BEGIN IMMEDIATE", "BEGIN DEFERRED", "CREATE TABLE u (id)"])
+def test_what_keeps_the_lock_in_spite_of_the_option(connect, other, first):
+    db = connect(begin="concurrent")
+    db.execute(first)
+    db.execute(INSERT)
+    assert "begin=concurrent" in write_lock_error(other).hint
+
+
+@pytest.mark.parametrize("last", ["COMMIT", INSERT, "SELECT 1 FROM t"])
+def test_a_conflict_names_the_statement_and_lasts_until_the_rollback(connect, other, last):
+    db = connect(begin="concurrent")
+    db.execute(INSERT)
+    db.execute(READ).fetchall()
+    other.execute(ADD)
+    with pytest.raises(BusySnapshot) as caught:
+        db.execute(last)
+    assert READ in str(caught.value)
+    assert caught.value.is_retryable
+    assert "rollback()" in caught.value.hint
+    for call in (db.commit, lambda: db.execute(INSERT), lambda: db.executemany(INSERT, [(), ()])):
+        with pytest.raises(BusySnapshot):
+            call()
+    db.rollback()
+    db.execute(ADD)
+    db.commit()
+    assert numbers(other) == [2]
+
+
+def test_a_conflict_in_an_inner_block_fails_the_outer_one(single, database, other):
+    with closing(dqlite_dbapi.connect(single.addresses, database, begin="concurrent")) as db:
+
+        def work():
+            with db.transaction():
+                db.execute(INSERT)
+                with suppress(BusySnapshot), db.transaction():
+                    db.execute(READ).fetchall()
+                    other.execute(ADD)
+
+        with db.lock("kept"):  # which a new connection would lack
+            with pytest.raises(BusySnapshot):
+                work()
+            assert (db.in_transaction, numbers(db)) == (False, [1])
+
+
+def test_a_pool_takes_the_option_and_gets_a_clean_connection_back(single, database, other):
+    url = f"dqlite://{single.addresses[0]}/{database}?begin=concurrent"
+
+    def work(pool):
+        with pool.connection() as db:
+            db.execute(ADD)
+            db.execute(READ).fetchall()
+            other.execute(ADD)
+
+    with ConnectionPool(url, min_size=1, max_size=1) as pool:
+        for _ in range(2):
+            with pytest.raises(BusySnapshot):
+                work(pool)
+    assert numbers(other) == [2]
+
+
+@pytest.mark.parametrize(
+    ("option", "argument"),
+    [({"begin": "concurrent"}, {}), ({}, {"begin": "concurrent"})],
+    ids=["option", "argument"],
+)
+def test_the_first_run_transaction_lets_others_in(driver, driver_open, other, option, argument):
+    def work(db):
+        db.execute(INSERT)
+        other.execute(ADD)
+
+    driver.run(driver_open(**option), work, retries=0, **argument)
+    assert numbers(other) == [1, 7]
+
+
+def test_the_argument_wins_over_the_option(driver, driver_open, other):
+    driver.run(
+        driver_open(begin="concurrent"), lambda _: write_lock_error(other), begin="immediate"
+    )
+
+
+@pytest.mark.parametrize(
+    ("options", "conflicts"), [({}, 2), ({"retries": 1}, 1), ({"exactly_once": False}, 2)]
+)
+def test_a_late_attempt_keeps_the_lock(driver, driver_open, other, options, conflicts):
+    errors = []
+
+    def work(db):
+        [(n,)] = db.execute(READ).fetchall()
+        db.execute("UPDATE t SET n = ? WHERE id = 1", (n + 10,))
+        if len(errors) < conflicts:
+            other.execute(ADD)
+        else:
+            write_lock_error(other)
+
+    db = driver_open(begin="concurrent")
+    driver.run(db, work, on_retry=lambda error, _: errors.append(type(error)), **options)
+    assert errors == [BusySnapshot] * conflicts
+    assert numbers(other) == [conflicts + 10]
+
+
+@pytest.mark.parametrize("mishap", ["request", "answer"])
+@pytest.mark.parametrize("has_tokens", [True, False])
+def test_a_lost_commit_is_applied_once(driver, driver_open, proxy, other, mishap, has_tokens):
+    if has_tokens:  # else the COMMIT of their table is lost
+        dqlite_dbapi.run_transaction(other, lambda _: None)
+    proxy.mishaps.append(mishap)
+    driver.run(driver_open([proxy.address], begin="concurrent"), lambda db: db.execute(INSERT))
+    assert (proxy.mishaps, numbers(other)) == ([], [0, 7])
+
+
+def test_a_parked_transaction_cannot_commit_once_it_was_found_unapplied(driver, driver_open, other):
+    db = driver_open(begin="concurrent")
+    token = driver.begin(db)
+    db.execute(INSERT)
+    assert not dqlite_dbapi.was_applied(other, token)
+    with pytest.raises(BusySnapshot):
+        driver.commit(db)
+    assert numbers(other) == [0]
+
+
+def test_status_and_metrics_count(connect, other, single):
+    parked, failed = connect(begin="concurrent"), connect(begin="concurrent")
+    with Client(single.addresses) as client:
+        before = client.health(30).concurrency
+        parked.execute(INSERT)
+        failed.execute(f"{ADD} RETURNING n").fetchall()
+        other.execute(ADD)
+        with pytest.raises(BusySnapshot):
+            failed.commit()
+        health = client.health(30)
+    counts = health.concurrency
+    assert counts.parked >= 1
+    assert counts.replays > before.replays
+    assert counts.conflicts == before.conflicts + 1
+    assert f"concurrent transactions: {counts.describe()}" in table_lines(health)
+    assert "Concurrent transactions" in page._concurrency(health)
+    gauges = HealthGauges(None)
+    gauges.update(health)
+    values = {each.name: each.samples[0].value for each in gauges.collect() if each.samples}
+    for name in concurrency.Concurrency._fields:
+        assert values[f"dqlite_concurrent_{name}"] == getattr(counts, name)
+    words = ["cluster", "status", single.addresses[0], "--json", "--timeout", "30"]
+    shown = json.loads(CliRunner().invoke(cli, words).stdout)["concurrency"]
+    assert shown["conflicts"] == counts.conflicts
+
+
+@pytest.mark.slow
+def test_on_a_leader_without_it_transactions_are_ordinary(own_log):
+    with LocalCluster(1, launcher=plain()) as cluster:
+        db = dqlite_dbapi.connect(cluster.addresses, begin="concurrent")
+        with closing(db):
+            db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, n)")
+            db.commit()
+            db.execute(INSERT)
+            db.commit()
+            with db.transaction():
+                assert db.executor.transaction.has_write_lock  # so it can write what it reads
+            dqlite_dbapi.run_transaction(db, lambda db: db.execute(ADD))
+            assert numbers(db) == [8]
+        with Client(cluster.addresses) as client:
+            assert client.health(30).concurrency is None
+    assert sum("begin=concurrent has no effect" in text for text in own_log.messages) == 1
