@@ -11,7 +11,13 @@ from typing import Any
 from dqlite_dbapi import Connection, Error, NotSupportedError, OperationalError, run_transaction
 from dqlite_dbapi.core.transaction import is_already_open
 from tests.faults.matrix.checkers import Findings
-from tests.faults.matrix.checkers.serial_order import Attempt, Step, answer, check_serial_order
+from tests.faults.matrix.checkers.serial_order import (
+    REFUSED,
+    Attempt,
+    Step,
+    answer,
+    check_serial_order,
+)
 from tests.faults.matrix.history import FAIL, Operation
 from tests.faults.matrix.workloads.base import Workload
 from tests.faults.matrix.workloads.clients import PATIENCE
@@ -125,7 +131,8 @@ class Work:
             key = self._cursor.lastrowid
             self._as_told("parent", (key, name, word))
             sql = "INSERT INTO child (parent, v) VALUES (?, ')'), (?, (1)) RETURNING *"
-            self._as_told("child", *self.do(sql, key, key))
+            if (rows := self.do(sql, key, key)) != REFUSED:  # which would be an anomaly
+                self._as_told("child", *rows)
 
     def _remove_parent(self) -> None:
         self.do("DELETE FROM parent WHERE name = ?", self._chance.randrange(NAMES))
