@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing, suppress
+import secrets
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 from click.testing import CliRunner
@@ -219,3 +220,30 @@ def test_on_a_leader_without_it_transactions_are_ordinary(own_log):
         with Client(cluster.addresses) as client:
             assert client.health(30).concurrency is None
     assert sum("begin=concurrent has no effect" in text for text in own_log.messages) == 1
+
+
+@pytest.mark.slow
+def test_rights_hold_for_concurrent_transactions():
+    with (
+        LocalCluster(1, secret=secrets.token_hex(32)) as cluster,
+        Client(cluster.addresses, **cluster.client_options) as client,
+        ExitStack() as stack,
+    ):
+
+        def log_in(user, role):
+            login = {"user": user, "password": client.add_user(user, role=role), **PATIENT}
+            connection = dqlite_dbapi.connect(cluster.addresses, begin="concurrent", **login)
+            return stack.enter_context(closing(connection))
+
+        stays, leaves = log_in("stays", "client"), log_in("leaves", "client")
+        stays.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, n)")
+        leaves.execute(INSERT)
+        dqlite_dbapi.run_transaction(stays, lambda db: db.execute(INSERT))
+        client.remove_user("leaves")
+        with pytest.raises(dqlite_dbapi.Error):
+            leaves.commit()
+        reader = log_in("reader", "reader")
+        with reader.transaction():
+            assert numbers(reader) == [7]
+            with pytest.raises(dqlite_dbapi.PermissionDenied):
+                reader.execute(INSERT)
