@@ -26,6 +26,7 @@ from dqlite_dbapi.errors import (
     OperationalError,
 )
 from dqlite_dbapi.options import Options, split_address
+from dqlite_dbapi.protocol import login
 from dqlite_dbapi.protocol.effects import timed_out
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.x509 import Link, verified_chain
@@ -121,10 +122,8 @@ class TLS:
     ) -> Generator[bytes, bytes, None]:
         """Log in, if there is a password, before `give_up` (monotonic); a flow of exchanges."""
         if (who := self.credentials) is not None and who.logs_in:
-            from dqlite_dbapi.protocol.login import log_in
-
             password = who.password()
-            yield from log_in(
+            yield from login.log_in(
                 who.user, password, certificate, address, lambda: time.monotonic() > give_up
             )
 
@@ -403,6 +402,8 @@ def from_options(options: Options) -> TLS | None:
     elif wanted is False and (has_files or options.tls_server_name is not None):
         raise InterfaceError("ssl is false, but tls_ options are given", hint="remove one of them")
     credentials = Credentials(options) if options.logs_in else None
+    if credentials is not None:
+        login.load_scram()  # now, and not within the time limit of the first attempt
     if wanted is None or wanted is False:
         return credentials and TLS(login_context(), None, credentials)
     if wanted is not True:

@@ -1,12 +1,11 @@
 """The login with a password: SCRAM-SHA-256-PLUS (RFC 7677), bound to the TLS connection.
 
 Both sides prove that they know the password and see the same certificate, so that needs no
-authority, name or date. scramp does the cryptography; it is imported at the first login.
+authority, name or date. scramp does the cryptography; it is imported only for a login.
 """
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Callable, Generator
 from functools import cache, lru_cache
@@ -60,6 +59,8 @@ def _body(data: bytes, expected: int) -> bytes | None:
 
 def binding(certificate: bytes) -> tuple[str, bytes]:
     """Return scramp's channel binding for a member's certificate in DER form."""
+    import hashlib
+
     return "tls-server-end-point", hashlib.sha256(certificate).digest()
 
 
@@ -68,7 +69,7 @@ def derive(password: str, salt: bytes) -> bytes:
 
     `InterfaceError` for a password that SCRAM does not allow.
     """
-    scram = _scram()
+    scram = load_scram()
     try:
         keys = scram.ScramMechanism(MECHANISM).make_auth_info(password, ITERATIONS, salt)
     except scram.ScramException:
@@ -100,7 +101,7 @@ def log_in(
             data += yield b""
         return answer
 
-    scram = _scram()
+    scram = load_scram()
     try:
         scram.saslprep(password)  # some releases check it only after the challenge
         client = scram.ScramClient([MECHANISM], user, password, binding(certificate))
@@ -138,7 +139,7 @@ def _answer(data: bytes, user: str, address: str) -> str | None:
 
 
 @cache
-def _scram() -> Any:
+def load_scram() -> Any:
     """Return a copy of the module `scramp.core` that remembers the keys that it has derived.
 
     Deriving one takes longer than all the rest of a login, and scramp has no option for a cache.
@@ -154,6 +155,7 @@ def _scram() -> Any:
     for name in ("hi", "_make_salted_password"):  # its name in scramp 1.5, and in 1.4.17
         if hasattr(module, name):
             setattr(module, name, _remembering(getattr(module, name)))
+    module.saslprep = lru_cache(maxsize=256)(module.saslprep)
     return module
 
 
