@@ -37,7 +37,8 @@ HEADLINE = (
 HEADLINE_COLUMNS = ("case", "driver", "SQLAlchemy", "go-dqlite", "sqlite3")
 
 
-def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Return a table in Markdown."""
     lines = [heads, ["---"] * len(heads), *rows]
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
@@ -59,7 +60,7 @@ def _rows(report: dict[str, Any]) -> list[list[str]]:
 def _headline(report: dict[str, Any]) -> str:
     cells = {each[0]: dict(zip(("case", *COLUMNS), each, strict=True)) for each in _rows(report)}
     rows = [[cells[case][name] for name in HEADLINE_COLUMNS] for case in HEADLINE if case in cells]
-    return _table(HEADLINE_COLUMNS, rows)
+    return table(HEADLINE_COLUMNS, rows)
 
 
 def _run(report: dict[str, Any]) -> str:
@@ -74,27 +75,32 @@ def _run(report: dict[str, Any]) -> str:
 
 def tables(report: dict[str, Any]) -> dict[str, str]:
     """Markdown by the name of its mark; none for a kind of cases that was not measured."""
-    found = {name: _table(*table) for name, table in writers.tables(report["writers"]).items()}
+    found = {name: table(*each) for name, each in writers.tables(report["writers"]).items()}
     if found.keys() & {"writers", "cheap writers"}:
         found["run of writers"] = _run(report)
     if "service" in found:
         found["run of service"] = _run(report)
     if report["cases"]:
         found["run"] = _run(report)
-        found["cases"] = _table(("case", *COLUMNS), _rows(report))
+        found["cases"] = table(("case", *COLUMNS), _rows(report))
         found["headline"] = _headline(report)
     return found
 
 
 def update(page: Path, report: dict[str, Any]) -> None:
+    """Put the tables of a run into a page."""
+    write(page, tables(report))
+
+
+def write(page: Path, texts: dict[str, str]) -> None:
     """Replace what is between `<!-- NAME -->` and `<!-- end -->`; LookupError without any."""
     text = page.read_text(encoding="utf-8")
-    marked = {name: table for name, table in tables(report).items() if f"<!-- {name} -->" in text}
+    marked = {name: each for name, each in texts.items() if f"<!-- {name} -->" in text}
     if "<!-- end -->" not in text:
         raise LookupError(f"{page} has no mark such as <!-- run -->")
-    for name, table in marked.items():
+    for name, markdown in marked.items():
         found = re.search(rf"(?<=<!-- {name} -->\n).*?(?=<!-- end -->)", text, re.S)
         if found is None:
             raise LookupError(f"{page} has no <!-- end --> after <!-- {name} -->")
-        text = f"{text[: found.start()]}{table}\n{text[found.end() :]}"
+        text = f"{text[: found.start()]}{markdown}\n{text[found.end() :]}"
     page.write_text(text, encoding="utf-8")
