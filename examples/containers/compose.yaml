@@ -7,8 +7,12 @@ x-image: &image
     additional_contexts:
       source: ../..
 
+x-secret: &secret
+  DQLITE_SECRET: ${DQLITE_SECRET:?write it into .env, from openssl rand -hex 32}
+
 x-member: &member
   <<: *image
+  environment: *secret
   restart: unless-stopped
   stop_grace_period: 30s
   healthcheck:
@@ -38,6 +42,7 @@ services:
     entrypoint: ["dqlite-py"]
     command: ["shell"]
     environment:
+      <<: *secret
       DQLITE_URL: dqlite://db1:9001/app?host=db2:9001&host=db3:9001
 
 volumes:

@@ -10,6 +10,7 @@ x-instance: &instance
 
 x-cluster: &cluster
   CLUSTER: 172.28.0.11:9001,172.28.0.12:9001,172.28.0.13:9001
+  DQLITE_SECRET: ${DQLITE_SECRET:?write it into .env, from openssl rand -hex 32}
 
 services:
   one:

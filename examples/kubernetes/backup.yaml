@@ -1,4 +1,5 @@
-# A backup every night, for Kubernetes: docs/how-to/backup.md. It needs a volume `books-backup`.
+# A backup every night, for Kubernetes: docs/how-to/backup.md. It needs a volume `books-backup`, and a Secret
+# `books-backup` with the `password` from `dqlite-py user add URL backup --role reader --database books`.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -24,7 +25,9 @@ spec:
               command: [sh, -c, 'dqlite-py dump - "/backup/$(date +%a).db" --check']
               env:
                 - name: DQLITE_URL
-                  value: dqlite://books-0.books:9001/books?host=books-1.books:9001&host=books-2.books:9001
+                  value: dqlite://backup@books-0.books:9001/books?host=books-1.books:9001&host=books-2.books:9001
+                - name: DQLITE_PASSWORD
+                  valueFrom: {secretKeyRef: {name: books-backup, key: password}}
               volumeMounts: [{name: backup, mountPath: /backup}]
           volumes:
             - name: backup

@@ -1,4 +1,4 @@
-# A cluster of three members, for Kubernetes: docs/how-to/services.md.
+# A cluster of three members, for Kubernetes: docs/how-to/services.md. It needs a Secret `books`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,6 +52,8 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: DQLITE_SECRET_FILE  # for the member, its probe, and `kubectl exec`
+              value: /etc/books/secret
           command: [python, -m, dqlite_node, run]
           args:
             - --data-dir=/data
@@ -63,7 +65,12 @@ spec:
               command: [sh, -c, 'dqlite-py cluster ready "dqlite://$POD_NAME.books:9001/books"']
             timeoutSeconds: 5
           resources: {requests: {cpu: 500m, memory: 1Gi}}
-          volumeMounts: [{name: data, mountPath: /data}]
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: secret, mountPath: /etc/books, readOnly: true}
+      volumes:
+        - name: secret
+          secret: {secretName: books, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

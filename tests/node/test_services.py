@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from dqlite_dbapi import connect
+from dqlite_dbapi import AuthenticationError, connect
 from dqlite_node.cli.commands import notify
 from tests.support.netns import Network
 
@@ -28,13 +28,21 @@ ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "how-to" / "services.md"
 CONTAINERS = ROOT / "examples" / "containers"
 MANIFEST = ROOT / "examples" / "kubernetes" / "books.yaml"
+SECRET, SECRET_FILE = "s" * 32, "/etc/books/secret"
 
 
 class Machines:
     """Machines with a network, a host name and an /etc/hosts of their own, each for one member."""
 
-    def __init__(self, network, managers, folder, names, commands, probe=None):
-        """`names` are the machines' names, `commands` start the members, `probe` asks one."""
+    def __init__(self, network, managers, folder, names, commands, probe=None, variables=()):
+        """`names` are the machines' names, `commands` start the members, `probe` asks one.
+
+        `variables`: the names of those with which both get the secret.
+        """
+        self._secret_file = folder / "secret"
+        self._secret_file.write_text(SECRET)
+        values = {"DQLITE_SECRET": SECRET, "DQLITE_SECRET_FILE": SECRET_FILE}
+        self._environment = [f"{name}={values[name]}" for name in variables if name in values]
         self._network = network
         self.managers = managers
         self._hosts = [folder / f"hosts{number}" for number in range(len(names))]
@@ -60,7 +68,9 @@ class Machines:
             "%H": name,
             "/data": str(self.managers[number].data_dir),
             "/var/lib/books": str(self.managers[number].data_dir),
+            SECRET_FILE: str(self._secret_file),
         }
+        words = ["env", *self._environment, *words]
         for old, new in replaced.items():
             words = [word.replace(old, new) for word in words]
         words = [sys.executable if word.endswith("python") else word for word in words]
@@ -91,8 +101,11 @@ class Machines:
     def connect(self):
         """Connect as a client that knows the addresses."""
         known = [f"{self._network.host(place)}:9001" for place in self._places]
-        with self._network.inside(), closing(connect(known, "books", autocommit=True)) as client:
-            yield client
+        with self._network.inside():
+            with pytest.raises(AuthenticationError):
+                connect(known, "books")
+            with closing(connect(known, "books", autocommit=True, secret=SECRET)) as client:
+                yield client
 
 
 @pytest.fixture
@@ -114,6 +127,8 @@ def test_the_unit(machines):
         assert service.hear() == "READY=1"
     for service in here.managers:
         service.wait_for("STATUS=member")
+    with here.connect() as connection:
+        connection.execute("CREATE TABLE book (title)")
     for service in here.managers:
         assert service.stop() == 0
         service.wait_for("STOPPING=1")
@@ -135,7 +150,7 @@ def test_the_compose_file(machines, eventually):
     members = {name: each for name, each in services.items() if "healthcheck" in each}
     commands = [json.loads(entry) + each["command"] for each in members.values()]
     probe = members["db1"]["healthcheck"]["test"][1].replace("$$", "$")
-    here = machines(list(members), commands, ["sh", "-c", probe])
+    here = machines(list(members), commands, ["sh", "-c", probe], members["db1"]["environment"])
     here.start_all(eventually)
     with here.connect() as connection:
         connection.execute("CREATE TABLE book (title)")
@@ -159,13 +174,17 @@ def test_a_restricted_namespace_takes_the_manifest(name):
 
 @pytest.mark.root
 @pytest.mark.programs
+@pytest.mark.timeout(300)
 def test_the_manifest(machines, eventually):
     """A pod that is replaced has another IP address and the same name."""
     spec = list(yaml.safe_load_all(MANIFEST.read_text()))[-1]["spec"]
     container = spec["template"]["spec"]["containers"][0]
     probe = container["readinessProbe"]["exec"]["command"]
     names = [f"{spec['serviceName']}-{n}.{spec['serviceName']}" for n in range(spec["replicas"])]
-    pods = machines(names, [container["command"] + container["args"]] * len(names), probe)
+    variables = {each["name"]: each.get("value") for each in container["env"]}
+    assert variables["DQLITE_SECRET_FILE"] == SECRET_FILE
+    commands = [container["command"] + container["args"]] * len(names)
+    pods = machines(names, commands, probe, variables)
     pods.start_all(eventually)
     with pods.connect() as connection:
         connection.execute("CREATE TABLE book (title)")
