@@ -405,7 +405,7 @@ def from_options(options: Options) -> TLS | None:
     if credentials is not None:
         login.load_scram()  # now, and not within the time limit of the first attempt
     if wanted is None or wanted is False:
-        return credentials and TLS(login_context(), None, credentials)
+        return None if credentials is None else TLS(login_context(), None, credentials)
     if wanted is not True:
         if has_files:
             raise InterfaceError(

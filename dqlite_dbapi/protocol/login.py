@@ -150,7 +150,7 @@ def load_scram() -> Any:
     import scramp.core
 
     spec: Any = scramp.core.__spec__
-    module = module_from_spec(spec)
+    module: Any = module_from_spec(spec)
     spec.loader.exec_module(module)
     for name in ("hi", "_make_salted_password"):  # its name in scramp 1.5, and in 1.4.17
         if hasattr(module, name):
