@@ -15,6 +15,7 @@ from dqlite_node.addresses import same
 from dqlite_node.archive.contents import Cluster
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.directory import read_cluster, read_identity
+from dqlite_node.data.file_client import FileClient
 from dqlite_node.data.lineage import read_origin
 from dqlite_node.data.log_reader import LocalFiles, LogReader, RemoteFiles
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut, NodeStartError
@@ -132,4 +133,4 @@ class Peers:
 
     def _client(self) -> Client:
         own = self._settings
-        return Client(own.address, timeout=ANSWER_TIMEOUT, **own.client_options)
+        return FileClient(own.address, timeout=ANSWER_TIMEOUT, **own.client_options)

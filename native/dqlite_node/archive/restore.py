@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
-from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
+from dqlite_dbapi import Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.backup.snapshot import beside
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.util.durable import write_file
@@ -22,6 +22,7 @@ from dqlite_node.archive.member import SEE, TOO_OLD, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.directory import Identity, generate_id, has_log
+from dqlite_node.data.file_client import FileClient
 from dqlite_node.data.lineage import restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
@@ -80,7 +81,7 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         is_member = "://" not in source and (has_log(folder) or (folder / "info.yaml").exists())
         yield [MemberHistory(LocalFiles(folder)) if is_member else Archive(source, key_file)]
         return
-    with Client(source) as client:
+    with FileClient(source) as client:
         members = [each for each in client.cluster() if each.role != Role.SPARE]
         members.sort(key=lambda each: each.is_leader)
         leader = members[-1].address

@@ -30,6 +30,7 @@ from dqlite_node.data.comparison import (
     note_doubt,
 )
 from dqlite_node.data.database_file import DatabaseFile
+from dqlite_node.data.file_client import FileClient
 from dqlite_node.data.history import History
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.snapshots import newest_snapshot
@@ -246,7 +247,7 @@ class Healer:
         """Yield the other members that answer, and belong to this cluster."""
         members = self._members
         for address in self._others():
-            with Client(address, timeout=TIMEOUT, **self._settings.client_options) as client:
+            with FileClient(address, timeout=TIMEOUT, **self._settings.client_options) as client:
                 try:
                     peer = client.profile(address)
                 except Error:

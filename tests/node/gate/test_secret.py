@@ -11,10 +11,12 @@ import pytest
 from sqlalchemy import text
 
 from dqlite_dbapi import AuthenticationError, Client, Error, PermissionDenied, connect
+from dqlite_dbapi.tls import TLS
 from dqlite_node import App, LocalCluster, Node, NodeError, NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli.moment import NEWEST
 from dqlite_node.cluster.user_copy import USERS_FILE
+from dqlite_node.data.file_client import FileClient
 from tests.support.logins import NEW, OLD, replace_secrets
 from tests.support.netns import Network
 
@@ -119,6 +121,28 @@ def test_removal_comparison_and_going_back(
         with Node(address, tmp_path / "restored", secret=NEW):
             eventually(lambda: is_let_in(address, **login))
             assert rows(address, database, "SELECT * FROM t", **login) == [(7,)]
+
+
+def test_files_are_read_with_one_login(secured, monkeypatch):
+    """And with another one after the member has closed the connection."""
+    logins, log_in = [], TLS.log_in
+
+    def count(tls, certificate, address, give_up):
+        logins.append(address)
+        return log_in(tls, certificate, address, give_up)
+
+    first, second, _ = secured.addresses
+    with FileClient(secured.addresses, timeout=30, secret=OLD) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(TLS, "log_in", count)
+            for address in (first, first, second):
+                client.read_file(address, "base/mark", 0, 1, bytes)
+                assert client.files(address)
+                assert client.inspect(address).id == secured.addresses.index(address) + 1
+        assert logins == [first, second]
+        secured.kill(1)
+        secured.heal(60)
+        assert client.inspect(second).id == 2
 
 
 def test_the_secret_is_shown_nowhere(secured, operator):
