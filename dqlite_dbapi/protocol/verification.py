@@ -8,7 +8,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from dqlite_dbapi.errors import Error, Interrupted, NotSupportedError, ProtocolViolation
+from dqlite_dbapi.errors import (
+    Error,
+    Interrupted,
+    NotSupportedError,
+    PermissionDenied,
+    ProtocolViolation,
+)
 from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Flow, Open, Sleep, timed_out
 from dqlite_dbapi.protocol.health import are_strangers
@@ -214,7 +220,7 @@ class Comparison:
         for address in [each for each in addresses if each not in self._skipped]:
             try:
                 found[address] = yield from self._ask(address, job)
-            except Interrupted:
+            except (Interrupted, PermissionDenied):
                 raise
             except NotSupportedError:
                 self._skipped[address] = "it runs an older version, or another program hosts it"

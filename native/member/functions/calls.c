@@ -437,6 +437,15 @@ int member_add_function(const char *name, int parameters, int kind, int is_deter
 	return 0;
 }
 
+bool is_added_function(const char *name)
+{
+	const struct function *f = functions;
+	while (f != NULL && (f->kind == COLLATION || sqlite3_stricmp(f->name, name) != 0)) {
+		f = f->next;
+	}
+	return f != NULL;
+}
+
 static int add_collation(struct connection *c, struct function *f)
 {
 	struct order *o = malloc(sizeof *o);

@@ -13,6 +13,7 @@ struct program_state {
 /* calls.c */
 /* The functions of member_add_function(). */
 int add_calls(struct connection *c);
+bool is_added_function(const char *name);
 
 /* client_functions.c */
 /* Carry out PRAGMA dqlite_program, and return the answer of the authorizer. */

@@ -60,7 +60,7 @@ static int run(sqlite3 *db, struct read *read, struct buffer *out, int most_ms)
 	meter(c);
 	int rc = compile_statement(c, read->sql, &statement, &tail);
 	if (rc == SQLITE_OK && !is_plain_select(c, statement, tail)) {
-		refuse(c, MEMBER_FOR_LEADER, "only a single SELECT can read this member's copy");
+		refuse(c, MEMBER_FOR_LEADER, ONLY_SELECT_TEXT);
 		rc = SQLITE_ERROR;
 	}
 	if (rc == SQLITE_OK) {

@@ -26,6 +26,7 @@ __attribute__((constructor)) static void set_callbacks(void)
 	statement_callbacks = (struct statement_callbacks){
 		.step = step_and_record,
 		.authorize_program = authorize_program,
+		.is_added_function = is_added_function,
 	};
 }
 

@@ -125,6 +125,18 @@ static const struct own_pragma {
 	{ NULL, NULL },
 };
 
+/* SQLite applies a setting while it compiles the PRAGMA, and all clients share the connections for READ requests. A table such as
+ * pragma_table_info, which sets nothing, compiles its PRAGMA only when the SELECT runs.
+ */
+static int authorize_value(struct connection *c)
+{
+	if (c->leader == NULL && c->run->is_compiling) {
+		refuse(c, MEMBER_FOR_LEADER, ONLY_SELECT_TEXT);
+		return SQLITE_DENY;
+	}
+	return SQLITE_OK;
+}
+
 static int authorize_pragma(struct connection *c, const char *name, const char *value, const char *schema)
 {
 	for (const struct own_pragma *own = own_pragmas; own->name != NULL; own++) {
@@ -144,8 +156,11 @@ static int authorize_pragma(struct connection *c, const char *name, const char *
 		snprintf(c->run->instead, sizeof c->run->instead, "SELECT 'wal' AS journal_mode");
 		return SQLITE_IGNORE;
 	}
-	if (value == NULL || pragmas[i].policy == ALLOWED || c->run->is_set_up) {
+	if (value == NULL || c->run->is_set_up) {
 		return SQLITE_OK;
+	}
+	if (pragmas[i].policy == ALLOWED) {
+		return authorize_value(c);
 	}
 	if (pragmas[i].policy == KEPT) {
 		snprintf(c->run->instead, sizeof c->run->instead, "PRAGMA %s", name);
@@ -169,6 +184,9 @@ static bool allows_function(struct connection *c, const char *name)
 		return true;
 	}
 	unsigned rights = rights_for_function(name);
+	if (rights == ALL_RIGHTS && statement_callbacks.is_added_function(name)) { /* it has no row, since it is the application's */
+		return true;
+	}
 	c->run->is_privileged |= rights != RIGHT_READ;
 	return require_rights(c, rights, "the function", name);
 }

@@ -122,9 +122,12 @@ extern struct statement_callbacks {
 	int (*step)(struct connection *c, sqlite3_stmt *statement);
 	/* Carry out PRAGMA dqlite_program, and return the answer of the authorizer. */
 	int (*authorize_program)(struct connection *c, const char *value);
+	/* Whether the member was started with a function of this name. */
+	bool (*is_added_function)(const char *name);
 } statement_callbacks;
 
 /* authorizer.c */
+#define ONLY_SELECT_TEXT "only a single SELECT can read this member's copy"
 /* What a statement has to do. Of these, only the last can take long. */
 enum { WORK_CONSTANTS = 1, WORK_TRANSACTION = 4, WORK_ROWS = 8 };
 int authorize(void *connection, int action, const char *a, const char *b, const char *schema,

@@ -27,7 +27,8 @@ ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELEC
 
 @pytest.fixture(scope="module")
 def secured(certificates):
-    with LocalCluster(1, tls=certificates.member(), secret=OLD) as cluster:
+    functions = ["dqlite_own/1=builtins:abs", "dqlite_files/1=builtins:abs"]
+    with LocalCluster(1, tls=certificates.member(), secret=OLD, functions=functions) as cluster:
         yield Secured(cluster, certificates)
 
 
@@ -118,6 +119,16 @@ def test_a_reader_runs_transactions(connect, begin):
         run_transaction(reader, lambda db: db.execute("DELETE FROM kept"))
 
 
+@pytest.mark.parametrize("database", [OWN, ""])
+def test_a_reader_leaves_no_setting_for_the_reads_of_others(secured, database):
+    with secured.raw("writer") as other, secured.raw("shop-reader") as reader:
+        for prefix in ("", "EXPLAIN "):
+            with pytest.raises(Refused, match="only a single SELECT"):
+                reader.read_copy(database, f"{prefix}PRAGMA case_sensitive_like = 1")
+        assert other.read_copy(database, "SELECT 'a' LIKE 'A'") == [(1,)]
+        assert reader.read_copy(OWN, "SELECT name FROM pragma_table_info('kept')") == [("x",)]
+
+
 # -- users of named databases, and certificates of applications
 
 
@@ -146,6 +157,18 @@ def test_an_application_has_what_it_needs(secured, connect, who):
         assert client.health(30).has_quorum
         client.drop_database("shop-spare")
         assert "shop-spare" not in client.databases()
+
+
+@pytest.mark.parametrize("who", ["shop-reader", "client.pem"])
+def test_the_applications_functions_may_be_named_like_the_members(secured, connect, who):
+    assert connect(who).execute("SELECT dqlite_own(-2)").fetchall() == [(2,)]
+    with secured.raw(who) as raw, pytest.raises(Refused, match="backup"):
+        raw.read_copy("", "SELECT dqlite_files()")
+
+
+def test_a_user_of_named_databases_cannot_compare_copies(secured):
+    with secured.client("shop-writer") as client, pytest.raises(PermissionDenied):
+        client.verify()
 
 
 @pytest.mark.parametrize("large", [2**26, 1])
