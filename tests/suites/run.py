@@ -119,6 +119,8 @@ def run_parts(names: list[str], *, replays: bool) -> int:
             part = PARTS[name]
             label = f"{name}-{version(part.package)}"
             theirs = on_sqlite(part, label)
+            if replays:
+                part = part._replace(options=(*part.options, "-p", "late_schema"))
             for scheme in part.schemes:
                 database = f"{scheme.replace('+', '_')}_{number}_suite"
                 url = f"{scheme}://{member.addresses[0]}/{database}{query}"
