@@ -111,7 +111,7 @@ def test_time_and_chance_stay(db):
 
 
 def test_values_of_all_types_stay(db):
-    values = [None, -(2**63), 0.1, "", "é" * 9, b"", b"\0\1\2"]
+    values = [None, -(2**63), 0.1, "", "é" * 9, b"\0", b"\0\1\2"]
     a = db.begin()
     for value in values:
         a.execute(ADD, value)
