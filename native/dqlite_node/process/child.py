@@ -149,6 +149,8 @@ def main(descriptor: int) -> int:
     """Host the member described on the channel; returns exit status 0 if it was told to stop."""
     raise_descriptor_limit()
     logging.basicConfig(format="<%(levelno)s>%(message)s", level=logging.INFO)
+    # Retries of the member's own connections would look like those of the application.
+    logging.getLogger("dqlite_dbapi.connection").setLevel(logging.WARNING)
     starter = socket.socket(fileno=descriptor)
     starter.set_inheritable(False)
     starter.setblocking(True)
