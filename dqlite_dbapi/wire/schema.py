@@ -36,6 +36,7 @@ REQUESTS: dict[Request, tuple[tuple[str, str], ...]] = {
     Request.LONG_READ: _READ,
     Request.LOCK: (("operation", "u64"), ("wait", "u64"), ("name", "text"), ("client", "text")),
     Request.LINEARIZABLE_QUERY: (("db", "u64"), ("sql", "text"), ("params", "params")),
+    Request.LOGIN: (("message", "text"),),
 }
 
 RESPONSES: dict[Response, tuple[tuple[str, str], ...]] = {
