@@ -18,9 +18,12 @@ import click
 from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.errors import AuthenticationError, Error
+from dqlite_dbapi.util.redaction import shown_url
 
 DONE, FAILED, UNAVAILABLE, UNKNOWN, USAGE, INTERRUPTED = 0, 1, 3, 4, 64, 130
 _LONGEST = 3000  #: characters of a message
+#: A URL in the place of a file or a command is quoted by messages that do not know it for one.
+_URL = re.compile(r"dqlite[\w+]*:/\S+")
 
 
 def status_of(error: Error) -> int:
@@ -103,6 +106,7 @@ class Commands(click.Group):
             done = super().main(args, prog_name, standalone_mode=False, **extra)
         except (click.ClickException, Error, ModuleNotFoundError, OSError) as error:
             text, done = explain(error)
+            text = _URL.sub(lambda found: shown_url(found[0]), text)
             say(f"dqlite-py: {_one_line(text)}", err=True)
         except click.Abort:
             say("dqlite-py: interrupted", err=True)

@@ -10,10 +10,12 @@ from pathlib import Path
 
 import click
 import pytest
+from click.testing import CliRunner
 
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.arguments import UrlCommand
+from dqlite_dbapi.cli.main import cli
 from tests.support import commandpage
 
 pytestmark = pytest.mark.slow
@@ -169,3 +171,10 @@ def test_the_lines_of_the_pages(as_shown):
             {exit_status.DONE, exit_status.FAILED} if command == "doctor" else {exit_status.DONE}
         )
         assert done.returncode in allowed, (line, done.stdout, done.stderr)
+
+
+@pytest.mark.parametrize("words", [[], ["restore", "dqlite://h/db"], ["user", "list", "h:1"]])
+def test_a_url_in_the_wrong_place_is_shown_without_its_password(words):
+    done = CliRunner().invoke(cli, [*words, "dqlite://ann:hush@h/db"])
+    assert (done.exit_code, "ann:***@h" in done.stderr) == (64, True)
+    assert "hush" not in done.output
