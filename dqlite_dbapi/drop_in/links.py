@@ -35,7 +35,7 @@ _PAGE = 512
 _LONGEST = 4096
 _HEADER = "SQLite format 3\0"
 _SHORTEST = 100  #: bytes that programs expect a database to have at least
-_DIR = re.compile(r"(?<=[?&]dir=)[^&]+")
+_PATH = re.compile(r"(?:(?<=[?&]dir=)|(?<=[?&]password_file=)|(?<=[?&]secret_file=))[^&]+")
 
 _log = get_logger("dqlite_dbapi.links")
 #: The URLs of the links that this process has read, by their paths.
@@ -141,7 +141,7 @@ def read_link(file: Path) -> str | None:
 
 
 def with_absolute_dir(url: str, folder: str) -> str:
-    """Return `url` with an absolute path in place of a `dir` that is relative to `folder`."""
+    """Return `url` with its `dir`, `password_file` and `secret_file` counted from `folder`."""
     return _change_relative_dir(url, lambda path: os.path.abspath(os.path.join(folder, path)))
 
 
@@ -150,7 +150,7 @@ def _change_relative_dir(url: str, change: Callable[[str], str]) -> str:
         path = unquote_plus(found[0])
         return found[0] if os.path.isabs(os.path.expanduser(path)) else quote(change(path))
 
-    return _DIR.sub(changed, url)
+    return _PATH.sub(changed, url)
 
 
 def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
@@ -159,8 +159,8 @@ def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
     A symbolic link stays, and the file that it leads to is replaced. `is_kept`: whether the link
     gets a copy, from which it is written again if a program removes it.
 
-    A relative `dir` counts from the working directory. It is written relative to the link, so that
-    both can be moved together.
+    A relative `dir`, `password_file` or `secret_file` counts from the working directory. It is
+    written relative to the link, so that both can be moved together.
     """
     real = Path(os.path.realpath(file))
     url = _change_relative_dir(url, lambda path: os.path.relpath(path, real.parent))

@@ -6,6 +6,7 @@ import json
 import os
 import sqlite3
 from contextlib import closing
+from urllib.parse import unquote
 
 import pytest
 
@@ -53,6 +54,15 @@ def test_a_link_keeps_its_password_to_its_owner(tmp_path, caplog, url):
     assert {each.stat().st_mode & 0o077 for each in (file, copy_of(file))} == {0}
     assert "***" in caplog.text
     assert "hush" not in caplog.text
+
+
+@pytest.mark.parametrize("option", ["password_file", "secret_file"])
+def test_the_file_of_a_login_is_found_from_any_directory(tmp_path, monkeypatch, option):
+    (tmp_path / "data").mkdir()
+    monkeypatch.chdir(tmp_path)
+    write_link(tmp_path / "data" / "shop.db", f"{URL}&{option}=key")
+    monkeypatch.chdir("data")
+    assert unquote(find_database("shop.db")) == f"{URL}&{option}={tmp_path / 'key'}"
 
 
 def test_a_url_stands_for_itself():
