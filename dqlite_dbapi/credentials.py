@@ -41,7 +41,8 @@ class Secrets:
         if not real:
             raise NoPassword(f"{place} is {'missing' if found else 'empty'}", hint=_MAKE)
         if min(map(len, real)) < SHORTEST_SECRET:
-            raise NoPassword(f"{place} has fewer than {SHORTEST_SECRET} characters", hint=_MAKE)
+            hint = _MAKE if len(real) == 1 else f"each line or word is a secret of its own; {_MAKE}"
+            raise NoPassword(f"{place} has fewer than {SHORTEST_SECRET} characters", hint=hint)
         if not all(each.isascii() and each.isprintable() for each in real):
             raise NoPassword(f"{place} has characters that are not printable ASCII", hint=_MAKE)
         return found
@@ -62,8 +63,9 @@ class Credentials:
     def __init__(self, options: Options) -> None:
         """`InterfaceError` for a file or a secret that cannot be used."""
         self.user = options.user or MEMBER_USER
-        #: Whether connections log in. Members with certificates know each other by these.
-        self.logs_in = options.user is not None or options.tls_cert is None
+        #: Whether connections log in. With `dir`, they use their member's certificate instead.
+        self.logs_in = options.dir is None or options.tls_cert is None
+        self._may_be_open = not options.uses_tls
         self._secrets = None if options.user else Secrets(options.secret, options.secret_file)
         self._file = options.password_file
         source = options.password
@@ -75,8 +77,12 @@ class Credentials:
 
     @property
     def is_open(self) -> bool:
-        """Whether the first of the secrets says to connect without TLS and without a login."""
-        return self._secrets is not None and self._secrets.current()[0] == OPEN
+        """Whether the first of the secrets says to connect without TLS and without a login.
+
+        Never if an option asks for TLS.
+        """
+        secrets = self._secrets
+        return self._may_be_open and secrets is not None and secrets.current()[0] == OPEN
 
     @property
     def due(self) -> Callable[[], object] | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Generator
 from functools import cache, lru_cache
+from types import SimpleNamespace
 from typing import Any
 
 from dqlite_dbapi.errors import (
@@ -21,10 +22,10 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.protocol.effects import timed_out
 from dqlite_dbapi.util.escaping import printable, shortened
+from dqlite_dbapi.util.redaction import HIDDEN
 from dqlite_dbapi.wire.constants import WORD, Request, Response
-from dqlite_dbapi.wire.requests import HEADER
+from dqlite_dbapi.wire.requests import HEADER, encode
 from dqlite_dbapi.wire.responses import decode_failure
-from dqlite_dbapi.wire.values import encode_text
 
 MECHANISM = "SCRAM-SHA-256-PLUS"
 ITERATIONS = 4096
@@ -33,12 +34,13 @@ LONGEST = 1024  #: bytes of one message
 _MOST_ITERATIONS = 100_000
 _CHALLENGE = re.compile(r"r=[^,]+,s=[^,]+,i=([0-9]{4,6})")
 _CHECK = "check user and password, and that no proxy ends TLS in front of the member"
+_MASKED = "the password is ***, as in str(url): use url.render_as_string(hide_password=False)"
+_PUBLIC = "ScramClient", "ScramException", "ScramMechanism"  #: all that is used of scramp
 
 
 def pack(text: str) -> bytes:
     """Encode one message of a login."""
-    body = encode_text(text)
-    return HEADER.pack(len(body) // WORD, Request.LOGIN, 0, 0) + body
+    return encode(Request.LOGIN, text)
 
 
 def unpack(data: bytes) -> str | None:
@@ -80,7 +82,7 @@ def derive(password: str, salt: bytes) -> bytes:
 def _unusable() -> Error:
     return NoPassword(
         "the user or the password has characters that a login cannot have (RFC 4013)",
-        hint="remove line ends and other control characters",
+        hint="remove line ends, other control characters and emoji",
     )
 
 
@@ -92,10 +94,11 @@ def log_in(
     `AuthenticationError` if the member refuses, or cannot prove that it knows the password.
     `Timeout` if a message is incomplete while `is_late()`. Close the connection after any error.
     """
+    hint = _MASKED if password == HIDDEN else _CHECK
 
     def ask(text: str) -> Generator[bytes, bytes, str]:
         data = yield pack(text)
-        while (answer := _answer(data, user, address)) is None:
+        while (answer := _answer(data, user, address, hint)) is None:
             if is_late():
                 raise timed_out("no login in time", address)
             data += yield b""
@@ -103,7 +106,6 @@ def log_in(
 
     scram = load_scram()
     try:
-        scram.saslprep(password)  # some releases check it only after the challenge
         client = scram.ScramClient([MECHANISM], user, password, binding(certificate))
     except scram.ScramException:
         raise _unusable() from None
@@ -113,7 +115,11 @@ def log_in(
         if asked is None or not ITERATIONS <= int(asked[1]) <= _MOST_ITERATIONS:
             raise ValueError("no challenge that a member would send")
         client.set_server_first(challenge)
-        client.set_server_final((yield from ask(client.get_client_final())))
+        try:
+            proof = client.get_client_final()
+        except scram.ScramException:  # some releases look at the password only now
+            raise _unusable() from None
+        client.set_server_final((yield from ask(proof)))
     except (scram.ScramException, ProtocolViolation, ValueError, TypeError):
         raise AuthenticationError(
             f"the server did not prove that it knows the password of {user!r}",
@@ -123,7 +129,7 @@ def log_in(
         ) from None
 
 
-def _answer(data: bytes, user: str, address: str) -> str | None:
+def _answer(data: bytes, user: str, address: str, hint: str) -> str | None:
     """Do as `unpack`, and raise a FAILURE. Whatever code that has, it only ends this login."""
     if len(data) < WORD or HEADER.unpack_from(data)[1] != Response.FAILURE:
         return unpack(data)
@@ -134,33 +140,54 @@ def _answer(data: bytes, user: str, address: str) -> str | None:
         f"the login of {user!r} was refused: {printable(shortened(reason, 200))}",
         code=LOGIN_LATER if code == LOGIN_LATER else LOGIN_REFUSED,
         address=address,
-        hint=_CHECK,
+        hint=hint,
     )
 
 
 @cache
 def load_scram() -> Any:
-    """Return a copy of the module `scramp.core` that remembers the keys that it has derived.
+    """Return scramp: if possible a copy of it that remembers the keys that it has derived.
 
     Deriving one takes longer than all the rest of a login, and scramp has no option for a cache.
-    Other users of scramp in this process keep the module as it is.
+    The copy relies on internal names, so it is used only after a login at plain scramp's server.
     """
-    from importlib.util import module_from_spec
+    import scramp
 
-    import scramp.core
+    try:
+        copy = _remembering_copy()
+        _try_login(copy, scramp)
+    except Exception:  # a later release of scramp, whose logins then take about 2 ms longer
+        return scramp
+    return copy
 
-    spec: Any = scramp.core.__spec__
+
+def _remembering_copy() -> Any:
+    """Load `scramp.core` again, so that other users of scramp keep the module as it is."""
+    from importlib.util import find_spec, module_from_spec
+
+    spec: Any = find_spec("scramp.core")
     module: Any = module_from_spec(spec)
     spec.loader.exec_module(module)
-    for name in ("hi", "_make_salted_password"):  # its name in scramp 1.5, and in 1.4.17
-        if hasattr(module, name):
-            setattr(module, name, _remembering(getattr(module, name)))
+    name = "hi" if hasattr(module, "hi") else "_make_salted_password"  # in 1.5, and in 1.4.17
+    remembered = lru_cache(maxsize=128)(getattr(module, name))
+
+    def salted(digest: object, password: object, salt: Any, count: Any) -> Any:
+        return remembered(digest, password, bytes(salt), int(count))
+
+    setattr(module, name, salted)
     module.saslprep = lru_cache(maxsize=256)(module.saslprep)
-    return module
+    return SimpleNamespace(**{each: getattr(module, each) for each in _PUBLIC})
 
 
-def _remembering(function: Callable[..., bytes]) -> Callable[..., bytes]:
-    remembered = lru_cache(maxsize=128)(function)
-    return lambda digest, password, salt, count: remembered(
-        digest, password, bytes(salt), int(count)
-    )
+def _try_login(copy: Any, plain: Any) -> None:
+    """Raise an error unless `copy` derives the keys that `plain` does, and logs in with them."""
+    name, bound, mechanism = "trial", binding(b""), plain.ScramMechanism(MECHANISM)
+    known = mechanism.make_auth_info(name, ITERATIONS)
+    if copy.ScramMechanism(MECHANISM).make_auth_info(name, ITERATIONS, known[0]) != known:
+        raise ValueError("the keys differ")
+    server = mechanism.make_server(lambda _: known, bound)
+    client = copy.ScramClient([MECHANISM], name, name, bound)
+    server.set_client_first(client.get_client_first())
+    client.set_server_first(server.get_server_first())
+    server.set_client_final(client.get_client_final())
+    client.set_server_final(server.get_server_final())

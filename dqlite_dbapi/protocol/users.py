@@ -34,6 +34,7 @@ MOST_DATABASES = 500
 _NAME = re.compile(r"(?!dqlite-)[a-z0-9_.-]{1,63}")
 _PAUSE = 0.05  # seconds between two questions to a member
 _ANSWER = 2.0  # seconds for a member to answer one
+_OLDER = "it is of an older release, which lets its clients read and change the users: upgrade it"
 _TABLES = (
     "CREATE TABLE IF NOT EXISTS user (name TEXT PRIMARY KEY, role TEXT NOT NULL,"
     " databases TEXT NOT NULL, salt TEXT NOT NULL, iterations INTEGER NOT NULL,"
@@ -268,25 +269,30 @@ class Change:
 
 
 def await_revision(
-    address: str, revision: int, deadline: float, clock: Callable[[], float]
+    address: str, revision: int, deadline: float, clock: Callable[[], float], *, is_own: bool
 ) -> Flow[str]:
-    """Wait until a member enforces this revision of the users; return "", or why it does not."""
-    try:
-        session = yield from greet(address, clock, _ANSWER)
-        while True:
-            try:
-                known = (yield from profile.read(session)).users_revision
-            except Error:  # the change may have ended this very connection
-                session = yield from greet(address, clock, _ANSWER)
-                known = 0
-            if known is None:
-                return "it has no secret"
-            if known >= revision:
-                return ""
-            if clock() >= deadline:
-                return "it is out of touch with the leader"
-            yield Sleep(_PAUSE)
-    except (AuthenticationError, PermissionDenied):
-        return ""  # the operator has changed their own user
-    except Error as error:
-        return error.message
+    """Wait until a member enforces this revision of the users; return "", or why it does not.
+
+    `is_own`: the operator has changed their own user, so a refusal shows that the member knows.
+    """
+    session: Session | None = None
+    has_failed = False
+    while True:
+        try:
+            session = session or (yield from greet(address, clock, _ANSWER))
+            told = yield from profile.read(session)
+        except (AuthenticationError, PermissionDenied) as error:
+            return "" if is_own else error.message
+        except Error as error:
+            # The change may have ended this very connection, also in the middle of its greeting.
+            if has_failed:
+                return error.message
+            session, has_failed = None, True
+            continue
+        if told.users_revision is None:
+            return "it has no secret" if told.access else _OLDER
+        if told.users_revision >= revision:
+            return ""
+        if clock() >= deadline:
+            return "it is out of touch with the leader"
+        yield Sleep(_PAUSE)

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
 import subprocess
 import sys
+from importlib.util import spec_from_file_location
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
+import scramp
 
 from dqlite_dbapi import InterfaceError, parse_options
 from dqlite_dbapi.credentials import Credentials, Secrets
+from dqlite_dbapi.protocol import login
 from dqlite_dbapi.tls import from_options
 from dqlite_dbapi.util.redaction import shown_url
 
@@ -125,6 +130,11 @@ def test_the_first_secret_is_used(tmp_path):
         Secrets(path=str(file)).read()
 
 
+@pytest.mark.parametrize("options", [{"ssl": True}, {"tls_server_name": "h"}])
+def test_the_line_open_does_not_switch_off_tls_that_was_asked_for(options):
+    assert not from_options(parse_options("h:1", secret=f"open {NEW}", **options)).is_off
+
+
 @pytest.mark.parametrize(
     ("function", "problem"), [(lambda: None, "returned NoneType"), (lambda: 1 / 0, "ZeroDivision")]
 )
@@ -137,6 +147,32 @@ def test_connections_share_a_context(trusted):
     for options in (trusted.options, {"user": "ann", "password": "p"}):
         first, second = (from_options(parse_options("h:1", **options)) for _ in range(2))
         assert first.context is second.context
+
+
+def test_a_key_is_derived_once(monkeypatch):
+    """If this fails with a new scramp, logins work, but `_remembering_copy` is outdated."""
+    login.load_scram()
+    calls, real = [], hashlib.pbkdf2_hmac
+    monkeypatch.setattr(hashlib, "pbkdf2_hmac", lambda *given: calls.append(1) or real(*given))
+    pairs = [(password, salt * 16) for password in (OLD, NEW) for salt in (b"1", b"2")]
+    assert len({login.derive(*pair) for pair in pairs * 2}) == len(calls) == 4
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "",  # the function has another name
+        "def hi(*, password): ...",  # or other parameters
+        "def hi(*given): return bytes(32)",  # or another result
+    ],
+)
+def test_a_scramp_with_other_internals_is_used_as_it_is(monkeypatch, tmp_path, source):
+    original = Path(scramp.core.__file__).read_text(encoding="utf-8")
+    without = "globals().pop('hi', None); globals().pop('_make_salted_password', None)"
+    (tmp_path / "core.py").write_text(f"{original}\n{without}\n{source}\n", encoding="utf-8")
+    spec = spec_from_file_location("scramp.core", tmp_path / "core.py")
+    monkeypatch.setattr(scramp.core, "__spec__", spec)
+    assert login.load_scram.__wrapped__() is scramp
 
 
 def test_without_a_login_no_cryptography_is_imported(single, database):

@@ -10,10 +10,12 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
+import scramp
 import sqlalchemy as sa
 from click.testing import CliRunner
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -38,6 +40,7 @@ from dqlite_dbapi.drop_in.links import write_link
 from dqlite_dbapi.protocol import login, users
 from dqlite_dbapi.tls import login_context
 from dqlite_node import LocalCluster
+from tests.support.certificates import Certificates
 from tests.support.fakeserver import FakeServer
 from tests.support.pools import wait_until
 from tests.support.reader import Reader, blocks
@@ -196,7 +199,40 @@ def test_a_coroutine_function_gives_the_password(secured, database):
     assert asyncio.run(select()) == [(7,)]
 
 
+def test_plain_scramp_logs_in(secured, monkeypatch):
+    monkeypatch.setattr(login, "load_scram", lambda: scramp)
+    assert [works_everywhere(secured, "odd", each) for each in (ODD, "wrong")] == [True, False]
+
+
+def test_spellings_of_a_password_that_unicode_takes_for_the_same(secured, name):
+    with Client(secured.addresses, secret=SECRET) as client:
+        client.add_user(name, "cafe\u0301\u00a0au lait, with\u00ad sugar")
+    assert works_everywhere(secured, name, "caf\u00e9 au lait, with sugar")
+
+
+def test_a_secret_counts_beside_the_certificate_of_a_client(tmp_path):
+    certificates = Certificates(tmp_path)
+    with LocalCluster(1, secret=SECRET, tls=certificates.member()) as cluster:
+        with Client(cluster.addresses, secret=SECRET, **certificates.options()) as client:
+            assert client.users() == []
+        with pytest.raises(AuthenticationError):
+            dqlite_dbapi.connect(cluster.addresses, secret="x" * 32, **certificates.options())
+
+
 # -- refusals
+
+
+def test_a_password_that_sqlalchemy_has_hidden(secured):
+    shown = str(sa.make_url(f"dqlite://hidden:password@{secured.addresses[0]}/db"))
+    with pytest.raises(AuthenticationError) as caught:
+        dqlite_dbapi.connect(shown, connect_timeout=1000)
+    assert "hide_password=False" in caught.value.hint
+
+
+@pytest.mark.parametrize("password", ["line\n", "\N{GRINNING FACE}"])
+def test_a_password_that_no_user_can_have(secured, password):
+    with pytest.raises(InterfaceError, match="characters that a login cannot have"):
+        dqlite_dbapi.connect(secured.addresses, user="odd", password=password, connect_timeout=1000)
 
 
 @pytest.mark.parametrize(
@@ -359,6 +395,40 @@ def test_a_change_whose_answer_is_lost_is_made_once(secured, name, monkeypatch):
         assert works_everywhere(secured, name, first)
         operator.remove_user(name)
     assert len(lost) >= 8
+
+
+def test_a_member_that_refuses_the_operator_is_named(secured, name, monkeypatch, caplog):
+    greet, odd_one, cut = users.greet, secured.addresses[2], set()
+
+    def refuse_at_one(address, *rest):
+        if address not in cut:  # as when the change ends the connection during its greeting
+            cut.add(address)
+            raise dqlite_dbapi.ConnectionLost("the server has closed the connection")
+        if address == odd_one:
+            raise AuthenticationError("the member does not have this secret")
+        return greet(address, *rest)
+
+    monkeypatch.setattr(users, "greet", refuse_at_one)
+    with Client(secured.addresses, secret=SECRET) as client:
+        password = client.add_user(name, role="operator")
+    assert f"{odd_one} may not know the change" in caplog.text
+    assert caplog.text.count("may not know") == 1
+    caplog.clear()
+    with Client(secured.addresses, user=name, password=password) as client:
+        client.remove_user(name)  # now a refusal is the proof
+    assert "may not know" not in caplog.text
+
+
+def test_a_member_of_an_older_release_is_named(secured, name, monkeypatch, caplog):
+    read = users.profile.read
+
+    def as_older(session):
+        return replace((yield from read(session)), access="", users_revision=None)
+
+    monkeypatch.setattr(users.profile, "read", as_older)
+    with Client(secured.addresses, secret=SECRET) as client:
+        client.remove_user(name, missing_ok=True)
+    assert caplog.text.count("it is of an older release") == len(secured.addresses)
 
 
 def test_the_command(secured, name, monkeypatch):
