@@ -58,6 +58,26 @@ def test_a_read_begins_no_transaction(connect, other):
     assert (db.in_transaction, db.isolation_level) == (False, "")
 
 
+def test_a_connection_that_may_not_write_reads_a_hot_row(connect, other):
+    db = connect(begin="concurrent")
+    db.execute("BEGIN")
+    db.execute(READ).fetchall()
+    other.execute(ADD)
+    with pytest.raises(BusySnapshot):
+        db.execute(INSERT)
+    db.rollback()
+    db.execute("PRAGMA query_only = ON")
+    db.execute("BEGIN")
+    assert db.execute(READ).fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("begin", ["deferred", "concurrent"])
+def test_the_syntax_of_other_engines_is_an_error_that_names_the_option(connect, begin):
+    with pytest.raises(dqlite_dbapi.OperationalError, match="syntax error") as caught:
+        connect(begin=begin).execute("BEGIN CONCURRENT")
+    assert "begin=concurrent" in caught.value.hint
+
+
 @pytest.mark.parametrize("first", ["BEGIN IMMEDIATE", "BEGIN DEFERRED", "CREATE TABLE u (id)"])
 def test_what_keeps_the_lock_in_spite_of_the_option(connect, other, first):
     db = connect(begin="concurrent")
