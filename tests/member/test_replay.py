@@ -98,6 +98,28 @@ def test_another_schema_is_no_conflict_by_itself(db, other):
     assert db.plain.query("SELECT id, v FROM t") == [(1, 1)]
 
 
+def test_an_error_of_compiling_is_an_answer_too(db):
+    a = db.begin()
+    a.execute(COUNT)
+    db.park()
+    assert code_of(a, "INSERT INTO u VALUES (1)") == 1
+    db.plain.execute("CREATE TABLE u (v)")
+    assert code_of(a, "COMMIT") == CONFLICT
+
+
+@pytest.mark.parametrize("is_parked", [False, True])
+def test_it_keeps_the_lock_after_an_error_of_compiling(db, is_parked):
+    a = db.begin()
+    a.execute(COUNT)
+    if is_parked:
+        db.park()
+    assert code_of(a, "INSERT INTO u VALUES (1)") == 1
+    a.execute(COUNT)
+    db.assert_locked()
+    a.execute("COMMIT")
+    assert a.query(COUNTER) == [(2,)]
+
+
 def test_time_and_chance_stay(db):
     a, now = db.begin(), "SELECT julianday()"
     told = a.query(

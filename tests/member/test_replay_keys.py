@@ -61,6 +61,7 @@ def test_they_are_those_of_sqlite_in_any_order_of_commits(db, columns, insert):
         "SAVEPOINT s; INSERT INTO u (v) VALUES (0); ROLLBACK TO s; INSERT INTO u (v) VALUES (1)",
         "INSERT INTO u (v, id, rowid) VALUES (0, 4, 4); INSERT INTO u (v) VALUES (1)",
         "INSERT INTO u (v) VALUES (0) UNION ALL SELECT 1",
+        "REPLACE INTO u VALUES (9, 0), ('1e1', 1), (NULL, 2)",
     ],
 )
 @pytest.mark.parametrize("more", ["", "AUTOINCREMENT"])
@@ -72,6 +73,28 @@ def test_alone_it_gets_the_keys_of_sqlite(db, script, more):
         found.append(a.query("SELECT * FROM u"))
         a.execute("ROLLBACK")
     assert found[0] == found[1] != []
+
+
+@pytest.mark.parametrize("key", ["id", "_rowid_"])
+def test_a_trigger_that_changes_keys_costs_no_row(db, key):
+    db.plain.execute(
+        "CREATE TRIGGER g AFTER INSERT ON t"
+        f" BEGIN UPDATE t SET {key} = id + 1 WHERE id = new.id; END"
+    )
+    a = db.begin()
+    a.execute("REPLACE INTO t (v) VALUES (1), (2), (3)")
+    assert a.query("SELECT * FROM t ORDER BY id") == [(2, 1), (4, 2), (6, 3)]
+
+
+def test_a_trigger_that_changes_another_column_is_replayed(db):
+    db.plain.execute(
+        "CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET v = -v WHERE id = new.id; END"
+    )
+    a = db.begin()
+    a.execute(ADD, 1)
+    db.plain.execute(ADD, 2)
+    a.execute("COMMIT")
+    assert a.query("SELECT * FROM t ORDER BY id") == [(1, -1), (2, -2)]
 
 
 def test_many_rows_in_one_statement(db):

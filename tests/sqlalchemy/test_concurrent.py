@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing, suppress
+from contextlib import closing
 
 import pytest
 import sqlalchemy as sa
@@ -118,9 +118,10 @@ def test_a_savepoint_does_not_hide_a_conflict(make_engine, other):
     with Session(make_engine(CONCURRENT)) as session:
         flush_one(session)
         session.scalar(READ)
-        with suppress(OperationalError), session.begin_nested():
-            session.connection()
-            other.execute(ADD)
+        savepoint = session.begin_nested()
+        session.connection()
+        other.execute(ADD)
+        with pytest.raises(OperationalError, match=r"SELECT items\.n"), savepoint:
             flush_one(session)
         with pytest.raises(OperationalError):
             session.commit()

@@ -15,6 +15,7 @@ static __thread struct {
 	bool is_unsafe;
 	char *table;        /* into which it inserts */
 	bool inserts_again; /* into that table, by a trigger */
+	names updated;      /* columns of that table, by triggers */
 } seen;
 
 static const char *text_at(sqlite3_stmt *row, int column)
@@ -105,8 +106,8 @@ void free_catalog(struct catalog *catalog)
 	free_names(&catalog->unsafe_functions);
 }
 
-/* Of the version that the next statement will see: no unconfirmed one has another schema (rule 5 of ../replication/README.md). */
-static uint32_t schema_cookie(struct connection *c)
+/* No unconfirmed version has another schema (rule 5 of ../replication/README.md). */
+uint32_t schema_cookie(struct connection *c)
 {
 	uint8_t header[HEADER] = { 0 };
 	if (c->view->version != NULL) {
@@ -176,7 +177,8 @@ static void analyze_insert(struct connection *c, struct analysis *a)
 	struct table t = { .columns.key_place = -1, .key = key, .unsafe_functions = catalog->unsafe_functions };
 	char *sql = sqlite3_mprintf("PRAGMA main.table_xinfo(%Q)", a->table);
 	bool is_known = each_row(c->db, sql, note_column, &t);
-	if (is_known && key != NULL && !t.hides_rowid) {
+	bool moves_key = key != NULL && (has_name(seen.updated, key) || has_name(seen.updated, "rowid")); /* onto a later row's */
+	if (is_known && key != NULL && !t.hides_rowid && !moves_key) {
 		add_name(&t.columns.of_key, key);
 		add_name(&t.columns.of_key, "rowid");
 		add_name(&t.columns.of_key, "_rowid_");
@@ -206,6 +208,8 @@ static void observe(struct connection *c, int action, const char *a, const char 
 		seen.is_unsafe |= seen.table == NULL;
 	} else if (action == SQLITE_INSERT) {
 		seen.inserts_again |= sqlite3_stricmp(a, seen.table) == 0;
+	} else if (action == SQLITE_UPDATE && trigger != NULL && sqlite3_stricmp(a, seen.table) == 0) {
+		add_name(&seen.updated, b);
 	}
 }
 
@@ -226,6 +230,7 @@ static struct analysis *new_analysis(struct connection *c, const char *text, boo
 	if (rc == SQLITE_OK && a->table != NULL && !is_read) { /* an R-tree compiles INSERTs whenever it connects */
 		analyze_insert(c, a);
 	}
+	free_names(&seen.updated);
 	if (c->code != 0) { /* it was cancelled, or memory is short */
 		free_analyses(&a);
 	}

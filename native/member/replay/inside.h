@@ -5,8 +5,6 @@
 #include "engine.h"
 #include "replay.h"
 
-#define CONFLICT_TEXT "could not serialize the transaction: "
-
 enum { MOST_TABLES = 32 }; /* in which a transaction reserves keys */
 enum { NS_PER_MS = 1000000 };
 
@@ -75,6 +73,8 @@ struct transaction {
 	bool was_parked;
 	bool is_long;        /* the event loop has given up its replay */
 	bool is_last_replay; /* it keeps the write lock afterwards */
+	uint32_t cookie;     /* of the schema, when it was parked */
+	bool needs_schema;   /* a statement could not be compiled since then, which another schema might change */
 };
 
 /* This layer's part of a connection. */
@@ -90,6 +90,7 @@ struct replay_state {
 	int row_locks;                  /* that it holds or waits for */
 	bool has_own_functions;         /* those of functions.c */
 	sqlite3_int64 repeated_changes; /* rows that replays have changed */
+	char conflict[sizeof ((struct connection *)NULL)->text]; /* the message of the last one */
 };
 
 extern struct counters {
@@ -111,6 +112,8 @@ static inline const char *text_of_entry(const struct entry *e)
 /* NULL if that fails, or would take long and this is the event loop. It lasts until the next call. */
 struct analysis *analyze(struct connection *c, sqlite3_stmt *statement);
 void free_catalog(struct catalog *catalog);
+/* Of the version that the next statement will see. */
+uint32_t schema_cookie(struct connection *c);
 
 /* functions.c */
 bool is_replaced_function(const char *name);

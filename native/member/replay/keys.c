@@ -147,7 +147,7 @@ static void key_for(sqlite3_context *context, int count, sqlite3_value **values)
 	if (insert == NULL) {
 		return;
 	}
-	if (sqlite3_value_type(values[0]) != SQLITE_NULL) {
+	if (sqlite3_value_numeric_type(values[0]) != SQLITE_NULL) { /* it converts a text as SQLite will */
 		key = sqlite3_value_int64(values[0]);
 	} else {
 		int rc = phase_of(c) == IS_REPLAYING ? repeat_key(c, insert, &key) : choose_key(c, insert, &key);

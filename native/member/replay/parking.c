@@ -44,6 +44,7 @@ bool park(struct connection *c)
 		return false;
 	}
 	t->was_parked = true;
+	t->cookie = schema_cookie(c);
 	empty_transaction(c);
 	set_phase(c, IS_PARKED);
 	return true;

@@ -4,6 +4,8 @@
  */
 #include "inside.h"
 
+#define CONFLICT_TEXT "could not serialize the transaction: "
+
 enum { MOST_HERE = 32 }; /* statements that the event loop replays */
 
 enum outcome { IS_SAME, DIFFERS, IS_TOO_LONG };
@@ -55,12 +57,17 @@ static enum outcome replay_entry(struct connection *c, const struct entry *e)
 /* `*last`: the statement that has run last; NULL if none has. */
 static enum outcome replay_all(struct connection *c, const struct entry **last)
 {
-	const struct record *record = &c->replay->transaction.record;
+	const struct transaction *t = &c->replay->transaction;
+	const struct record *record = &t->record;
 	forget_rows(c);
 	c->view->looks_ahead = true;
 	int rc = sqlite3_exec(c->db, "ROLLBACK; BEGIN IMMEDIATE", NULL, NULL, NULL);
 	c->view->looks_ahead = false;
 	enum outcome outcome = rc == SQLITE_OK ? IS_SAME : failure(rc);
+	if (outcome == IS_SAME && t->needs_schema && t->cookie != schema_cookie(c)) {
+		refuse(c, SQLITE_SCHEMA, "a statement has failed, and the schema has changed");
+		return DIFFERS;
+	}
 	for (size_t at = 0, count = 0; outcome == IS_SAME && at < record->size; at += (*last)->size) {
 		*last = (const struct entry *)(record->bytes + at);
 		outcome = ++count > MOST_HERE && is_event_loop() ? IS_TOO_LONG : replay_entry(c, *last);
@@ -80,6 +87,7 @@ static void end_by_conflict(struct connection *c, const struct entry *last)
 		c->code = 0;
 		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "its replay has failed (%s) at: %s", reason, text);
 	}
+	strcpy(c->replay->conflict, c->text); /* SQLAlchemy raises the error of the ROLLBACK TO that follows */
 	if (last != NULL) {
 		note_conflict(c, last);
 	}

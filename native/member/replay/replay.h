@@ -9,6 +9,7 @@
 /* For `parking_callbacks` and `statement_callbacks`. */
 bool needs_replay(struct connection *c, sqlite3_stmt *statement);
 bool prepare_to_run(struct connection *c, sqlite3_stmt **statement);
+void note_compile_error(struct connection *c);
 int step_and_record(struct connection *c, sqlite3_stmt *statement);
 /* The others are for the event loop. The connection gets an answer; it is closed. */
 void note_response(struct connection *c);

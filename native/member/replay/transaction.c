@@ -57,6 +57,15 @@ void keep_lock(struct connection *c)
 	}
 }
 
+void note_compile_error(struct connection *c)
+{
+	if (is_parked(c)) {
+		c->replay->transaction.needs_schema = c->replay->transaction.is_last_replay = true;
+	} else {
+		keep_lock(c);
+	}
+}
+
 static void notice_end(struct connection *c)
 {
 	if (phase_of(c) != IS_ORDINARY && phase_of(c) != IS_REPLAYING && sqlite3_get_autocommit(c->db)) {
@@ -193,7 +202,7 @@ static bool prepare_concurrent(struct connection *c, sqlite3_stmt **statement)
 		return true;
 	}
 	if (phase_of(c) == HAS_CONFLICT) {
-		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "roll it back, and run it again");
+		refuse(c, SQLITE_BUSY_SNAPSHOT, "%s", c->replay->conflict);
 		return true;
 	}
 	if (phase_of(c) == IS_RECORDING && has_to_begin_again(c, *statement)) {

@@ -21,6 +21,7 @@ __attribute__((constructor)) static void set_callbacks(void)
 	parking_callbacks = (struct parking_callbacks){
 		.needs_replay = needs_replay,
 		.before_statement = prepare_to_run,
+		.note_compile_error = note_compile_error,
 		.ask_for_lock = schedule_parking,
 	};
 	statement_callbacks = (struct statement_callbacks){

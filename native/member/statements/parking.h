@@ -14,6 +14,8 @@ extern struct parking_callbacks {
 	 * False: the event loop cannot do what that needs.
 	 */
 	bool (*before_statement)(struct connection *c, sqlite3_stmt **statement);
+	/* A statement could not be compiled. That is an answer, too, but no record has it. */
+	void (*note_compile_error)(struct connection *c);
 	/* Another connection waits for the write lock that this one holds. */
 	void (*ask_for_lock)(struct connection *holder);
 } parking_callbacks;

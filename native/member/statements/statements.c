@@ -282,6 +282,9 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 	long long begun = worked_ms();
 	rc = rc != SQLITE_OK ? rc : compile(c, sql, out, &end);
 	c->run->is_compiling = false;
+	if (rc != SQLITE_OK && c->replay != NULL) {
+		parking_callbacks.note_compile_error(c);
+	}
 	*tail = rest_of_text(c, rc == SQLITE_OK ? end : "");
 	struct statement *s = rc == SQLITE_OK && *out != NULL ? calloc(1, sizeof *s) : NULL;
 	if (s != NULL) {
