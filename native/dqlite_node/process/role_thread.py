@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dqlite_dbapi import Client, NodeInfo
 from dqlite_node.cluster.member_list import prefer_cluster
-from dqlite_node.cluster.peer_client import PeerClient
+from dqlite_node.cluster.peer_client import PollingClient
 from dqlite_node.cluster.role_keeper import RoleKeeper
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.data.directory import read_cluster
@@ -37,6 +37,7 @@ class RoleThread:
         self._reported: tuple[list[NodeInfo], bool] = ([], False)
         self._keeper: RoleKeeper | None = None
         self._client: Client | None = None
+        self._addresses: list[str] = []  # those of the client
         self._member_id = 0
         self._task = PeriodicTask(
             "roles",
@@ -55,9 +56,7 @@ class RoleThread:
     def stop(self) -> None:
         """Make no more changes; others may be about to take over this member's role."""
         self._task.stop()
-        client = self._client
-        if client is not None:
-            client.close()
+        self._close_client()
         self._task.join(CALL_TIMEOUT)
 
     def _step(self) -> float:
@@ -75,13 +74,29 @@ class RoleThread:
         keeper = self._keeper
         addresses = [settings.address, *(each.address for each in keeper.members or known)]
         options = settings.client_options
-        addresses = prefer_cluster(known, addresses, options)
-        with PeerClient(addresses, timeout=CALL_TIMEOUT, **options) as self._client:
-            keeper.tick(self._client)
+        client = self._client_for(prefer_cluster(known, addresses, options))
+        try:
+            keeper.tick(client)
+        finally:
+            if not options:  # without TLS, a new connection costs next to nothing
+                client.close()
         news = (keeper.members, keeper.is_settled)
         if news != self._reported:
             self._reported = news
             self._report(*news)
+
+    def _client_for(self, addresses: list[str]) -> Client:
+        """Return the client of the last tick, if it is still open and has these addresses."""
+        if self._client is None or self._client.closed or addresses != self._addresses:
+            self._close_client()
+            options = self._settings.client_options
+            self._client = PollingClient(addresses, timeout=CALL_TIMEOUT, **options)
+            self._addresses = addresses
+        return self._client
+
+    def _close_client(self) -> None:
+        if (client := self._client) is not None:
+            client.close()
 
     def _pause(self) -> float:
         keeper, roles = self._keeper, self._settings.roles

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import shutil
-from contextlib import closing, suppress
+import threading
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from dqlite_dbapi.tls import TLS
 from dqlite_node import App, LocalCluster, Node, NodeError, NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli.moment import NEWEST
+from dqlite_node.cluster.peer_client import PollingClient
 from dqlite_node.cluster.user_copy import USERS_FILE
 from dqlite_node.data.file_client import FileClient
 from tests.support.logins import NEW, OLD, replace_secrets
@@ -123,18 +125,51 @@ def test_removal_comparison_and_going_back(
             assert rows(address, database, "SELECT * FROM t", **login) == [(7,)]
 
 
-def test_files_are_read_with_one_login(secured, monkeypatch):
-    """And with another one after the member has closed the connection."""
-    logins, log_in = [], TLS.log_in
+@contextmanager
+def counted_logins():
+    """Give the addresses at which this thread logs in."""
+    logins, log_in, thread = [], TLS.log_in, threading.current_thread()
 
     def count(tls, certificate, address, give_up):
-        logins.append(address)
+        if threading.current_thread() is thread:
+            logins.append(address)
         return log_in(tls, certificate, address, give_up)
 
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(TLS, "log_in", count)
+        yield logins
+
+
+def test_kept_connections_tell_of_a_dead_member_and_of_a_new_leader(secured, eventually):
+    number = secured.leader_index(30)
+    lost, other = secured.addresses[number], secured.addresses[number - 1]
+    with (
+        PollingClient(lost, timeout=30, secret=OLD) as at_lost,
+        PollingClient(other, timeout=30, secret=OLD) as at_other,
+    ):
+
+        def leaders():
+            return {each.address for each in at_other.cluster(other) if each.is_leader}
+
+        try:
+            with counted_logins() as logins:
+                assert len(at_lost.cluster(lost)) == 3
+                eventually(leaders, 60)
+                secured.kill(number)
+                with pytest.raises(Error):
+                    at_lost.cluster(lost)
+                eventually(lambda: leaders() - {lost}, 60)
+            assert logins == [lost, other]
+        finally:
+            secured.heal(60)
+        assert len(at_lost.cluster(lost)) == 3
+
+
+def test_files_are_read_with_one_login(secured):
+    """And with another one after the member has closed the connection."""
     first, second, _ = secured.addresses
     with FileClient(secured.addresses, timeout=30, secret=OLD) as client:
-        with monkeypatch.context() as patch:
-            patch.setattr(TLS, "log_in", count)
+        with counted_logins() as logins:
             for address in (first, first, second):
                 client.read_file(address, "base/mark", 0, 1, bytes)
                 assert client.files(address)
