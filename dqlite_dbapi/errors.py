@@ -51,7 +51,7 @@ class Error(standard.Error):
     """
 
     is_disconnect: bool = False  #: The connection is lost, and so is its transaction.
-    is_retryable: ClassVar[bool] = False  #: Nothing was applied, and another attempt may succeed.
+    is_retryable: bool = False  #: Nothing was applied, and another attempt may succeed.
     is_ambiguous: ClassVar[bool] = False  #: The work may or may not have been applied.
 
     def __init__(
@@ -183,7 +183,10 @@ class NotLeader(ConnectionLost):
 
 
 class NoLeader(OperationalError, ClientError):
-    """No leader was found before the deadline; nothing was sent."""
+    """No leader was found before the deadline; nothing was sent.
+
+    It comes at once, and is not retryable, if the members and the client refuse each other's TLS.
+    """
 
     is_disconnect = True
     is_retryable = True
@@ -193,10 +196,7 @@ NoLeaderError = NoLeader
 
 
 class CertificateError(NoLeader):
-    """TLS has failed with every member that answers, or a certificate lacks a role.
-
-    Nothing was sent. Another attempt fails too, until certificates or options have changed.
-    """
+    """One member and the client refuse each other's TLS; a search ends with a plain `NoLeader`."""
 
     is_retryable = False
 

@@ -110,7 +110,7 @@ class LeaderSearch:
 
         `NoLeader` at `deadline` (of the clock), with each member's reason. `ClusterConflict` if the
         addresses lead to two clusters, and the known one is not the one that was found. Without a
-        wait: `AuthenticationError`, `CertificateError` and `PermissionDenied`.
+        wait: `AuthenticationError`, `PermissionDenied`, and `NoLeader` for a refused certificate.
         """
         first = self._view.candidates()[0]
         self._race_began = math.inf
@@ -249,7 +249,7 @@ class LeaderSearch:
             except NotSupportedError as error:
                 if error.code != NOT_AUTHORISED:
                     raise
-                raise CertificateError(error.message, code=error.code, address=address) from None
+                raise _as_no_leader(error) from None
             except NotLeader:
                 self._admitting.add(address)
                 self._refuse_reused(session)
@@ -288,7 +288,15 @@ class LeaderSearch:
 def refusal_among(errors: Iterable[Error]) -> Error | None:
     """Return the error that says best why members refuse this client; None if none does."""
     refusals = [error for error in tuple(errors) if isinstance(error, (*_REFUSALS, NoPassword))]
-    return min(refusals, key=lambda error: error.code == LOGIN_LATER, default=None)
+    best = min(refusals, key=lambda error: error.code == LOGIN_LATER, default=None)
+    return _as_no_leader(best) if isinstance(best, CertificateError) else best
+
+
+def _as_no_leader(refusal: Error) -> NoLeader:
+    """Return the class that programs know for a refused certificate; no attempt can mend that."""
+    error = NoLeader(refusal.message, code=refusal.code, address=refusal.address, hint=refusal.hint)
+    error.is_retryable = False
+    return error
 
 
 def _is_final(error: Error) -> bool:

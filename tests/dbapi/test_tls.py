@@ -255,6 +255,7 @@ def fails(connect, address, *, patience=60.0, **options):
         connect(address, connect_timeout=patience, **options)
     assert time.monotonic() - start < 9, caught.value  # the default of connect_timeout is 10 s
     assert address in str(caught.value)
+    assert type(caught.value) is NoLeader  # programs print the name
 
 
 def test_a_server_of_an_unknown_authority(connect, single, stranger, serve):
