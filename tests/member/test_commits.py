@@ -129,8 +129,8 @@ def scene(patient_cluster, database):
 @pytest.mark.slow
 def test_readers_neither_see_nor_wait_for_commits_under_way(scene):
     first, second, reader = scene.open(), scene.open(), scene.open(staleness=60)
-    index = one(reader, "SELECT dqlite_index()")
     scene.freeze()
+    index = one(reader, "SELECT dqlite_index()")
     calls = [scene.insert_later(first, 1), scene.insert_later(second, 2)]
     assert one(reader, "SELECT count(*) FROM t") == 0
     assert one(reader, "SELECT count(*) FROM t", consistency="stale") == 0
@@ -138,18 +138,19 @@ def test_readers_neither_see_nor_wait_for_commits_under_way(scene):
     assert not any(call.done() for call in calls)
     scene.thaw()
     calls[1].result()
-    assert one(second, "SELECT dqlite_index()") == index + 2
+    assert one(second, "SELECT dqlite_index()") >= index + 2
     assert one(second, "SELECT v FROM t WHERE id = 2", consistency="session") == 1
 
 
 def test_commits_that_wait_share_an_entry(scene):
-    reader, *writers = (scene.open() for _ in range(6))
+    """They take two entries. But a member that has just started writes some by itself."""
+    reader, *writers = (scene.open() for _ in range(16))
     index = one(reader, "SELECT dqlite_index()")
     scene.freeze()
     calls = [scene.insert_later(each, number) for number, each in enumerate(writers, 1)]
     scene.thaw()
-    assert [call.result().rowcount for call in calls] == [1] * 5
-    assert one(reader, "SELECT dqlite_index()") == index + 2
+    assert [call.result().rowcount for call in calls] == [1] * 15
+    assert 2 <= one(reader, "SELECT dqlite_index()") - index <= 5
     assert replicas_agree(scene.cluster.addresses, scene.database)
 
 
