@@ -10,7 +10,7 @@ from dqlite_dbapi.cli.arguments import url_argument
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, Commands
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.members import ROLES
-from dqlite_dbapi.cli.status import describe_member, status
+from dqlite_dbapi.cli.status import describe_member, first_health, status
 from dqlite_dbapi.cli.verify import verify
 from dqlite_dbapi.own_member import store_of
 
@@ -37,7 +37,7 @@ def ready(url: Options, timeout: float) -> int:
     their cluster and have caught up, otherwise 1.
     """
     with Client(url) as client:
-        health = client.health(timeout)
+        health = first_health(client, timeout)
     # Host names have no upper and lower case.
     found = {member.address.lower(): member for member in health.members}
     is_ready = health.leader is not None

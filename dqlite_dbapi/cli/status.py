@@ -17,6 +17,7 @@ import click
 from dqlite_dbapi import Change, Client, Health, MemberHealth, Options, PageCache
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, width
+from dqlite_dbapi.own_member import store_of
 from dqlite_dbapi.protocol.health import changes
 from dqlite_dbapi.util.escaping import printable, shortened
 
@@ -24,6 +25,7 @@ HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3
 STATES = ("healthy", "degraded", "down", "unknown")
 _COLOURS = ("green", "yellow", "red", "magenta")
 _EVENTS = 8  # changes that --watch shows below the table
+_STARTUP_PAUSE = 0.05  # seconds
 _MIB = 2**20
 _HEAD = 3  # lines of a table above its first row
 
@@ -202,7 +204,21 @@ def _print_json(health: Health) -> None:
     click.echo(json.dumps(as_json(health)))
 
 
+def first_health(client: Client, timeout: float, database: str | None = None) -> Health:
+    """Check the cluster; the member of `dir` gets `connect_timeout` to finish its start."""
+    options = client.options
+    deadline = time.monotonic() + (0 if options.dir is None else options.connect_timeout)
+    while True:
+        health = client.health(timeout, database=database)
+        own = store_of(options).given[:1]
+        is_behind = any(each.is_behind for each in health.members if each.address in own)
+        if (health.leader is not None and not is_behind) or time.monotonic() >= deadline:
+            return health
+        time.sleep(_STARTUP_PAUSE)
+
+
 def _poll(client: Client, timeout: float, database: str | None) -> Iterator[Health]:
+    yield first_health(client, timeout, database)
     while True:
         yield client.health(timeout, database=database)
 

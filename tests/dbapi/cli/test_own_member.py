@@ -5,10 +5,11 @@ from __future__ import annotations
 import sqlite3 as standard
 import textwrap
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
-from dqlite_dbapi import sqlite3
+from dqlite_dbapi import Client, sqlite3
 from dqlite_dbapi.cli.exit_status import DONE
 from tests.support.directories import member_pid, url_in
 
@@ -28,6 +29,19 @@ def test_commands_need_nothing_running(run, data_dir, tmp_path):
         done = run(*words)
         assert done.exit_code == DONE, done.stdout + done.stderr
     assert "tea" in run("sql", url_in(data_dir, "copy"), "SELECT a FROM t").stdout
+
+
+@pytest.mark.parametrize("command", ["ready", "status"])
+def test_a_check_waits_for_the_member_that_it_has_started(run, data_dir, monkeypatch, command):
+    health, checks = Client.health, []
+
+    def behind_at_first(client, *arguments, **options):
+        checks.append(found := health(client, *arguments, **options))
+        behind = tuple(replace(each, is_behind=True, takes_part=False) for each in found.members)
+        return replace(found, members=behind) if len(checks) < 3 else found
+
+    monkeypatch.setattr(Client, "health", behind_at_first)
+    assert run("cluster", command, url_in(data_dir), "--timeout", 30).exit_code == DONE
 
 
 def test_a_link_and_its_directory_can_be_moved_together(run, data_dir, tmp_path, monkeypatch):
