@@ -112,6 +112,8 @@ def main(launcher: list[str]) -> None:
     logging.disable()  # the leader's peers miss it, as they should
     slow: dict[str, Any] = {"network_latency_ms": 200} if launcher else {}
     os.environ["DQLITE_PART_PAGES"] = "4"  # from 64 kB on
+    for name in ("DQLITE_SECRET", "DQLITE_SECRET_FILE"):  # an isolated build has no cryptography
+        os.environ.pop(name, None)
     with dqlite_node.LocalCluster(3, launcher=launcher, cache_size=CACHE, **slow) as cluster:
         rows = Trial(cluster).run()
     print(f"3 members, leader stalled and killed, {rows} rows there")

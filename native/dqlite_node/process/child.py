@@ -150,7 +150,7 @@ def main(descriptor: int) -> int:
     raise_descriptor_limit()
     logging.basicConfig(format="<%(levelno)s>%(message)s", level=logging.INFO)
     # Retries of the member's own connections would look like those of the application.
-    logging.getLogger("dqlite_dbapi.connection").setLevel(logging.WARNING)
+    get_logger("dqlite_dbapi.connection").setLevel(logging.WARNING)
     starter = socket.socket(fileno=descriptor)
     starter.set_inheritable(False)
     starter.setblocking(True)

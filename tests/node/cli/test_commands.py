@@ -53,6 +53,7 @@ def test_each_option_of_the_classes_is_one_of_the_service():
     names = [*inspect.signature(App).parameters, *inspect.signature(Node).parameters]
     wanted = {*names, *NodeOptions.__annotations__} - {"options", "node_options", "tls"}
     wanted -= {"sql_timeout", "client_options", "dialer", "roles"}
+    wanted.remove("secret")  # others can read a command line
     files = {f"tls_{field.name}" for field in fields(TLSFiles)} - {"tls_key_password"}
     assert wanted | files <= {option.name for option in run.params}
 
