@@ -56,7 +56,8 @@ def test_a_button_ends_a_running_statement(tab, cluster, database):
         tab.look(1200, 900, "light")
         tab.open(site)
         tab.wait_for("document.querySelector('.statements button')")
-        assert endless in tab.value("document.querySelector('.statements').innerText")
+        shown = tab.value("document.querySelector('.statements').innerText")
+        assert endless.replace("1", "?") in shown
         tab.value("document.querySelector('.statements button').click()")
         with pytest.raises(Interrupted):
             pending.result(10)
