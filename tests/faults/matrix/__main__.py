@@ -56,6 +56,7 @@ def _arguments() -> argparse.Namespace:
         if each.shape in (given.shape or SHAPES)
         and each.workload in (given.workload or WORKLOADS)
         and each.fault in (given.fault or possible)
+        and not (given.secret and each.fault == "engine upgrade")  # older members have no login
     ]
     if not given.chosen:
         parser.error("no such pair is run in these shapes: see Shapes in tests/faults/README.md")
