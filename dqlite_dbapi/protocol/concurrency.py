@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from typing import NamedTuple
 
-from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import read_recent
+from dqlite_dbapi.protocol.membership import read_counters
 from dqlite_dbapi.protocol.session import Session
 
 _COUNTS = "SELECT dqlite_concurrent()"
@@ -44,11 +42,6 @@ class Concurrency(NamedTuple):
 
 def read(session: Session) -> Flow[Concurrency | None]:
     """The counts of the asked member; None if it has no concurrent transactions."""
-    try:
-        found = json.loads((yield from read_recent(session, _COUNTS)))
-        return Concurrency(*(int(found[name]) for name in Concurrency._fields))
-    except NotSupportedError:
-        return None
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        reason = "the member sent counts of concurrent transactions that cannot be read"
-        raise ProtocolViolation(reason, address=session.address) from None
+    what = "counts of concurrent transactions"
+    found = yield from read_counters(session, _COUNTS, Concurrency._fields, what)
+    return None if found is None else Concurrency(*found)

@@ -21,6 +21,7 @@ from dqlite_dbapi.errors import (
     NotLeader,
     NotSupportedError,
     OperationalError,
+    ProtocolViolation,
 )
 from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.protocol.effects import Flow, Open, Sleep
@@ -334,6 +335,23 @@ def read_recent(session: Session, sql: str, *values: str | int) -> Flow[Any]:
         reason = "this call needs a newer version of dqlite-python at the member"
         raise NotSupportedError(reason, address=session.address) from None
     return value
+
+
+def read_counters(
+    session: Session, sql: str, fields: Sequence[str], what: str
+) -> Flow[list[int] | None]:
+    """Return these fields of the JSON object that a function gives; None if the member lacks it.
+
+    `ProtocolViolation`, which names `what`, for any other answer.
+    """
+    try:
+        found = json.loads((yield from read_recent(session, sql)))
+        return [int(found[name]) for name in fields]
+    except NotSupportedError:
+        return None
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        reason = f"the member sent {what} that cannot be read"
+        raise ProtocolViolation(reason, address=session.address) from None
 
 
 def weight(session: Session, value: int) -> Flow[None]:

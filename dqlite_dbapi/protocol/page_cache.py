@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from typing import NamedTuple
 
-from dqlite_dbapi.errors import NotSupportedError, ProtocolViolation
 from dqlite_dbapi.protocol.effects import Flow
-from dqlite_dbapi.protocol.membership import read_recent
+from dqlite_dbapi.protocol.membership import read_counters
 from dqlite_dbapi.protocol.session import Session
 
 _CACHE = "SELECT dqlite_cache()"
@@ -43,11 +41,6 @@ class PageCache(NamedTuple):
 
 def read(session: Session) -> Flow[PageCache | None]:
     """The cache of the asked member; None if it cannot tell, as older versions."""
-    try:
-        found = json.loads((yield from read_recent(session, _CACHE)))
-        return PageCache(*(int(found[name]) for name in PageCache._fields))
-    except NotSupportedError:
-        return None
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        reason = "the member sent figures of its cache that cannot be read"
-        raise ProtocolViolation(reason, address=session.address) from None
+    what = "figures of its cache"
+    found = yield from read_counters(session, _CACHE, PageCache._fields, what)
+    return None if found is None else PageCache(*found)
