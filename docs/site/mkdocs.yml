@@ -110,6 +110,7 @@ nav:
       - reference/errors.md
       - reference/types.md
       - reference/limits.md
+      - reference/compatibility.md
       - reference/rights.md
       - reference/differences-from-sqlite3.md
       - reference/dialects.md
