@@ -78,7 +78,7 @@ docs: ready-site ## build the documentation in build/site; a warning is an error
 	@echo "open $(CURDIR)/build/site/index.html"
 
 doctest: ready-test ## run the code in README.md and docs/
-	@$(run) -m pytest tests/test_docs.py
+	@$(run) -m pytest tests/docs
 
 api: ready-site ## compare the public API with the newest tag or the last commit (BASE=REF: with that)
 	@$(run) .ci/api.py $(or $(BASE),$(shell git describe --tags --abbrev=0 2>/dev/null || echo HEAD))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -14,11 +14,11 @@ from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 from tests.faults.outages.situations import SITUATIONS
-from tests.support.reader import Reader, blocks
+from tests.support.reader import CLUSTER, SAVE, Block, Reader, blocks
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 #: Those of maintainers' tools stand beside the tools.
 PAGES = [
     ROOT / "README.md",
@@ -27,7 +27,6 @@ PAGES = [
     *(page for folder in ("examples", "native", "tests") for page in ROOT.glob(f"{folder}/*/*.md")),
 ]
 FIRST = [ROOT / "README.md", ROOT / "docs" / "tutorial.md"]
-SAVE = re.compile(r"Save \w+ as `(?P<file>.+?)`, and run `(?P<command>.+?)`")
 LINK = re.compile(r"\]\((?!\w+:)([^)#]+)")
 
 PROTOCOL = ROOT / "docs" / "reference" / "protocol.md"
@@ -51,16 +50,31 @@ def _name(page: Path) -> str:
     return str(page.relative_to(ROOT))
 
 
+def _to_follow(page: Path) -> list[Block]:
+    """In a page for maintainers, commands take too long for a test: only Python is run."""
+    shown = blocks(page) if ROOT / "docs" in page.parents else blocks(page, "python")
+    return [block for block in shown if not block.test]
+
+
 @pytest.mark.programs
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    "page", [page for page in PAGES if page not in FIRST and blocks(page, "python")], ids=_name
+    "page", [page for page in PAGES if page not in FIRST and _to_follow(page)], ids=_name
 )
-def test_the_code_of_a_page_runs_as_printed(page: Path, reader: Reader) -> None:
-    """As one file: a block may continue those above it."""
-    found = blocks(page, "python")
-    strict = "-W error -W ignore::ResourceWarning"  # so short a program may just end
-    reader.save("page.py", "\n".join(block.code for block in found))
-    assert reader.run(f"python {strict} page.py") == "".join(block.output for block in found)
+def test_a_page_works_as_printed(page: Path, tmp_path: Path) -> None:
+    shown = _to_follow(page)
+    with ExitStack() as stack:
+        is_needed = any(address in block.code for block in shown for address in CLUSTER)
+        addresses = stack.enter_context(LocalCluster(3)).addresses if is_needed else []
+        stack.enter_context(Reader(addresses, tmp_path)).follow(shown)
+
+
+@pytest.mark.parametrize("page", PAGES, ids=_name)
+def test_the_tests_that_a_page_names_exist(page: Path) -> None:
+    for block in blocks(page):
+        if block.test:
+            path, _, name = block.test.partition("::")
+            assert f"def {name}(" in (ROOT / path).read_text(encoding="utf-8"), block.test
 
 
 @pytest.mark.programs
@@ -75,7 +89,7 @@ def test_the_first_pages_as_they_tell_the_reader(page: Path, reader: Reader) -> 
                     assert "<html" in reader.open_served_page(line)
                 elif not line.startswith("make "):
                     reader.run(line)
-        elif saved := SAVE.search(block.lead.replace("\n", " ")):
+        elif saved := SAVE.search(block.lead):
             reader.save(saved["file"], block.code)
             assert reader.run(saved["command"]) == block.output
         else:
