@@ -85,20 +85,26 @@ def _many(key: str, title: str, world: World) -> Case:
 
 def _clients(count: int) -> list[Case]:
     names = ("C", "go-dqlite", "dqlite-dbapi", "dqlite-dbapi asyncio", "driver", "driver asyncio")
+    title = f"SELECT 1, {count} connection{'s' if count > 1 else ''}"
     return [
-        Case(f"clients-{count}{suffix}", f"SELECT 1, {count} connections{where}", "calls/s",
+        Case(f"clients-{count}{suffix}", f"{title}{where}", "calls/s",
              turns(world, "clients", *names), n=max(25, 1600 // count), m=count, share=0.5)
         for suffix, where, world in (("-pinned", ", one CPU", PINNED), ("", "", FREE))
     ]  # fmt: skip
 
 
 def _inserts() -> list[Case]:
-    worlds = (("1-tmpfs", FREE), ("1-disk", DISK), ("3-tmpfs", THREE), ("3-disk", THREE_DISK))
+    worlds = (
+        ("1-tmpfs", "one member on tmpfs", FREE),
+        ("1-disk", "one member on disk", DISK),
+        ("3-tmpfs", "three members on tmpfs", THREE),
+        ("3-disk", "three members on disk", THREE_DISK),
+    )
     names = (*SYNC, "driver asyncio")
     return [
-        Case(f"insert-{key}", f"autocommit INSERT, {key[0]} member(s), {key[2:]}", "us",
+        Case(f"insert-{key}", f"autocommit INSERT, {where}", "us",
              turns(world, "insert", *names), n=100)
-        for key, world in worlds
+        for key, where, world in worlds
     ]  # fmt: skip
 
 
@@ -134,15 +140,15 @@ def _callback() -> Case:
 
 def _fetches() -> list[Case]:
     names = ("C", LOCAL, "raw Python", "go-dqlite", "dqlite-dbapi", "driver", "driver asyncio")
-    title = "fetch all of 100,000 x 4"
+    title = "fetch 100,000 rows of 4 columns"
     sizes = [
-        Case(f"size-{n}", f"fetch all of {n:,} x 4", "rows/s",
+        Case(f"size-{n}", f"fetch {n:,} rows of 4 columns", "rows/s",
              turns(FREE, "fetch", "C", LOCAL, "go-dqlite", "dqlite-dbapi", "driver"),
              n=n, m=1000 // n or 1, rows=n, shrinks=False)
         for n in (10, 100, 1000, 10_000)
     ]  # fmt: skip
     keepers = (LOCAL, "dqlite-dbapi", "driver", "driver asyncio")
-    memory = Case("memory", "peak memory of that list, in sizes of itself", "x",
+    memory = Case("memory", "peak memory of that fetch, relative to its result", "x",
                   turns(FREE, "memory", *keepers), n=100_000, rows=100_000, share=0.3,
                   fresh=True, shrinks=False)  # fmt: skip
     return [
@@ -155,7 +161,7 @@ def _fetches() -> list[Case]:
 def _streams() -> list[Case]:
     names = (LOCAL, "driver")
     return [
-        Case(f"stream-{n}", f"walk over {n:,} x 2, keep none", "rows/s",
+        Case(f"stream-{n}", f"iterate over {n:,} rows of 2 columns", "rows/s",
              turns(FREE, "stream", *names), n=n, share=0.3 if n <= 10**5 else 0.1, fresh=True)
         for n in (10**3, 10**5, 10**6, 10**7)
     ]  # fmt: skip
@@ -176,11 +182,11 @@ def _blobs() -> list[Case]:
 
 def _alchemy() -> list[Case]:
     # Python's collector looks at the whole program in a third of the rounds; few would toss a coin.
-    select = Case("core-select", "SQLAlchemy Core, select 20,000 x 4", "rows/s",
+    select = Case("core-select", "SQLAlchemy Core, select 20,000 rows of 4 columns", "rows/s",
                   (*turns(FREE, "fetch", "driver"), *turns(FREE, "core_select", *ALCHEMY)),
                   n=20_000, rows=20_000, share=4.0)  # fmt: skip
     return [
-        Case("core-insert", "SQLAlchemy Core, insert 10,000", "rows/s",
+        Case("core-insert", "SQLAlchemy Core, insert 10,000 rows", "rows/s",
              turns(FREE, "core_insert", *ALCHEMY), n=10_000, share=0.5),
         select,
         Case("orm-load", "ORM, load 20,000 objects", "rows/s",

@@ -114,7 +114,7 @@ def table(turns: Turns) -> str:
         ]
         for case in CALLS
     ]
-    heads = ("client + members, us", *KINDS, "password / open", "password / certificates")
+    heads = ("µs in client + members", *KINDS, "password / open", "password / certificates")
     return page.table(heads, rows)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from benchmarks import figures, writers
 from benchmarks.cases import FILE, LINEARIZABLE, LOCAL, LOCAL_ORM
 
-#: The columns of the page, and whom each shows: the first of them that takes part in a case.
+#: The columns of the page, and whom each shows: the first of them that runs in a case.
 COLUMNS = {
     "driver": ("driver", "ordinary work"),
     "asyncio": ("driver asyncio",),
@@ -21,20 +21,14 @@ COLUMNS = {
     "sqlite3": (LOCAL, LOCAL_ORM, "ordinary work, in memory", FILE),
     "linearizable": (LINEARIZABLE,),
 }
-#: The rows and columns of the short table, for users.
+#: The short table, for users: the keys of its cases, and its columns.
 HEADLINE = (
-    "SELECT 1, us",
-    "connect, SELECT 1, close, us",
-    "autocommit INSERT, 3 member(s), disk, us",
-    "executemany, 10,000 rows in one transaction, rows/s",
-    "fetch all of 100,000 x 4, rows/s",
-    "SELECT 1, 16 connections, calls/s",
-    "SQLAlchemy Core, insert 10,000, rows/s",
-    "SQLAlchemy Core, select 20,000 x 4, rows/s",
-    "ORM, add 5,000 objects, rows/s",
-    "ORM, load 20,000 objects, rows/s",
+    *("select1", "connect", "insert-3-disk", "many", "fetch", "clients-16"),
+    *("core-insert", "core-select", "orm-insert", "orm-load"),
 )
-HEADLINE_COLUMNS = ("case", "driver", "SQLAlchemy", "go-dqlite", "sqlite3")
+HEADLINE_COLUMNS = ("driver", "SQLAlchemy", "go-dqlite", "sqlite3")
+#: Units that the pages write in another way than the terminal.
+UNITS = {"us": "µs", "x": "times"}
 
 
 def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -43,34 +37,27 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-def row(heading: str, medians: dict[str, str]) -> list[str]:
-    """One case: its medians, in the order of the columns."""
-    found = ([medians[name] for name in names if name in medians] for names in COLUMNS.values())
-    return [heading, *(each[0] if each else "" for each in found)]
-
-
-def _rows(report: dict[str, Any]) -> list[list[str]]:
-    rows = [
-        row(f"{case['title']}, {case['unit']}", {each[0]: each[1] for each in figures.cells(case)})
-        for case in report["cases"].values()
-    ]
-    return [each for each in rows if any(each[1:])]
-
-
-def _headline(report: dict[str, Any]) -> str:
-    cells = {each[0]: dict(zip(("case", *COLUMNS), each, strict=True)) for each in _rows(report)}
-    rows = [[cells[case][name] for name in HEADLINE_COLUMNS] for case in HEADLINE if case in cells]
-    return table(HEADLINE_COLUMNS, rows)
+def _cases(cases: Iterable[dict[str, Any]], columns: Sequence[str]) -> str:
+    """Return a table of medians, without the cases that have none in these columns."""
+    rows = []
+    for case in cases:
+        medians = {each[0]: each[1] for each in figures.cells(case)}
+        found = ([medians[name] for name in COLUMNS[each] if name in medians] for each in columns)
+        cells = [each[0] if each else "" for each in found]
+        if any(cells):
+            rows.append([case["title"], UNITS.get(case["unit"], case["unit"]), *cells])
+    return table(("case", "unit", *columns), rows)
 
 
 def _run(report: dict[str, Any]) -> str:
     machine = report["machine"]
-    absent = [f"{name} ({reason})" for name, reason in report["absent"].items()]
-    return (
-        f"Taken {machine['taken']}: libdqlite {machine['libdqlite']}, kernel {machine['kernel']}, "
-        f"{machine['processors']} processors, Python {machine['python']}; "
-        f"load before the run {machine['load']:.1f}. Absent: {', '.join(absent) or 'none'}."
+    text = (
+        f"Measured on {machine['taken']} with libdqlite {machine['libdqlite']}, "
+        f"Python {machine['python']} and Linux {machine['kernel']}, on {machine['processors']} "
+        f"processors with a load average of {machine['load']:.1f} at the start."
     )
+    absent = ", ".join(f"{name} ({reason})" for name, reason in report["absent"].items())
+    return f"{text} Not measured: {absent}." if absent else text
 
 
 def tables(report: dict[str, Any]) -> dict[str, str]:
@@ -80,10 +67,10 @@ def tables(report: dict[str, Any]) -> dict[str, str]:
         found["run of writers"] = _run(report)
     if "service" in found:
         found["run of service"] = _run(report)
-    if report["cases"]:
+    if cases := report["cases"]:
         found["run"] = _run(report)
-        found["cases"] = table(("case", *COLUMNS), _rows(report))
-        found["headline"] = _headline(report)
+        found["cases"] = _cases(cases.values(), list(COLUMNS))
+        found["headline"] = _cases((cases[k] for k in HEADLINE if k in cases), HEADLINE_COLUMNS)
     return found
 
 

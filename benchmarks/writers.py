@@ -228,9 +228,9 @@ def measure(
 
 COMPARED_HEADS = (
     *("work", "writers", "dqlite, commits/s", "PostgreSQL, commits/s", "ratio"),
-    "slowest of 100, ms: dqlite, PostgreSQL",
+    "99th percentile in ms: dqlite, PostgreSQL",
 )
-CHEAP_HEADS = ("C client", "writers", "calls/s", "median, ms", "slowest of 100, ms")
+CHEAP_HEADS = ("C client", "writers", "calls/s", "median, ms", "99th percentile, ms")
 SERVICE_HEADS = (
     *("work", "dqlite, commits/s", "with `begin=concurrent`", "PostgreSQL"),
     *("ratio", "ratio with `begin=concurrent`"),

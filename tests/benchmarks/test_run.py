@@ -210,13 +210,26 @@ def test_a_page_gets_the_tables_between_its_marks(tmp_path: Path) -> None:
     path.write_text("a\n<!-- run -->\nold\n<!-- end -->\nb\n<!-- cases -->\n<!-- end -->\nc\n")
     page.update(path, report())
     page.update(path, report())
-    text = path.read_text()
+    text = path.read_text(encoding="utf-8")
     assert (text[:2], text[-2:], "old" in text) == ("a\n", "c\n", False)
-    assert text.count("| SELECT 1, us | 3.00 |  |  |  |  | 2.00 |  |") == 1
+    assert text.count("| SELECT 1 | µs | 3.00 |  |  |  |  | 2.00 |  |") == 1
     assert "Go (no Go)" in text
     path.write_text("no marks")
     with pytest.raises(LookupError):
         page.update(path, report())
+
+
+def test_a_page_names_missing_contestants_only_if_there_are_any() -> None:
+    assert page.tables(report())["run"].endswith(" Not measured: Go (no Go).")
+    assert page.tables({**report(), "absent": {}})["run"].endswith(" at the start.")
+
+
+@pytest.mark.parametrize("name", ["docs/explanation/performance.md", "benchmarks/README.md"])
+def test_the_pages_call_the_cases_by_their_titles(name: str) -> None:
+    text = (ROOT / name).read_text(encoding="utf-8")
+    rows = text.partition("\n| case | unit |")[2].partition("\n<!-- end -->")[0].splitlines()[2:]
+    assert rows
+    assert {row.split(" | ")[0][2:] for row in rows} <= {each.title for each in cases.CASES}
 
 
 def test_the_page_in_the_docs_has_the_marks() -> None:
@@ -226,8 +239,8 @@ def test_the_page_in_the_docs_has_the_marks() -> None:
 
 
 def test_the_short_table_has_cases_that_are_measured() -> None:
-    assert set(page.HEADLINE) <= {f"{each.title}, {each.unit}" for each in cases.CASES}
-    assert page.tables(report())["headline"].endswith("| SELECT 1, us | 3.00 |  |  |  |")
+    assert set(page.HEADLINE) <= {each.key for each in cases.CASES}
+    assert page.tables(report())["headline"].endswith("| SELECT 1 | µs | 3.00 |  |  |  |")
 
 
 def test_a_contestant_that_cannot_be_built_is_absent_with_the_reason(
