@@ -132,6 +132,8 @@ nav:
   - Contribute:
       - how-to/contribute.md
       - explanation/architecture.md
+      - reference/code-map.md
+      - reference/glossary.md
       - explanation/archive.md
       - reference/protocol.md
       - reference/engine.md

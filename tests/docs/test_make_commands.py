@@ -1,0 +1,26 @@
+"""The pages' `make` commands take minutes, so `make --dry-run` stands in for them."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.reader import blocks
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/how-to/contribute.md"])
+def test_make_accepts_the_commands_of_a_page(page: str) -> None:
+    lines = [line for block in blocks(ROOT / page, "sh") for line in block.code.splitlines()]
+    commands = [shlex.split(line, comments=True) for line in lines]
+    arguments = [words[words.index("make") + 1 :] for words in commands if "make" in words]
+    assert arguments
+    for each in arguments:
+        subprocess.run(["make", "--dry-run", *each], cwd=ROOT, check=True, capture_output=True)
+    paths = re.findall(r"(?:tests|\.ci)/[\w/.]+", " ".join(lines))
+    assert [path for path in paths if not (ROOT / path).exists()] == []
