@@ -101,7 +101,8 @@ paramstyle = "qmark"
 sqlite_version = "3.40.1"
 sqlite_version_info = (3, 40, 1)
 
-__version__ = "0.1.0"
+#: The release of dqlite-python. The other two packages and the build read it from here.
+__version__ = "0.2.0"
 
 __all__ = [
     "BINARY",

@@ -24,12 +24,15 @@ __all__ = [
 if TYPE_CHECKING:
     from sqlalchemy.dialects.sqlite import insert
 
+    from dqlite_dbapi import __version__ as __version__
+
     from .dbapi import DqliteDialect, SqliteDqliteDialect
     from .locks import acquire_lock, lock, release_lock, try_lock
     from .retry import run_transaction
 else:
     _MODULES = ("base", "dbapi", "locks", "retry", "url")
     _ORIGINS = {
+        "__version__": "dqlite_dbapi",
         "insert": "sqlalchemy.dialects.sqlite",
         "run_transaction": ".retry",
         **dict.fromkeys(("DqliteDialect", "SqliteDqliteDialect"), ".dbapi"),
@@ -39,7 +42,8 @@ else:
     def __getattr__(name: str) -> object:
         if name not in _ORIGINS and name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        import_module(".internals", __name__)  # which refuses an unsupported SQLAlchemy
+        if name != "__version__":
+            import_module(".internals", __name__)  # which refuses an unsupported SQLAlchemy
         if name in _MODULES:
             return import_module(f".{name}", __name__)
         found = globals()[name] = getattr(import_module(_ORIGINS[name], __name__), name)

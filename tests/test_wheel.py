@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+import dqlite_dbapi
+
 pytestmark = pytest.mark.programs
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -70,6 +72,7 @@ def test_a_wheel_has_its_parts(sources, native, environment, compiled):
         (folder,) = {name.partition("/")[0] for name in names if ".dist-info/" in name}
         metadata = email.message_from_bytes(archive.read(f"{folder}/METADATA"))
     assert {name for name in names if name.endswith(".so")} == compiled
+    assert metadata["Version"] == dqlite_dbapi.__version__
     licences = ["LICENSE", "LICENSE.libexample0"]
     assert sorted(metadata.get_all("License-File", [])) == licences
     assert {f"{folder}/licenses/{name}" for name in licences} <= names

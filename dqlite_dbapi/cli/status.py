@@ -79,6 +79,7 @@ def as_json(health: Health) -> dict[str, Any]:
                 "error": member.error,
                 "trouble": member.trouble,
                 "access": member.access or None,
+                "release": member.release,
             }
             for member in health.members
         ],
@@ -122,11 +123,12 @@ def table_lines(health: Health) -> list[str]:
     """Return a table of the members, followed by the cluster's state and warnings."""
     has_weights = any(member.weight or member.failure_domain for member in health.members)
     names = ["address", "role", "state", "round trip", "id", *["weight", "domain"] * has_weights]
+    names.append("release")  # the last one, since scripts may count the columns
     rows = []
     for member in health.members:
         trip = "" if member.round_trip is None else f"{member.round_trip:.1f} ms"
         cells = [member.address, member.role_name, describe_member(member), trip, member.id]
-        cells += [member.weight, member.failure_domain] * has_weights
+        cells += [*[member.weight, member.failure_domain] * has_weights, member.release_name]
         rows.append(["" if cell is None else cell for cell in cells])
     table = io.StringIO()
     WRITERS["table"](names, rows, table)

@@ -31,6 +31,7 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "abstains": bool,
     "access": str,
     "users_revision": lambda number: None if number is None else int(number),
+    "release": str,
 }
 
 
@@ -54,7 +55,7 @@ class Profile:
 
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
     does not tell. `users_revision`: the last change of the users that it knows; None without a
-    secret.
+    secret. `release`: its version of dqlite-python, such as `0.2.0`; "" if it reports none.
     """
 
     leader: str = ""
@@ -73,6 +74,7 @@ class Profile:
     abstains: bool = False
     access: str = ""
     users_revision: int | None = None
+    release: str = ""
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

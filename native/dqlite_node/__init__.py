@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from dqlite_dbapi import Client, NodeInfo
+    from dqlite_dbapi import __version__ as __version__
     from dqlite_node.app import App
     from dqlite_node.binding.libdqlite import engine_version
     from dqlite_node.earlier import features, is_recommended
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from dqlite_node.node import Node
 else:
     _MODULES = {
-        **dict.fromkeys(("Client", "NodeInfo"), "dqlite_dbapi"),
+        **dict.fromkeys(("Client", "NodeInfo", "__version__"), "dqlite_dbapi"),
         "App": "dqlite_node.app",
         "LocalCluster": "dqlite_node.local_cluster",
         "Node": "dqlite_node.node",
@@ -42,7 +43,7 @@ else:
     def __getattr__(name):
         from importlib import import_module
 
-        if name not in __all__:
+        if name not in __all__ and name not in _MODULES:
             raise AttributeError(f"module 'dqlite_node' has no attribute {name!r}")
         if name in ("App", "LocalCluster", "Node") and sys.platform == "win32":
             raise __getattr__("NodeError")(

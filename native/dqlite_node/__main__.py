@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import sys
-from importlib.metadata import version
 
 import click
 
 if sys.platform == "win32":  # the imports would fail
     sys.exit("Error: members run only on Linux: use containers or WSL")
 
-from dqlite_node import engine_version
+from dqlite_node import __version__, engine_version
 from dqlite_node.cli import commands
 from dqlite_node.cli.certificates import certs
 from dqlite_node.earlier import show_features
@@ -18,7 +17,7 @@ from dqlite_node.earlier import show_features
 
 def _print_version(context: click.Context, _option: click.Parameter, wanted: bool) -> None:
     if wanted:
-        click.echo(f"dqlite-python {version('dqlite-python')}, libdqlite {engine_version()}")
+        click.echo(f"dqlite-python {__version__}, libdqlite {engine_version()}")
         context.exit()
 
 

@@ -5,6 +5,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
+from dqlite_dbapi import __version__
 from dqlite_node import engine_version
 from dqlite_node.__main__ import cli
 
@@ -12,7 +13,7 @@ from dqlite_node.__main__ import cli
 def test_the_version_is_printed():
     done = CliRunner().invoke(cli, ["--version"])
     assert done.exit_code == 0
-    assert engine_version() in done.output
+    assert done.output == f"dqlite-python {__version__}, libdqlite {engine_version()}\n"
 
 
 @pytest.mark.parametrize("arguments", [(), ("--help",)])

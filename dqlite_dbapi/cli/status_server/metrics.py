@@ -53,6 +53,7 @@ class HealthGauges(Collector):
         """Yield the current gauges; those of the cluster are missing before the first check."""
         if self.health is not None:
             yield from _members(self.health)
+            yield _releases(self.health)
             yield from _settings(self.health)
             yield from self._archive(self.health)
             yield from _clients(self.health)
@@ -113,6 +114,15 @@ def _members(health: Health) -> Iterator[Metric]:
     for role in _ROLES:
         nodes.add_metric([role], roles[role])
     yield nodes
+
+
+def _releases(health: Health) -> Metric:
+    text = "Always 1; the label has the member's version of dqlite-python."
+    info = GaugeMetricFamily("dqlite_node_info", text, labels=["node", "release"])
+    for member in health.members:
+        if member.release_name is not None:
+            info.add_metric([member.address, member.release_name], 1)
+    return info
 
 
 def _clients(health: Health) -> Iterator[Metric]:

@@ -124,6 +124,7 @@ def _members(view: HistoryView) -> str:
             ("Misses", ' class="number extra"'),
             ("Weight", ' class="number extra"'),
             ("Domain", ' class="number extra"'),
+            ("Release", ' class="number extra"'),
         )
     )
     return (
@@ -145,7 +146,7 @@ def _member(member: MemberHealth, colour: str, inspection: Inspection | None) ->
     number = "?" if member.id is None else member.id
     cache = member.cache
     use, misses = (cache.describe_use(), cache.describe_misses()) if cache else (None, None)
-    extras = (oldest, use, misses, member.weight, member.failure_domain)
+    extras = (oldest, use, misses, member.weight, member.failure_domain, member.release_name)
     return (
         f'<tr class="{kind}"><th scope="row"><span class="key {colour}"></span>'
         f'{escape(member.address)} <span class="quiet extra">{number}</span></th>'

@@ -146,7 +146,8 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
         domain = f", failure domain {member.failure_domain}" if member.failure_domain else ""
         answer = "" if member.round_trip is None else f", {member.round_trip:.1f} ms"
         problem = "" if member.takes_part else f", {describe_member(member)}"
-        state = f"{member.role_name}{answer}{domain}{problem}"
+        release = f", release {member.release_name}" if member.release_name else ""
+        state = f"{member.role_name}{answer}{domain}{release}{problem}"
         name = f"{member.id} {member.address}" if member.id else member.address
         yield Fact(f"member {name}", state)
     for member in health.members:

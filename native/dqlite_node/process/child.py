@@ -20,9 +20,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
+from dqlite_dbapi import __version__
 from dqlite_dbapi.options import is_loopback
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
+from dqlite_node.binding.libdqlite import engine_version
 from dqlite_node.channel import ALL, NOTHING, Message
 from dqlite_node.credentials import SECRET_VARIABLES
 from dqlite_node.data.damage import unreadable_hint
@@ -133,6 +135,8 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
             settings, users.report, lambda: users.end(NOTHING, wants_restart=True)
         )
         facts = member.start(returns=hello["returns"])
+        versions = f"dqlite-python {__version__}, libdqlite {engine_version()}"
+        _log.info("member %s has started: %s", facts.address, versions)
         if not hello["returns"]:
             _warn_of_exposure(settings, facts.bind_address, is_open=member.is_open)
         account.give_files()

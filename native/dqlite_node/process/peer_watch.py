@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from dqlite_dbapi import Client, Error
+from dqlite_dbapi import Client, Error, __version__
 from dqlite_dbapi.protocol.profile import Profile, differences
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
@@ -101,6 +101,7 @@ class PeerWatch:
             abstains=self._finding.abstains,
             access=access,
             users_revision=users_revision,
+            release=__version__,
         )
 
     def _access(self) -> tuple[str, int | None]:
