@@ -7,6 +7,7 @@ import os
 import click
 
 from dqlite_dbapi import Error, Options, parse_options
+from dqlite_dbapi.cli.help_text import argument
 from dqlite_dbapi.own_member import hold_for
 
 
@@ -50,4 +51,10 @@ class UrlCommand(click.Command):
             raise first from None
 
 
-url_argument = click.argument("url", type=read_url, metavar="URL")
+url_argument = argument(
+    "url",
+    "URL such as dqlite://db1:9001/app, or a list of addresses. Leave it out, or write `-`, to use"
+    " $DQLITE_URL.",
+    type=read_url,
+    metavar="URL",
+)

@@ -14,6 +14,7 @@ import click
 from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.cli.progress import progress
 from dqlite_dbapi.drop_in.links import read_link
 from dqlite_dbapi.snapshot import Loaded
@@ -95,24 +96,33 @@ def refuse_link(path: Path) -> None:
         )
 
 
-@click.command(cls=UrlCommand)
+@click.command(
+    cls=UrlCommand, epilog=examples("dqlite-py dump dqlite://db1:9001/app app.db --check")
+)
 @url_argument
-@click.argument(
+@argument(
     "path",
+    "SQLite file to write.",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
     callback=_ordinary,
 )
-@click.option("--address", help="Copy from this member; its copy may be older.")
+@option(
+    "--address",
+    metavar="HOST:PORT",
+    show_default="an up-to-date follower, else the leader",
+    help="Copy from this member, even if it lacks the newest writes.",
+)
 @click.option("--check", is_flag=True, help="Run SQLite's integrity check on the copy.")
 @click.option(
     "--timeout",
+    metavar="SECONDS",
     default=30.0,
     show_default=True,
-    help="Seconds without progress after which to stop.",
+    help="Give up after this long without progress.",
 )
 def dump(url: Options, path: Path, address: str | None, check: bool, timeout: float) -> None:
-    """Copy URL's database into a SQLite file.
+    """Back up a database to a SQLite file.
 
     The checksum of FILE is written to FILE.sha256. An existing FILE is replaced only after the copy
     is complete. An interrupted copy starts again from the beginning.
@@ -130,31 +140,38 @@ def dump(url: Options, path: Path, address: str | None, check: bool, timeout: fl
 
 def load_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that `restore` and `load` share."""
-    for option in (
+    for add in (
         click.option("--overwrite", is_flag=True, help="Delete the existing tables first."),
         click.option(
             "--batch",
+            metavar="ROWS",
             type=click.IntRange(1),
             default=1000,
             show_default=True,
-            help="Rows per transaction.",
+            help="Maximum number of rows per transaction.",
         ),
-        click.option("--check", is_flag=True, help="Compare all values with the source."),
+        click.option(
+            "--check",
+            is_flag=True,
+            help="Compare all values with the source; with `restore --at`, run SQLite's integrity"
+            " check.",
+        ),
         click.option(
             "--deadline",
+            metavar="SECONDS",
             default=60.0,
             show_default=True,
-            help="Seconds that a transaction may take, failovers included.",
+            help="Time limit for one transaction, failovers included.",
         ),
         click.option(
             "--extension",
             "extensions",
             metavar="FILE",
             multiple=True,
-            help="SQLite extension that a virtual table needs. Can be repeated.",
+            help="SQLite extension that a virtual table in the source needs. Can be repeated.",
         ),
     ):
-        command = option(command)
+        command = add(command)
     return command
 
 

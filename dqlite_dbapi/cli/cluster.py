@@ -9,18 +9,18 @@ from dqlite_dbapi.cli import members
 from dqlite_dbapi.cli.arguments import url_argument
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, Commands
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.cli.members import ROLES
 from dqlite_dbapi.cli.status import describe_member, first_health, status
 from dqlite_dbapi.cli.verify import verify
 from dqlite_dbapi.own_member import store_of
 
+_member = argument("member", "Id or address of the member.")
+
 
 @click.group(cls=Commands, no_args_is_help=False)
 def cluster() -> None:
-    """Show and change the members of a cluster.
-
-    MEMBER is the id or the address of a member.
-    """
+    """Show and change the members of a cluster."""
 
 
 cluster.add_command(status)
@@ -29,12 +29,18 @@ cluster.add_command(verify)
 
 @cluster.command()
 @url_argument
-@click.option("--timeout", default=2.0, show_default=True, help="Seconds to wait for the members.")
+@click.option(
+    "--timeout",
+    metavar="SECONDS",
+    default=2.0,
+    show_default=True,
+    help="Time to wait for the members' answers.",
+)
 def ready(url: Options, timeout: float) -> int:
     """Check whether the members in URL are ready.
 
-    Use it as a health check for one machine. The exit status is 0 if they follow the leader of
-    their cluster and have caught up, otherwise 1.
+    Use it as a health check for one machine. The exit status is 0 if the members follow the leader
+    of their cluster and have caught up, otherwise 1.
     """
     with Client(url) as client:
         health = first_health(client, timeout)
@@ -55,10 +61,10 @@ def ready(url: Options, timeout: float) -> int:
     return DONE if is_ready else FAILED
 
 
-@cluster.command()
+@cluster.command(epilog=examples("dqlite-py cluster add db1:9001 4 db4:9001 --role standby"))
 @url_argument
-@click.argument("member_id", type=click.IntRange(1), metavar="ID")
-@click.argument("address")
+@argument("member_id", "Id that the new member runs with.", type=click.IntRange(1), metavar="ID")
+@argument("address", "Address of the new member, as host:port.")
 @click.option(
     "--role",
     type=click.Choice(ROLES),
@@ -67,9 +73,10 @@ def ready(url: Options, timeout: float) -> int:
     help="Role of the new member.",
 )
 def add(url: Options, member_id: int, address: str, role: str) -> None:
-    """Add the running member ID at ADDRESS.
+    """Add a running member to the cluster.
 
-    If the cluster has this member already, only its role is changed.
+    A member that was started with --cluster joins by itself, and does not need this command. If the
+    cluster already has the member, only its role is changed.
     """
     with Client(url) as client:
         client.add(member_id, address, members.role(role))
@@ -78,25 +85,26 @@ def add(url: Options, member_id: int, address: str, role: str) -> None:
 
 @cluster.command()
 @url_argument
-@click.argument("member")
-@click.argument("role", type=click.Choice(ROLES))
+@_member
+@argument("role", "New role of the member.", type=click.Choice(ROLES))
 def assign(url: Options, member: str, role: str) -> None:
     """Make MEMBER a voter, standby or spare.
 
-    A leader transfers leadership first. The cluster keeps a target number of voters and standbys,
-    and soon changes a role that does not fit: in a cluster of three, a spare becomes a voter again.
+    If MEMBER is the leader, it transfers leadership first. The cluster maintains a target number of
+    voters and standbys, and soon reverts a change that does not fit: in a cluster of three, a spare
+    becomes a voter again.
     """
     found = members.assign(url, member, role)
     say(f"member {found.id} at {found.address} is a {role}")
 
 
-@cluster.command()
+@cluster.command(epilog=examples("dqlite-py cluster remove db1:9001 db3:9001"))
 @url_argument
-@click.argument("member")
+@_member
 def remove(url: Options, member: str) -> None:
     """Remove MEMBER from the cluster.
 
-    A leader transfers leadership first.
+    If MEMBER is the leader, it transfers leadership first.
     """
     found = members.remove(url, member)
     say(f"member {found.id} at {found.address} was removed")
@@ -104,7 +112,7 @@ def remove(url: Options, member: str) -> None:
 
 @cluster.command()
 @url_argument
-@click.argument("member", required=False)
+@argument("member", "Id or address of the new leader; by default any other voter.", required=False)
 def transfer(url: Options, member: str | None) -> None:
     """Transfer leadership to MEMBER, or to any other voter."""
     say(f"{members.transfer(url, member)} is the leader")
@@ -112,24 +120,27 @@ def transfer(url: Options, member: str | None) -> None:
 
 @cluster.command()
 @url_argument
-@click.argument("session", type=click.IntRange(0))
+@argument(
+    "session",
+    'Number of the connection, as shown by `cluster status` and the error "database is locked".',
+    type=click.IntRange(0),
+)
 def terminate(url: Options, session: int) -> None:
-    """Close a client's connection, which frees its write lock.
+    """Close a client's connection to free its write lock.
 
-    `cluster status` and the error "database is locked" name the SESSION. Its open transaction is
-    rolled back.
+    The client's open transaction is rolled back.
     """
     say(members.terminate(url, session))
 
 
 @cluster.command()
 @url_argument
-@click.argument("member")
-@click.argument("value", type=click.IntRange(0), metavar="WEIGHT")
+@_member
+@argument("value", "New weight of the member.", type=click.IntRange(0), metavar="WEIGHT")
 def weight(url: Options, member: str, value: int) -> None:
     """Set the weight of MEMBER until it restarts.
 
-    Members with low weights become voters first.
+    Members with a lower weight become voters first.
     """
     found = members.set_weight(url, member, value)
     say(f"member {found.id} at {found.address} has weight {value}")

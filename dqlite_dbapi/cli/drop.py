@@ -9,22 +9,27 @@ import click
 from dqlite_dbapi import Client, NotSupportedError, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.options import DEFAULT_DATABASE
 from dqlite_dbapi.util.escaping import printable
 
 
-@click.command(cls=UrlCommand)
+@click.command(cls=UrlCommand, epilog=examples("dqlite-py drop-database db1:9001 old_app"))
 @url_argument
-@click.argument("name")
+@argument("name", "Name of the database. If URL names a database, it must be the same one.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--if-exists", is_flag=True, help="A missing database is no error.")
-@click.option("--force", is_flag=True, help="Disconnect a client that is in a write transaction.")
+@click.option("--if-exists", is_flag=True, help="Do not fail if the database does not exist.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Disconnect a client that is in a write transaction, instead of waiting.",
+)
 def drop_database(url: Options, name: str, yes: bool, if_exists: bool, force: bool) -> None:
-    """Remove the database NAME, with all its tables, from all members.
+    """Remove a database from all members.
 
-    You are asked to type its name again; a script needs --yes. If URL names a database, it has to
-    be the same one. While the history or an archive reaches back far enough, `dqlite-py history`
-    shows the removal, and `dqlite-py restore --at` brings the database back.
+    The command asks you to type the name again; a script needs --yes. As long as the members'
+    history or an archive reaches back far enough, `dqlite-py history` shows the removal, and
+    `dqlite-py restore --at` brings the database back.
     """
     if url.database not in (name, DEFAULT_DATABASE):
         raise click.UsageError(

@@ -15,6 +15,7 @@ from dqlite_dbapi.cli.backup import FILE, copy_in, load_options
 from dqlite_dbapi.cli.csv_load.loader import CsvOptions, import_csv
 from dqlite_dbapi.cli.csv_load.reader import SUFFIXES
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.cli.progress import progress
 
 _SEPARATOR_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";", "pipe": "|"}
@@ -36,15 +37,17 @@ def _types(_context: object, _option: object, words: tuple[str, ...]) -> dict[st
 
 def csv_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that are for CSV files only, in the order of the help."""
-    for option in (
+    for add in (
         click.option(
-            "--no-resume", is_flag=True, help="CSV: insert all rows, also after an interruption."
+            "--no-resume",
+            is_flag=True,
+            help="CSV: insert all rows, instead of resuming an interrupted load.",
         ),
         click.option(
-            "--no-quotes", is_flag=True, help="CSV: quotation marks belong to the values."
+            "--no-quotes", is_flag=True, help="CSV: treat quotation marks as part of the values."
         ),
-        click.option("--pad", is_flag=True, help="CSV: rows may lack their last, empty values."),
-        click.option("--decimal-comma", is_flag=True, help="CSV: 1,5 is a number."),
+        click.option("--pad", is_flag=True, help="CSV: fill up short rows with empty values."),
+        click.option("--decimal-comma", is_flag=True, help="CSV: read 1,5 as the number 1.5."),
         click.option("--null", metavar="TEXT", help="CSV: text that stands for NULL, such as NA."),
         click.option(
             "--type",
@@ -54,26 +57,28 @@ def csv_options(command: Callable[..., Any]) -> Callable[..., Any]:
             callback=_types,
             help="CSV: type of a new column, such as zip=TEXT. Can be repeated.",
         ),
-        click.option(
+        option(
             "--separator",
             metavar="CHARACTER",
             callback=_separator,
-            help="CSV: what separates the values, such as ';' or tab.  [default: recognised]",
+            show_default="recognised",
+            help="CSV: separator between the values, such as ';' or tab.",
         ),
         click.option(
             "--skip",
             metavar="LINES",
             type=click.IntRange(0),
             default=0,
-            help="CSV: number of lines above the column names.",
+            show_default=True,
+            help="CSV: number of lines to skip above the column names.",
         ),
     ):
-        command = option(command)
+        command = add(command)
     return command
 
 
-encoding_option = click.option(
-    "--encoding", help="Encoding of the file, such as cp1252.  [default: UTF-8]"
+encoding_option = option(
+    "--encoding", metavar="NAME", show_default="UTF-8", help="Encoding of the file, such as cp1252."
 )
 _FOR_CSV = ("table", "skip", "separator", "types", "null", "decimal_comma", "no_quotes",
             "no_resume", "pad")  # fmt: skip
@@ -84,23 +89,37 @@ def csv_wanted(*, no_resume: bool, no_quotes: bool, **others: Any) -> CsvOptions
     return CsvOptions(resume=not no_resume, has_quotes=not no_quotes, **others)
 
 
-@click.command(cls=UrlCommand)
+@click.command(
+    cls=UrlCommand,
+    epilog=examples(
+        "dqlite-py load dqlite://db1:9001/app book.csv --type isbn=TEXT",
+        "dqlite-py load dqlite://db1:9001/empty dump.sql",
+    ),
+)
 @url_argument
-@click.argument("script", type=FILE, metavar="SCRIPT")
+@argument(
+    "script",
+    "File to load. It is read as CSV if its name ends in .csv, .tsv or .tab, or if you pass"
+    " --separator; otherwise as SQL.",
+    type=FILE,
+    metavar="SCRIPT",
+)
 @load_options
 @csv_options
-@click.option("--table", metavar="NAME", help="CSV: the table.  [default: the file's name]")
+@option(
+    "--table", metavar="NAME", show_default="the file's name", help="CSV: table to add the rows to."
+)
 @encoding_option
 def load(url: Options, script: Path, encoding: str | None, **options: Any) -> None:
-    """Load a CSV file or an SQL script into URL's database.
+    """Load a CSV file or an SQL script into a database.
 
-    The rows of a CSV file are added to the table of the same name, or --table. If there is none, it
-    is created with the column names in the first line. If the table exists, a first line that names
-    its columns says which column each value is for. To add the remaining rows after an
-    interruption, run the command again.
+    The rows of a CSV file are added to a table. If the table does not exist, it is created with the
+    column names in the first line. If it exists and the first line names its columns, the values
+    are matched by these names. To resume after an interruption, run the command again.
 
-    For an SQL script, the database must be empty. The script first runs on a temporary SQLite file.
-    Checksums and resuming work as for restore.
+    For an SQL script, the database must be empty. The script first runs on a temporary SQLite file,
+    which is then copied as by `dqlite-py restore`. The options marked CSV are for CSV files only;
+    the others, except --encoding, are for SQL scripts only.
     """
     context = click.get_current_context()
     given = {

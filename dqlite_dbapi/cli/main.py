@@ -8,6 +8,7 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi.cli.exit_status import Commands
+from dqlite_dbapi.cli.help_text import examples
 
 #: Names of the commands, in the order of the help, and the module of each. Commands that read a
 #: member's files belong to `dqlite_node`; the driver knows nothing of them but these names.
@@ -56,13 +57,26 @@ class LazyCommands(Commands):
             raise
 
 
-@click.group(cls=LazyCommands, no_args_is_help=False)
-@click.version_option(dqlite_dbapi.__version__, message="%(version)s")
+@click.group(
+    cls=LazyCommands,
+    no_args_is_help=False,
+    epilog=examples(
+        "dqlite-py sql 'dqlite:///app?dir=data' 'SELECT 1'",
+        "export DQLITE_URL=dqlite://db1:9001/app",
+        "dqlite-py cluster status",
+        "dqlite-py shell",
+    ),
+)
+@click.version_option(
+    dqlite_dbapi.__version__, message="%(version)s", help="Print the version of dqlite-python."
+)
 def cli() -> None:
     """Work with dqlite databases and clusters.
 
-    URL is dqlite://host:port/database?host=host:port&option=value. One reachable member is enough.
-    With dqlite:///database?dir=data, the command runs the member of that directory if necessary.
-    Leave URL out, or write `-`, to use the environment variable DQLITE_URL, which other users of
-    this machine cannot see.
+    Most commands take a URL, such as dqlite://db1:9001/app?host=db2:9001. One reachable member is
+    enough. With dqlite:///app?dir=data, the command starts the member of that directory if it is
+    not running.
+
+    Leave URL out, or write `-`, to use the environment variable DQLITE_URL. Unlike an argument, the
+    variable is hidden from other users of this machine.
     """

@@ -18,6 +18,7 @@ import click
 import dqlite_dbapi
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.drop_in.links import (
     SCHEME,
     VARIABLE,
@@ -67,19 +68,28 @@ def _lay(file: Path, url: str) -> None:
 @click.command(
     cls=click.Command,
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
+    epilog=examples("dqlite-py run --link app.db=dqlite://db1:9001/app python app.py"),
 )
 @click.option(
     "--link",
     "links",
     multiple=True,
     metavar="FILE=URL",
-    help="FILE stands for this database, even if it is missing; repeat the option for more.",
+    help="Link FILE to the database at URL, even if FILE does not exist. Can be repeated.",
 )
-@click.argument("program", nargs=-1, type=click.UNPROCESSED, required=True)
+@argument(
+    "program",
+    "Command to run, with its arguments.",
+    nargs=-1,
+    type=click.UNPROCESSED,
+    required=True,
+)
 def run(links: tuple[str, ...], program: tuple[str, ...]) -> None:
-    """Run a Python program that uses sqlite3; linked files are databases of a cluster.
+    """Run an unchanged sqlite3 program on a cluster.
 
-    `dqlite-py link` makes such files. Everything that PROGRAM starts finds these databases, too.
+    When the Python program opens a linked file with sqlite3, it gets the cluster's database
+    instead. The same holds for all Python processes that it starts. Link files with --link, or
+    with `dqlite-py link`.
     """
     told = told_links()
     for file, url in map(_split_link, links):
@@ -192,15 +202,23 @@ def _processes_with(file: Path) -> list[str]:
     return sorted(found, key=int)
 
 
-@click.command(cls=click.Command)
-@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@click.argument("url", envvar="DQLITE_URL")
+@click.command(cls=click.Command, epilog=examples("dqlite-py link app.db dqlite://db1:9001/app"))
+@argument(
+    "file", "SQLite file that the program opens.", type=click.Path(dir_okay=False, path_type=Path)
+)
+@argument(
+    "url",
+    "URL such as dqlite://db1:9001/app. Leave it out, or write `-`, to use $DQLITE_URL.",
+    envvar="DQLITE_URL",
+)
 def link(file: Path, url: str) -> None:
-    """Let FILE stand for the database at URL, for programs below `dqlite-py run`.
+    """Link a SQLite file to a database in a cluster.
 
-    The tables that FILE has are moved to the cluster, and the old file is kept as FILE.old. On
-    other machines, where there is no FILE, the link alone is written. Stop the programs that use
-    FILE first.
+    Programs that you start with `dqlite-py run` then get that database when they open FILE. Stop
+    the programs that use FILE first.
+
+    The tables in FILE are moved to the cluster, and the old file is kept as FILE.old. If FILE does
+    not exist, as on your other machines, the command only writes the link.
     """
     url = (os.environ.get("DQLITE_URL") or url) if url == "-" else url
     read_url(url)

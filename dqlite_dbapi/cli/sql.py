@@ -13,6 +13,7 @@ import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, say
+from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.cli.progress import showing_commits
 from dqlite_dbapi.sql import Line, misleading_name, numbered, shown
 from dqlite_dbapi.util.text_file import decoded, refuse_other_kinds
@@ -31,18 +32,31 @@ class _SqlCommand(UrlCommand):
         return super().parse_args(ctx, args)
 
 
-@click.command(cls=_SqlCommand)
+@click.command(
+    cls=_SqlCommand,
+    epilog=examples(
+        "dqlite-py sql dqlite://db1:9001/app 'SELECT * FROM book' --format csv",
+        "dqlite-py sql dqlite://db1:9001/app --transaction < change.sql",
+    ),
+)
 @url_argument
-@click.argument("statements", required=False, metavar="[STATEMENTS]")
+@argument(
+    "statements",
+    "SQL statements, separated by semicolons. Leave them out, or write `-`, to read stdin.",
+    required=False,
+    metavar="[STATEMENTS]",
+)
 @click.option(
     "--format",
     "style",
     type=click.Choice(list(WRITERS)),
     default="table",
     show_default=True,
-    help="Output format of the rows. spreadsheet: CSV in which no text is a formula.",
+    help="Output format of the rows. `spreadsheet` is CSV in which no text can run as a formula.",
 )
-@click.option("--encoding", help="Encoding of stdin, such as cp1252.  [default: UTF-8]")
+@option(
+    "--encoding", metavar="NAME", show_default="UTF-8", help="Encoding of stdin, such as cp1252."
+)
 @click.option("--transaction", is_flag=True, help="Run all statements in one transaction.")
 @click.option("-v", "--verbose", is_flag=True, help="Print the number of changed rows to stderr.")
 def sql(
@@ -55,9 +69,8 @@ def sql(
 ) -> None:
     """Run SQL statements and print their rows.
 
-    Separate the statements with semicolons. If STATEMENTS is missing or `-`, they are read from
-    stdin. Each statement is committed by itself, unless you use BEGIN or --transaction. The command
-    stops at the first error.
+    Each statement is committed on its own, unless you use BEGIN or --transaction. The command stops
+    at the first error.
     """
     script = _text(statements, encoding)
     with closing(dqlite_dbapi.connect(url, autocommit=not transaction)) as connection:

@@ -17,6 +17,7 @@ import click
 from dqlite_dbapi import Change, Client, Health, MemberHealth, Options, PageCache
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, width
+from dqlite_dbapi.cli.help_text import examples, option
 from dqlite_dbapi.own_member import store_of
 from dqlite_dbapi.protocol.health import changes
 from dqlite_dbapi.util.escaping import printable, shortened
@@ -225,20 +226,39 @@ def _poll(client: Client, timeout: float, database: str | None) -> Iterator[Heal
         yield client.health(timeout, database=database)
 
 
-@click.command(cls=UrlCommand)
+@click.command(
+    cls=UrlCommand,
+    epilog=examples(
+        "dqlite-py cluster status db1:9001",
+        "dqlite-py cluster status dqlite://db1:9001/app --read --json",
+    ),
+)
 @url_argument
 @click.option("--watch", is_flag=True, help="Repeat the check until Ctrl-C.")
 @click.option(
     "--interval",
+    metavar="SECONDS",
     type=click.FloatRange(0),
     default=1.0,
     show_default=True,
-    help="Seconds between checks.",
+    help="Time between the checks of --watch.",
 )
-@click.option("--count", type=click.IntRange(1), help="Stop --watch after this many checks.")
+@option(
+    "--count",
+    metavar="N",
+    type=click.IntRange(1),
+    show_default="no limit",
+    help="Stop --watch after this many checks.",
+)
 @click.option("--json", "as_lines", is_flag=True, help="Print one line of JSON per check.")
-@click.option("--timeout", default=1.0, show_default=True, help="Seconds that a check may take.")
-@click.option("--read", is_flag=True, help="Also check that URL's database can be read.")
+@click.option(
+    "--timeout",
+    metavar="SECONDS",
+    default=1.0,
+    show_default=True,
+    help="Time limit for one check.",
+)
+@click.option("--read", is_flag=True, help="Also check that the database in URL can be read.")
 def status(
     url: Options,
     watch: bool,
@@ -248,7 +268,7 @@ def status(
     timeout: float,
     read: bool,
 ) -> int:
-    """Show every member with its role and its state.
+    """Show each member's role, state and release.
 
     The exit status is 0 if the cluster is healthy, 1 if it works with problems, 2 if it has no
     quorum or no leader, and 3 if too few members can be reached to tell. With --watch it is the

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Callable
 
 import click
 
@@ -11,30 +12,35 @@ from dqlite_dbapi import Client, Options, User
 from dqlite_dbapi.cli.arguments import url_argument
 from dqlite_dbapi.cli.exit_status import Commands
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.help_text import Command, argument, examples, option
 from dqlite_dbapi.protocol.users import ROLES
 
-_ROLE = "A reader reads, a client also writes, and an operator also changes members and users."
-_name = click.argument("name")
-_databases = click.option(
-    "--database",
-    "databases",
-    multiple=True,
-    metavar="NAME",
-    help="Allow only this database; repeat the option for more.",
-)
+_ROLE = "A reader can read, a client can also write, and an operator can also manage the cluster."
+_name = argument("name", "Name of the user.")
 _stdin = click.option(
-    "--password-stdin", is_flag=True, help="Read the password from stdin instead of making one."
+    "--password-stdin", is_flag=True, help="Read the password from stdin instead of generating one."
 )
-_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.group(cls=Commands, no_args_is_help=False)
 def user() -> None:
     """Add, list, change and remove users.
 
-    URL needs the members' secret (?secret_file=FILE, or $DQLITE_SECRET_FILE), or an operator's
-    login. A command returns when all members that answer have the change.
+    These commands need the members' secret (?secret_file=FILE in the URL, or $DQLITE_SECRET_FILE),
+    or the login of an operator. They return once all reachable members have applied the change.
     """
+
+
+def _databases(default: str) -> Callable[[Command], Command]:
+    return option(
+        "--database",
+        "databases",
+        multiple=True,
+        metavar="NAME",
+        show_default=default,
+        help="Limit the user to this database. Can be repeated.",
+    )
 
 
 def _read_password() -> str:
@@ -56,11 +62,16 @@ def _report(name: str, done: str, password: str | None, *, as_json: bool) -> Non
         say(password)
 
 
-@user.command()
+@user.command(
+    epilog=examples(
+        "export DQLITE_SECRET_FILE=/etc/dqlite/secret",
+        "dqlite-py user add db1:9001 shop --database app > shop.password",
+    )
+)
 @url_argument
 @_name
 @click.option("--role", type=click.Choice(ROLES), default="client", show_default=True, help=_ROLE)
-@_databases
+@_databases("all databases")
 @_stdin
 @_json
 def add(
@@ -71,7 +82,10 @@ def add(
     password_stdin: bool,
     as_json: bool,
 ) -> None:
-    """Add the user NAME, and print the password. It cannot be shown again."""
+    """Add a user, and print the password.
+
+    Store the password: it cannot be shown again.
+    """
     given = _read_password() if password_stdin else None
     with Client(url) as client:
         made = client.add_user(name, given, role=role, databases=databases or None)
@@ -100,12 +114,19 @@ def _line(found: User) -> str:
     return f"{found.name}: {_describe(found.role, found.databases)}{note}"
 
 
-@user.command()
+@user.command(
+    epilog=examples(
+        "dqlite-py user rotate db1:9001 shop > shop.password",
+        "dqlite-py user rotate db1:9001 shop --finish",
+    )
+)
 @url_argument
 @_name
-@click.option("--finish", is_flag=True, help="End the previous password, and its connections.")
-@click.option("--undo", is_flag=True, help="End the new password, and keep the previous one.")
-@click.option("--now", is_flag=True, help="Make a new password, and end all others at once.")
+@click.option(
+    "--finish", is_flag=True, help="Revoke the previous password, and close its connections."
+)
+@click.option("--undo", is_flag=True, help="Revoke the new password, and keep the previous one.")
+@click.option("--now", is_flag=True, help="Set a new password, and revoke all others at once.")
 @_stdin
 @_json
 def rotate(
@@ -117,7 +138,10 @@ def rotate(
     password_stdin: bool,
     as_json: bool,
 ) -> None:
-    """Give NAME a new password, and print it. The previous one works until --finish."""
+    """Give a user a new password, and print it.
+
+    The previous password keeps working until you run the command again with --finish.
+    """
     if finish + undo + (now or password_stdin) > 1:
         raise click.UsageError("--finish and --undo go with no other step, and with no password")
     given = _read_password() if password_stdin else None
@@ -135,13 +159,16 @@ def rotate(
 @user.command()
 @url_argument
 @_name
-@click.option("--role", type=click.Choice(ROLES), help=_ROLE)
-@_databases
-@click.option("--all-databases", is_flag=True, help="Allow all databases.")
+@option("--role", type=click.Choice(ROLES), show_default="unchanged", help=_ROLE)
+@_databases("unchanged")
+@click.option("--all-databases", is_flag=True, help="Let the user access all databases.")
 def change(
     url: Options, name: str, role: str | None, databases: tuple[str, ...], all_databases: bool
 ) -> None:
-    """Replace the role or the databases of NAME. Its open connections are closed."""
+    """Change a user's role or databases.
+
+    The user's open connections are closed.
+    """
     with Client(url) as client:
         client.change_user(
             name, role=role, databases=databases or None, all_databases=all_databases
@@ -152,9 +179,9 @@ def change(
 @user.command()
 @url_argument
 @_name
-@click.option("--if-exists", is_flag=True, help="A missing user is no error.")
+@click.option("--if-exists", is_flag=True, help="Do not fail if the user does not exist.")
 def remove(url: Options, name: str, if_exists: bool) -> None:
-    """Remove the user NAME, and close its connections."""
+    """Remove a user, and close the user's connections."""
     with Client(url) as client:
         client.remove_user(name, missing_ok=if_exists)
     say(f"there is no user {name} any more")

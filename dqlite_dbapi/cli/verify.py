@@ -37,16 +37,18 @@ def _sentences(found: Verification) -> Iterator[str]:
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.option(
     "--timeout",
+    metavar="SECONDS",
     type=click.FloatRange(0, min_open=True),
     default=60.0,
     show_default=True,
-    help="Seconds that the comparison may take.",
+    help="Time limit for the comparison.",
 )
 def verify(url: Options, as_json: bool, timeout: float) -> int:
     """Check that all members have the same databases.
 
-    Voters and standbys are compared at one entry of the log, while writers go on. The exit status
-    is 0 if all copies are equal, 1 if some differ, and 3 if a member could not be compared.
+    Voters and standbys are compared at the same entry of the Raft log, without blocking writes. The
+    exit status is 0 if all copies are equal, 1 if some differ, and 3 if a member could not be
+    compared.
     """
     with Client(url) as client:
         found = client.verify(timeout)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import socket
 import time
 from collections.abc import Sequence
@@ -25,15 +24,12 @@ from .zonetable import read_zone_table
 KEPT_PORTS = (9001, 9002, 9003)
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def main(*, keep: bool = False) -> int:
     """Run the quickstart; return the exit status: 0, 1 (something failed) or 130 (Ctrl-C)."""
-    parser = argparse.ArgumentParser(prog="python -m dqlite_node demo", description=__doc__)
-    parser.add_argument("--keep", action="store_true", help="leave the members up until Ctrl-C")
-    options = parser.parse_args(argv)
     console = Console()
     try:
         with orderly_interrupts():
-            run(console, keep=options.keep)
+            run(console, keep=keep)
     except KeyboardInterrupt:
         console.print("interrupted; every member is stopped")
         return 130

@@ -9,6 +9,7 @@ import click
 if sys.platform == "win32":  # the imports would fail
     sys.exit("Error: members run only on Linux: use containers or WSL")
 
+from dqlite_dbapi.cli.help_text import examples
 from dqlite_node import __version__, engine_version
 from dqlite_node.cli import commands
 from dqlite_node.cli.certificates import certs
@@ -21,33 +22,42 @@ def _print_version(context: click.Context, _option: click.Parameter, wanted: boo
         context.exit()
 
 
-@click.group()
+@click.group(
+    epilog=examples(
+        "python -m dqlite_node demo",
+        "python -m dqlite_node run --data-dir data --address 127.0.0.1:9001",
+    )
+)
 @click.option(
     "--version",
     is_flag=True,
     is_eager=True,
     expose_value=False,
     callback=_print_version,
-    help="Print the versions of this package and of libdqlite.",
+    help="Print the versions of dqlite-python and of libdqlite.",
 )
 def cli() -> None:
-    """Run members of a dqlite cluster."""
+    """Run members of a dqlite cluster.
+
+    To query, inspect or back up a running cluster, use `dqlite-py`.
+    """
 
 
-@cli.command(
-    context_settings={"ignore_unknown_options": True, "help_option_names": []},
-    add_help_option=False,
-)
-@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def demo(arguments: tuple[str, ...]) -> None:
-    """Run a three-member cluster that loses its leader."""
+@cli.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.option("--keep", is_flag=True, help="Keep the members running at the end, until Ctrl-C.")
+def demo(keep: bool) -> None:
+    """Show a cluster of three surviving a failover.
+
+    The demo starts three members on this machine, runs a migration and some queries, kills the
+    leader during writes, and checks that no acknowledged row is lost.
+    """
     try:
         from dqlite_node.quickstart.show import main
     except ModuleNotFoundError as error:
         raise click.ClickException(
             f"{error.name} is missing: pip install 'dqlite-python[alembic,cli]'"
         ) from None
-    sys.exit(main(arguments))
+    sys.exit(main(keep=keep))
 
 
 for command in (commands.run, commands.recover, certs, show_features):

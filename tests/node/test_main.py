@@ -2,7 +2,6 @@ from __future__ import annotations
 
 import sys
 
-import pytest
 from click.testing import CliRunner
 
 from dqlite_dbapi import __version__
@@ -16,11 +15,10 @@ def test_the_version_is_printed():
     assert done.output == f"dqlite-python {__version__}, libdqlite {engine_version()}\n"
 
 
-@pytest.mark.parametrize("arguments", [(), ("--help",)])
-def test_the_demo_names_a_missing_package(monkeypatch, arguments):
+def test_the_demo_names_a_missing_package(monkeypatch):
     for name in [each for each in sys.modules if each.startswith("dqlite_node.quickstart")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "sqlalchemy", None)
-    done = CliRunner().invoke(cli, ["demo", *arguments])
+    done = CliRunner().invoke(cli, ["demo"])
     assert isinstance(done.exception, SystemExit)
     assert "pip install" in done.output

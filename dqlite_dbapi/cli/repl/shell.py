@@ -12,6 +12,7 @@ import click
 from dqlite_dbapi import Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import say
+from dqlite_dbapi.cli.help_text import examples
 from dqlite_dbapi.cli.progress import showing_commits
 from dqlite_dbapi.cli.sql import script_text
 
@@ -19,15 +20,17 @@ from dqlite_dbapi.cli.sql import script_text
 _CTRL_C = (KeyboardInterrupt, AssertionError, UnboundLocalError)
 
 
-@click.command(cls=UrlCommand)
+@click.command(cls=UrlCommand, epilog=examples("dqlite-py shell dqlite://db1:9001/app"))
 @url_argument
 def shell(url: Options) -> None:
-    """Open an interactive shell, with completion and history.
+    """Open an interactive SQL shell.
 
-    It has a pager and several output formats; `.help` lists its commands.
-    The prompt shows the database, the leader, and a `*` while a transaction is open. Each statement
-    is committed by itself, unless you type BEGIN. Without a terminal, the shell runs the statements
-    and commands on stdin, and stops at the first error.
+    The shell has completion, history, a pager and several output formats; `.help` lists its
+    commands. The prompt shows the database, the leader, and a `*` while a transaction is open. Each
+    statement is committed on its own, unless you type BEGIN.
+
+    Without a terminal, the shell runs the statements and commands on stdin, and stops at the first
+    error.
     """
     text = "" if sys.stdin.isatty() else script_text(sys.stdin.buffer.read(), "stdin")
     if not (text.strip() or sys.stdin.isatty()):

@@ -9,54 +9,71 @@ import click
 
 from dqlite_dbapi import Client, Options
 from dqlite_dbapi.cli.arguments import UrlCommand, url_argument
+from dqlite_dbapi.cli.help_text import examples
 from dqlite_dbapi.cli.status_server.httpd import HttpServer
 
 
-@click.command("serve-status", cls=UrlCommand)
+@click.command(
+    "serve-status",
+    cls=UrlCommand,
+    epilog=examples("dqlite-py serve-status dqlite://db1:9001/app --read --port 8008"),
+)
 @url_argument
-@click.option("--host", default="127.0.0.1", show_default=True, help="Address to listen at.")
+@click.option(
+    "--host", metavar="HOST", default="127.0.0.1", show_default=True, help="Address to listen on."
+)
 @click.option(
     "--port",
+    metavar="PORT",
     type=click.IntRange(0, 65535),
     default=8008,
     show_default=True,
-    help="Port to listen at; 0 chooses a free one.",
+    help="Port to listen on; 0 chooses a free one.",
 )
 @click.option(
-    *("--interval", "interval"),
+    "--interval",
+    metavar="SECONDS",
     type=click.FloatRange(0.1, 3600),
     default=1.0,
     show_default=True,
-    help="Seconds between checks.",
+    help="Time between checks.",
 )
 @click.option(
-    *("--timeout", "timeout"),
+    "--timeout",
+    metavar="SECONDS",
     type=click.FloatRange(0.1, 60),
     default=1.0,
     show_default=True,
-    help="Seconds that a check may take.",
+    help="Time limit for one check.",
 )
 @click.option(
     *("--history", "size"),
+    metavar="N",
     type=click.IntRange(10, 3600),
     default=300,
     show_default=True,
-    help="Number of checks that the page shows.",
+    help="Number of past checks that the page's plots show.",
 )
-@click.option("--read", is_flag=True, help="Also check that URL's database can be read.")
+@click.option("--read", is_flag=True, help="Also check that the database in URL can be read.")
 @click.option(
     *("--data-dir", "directory"),
+    metavar="DIRECTORY",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Data directory of a member on this machine, to add its size and the age of its newest"
-    " snapshot to the metrics.",
+    help="Data directory of a member on this machine. Adds its size and the age of its last"
+    " checkpoint to the metrics.",
 )
 @click.option(
-    "--name", default="dqlite", show_default=True, help="Name of the cluster on the page."
+    "--name",
+    metavar="NAME",
+    default="dqlite",
+    show_default=True,
+    help="Name of the cluster on the page.",
 )
 @click.option(
     *("--allow-cancel", "cancels"),
     is_flag=True,
-    help="Allow everyone who can open the page to end statements and holders of write locks.",
+    help="Let everyone who can open the page cancel statements and disconnect clients that hold"
+    " write locks.",
 )
 def serve_status(
     url: Options,
@@ -70,11 +87,13 @@ def serve_status(
     name: str,
     cancels: bool,
 ) -> None:
-    """Serve a status page of the cluster until Ctrl-C.
+    """Serve a status page, health checks and metrics.
 
-    Paths: / for browsers, /livez and /readyz for health checks, /metrics for Prometheus. The server
-    changes nothing, unless --allow-cancel is given. It has no password and no TLS. To open it to
-    other machines, put a web server with both in front of it.
+    The server runs until Ctrl-C. It serves / for browsers, /livez and /readyz for health checks,
+    and /metrics for Prometheus. It changes nothing, unless you pass --allow-cancel.
+
+    It has no authentication and no TLS. To open it to other machines, put a reverse proxy with both
+    in front of it.
     """
     from dqlite_dbapi.cli.status_server.service import StatusService
 

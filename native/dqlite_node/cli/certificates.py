@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.errors import NodeError
 from dqlite_node.gate.rights import ROLES
@@ -241,48 +242,58 @@ def _write(
         fresh.replace(path)
 
 
-@click.command()
-@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.command(
+    epilog=examples("python -m dqlite_node certs pki --member db1,10.0.0.1 --client shop")
+)
+@argument(
+    "directory",
+    "Directory for the certificates and keys.",
+    type=click.Path(file_okay=False, path_type=Path),
+)
 @click.option(
     "--member", "members", multiple=True, metavar="HOST[,HOST...]",
-    help="Make a member's pair, named after the first host. List all its hosts and IP addresses.",
+    help="Create a member's certificate, named after the first host. List all host names and IP"
+    " addresses of the member. Can be repeated.",
 )  # fmt: skip
 @click.option(
     "--client",
     "clients",
     multiple=True,
     metavar="NAME",
-    help="Make a client's pair, which may use SQL.",
+    help="Create a certificate for a client that may run SQL. Can be repeated.",
 )
 @click.option(
     "--backup",
     "backups",
     multiple=True,
     metavar="NAME",
-    help="Make a pair that may use SQL and copy databases.",
+    help="Create a certificate that may run SQL and copy databases. Can be repeated.",
 )
 @click.option(
     "--operator",
     "operators",
     multiple=True,
     metavar="NAME",
-    help="Make a pair that may also add, change and remove members.",
+    help="Create a certificate that may also add, change and remove members. Can be repeated.",
 )
-@click.option(
+@option(
     "--id",
     "ids",
+    metavar="ID",
+    show_default="any id",
     multiple=True,
     type=click.IntRange(1),
-    help="Limit the members' pairs to this member id; repeat the option for more.",
+    help="Limit the members' certificates to this member id. Can be repeated.",
 )
 @click.option(
     "--days",
+    metavar="DAYS",
     type=click.IntRange(1, AUTHORITY_DAYS),
     default=DAYS,
     show_default=True,
-    help="Number of days that the pairs are valid.",
+    help="How long the certificates are valid.",
 )
-@click.option("--renew", is_flag=True, help="Replace existing pairs.")
+@click.option("--renew", is_flag=True, help="Replace certificates that already exist.")
 def certs(
     directory: Path,
     members: tuple[str, ...],
@@ -293,9 +304,10 @@ def certs(
     days: int,
     renew: bool,
 ) -> None:
-    """Make pairs of certificate and key in DIRECTORY.
+    """Create TLS certificates for members and clients.
 
-    The authority that signs them is made first, if DIRECTORY has none.
+    Each certificate gets its own key. If DIRECTORY has no certificate authority to sign them, the
+    command creates one first.
     """
     wanted: list[tuple[str, list[str], list[str]]] = []
     for member in members:

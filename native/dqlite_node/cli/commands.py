@@ -19,10 +19,11 @@ from typing import Any
 
 import click
 
+from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.util.escaping import get_logger, printable
 from dqlite_node.app import App
 from dqlite_node.channel import SERVING
-from dqlite_node.cli.flags import app_flag, member_flags
+from dqlite_node.cli.flags import app_flag, member_flags, node_flag
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
 from dqlite_node.gate.rights import ROLES
@@ -60,84 +61,126 @@ def _addresses(_context: object, _parameter: object, values: tuple[str, ...]) ->
     return [part for part in parts if part]
 
 
-@click.command()
+@click.command(
+    epilog=examples(
+        "python -m dqlite_node run --data-dir data --address 127.0.0.1:9001",
+        "python -m dqlite_node run --data-dir /var/lib/dqlite --address db1:9001 \\",
+        "  --cluster db1:9001,db2:9001,db3:9001 --secret-file /etc/dqlite/secret",
+    )
+)
 @click.option(
     "--data-dir",
+    metavar="DIRECTORY",
     required=True,
     type=click.Path(path_type=Path),
-    help="Directory for the member's data; each member needs its own.",
+    help="Directory for the member's data, created if missing. Each member needs its own.",
 )
 @click.option(
-    "--address", required=True, help="host:port under which members and clients reach this member."
+    "--address",
+    metavar="HOST:PORT",
+    required=True,
+    help="Address at which other members and clients reach this member.",
 )
-@click.option(
+@option(
     "--cluster",
+    metavar="HOST:PORT,...",
     multiple=True,
     callback=_addresses,
-    help="Addresses of all members, separated by commas; you can also repeat the option.",
+    show_default="this member alone",
+    help="Addresses of all members, separated by commas. Give all members the same list. Can be"
+    " repeated.",
 )
 @member_flags("bootstrap", before="failure_domain")
-@click.option("--node-id", type=int, help="Id of the member; random by default.")
-@click.option(
-    "--bind", "bind_address", help="host:port to listen at, if it differs from --address."
+@option(
+    "--node-id",
+    metavar="ID",
+    type=int,
+    show_default="the stored id, else a random one",
+    help="Id of the member. Without --cluster, a new member with an id other than 1 waits until"
+    " `dqlite-py cluster add` adds it.",
 )
-@app_flag("voters", "Target number of voters; must be odd.")
-@app_flag("standbys", "Target number of standbys.")
+@option(
+    "--bind",
+    "bind_address",
+    metavar="HOST:PORT",
+    show_default="same as --address",
+    help="Address to listen on, such as 0.0.0.0:9001.",
+)
+@app_flag("voters", "N", "Target number of voters; odd, and at least 3.")
+@app_flag("standbys", "N", "Target number of standbys, which have a copy of the data but no vote.")
 @member_flags("failure_domain", before="network_latency_ms")
-@app_flag("weight", "Members with a lower weight become voters first.")
+@app_flag("weight", "N", "Members with a lower weight become voters first.")
 @app_flag(
     "adjust_interval",
-    "Seconds after which a member that does not answer loses its vote to another.",
+    "SECONDS",
+    "A member that has not answered for this long loses its vote to another.",
 )
 @member_flags("network_latency_ms", before="connect_timeout")
-@click.option(
-    "--restart",
-    type=int,
-    help="How often a crashed member is started again within a minute; 0: never.",
-)
+@node_flag("restart", "N", "Restart a crashed member at most this many times a minute; 0: never.")
 @member_flags("connect_timeout", before="handover_timeout")
-@click.option(
+@option(
     "--start-timeout",
+    metavar="SECONDS",
     type=float,
-    help="Seconds that the member may take to load its data; no limit by default.",
+    show_default="no limit",
+    help="Time limit for the member to load its data.",
 )
-@click.option("--stop-timeout", type=float, help="Seconds that the member may take to stop.")
+@node_flag("stop_timeout", "SECONDS", "Time limit for the member to stop; then it is killed.")
 @member_flags("handover_timeout", before="extensions")
 @click.option(
     "--launcher",
+    metavar="WORD",
     multiple=True,
-    help="Command that starts the Python interpreter of the member's process, such as another"
-    " loader; repeat the option for its arguments.",
+    help="Command to put in front of the Python interpreter of the member's process, such as"
+    " another loader. Repeat the option for each of its arguments.",
 )
 @member_flags("extensions")
-@click.option("--tls-ca", help="PEM file with the trusted authorities; enables TLS.")
-@click.option("--tls-cert", help="PEM file with this member's certificate.")
-@click.option("--tls-key", help="PEM file with the key, if it is not in the file of --tls-cert.")
 @click.option(
-    "--tls-server-name",
-    help="Name in all members' certificates, if they do not contain the hosts of the addresses.",
+    "--tls-ca",
+    metavar="FILE",
+    help="PEM file with the trusted certificate authorities. With --tls-cert, it enables TLS.",
 )
-@click.option(
+@click.option("--tls-cert", metavar="FILE", help="PEM file with this member's certificate.")
+@option(
+    "--tls-key",
+    metavar="FILE",
+    show_default="same as --tls-cert",
+    help="PEM file with the certificate's private key.",
+)
+@option(
+    "--tls-server-name",
+    metavar="NAME",
+    show_default="the host of each address",
+    help="Name to expect in the certificates of all members.",
+)
+@option(
     "--tls-default-role",
     type=click.Choice(ROLES),
-    help="Role for certificates without a role, such as go-dqlite's. By default they are refused.",
+    show_default="refuse such certificates",
+    help="Role for certificates that name no role, such as go-dqlite's.",
 )
-@click.option(
+@option(
     "--tls-connections",
+    metavar="N",
     type=int,
-    help="Maximum number of connections from one client address; 256 by default.",
+    show_default=str(TLSFiles.connections),
+    help="Maximum number of TLS connections from one client address.",
 )
 @click.option(
     "--log-level",
     default="info",
     show_default=True,
     type=click.Choice(["debug", "info", "warning", "error"]),
-    help="Least severe messages to log.",
+    help="Lowest level of the messages that are logged to stderr.",
 )
 def run(log_level: str, **options: Any) -> None:
-    """Run a member. On SIGTERM or SIGINT it hands over to other members and stops.
+    """Run one member of a cluster, as a service.
 
-    On SIGHUP it reads certificate and secret again; in a terminal, which may be closed, it stops.
+    Start it on each machine with the same --cluster, in any order. New members bootstrap a cluster
+    together once all of them are up, or join the cluster that is already running.
+
+    On SIGTERM or SIGINT the member hands over its leadership and role, and stops. On SIGHUP it
+    reloads its certificate and its secret, unless it runs in a terminal: there SIGHUP stops it.
     """
     logging.basicConfig(
         stream=sys.stderr, level=log_level.upper(), format="%(levelname)s %(name)s: %(message)s"
@@ -208,32 +251,59 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
     return 0
 
 
-@click.command()
-@click.argument("directories", nargs=-1, required=True, type=click.Path(path_type=Path))
-@click.option(
-    "--newest",
-    type=click.Path(path_type=Path),
-    help="Directory to continue with; by default the one with the newest log.",
+@click.command(
+    epilog=examples(
+        "python -m dqlite_node recover --dry-run /var/lib/dqlite",
+        "python -m dqlite_node recover /var/lib/dqlite --address db9:9001",
+    )
 )
-@click.option("--address", help="New address of the surviving member, if it has changed.")
-@click.option("--node-id", type=int, help="New id of the surviving member; random by default.")
+@argument(
+    "directories",
+    "Data directories of the surviving members.",
+    nargs=-1,
+    required=True,
+    type=click.Path(path_type=Path),
+)
+@option(
+    "--newest",
+    metavar="DIRECTORY",
+    type=click.Path(path_type=Path),
+    show_default="the one with the newest Raft log",
+    help="Data directory to continue with.",
+)
+@option(
+    "--address",
+    metavar="HOST:PORT",
+    show_default="unchanged",
+    help="New address of the surviving member.",
+)
+@option(
+    "--node-id",
+    metavar="ID",
+    type=int,
+    show_default="random",
+    help="New id of the surviving member.",
+)
 @click.option(
     "--gone",
+    metavar="HOST:PORT,...",
     multiple=True,
     callback=_addresses,
-    help="Addresses of lost members that other programs use now.",
+    help="Addresses of lost members at which another program listens now. Can be repeated.",
 )
 @click.option(
     "--drop-damaged",
     is_flag=True,
-    help="Drop the damaged end of a log. Use this only if no other member has the data.",
+    help="Drop the damaged end of a Raft log. Use this only if no other member has the data.",
 )
-@click.option("--dry-run", is_flag=True, help="Only print what would be done.")
+@click.option("--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
 def recover(directories: tuple[Path, ...], dry_run: bool, **options: Any) -> None:
-    """Make a new cluster from the newest of the surviving data DIRECTORIES.
+    """Recover a cluster that has lost its quorum for good.
 
-    Use it once, after a cluster has lost its majority for good, with every member stopped. Use it
-    also when the address of a cluster's only member has changed.
+    Stop all members first, and run the command only once. It turns the data directory with the
+    newest data into a new cluster of one member, which other members can then join.
+
+    Use it also when the address of a cluster's only member has changed.
     """
     try:
         with Recovery(directories, _say, **options) as recovery:

@@ -21,6 +21,7 @@ from dqlite_dbapi import Client, Connection, Error, Health, Options, Role
 from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import markdown_message, say
+from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_reach
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.sql import quoted
@@ -279,17 +280,35 @@ def _listener(address: str) -> str:
     return "a process listens there"
 
 
-@click.command()
-@click.argument("url", type=read_url, metavar="[URL]", required=False, envvar="DQLITE_URL")
-@click.option(
-    "--data-dir", type=click.Path(path_type=Path), help="Also check the data directory of a member."
+@click.command(epilog=examples("dqlite-py doctor dqlite://db1:9001/app --data-dir /var/lib/dqlite"))
+@argument(
+    "url",
+    "URL of a cluster to check; by default $DQLITE_URL. Without either, only this machine is"
+    " checked.",
+    type=read_url,
+    metavar="[URL]",
+    required=False,
+    envvar="DQLITE_URL",
 )
-@click.option("--timeout", default=2.0, show_default=True, help="Seconds to wait for the members.")
+@click.option(
+    "--data-dir",
+    metavar="DIRECTORY",
+    type=click.Path(path_type=Path),
+    help="Also check this data directory of a member.",
+)
+@click.option(
+    "--timeout",
+    metavar="SECONDS",
+    default=2.0,
+    show_default=True,
+    help="Time to wait for the members' answers.",
+)
 def doctor(url: Options | None, data_dir: Path | None, timeout: float) -> int:
-    """Print versions, ports, quorum and advice, for a bug report.
+    """Check the installation and a cluster, and give advice.
 
-    The command changes nothing and prints no values of options. The exit status is 1 if there is
-    advice.
+    The command prints versions, addresses and the state of each member. It changes nothing and
+    prints no values of options, so you can paste its output into a bug report. The exit status is 1
+    if there is advice.
     """
     sections = [("Versions", list(versions())), ("libdqlite", list(engine()))]
     if data_dir is not None:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from types import NoneType, UnionType
-from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import click
 
+from dqlite_dbapi.cli.help_text import Command, option
+from dqlite_node.node import Node
 from dqlite_node.settings import Flag, NodeOptions, RoleOptions, Settings
-
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 #: Name of an option -> its type and its flag, in the order of the help.
 _OPTIONS = {
@@ -37,10 +38,20 @@ def member_flags(first: str, *, before: str | None = None) -> Callable[[Command]
     return add
 
 
-def app_flag(name: str, text: str) -> Callable[[Command], Command]:
+def app_flag(name: str, metavar: str, text: str) -> Callable[[Command], Command]:
     """Return a decorator that adds the flag for an argument of `App`; `text` is its help."""
-    default = getattr(RoleOptions, name.removeprefix("adjust_"))
-    return click.option(_spelled(name), default=default, show_default=True, help=text)
+    return _number(name, getattr(RoleOptions, name.removeprefix("adjust_")), metavar, text)
+
+
+def node_flag(name: str, metavar: str, text: str) -> Callable[[Command], Command]:
+    """Return a decorator that adds the flag for an argument of `Node`; `text` is its help."""
+    return _number(name, inspect.signature(Node).parameters[name].default, metavar, text)
+
+
+def _number(name: str, default: float, metavar: str, text: str) -> Callable[[Command], Command]:
+    return click.option(
+        _spelled(name), default=default, show_default=True, metavar=metavar, help=text
+    )
 
 
 def _spelled(name: str) -> str:
@@ -48,7 +59,7 @@ def _spelled(name: str) -> str:
 
 
 def _option(name: str, hint: Any, flag: Flag) -> Callable[[Command], Command]:
-    """Most flags have no default, so that the default of `App` or `Node` applies."""
+    """A flag that describes its default passes none, so that `App` or the member chooses it."""
     kinds = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
     kind, spelling = kinds[0], flag.name or _spelled(name)
     parts = get_args(kind)  # of a tuple
@@ -65,6 +76,8 @@ def _option(name: str, hint: Any, flag: Flag) -> Callable[[Command], Command]:
         form = {"type": parts[0], "nargs": len(parts)}
     else:
         form = {"type": kind}
-    if flag.shows_default:
+    if flag.default:
+        form["show_default"] = flag.default
+    elif hint in (int, float):
         form |= {"default": getattr(Settings, name), "show_default": True}
-    return click.option(spelling, name, metavar=flag.metavar, help=flag.help, **form)
+    return option(spelling, name, metavar=flag.metavar, help=flag.help, **form)

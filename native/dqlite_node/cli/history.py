@@ -18,6 +18,7 @@ from dqlite_dbapi.backup.snapshot import open_copy
 from dqlite_dbapi.backup.stand_ins import add_collations
 from dqlite_dbapi.cli.arguments import UrlCommand, read_url
 from dqlite_dbapi.cli.formats import WRITERS, say
+from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.cli.moment import NEWEST, read_moment, show_moment
 from dqlite_node.cli.table_text import table_text
@@ -45,31 +46,42 @@ def read_time(text: str) -> float:
     return Stamp(digits) if digits != text and digits.isdecimal() else read_moment(text)
 
 
-source_argument = click.argument("url", type=read_source, metavar="URL")
-key_option = click.option(
-    "--key", metavar="FILE", help="File with the key, if an archive is encrypted."
+source_argument = argument(
+    "url",
+    "URL such as dqlite://db1:9001/app. To go back in time, you can also name an archive's folder"
+    " or bucket, or a member's data directory. Leave it out, or write `-`, to use $DQLITE_URL.",
+    type=read_source,
+    metavar="URL",
 )
+key_option = click.option("--key", metavar="FILE", help="Key file of an encrypted archive.")
 
 
-@click.command(cls=UrlCommand)
+@click.command(
+    cls=UrlCommand,
+    epilog=examples(
+        "dqlite-py history dqlite://db1:9001/app", "dqlite-py history s3://backups/app --check"
+    ),
+)
 @source_argument
 @key_option
 @click.option(
     "--most",
+    metavar="N",
     type=click.IntRange(1),
     default=20,
     show_default=True,
-    help="Number of large changes to show: the newest.",
+    help="Show at most this many large changes, the newest ones.",
 )
-@click.option("--check", is_flag=True, help="Read everything; fail if a moment cannot be restored.")
+@click.option(
+    "--check", is_flag=True, help="Read all data, and fail if any listed time cannot be restored."
+)
 def history(url: Options | str, key: str | None, most: int, check: bool) -> None:
-    """Show to which times you can go back, and large changes.
+    """Show how far back you can restore, and large changes.
 
-    URL is that of a cluster, whose members know the last hours; or the folder or bucket of an
-    archive; or a member's data directory. Large changes have removed or changed many rows,
-    dropped a table, removed a database, or written more than 8 MB, as migrations do. The time in
-    front of each is the last moment before it, for `restore --at`. If the leader's clock has
-    jumped, that is shown too.
+    A cluster's members keep the last hours; an archive reaches further. A large change is a
+    transaction that deleted or updated many rows, dropped a table, removed a database, or wrote
+    more than 8 MB, as migrations do. Each is listed with the last moment before it, which you can
+    pass to `restore --at`. Jumps of the leader's clock are listed too.
     """
     from dqlite_node.archive.moments import show_stamp
     from dqlite_node.archive.restore import check_all, periods

@@ -13,29 +13,36 @@ from dqlite_dbapi import Options, snapshot
 from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.backup import copy_in, load_options
 from dqlite_dbapi.cli.formats import WRITERS, say
+from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_node.cli.history import Output, key_option, read_time, restore_at, source_argument
 
 
 def _back_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options of `restore` that go back in time, in the order of the help."""
-    for option in (
+    for add in (
         click.option(
             "--address",
             metavar="HOST:PORT",
-            help="With --at: make FILE the data directory of a new cluster's first member.",
+            help="With --at: create FILE as the data directory of a new cluster's first member,"
+            " which has this address.",
         ),
         click.option(
             "--format",
             "style",
             type=click.Choice(list(WRITERS)),
             default="table",
+            show_default=True,
             help="With --sql: output format of the rows.",
         ),
-        click.option("--sql", metavar="SELECT", help="With --at: print the rows of a query."),
+        click.option(
+            "--sql",
+            metavar="SELECT",
+            help="With --at: run this query on the old data, and print its rows.",
+        ),
         click.option(
             "--table",
             metavar="NAME",
-            help="With --at: print SQL text that brings back the rows that a table lacks.",
+            help="With --at: print an SQL script that inserts the deleted rows of this table.",
         ),
         click.option(
             "--no-verify",
@@ -43,16 +50,22 @@ def _back_options(command: Callable[..., None]) -> Callable[..., None]:
             help="With --at: accept a result that differs from the checksums in the archive.",
         ),
         key_option,
-        click.option("--database", help="With --at: the database, if URL does not name it."),
+        option(
+            "--database",
+            metavar="NAME",
+            show_default="the one in URL",
+            help="With --at: the database to restore.",
+        ),
         click.option(
             "--at",
             "moment",
             type=read_time,
             metavar="TIME",
-            help="Go back in time: see above. 14:30, 20m (ago), '2026-03-01 14:30' or now.",
+            help="Restore the state at this time, such as 14:30, 20m (ago), '2026-03-01 14:30' or"
+            " now. Times are local, unless they name a time zone.",
         ),
     ):
-        command = option(command)
+        command = add(command)
     return command
 
 
@@ -79,23 +92,36 @@ def _note_load_options(options: dict[str, Any]) -> None:
 _FOR_BACK = ("database", "key", "address", "table", "sql", "no_verify", "style")
 
 
-@click.command(cls=UrlCommand)
+@click.command(
+    cls=UrlCommand,
+    epilog=examples(
+        "dqlite-py restore dqlite://db1:9001/app app.db",
+        "dqlite-py restore dqlite://db1:9001/app before.db --at 20m",
+        "dqlite-py restore dqlite://db1:9001/app --at 14:30 --table book > book.sql",
+    ),
+)
 @source_argument
-@click.argument(
-    "path", type=click.Path(path_type=Path), metavar="FILE", required=False, callback=_needed_file
+@argument(
+    "path",
+    "SQLite file to read; with --at, the file to write. Not needed with --sql or --table.",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    required=False,
+    callback=_needed_file,
 )
 @load_options
 @_back_options
 def restore(
     url: Options | str, path: Path | None, moment: float | None, check: bool, **options: Any
 ) -> None:
-    """Copy a SQLite file into URL's database; or, with --at, a database of the past into a file.
+    """Restore a backup, or a database as it was earlier.
 
-    Without --at, the database must be empty. If FILE.sha256 exists, the checksum is compared first.
-    To resume after an interruption, run the command again without --overwrite.
+    Without --at, the command copies the SQLite file FILE into the database in URL, which must be
+    empty. If FILE.sha256 exists, the checksum is verified first. To resume after an interruption,
+    run the command again without --overwrite.
 
-    With --at, the cluster is not changed: a new FILE is written, with the database as it was at
-    TIME. URL can also be an archive or a member's data directory, as for `dqlite-py history`.
+    With --at, the command writes the database as it was at TIME to a new FILE, and does not change
+    the cluster. `dqlite-py history` shows which times you can restore.
     """
     back = {name: options.pop(name) for name in _FOR_BACK}
     if moment is not None:

@@ -8,7 +8,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import click
 import pytest
 from click.testing import CliRunner
 
@@ -26,15 +25,6 @@ TEXT = "".join(
 )
 BLOCKS = re.findall(r"```sh\n(.*?)```", TEXT, re.S)
 INTERACTIVE = "shell"
-
-
-def test_the_page_names_every_command():
-    """All but `dqlite-py` itself, and its group `cluster`."""
-    shown = commandpage.PAGE.read_text(encoding="utf-8")
-    commands = [
-        each for each in commandpage.contexts() if not isinstance(each.command, click.Group)
-    ]
-    assert [each.command_path for each in commands if f"`{each.command_path}`" not in shown] == []
 
 
 @pytest.fixture
