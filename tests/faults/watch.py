@@ -11,6 +11,24 @@ _HANDSHAKE = struct.pack("<Q", 1)
 _WHO_LEADS = struct.pack("<IBBHQ", 1, 0, 0, 0, 0)
 
 
+def _connect(address: str) -> socket.socket:
+    host, _, port = address.rpartition(":")
+    asked = socket.create_connection((host, int(port)), 30)
+    asked.sendall(_HANDSHAKE)
+    return asked
+
+
+def _names(asked: socket.socket, address: str) -> bool:
+    asked.sendall(_WHO_LEADS)
+    return address.encode() + b"\0" in asked.recv(4096)
+
+
+def names_itself_leader(address: str) -> bool:
+    """Ask a member once, without waiting for an election."""
+    with _connect(address) as asked:
+        return _names(asked, address)
+
+
 class LeaderWatch:
     """Notes when the first of `addresses` names itself the leader; a context manager."""
 
@@ -30,12 +48,9 @@ class LeaderWatch:
             thread.join()
 
     def _ask(self, address: str) -> None:
-        host, _, port = address.rpartition(":")
-        with socket.create_connection((host, int(port)), 5) as asked:
-            asked.sendall(_HANDSHAKE)
+        with _connect(address) as asked:
             while not self._stop.is_set():
-                asked.sendall(_WHO_LEADS)
-                if address.encode() + b"\0" in asked.recv(4096):
+                if _names(asked, address):
                     self.seen_at = min(self.seen_at, time.monotonic())
                     return
                 self._stop.wait(0.005)

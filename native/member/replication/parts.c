@@ -247,7 +247,9 @@ bool __wrap_progressMaybeUpdate(struct raft *r, unsigned i, raft_index last)
 bool __wrap_progressMaybeDecrement(struct raft *r, unsigned i, raft_index rejected, raft_index last)
 {
 	unsigned long long next = progressNextIndex(r, i);
-	if (rejected + 1 == next || (is_awaited(r, i) && rejected == follower_at(i)->awaited)) {
+	/* One that cannot be asked refuses heartbeats when the log has grown. If it has written all that was sent, its answer is lost. */
+	bool has_written = !copies_files(i) && last >= follower_at(i)->awaited;
+	if (rejected + 1 == next || (is_awaited(r, i) && (rejected == follower_at(i)->awaited || has_written))) {
 		forget_sent(i);
 	} else if (follower_at(i)->has_gap && progressState(r, i) == PROGRESS__PROBE && last + 1 != next &&
 		   last <= raft_last_index(r)) {
