@@ -30,7 +30,10 @@ run() {
 
 export DQLITE_NATIVE=require DQLITE_DBAPI_ACCEL=c PYTHONMALLOC=malloc
 # Reports go to files: of what a member prints, tests show only the end, and only if they look.
-export ASAN_OPTIONS="detect_leaks=0:log_path=$work/fault" UBSAN_OPTIONS=print_stacktrace=1
+export ASAN_OPTIONS="detect_leaks=0:log_path=$work/fault"
+# libdqlite encodes an empty BLOB by copying 0 bytes from NULL.
+echo 'nonnull-attribute:lib/serialize.h' >"$work/known"
+export UBSAN_OPTIONS="print_stacktrace=1:halt_on_error=1:suppressions=$work/known"
 export TSAN_OPTIONS="exitcode=0:report_signal_unsafe=0:log_path=$work/race"
 export PYTHONPATH="$work/code"
 case " $* " in
@@ -41,7 +44,7 @@ status=0
 
 # shellcheck disable=SC2086
 if [ "${SANITIZER:-address}" = address ]; then
-    build '-fsanitize=address,undefined -fno-sanitize-recover=all'
+    build '-fsanitize=address,undefined -fno-sanitize-recover=all -fsanitize-recover=nonnull-attribute'
     # Not the tests that measure memory or processor time, which the sanitizer needs itself, or that link libdqlite.
     run 'libasan.so libubsan.so' $codec $members -k 'not (leaks or build or kept or much_memory or schema_is_read_in)' "$@" ||
         status=1
