@@ -160,7 +160,7 @@ class ConnectionClosed(ProgrammingError):
 
 
 class NotSupportedError(DatabaseError, standard.NotSupportedError):
-    """The member cannot do this, or would be harmed by it (PEP 249)."""
+    """The member does not support this, or the driver blocks it as unsafe (PEP 249)."""
 
 
 class ClientError(Error):
@@ -185,7 +185,8 @@ class NotLeader(ConnectionLost):
 class NoLeader(OperationalError, ClientError):
     """No leader was found before the deadline; nothing was sent.
 
-    It comes at once, and is not retryable, if the members and the client refuse each other's TLS.
+    If the TLS handshake fails because one side rejects the other, this is raised at once, and is
+    not retryable.
     """
 
     is_disconnect = True
@@ -212,7 +213,7 @@ class PermissionDenied(OperationalError):
 
 
 class ClusterConflict(OperationalError, ClientError):
-    """The given addresses lead to two clusters, which the message names; nothing was sent."""
+    """The addresses belong to two different clusters, which the message names; nothing was sent."""
 
     is_disconnect = True
 
@@ -251,7 +252,7 @@ class LockLost(OperationalError, ClientError):
 
 
 class Deadlock(OperationalError):
-    """The holder of a named lock waits for one that this connection holds; it keeps its locks."""
+    """Waiting for this named lock would deadlock. The connection keeps the locks that it holds."""
 
 
 class CommitUnknown(OperationalError):
@@ -285,7 +286,7 @@ class Interrupted(OperationalError):
 
 
 class MemberCrashed(InternalError):
-    """The member crashed while it ran the statement, so the driver sends that to no other one.
+    """The member crashed during the statement, so the driver does not retry it on another.
 
     An open transaction is rolled back. The next statement connects to the new leader.
     """
@@ -300,7 +301,7 @@ class PoolTimeout(OperationalError):
 
 
 class TooManyRequests(PoolTimeout):
-    """As many requests as `max_waiting` allows already wait for a connection of the pool."""
+    """The pool's queue is full: `max_waiting` requests are already waiting for a connection."""
 
 
 class PoolClosed(OperationalError):

@@ -72,11 +72,11 @@ class Options:
     `member_options` further keywords of `dqlite_node.App`.
 
     Time limits: `connect_timeout` to find the leader; `timeout` for a call with all its retries
-    (for a long result, for each part of it; for a large COMMIT, since its last progress; unless it
-    is set, CREATE, ALTER, DROP and VACUUM may run for longer); `transaction_timeout` from BEGIN to
-    COMMIT; `busy_timeout` to wait for another writer; `peer_timeout` for a member's machine that
-    answers no packet. Unless they have their defaults, `tcp_user_timeout` replaces that, and
-    `keepalive` is the idle time before a probe; 0 leaves either to the system.
+    (it starts again with each chunk of a long result or of a large COMMIT; CREATE, ALTER, DROP and
+    VACUUM may run longer, unless you set it); `transaction_timeout` from BEGIN to COMMIT;
+    `busy_timeout` to wait for another writer; `peer_timeout` for a member's machine that answers no
+    packet. To tune TCP directly, set `tcp_user_timeout`, which replaces `peer_timeout`, and
+    `keepalive`, the idle time before a keep-alive probe; 0 selects the system's default for either.
 
     Transactions: mode of `begin`; `autocommit`; `isolation_level`, which sets both (as in
     `sqlite3`); `consistency` of reads: `leader`, `linearizable`, or `session` and `stale` with a

@@ -117,8 +117,9 @@ def acquire_lock(
 ) -> Any:
     """Acquire a named lock, as the driver's method does; await it for an `AsyncConnection`.
 
-    Returns False if another connection keeps holding it. The lock lasts until `release_lock`, or
-    until the connection is closed; a `Session` closes its own connection at each commit.
+    Returns False if another connection still holds it when the wait ends. The lock lasts until
+    `release_lock`, or until the connection is closed; a `Session` closes its own connection at each
+    commit.
     """
     if _is_async(connection, engines=False):
         return connection.run_sync(acquire_lock, name, blocking=blocking, timeout=timeout)

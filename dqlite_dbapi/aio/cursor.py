@@ -65,7 +65,7 @@ class AsyncCursor(BaseCursor, Generic[R]):
 
         If an item fails, the changes of those before it stay, as in `sqlite3`. With autocommit, the
         items of a list or tuple are committed together, and those of other iterables one by one.
-        What a RETURNING clause gives is discarded.
+        The rows of a RETURNING clause are discarded.
         """
         await self._connection._run(self._many(sql, parameters))
         return self
@@ -117,7 +117,7 @@ class AsyncCursor(BaseCursor, Generic[R]):
         return self._made(rows.take_all())
 
     async def scroll(self, value: int, mode: str = "relative") -> None:
-        """Move on by `value` rows, or back; with the mode `absolute`, to that row (PEP 249).
+        """Move forward or back by `value` rows; in the mode `absolute`, to that row (PEP 249).
 
         `IndexError` outside of the result, `NotSupportedError` for a row that is no longer held.
         """

@@ -15,9 +15,10 @@ _MB = 10**6
 
 
 class LargeCommit(NamedTuple):
-    """A COMMIT that the leader is sending to the other members in parts.
+    """A large COMMIT that the leader is sending to the other members in chunks.
 
-    `session`: the number of the client's connection. `sent` of its `size` bytes are on their way.
+    `session`: the number of the client's connection. `size`: the transaction's size in bytes.
+    `sent`: how many of them the leader has sent.
     """
 
     session: int
@@ -26,7 +27,7 @@ class LargeCommit(NamedTuple):
     size: int
 
     def describe(self) -> str:
-        """Return how far it is, such as `1,200.0 of 3,000.0 MB (40 %)`."""
+        """Return the progress, such as `1,200.0 of 3,000.0 MB (40 %)`."""
         percent = 100 * self.sent // max(self.size, 1)
         return f"{self.sent / _MB:,.1f} of {self.size / _MB:,.1f} MB ({percent} %)"
 

@@ -14,11 +14,11 @@ _COUNTS = "SELECT dqlite_concurrent()"
 class Concurrency(NamedTuple):
     """The transactions with `begin="concurrent"` at one member.
 
-    Now: `parked` transactions have let other writers in, and wait for their clients. The records of
-    all open ones take `record_bytes` of memory.
+    Current values: `parked` transactions have released the write lock while they wait for their
+    clients. The recorded statements of all open transactions take `record_bytes` of memory.
 
     Counted since the member's start: `replays` of parked transactions, their `replayed_statements`,
-    and `conflicts`, which are replays in which an answer was different.
+    and `conflicts`, which are replays in which a statement gave a different result.
     """
 
     parked: int

@@ -103,9 +103,9 @@ class Inspection(NamedTuple):
 
 
 class Usage(NamedTuple):
-    """How many connections use a database at a member, how many databases it has, and the limits.
+    """A member's numbers of client connections and of databases, with their limits.
 
-    That of connections follows from the file descriptors that its process may have.
+    The limit of connections follows from the process's limit of file descriptors.
     """
 
     connections: int

@@ -15,8 +15,9 @@ _MIB = 2**20
 class PageCache(NamedTuple):
     """The memory in which a member keeps pages of its databases.
 
-    In bytes: `size` is the member's option `cache_size`, of which `used` has pages. `changed` are
-    those that the databases' files do not have yet; `overflow` are such pages that wait on disk.
+    In bytes: `size` is the member's option `cache_size`, of which `used` is filled with pages.
+    `changed` are dirty pages, which no checkpoint has written to the database files yet; `overflow`
+    are dirty pages that were spilled to disk because the cache was full.
 
     Counted since the member's start: `hits` are pages that were read from the cache, `misses` those
     that were read from a file, and `loop_waits` how often Raft's event loop has waited for that.
@@ -35,7 +36,7 @@ class PageCache(NamedTuple):
         return f"{self.used / _MIB:,.0f} of {self.size / _MIB:,.0f} MiB"
 
     def describe_misses(self) -> str:
-        """Return the share of the reads of pages that went to a file, such as `0.4 %`."""
+        """Return the cache's miss rate, such as `0.4 %`."""
         return f"{100 * self.misses / max(self.hits + self.misses, 1):.1f} %"
 
 

@@ -37,25 +37,25 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
 
 @dataclass(frozen=True)
 class Profile:
-    """What one member says about itself.
+    """What one member reports about itself: its settings, its state and its release.
 
     `leader`: the address of the leader that it knows, or "". `members`: its list of the members.
-    Older versions and other programs tell only these two.
+    Members of other programs, and some of 0.1.0, report only these two.
 
-    `id`: its own. `settings`: those that all members should share, as text by name. `voters`: how
-    many the cluster should have. `origin`: which cluster this one has replaced, if any. `halt`: why
-    the member does not serve its data, under the key `reason`; empty if it does. `parts`: what it
-    knows of which members take transactions in parts, by their ids; empty if it takes none itself.
-    `trouble`: everything that it knows to be wrong, as in `Node.trouble`; "" if nothing is.
-    `is_replacing`: it has stopped to take a new copy of the data, or is about to. `first_voters`:
-    how many voters it expects a new cluster to get. `is_founding`: it has founded its cluster, and
-    lets applications wait until the others have joined. `is_undecided`: it has found that
-    copies differ, and that no majority agrees. `abstains`: it took its copy at such a time, so that
-    copy does not count towards a majority.
+    `id`: the member's id. `settings`: those that all members should share, as text by name.
+    `voters`: how many the cluster should have. `origin`: which cluster this one has replaced, if
+    any. `halt`: why the member does not serve its data, under the key `reason`; empty if it does.
+    `parts`: which members it knows to support chunked transactions, by their ids; empty if it does
+    not support them itself. `trouble`: everything that it knows to be wrong, as in `Node.trouble`;
+    "" if nothing is. `is_replacing`: it is replacing its data with another member's copy, or is
+    about to. `first_voters`: how many voters it expects a new cluster to get. `is_founding`: it has
+    bootstrapped its cluster, and makes applications wait until the others have joined.
+    `is_undecided`: it has found that copies differ, and that no majority agrees. `abstains`: it
+    took its copy at such a time, so that copy does not count towards a majority.
 
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
-    does not tell. `users_revision`: the last change of the users that it knows; None without a
-    secret. `release`: its version of dqlite-python, such as `0.2.0`; "" if it reports none.
+    does not report this. `users_revision`: the last change of the users that it knows; None without
+    a secret. `release`: its version of dqlite-python, such as `0.2.0`; "" if it reports none.
     """
 
     leader: str = ""

@@ -40,12 +40,13 @@ _MAX_NAMED = 5  #: databases in a sentence
 class Verification:
     """What a comparison of the members' copies has found. Members are given by their addresses.
 
-    `entry`: the entry of the log at which the copies were compared. `compared`: the members that
-    took part. `skipped`: the other voters and standbys, each with the reason; spares have no copy.
+    `entry`: the entry of the log at which the copies were compared. `compared`: the members whose
+    copies were compared. `skipped`: the other voters and standbys, each with the reason; spares
+    have no copy.
 
     `differing`: the members whose copy differs from a majority of the voters, each with the names
-    of these databases. `undecided`: the databases that differ, while no two voters agree and are a
-    majority; each with the groups of members that have the same copy.
+    of these databases. `undecided`: the databases whose copies differ without a majority of the
+    voters that agrees, each with the groups of members that have the same copy.
     """
 
     entry: int

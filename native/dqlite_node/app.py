@@ -43,7 +43,8 @@ _in_use_by_url: set[App] = set()
 class App(EarlierApp):
     """Runs a cluster member inside your application, and connects the application to the cluster.
 
-    It founds or joins the cluster, manages the members' roles, and hands over when it is closed.
+    It bootstraps or joins the cluster, and manages the members' roles. When it is closed, it hands
+    over its leadership and role.
 
     Use it as a context manager, also with `async with`, or call `start` and `close`. Methods may be
     called from any thread, and in forked processes.
@@ -54,15 +55,15 @@ class App(EarlierApp):
     data_dir, address, and node_options: as for `Node`. Programs in Go that use go-dqlite's
         `app` package can share the directory and the cluster. Without an address the member is
         private: only the directory's owner and root can connect, on this machine.
-    cluster: addresses of all members, the same on every machine. At the first start they found the
-        cluster together, once all are up. Later starts do not need the list. Without it the member
-        founds a cluster of its own.
+    cluster: addresses of all members, the same on every machine. At the first start they bootstrap
+        the cluster together, once all are up. Later starts do not need the list. Without it the
+        member starts a cluster of its own.
     voters, standbys: target numbers, voters odd and at least 3; the same on every machine.
     failure_domain: number of the rack or zone; voters are spread across them. weight: members
         with a lower weight are preferred as voters and standbys.
     adjust_interval: in seconds. A member that has not answered the leader for this long loses its
         vote to another.
-    bootstrap: True: found a new cluster without waiting for the others; False: never found one.
+    bootstrap: True: start a new cluster without waiting for the others; False: only join one.
     tls: certificate for peers and clients, and for the connections that the application makes.
     secret_file, secret: as for `Node`. The application's connections use it, unless they get a
         `user`.

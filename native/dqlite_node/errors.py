@@ -82,7 +82,7 @@ class NodeCrashed(NodeError):
     ) -> NodeCrashed:
         """Make the error from `subprocess`'s return code: negative is a signal's number.
 
-        None: somebody else has taken it.
+        None if the code is unknown, because other code has waited for the process.
         """
         signal = -returncode if returncode is not None and returncode < 0 else None
         exitcode = None if signal else returncode

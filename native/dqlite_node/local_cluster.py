@@ -97,8 +97,8 @@ class LocalCluster:
     def start(self) -> None:
         """Start every member, and add those that are not in the cluster yet as voters.
 
-        Returns when all of them know that. Raises NodeStartError, ClusterError, or the cluster
-        client's errors; it closes everything before.
+        Returns when every member knows all voters. After an error it closes the cluster, and raises
+        NodeStartError, ClusterError, or an error of the cluster client.
         """
         try:
             self._all(Node.start)
@@ -141,7 +141,7 @@ class LocalCluster:
         self.members[index].pause()
 
     def resume(self, index: int) -> None:
-        """Let a paused member go on; NodeNotRunningError."""
+        """Let a paused member continue; NodeNotRunningError."""
         self.members[index].resume()
 
     def heal(self, timeout: float = TIMEOUT) -> None:

@@ -162,7 +162,7 @@ class Supervisor:
 
     @property
     def client_options(self) -> dict[str, Any]:
-        """Options of the driver for connections to the member, as it has run last."""
+        """Options of the driver for connections to the member, as of its last start."""
         found = client_options(self.known_cluster.options)
         # Without `ssl`, the driver would offer the environment's secret to a member that has none.
         return found or ({"ssl": False} if os.environ.keys() & SECRET_VARIABLES else {})
@@ -209,13 +209,14 @@ class Supervisor:
     def is_lost(self) -> bool:
         """Whether the member's process has ended by itself and is not started again.
 
-        So it is after a crash with `restart=0`, and after SIGTERM unless `App` shares the member.
+        That is the case after a crash with `restart=0`, and after SIGTERM unless `App` shares the
+        member.
         """
         return self._is_lost and self._state is NodeState.CRASHED
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether the member runs and takes part: it has what the leader wrote until lately."""
+        """Whether the member is running and has caught up with the leader's recent writes."""
         process = self._living()
         return process is not None and bool(process.state.get("has_caught_up"))
 
@@ -280,7 +281,7 @@ class Supervisor:
     def pause(self) -> None:
         """Freeze the member's process (SIGSTOP); NodeNotRunningError.
 
-        A paused member does not notice when this process is killed, and stays behind then.
+        A paused member does not notice when this process is killed, and is then left running.
         """
         with self._transition("signal"):
             self._running_process().pause()
