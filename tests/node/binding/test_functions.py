@@ -217,18 +217,15 @@ def test_others_wait_for_nothing(certificates, database):
         ):
             other.execute("CREATE TABLE t (a)")
             other.commit()
-            thread = threading.Thread(target=busy.execute, args=("SELECT compute(10)",))
-            thread.start()
-            longest = 0.0
-            while thread.is_alive():
-                begun = time.monotonic()
+
+            def write():
                 other.execute("INSERT INTO t VALUES (1)")
                 other.commit()
-                longest = max(longest, time.monotonic() - begun)
                 time.sleep(0.05)
-            thread.join()
+
+            commits = answers_during(lambda: busy.execute("SELECT compute(10)"), write)
         assert cluster.wait_leader() == leader
-        assert longest < 2, longest
+        assert commits > 20
 
 
 def test_what_cannot_be_loaded_says_why():
