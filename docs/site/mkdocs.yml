@@ -71,6 +71,7 @@ nav:
       - how-to/alembic.md
       - how-to/change-tables.md
       - how-to/change-types.md
+      - how-to/backfill.md
       - how-to/locks.md
       - how-to/concurrent.md
       - how-to/pool.md
@@ -114,6 +115,7 @@ nav:
       - reference/rights.md
       - reference/differences-from-sqlite3.md
       - reference/dialects.md
+      - reference/migrations.md
       - reference/command-line.md
       - reference/node.md
       - reference/hazards.md

@@ -16,8 +16,8 @@ def test_members_know_the_tables_of_loads():
     assert set(re.findall(r'"(\w+)"', listed)) == PROGRESS_TABLES
 
 
-def test_the_page_on_alembic_names_all_of_them():
-    text = (ROOT / "docs/how-to/alembic.md").read_text(encoding="utf-8")
+def test_the_page_on_migrations_names_all_of_them():
+    text = (ROOT / "docs/reference/migrations.md").read_text(encoding="utf-8")
     assert set(re.findall(r"`(\w+)`", text)) >= OWN_TABLES
 
 
