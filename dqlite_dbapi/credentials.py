@@ -92,10 +92,11 @@ class Credentials:
     def take(self, password: object) -> None:
         """Keep what the program's function has returned; `InterfaceError` if it is no password."""
         if not isinstance(password, str) or not password:
-            what = "an empty text" if password == "" else type(password).__name__
+            what = "an empty string" if password == "" else type(password).__name__
             raise NoPassword(
                 f"the function in the option password has returned {what}",
-                hint="return the password as str; only dqlite_dbapi.aio takes a coroutine function",
+                hint="return the password as str; only dqlite_dbapi.aio accepts a coroutine"
+                " function",
             )
         self._password, self._fresh_until = password, time.monotonic() + _FRESH
 

@@ -71,7 +71,7 @@ class MemoryNodeStore:
             is_rebuilt = before == sorted(member.address for member in session.members)
             _log.log(
                 logging.INFO if is_rebuilt else logging.WARNING,
-                "going on with another cluster, which %s leads; the last one was at %s",
+                "continuing with another cluster, led by %s; the previous one was at %s",
                 session.address,
                 ", ".join(before),
             )

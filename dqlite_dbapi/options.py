@@ -320,8 +320,8 @@ def _member_problems(options: Options) -> Iterator[tuple[str, str]]:
     if options.uses_tls and options.address is None:
         yield (
             "with dir, TLS needs the option address",
-            "without address, leave out the options for TLS: a private member needs none, and those"
-            " of a running member are used by themselves",
+            "without address, leave out the options for TLS: a private member needs none, and"
+            " those of a running member are used automatically",
         )
     if options.uses_tls and not (options.tls_ca and options.tls_cert):
         yield "with dir, TLS needs tls_ca and tls_cert", "the member uses these files, too"
@@ -493,7 +493,7 @@ def check_url_name(name: str) -> None:
     found = _NO_NAME.search(name)
     if found is not None:
         raise InterfaceError(
-            f"the URL ends with {shown_url(name)[:60]!r}, which is no plain name of a database",
+            f"the URL ends with {shown_url(name)[:60]!r}, which is not a plain database name",
             hint="options follow a '?', as in dqlite://host:port/database?timeout=5"
             if "&" in found[0]
             else f"remove {found[0]!r}, or write it as {quote(found[0], safe='')}",

@@ -140,7 +140,7 @@ class TLS:
             try:
                 stamps, context = _context_of(files)
             except InterfaceError as error:
-                _log.warning("the TLS files in use stay: %s", error)
+                _log.warning("cannot reload the TLS files, keeping the old ones: %s", error)
             self._loaded = stamps, context
         return context
 
@@ -354,7 +354,7 @@ def _bad_pair(cert: str, path: str, error: Exception, *, password: str | None) -
         return wrong
     if password is not None and b"ENCRYPTED" in _content(path):
         hint = "it ends with a blank or a line end" if password != password.rstrip() else None
-        return InterfaceError(f"tls_key_password is not the one of the key in {path}", hint=hint)
+        return InterfaceError(f"tls_key_password is wrong for the key in {path}", hint=hint)
     return _bad_file("tls_cert", cert if cert == path else f"{cert} with {path}", error)
 
 

@@ -77,7 +77,7 @@ class Transaction:
             if error is not None and not isinstance(error, Exception):
                 return None  # a cancellation has to go on
             raise ProgrammingError(
-                "a transaction block has ended before one that began later, so the whole"
+                "a transaction block ended while one that began later was still open, so the whole"
                 " transaction was rolled back",
                 hint="give each thread or task its own connection, for example from a pool",
             )

@@ -91,7 +91,8 @@ class FileDownload:
                 f"the member's file {error}",
                 code=DAMAGED_PAGE,
                 address=session.address,
-                hint="copy another member; `dqlite-py cluster status` shows whether this one heals",
+                hint="copy another member; `dqlite-py cluster status` shows whether this one is"
+                " being repaired",
             ) from None
         except Error as error:
             if session.state is SessionState.READY and not error.is_disconnect:  # else it resumes
@@ -168,9 +169,9 @@ class FileDownload:
             piece = yield from read_piece(self, first)
             if piece is None:
                 raise OperationalError(
-                    "the member no longer has its log since the copy was begun",
+                    "the member has already deleted log entries that were written during the copy",
                     address=self._session.address,
-                    hint="try again, while less is written",
+                    hint="try again when there are fewer writes",
                 )
             found: list[Entry] = []
             for place, entries in piece.batches():

@@ -288,7 +288,7 @@ class _Download:
         for _ in range(0, _LONGEST_NAME, U64.size):
             if b"\0" in (yield from self._exactly(U64.size)):
                 return
-        raise ProtocolViolation("a file name without end", address=self._session.address)
+        raise ProtocolViolation("a file name is not terminated", address=self._session.address)
 
     def _pour(self, size: int) -> Flow[None]:
         write = self._fetch.sink.write

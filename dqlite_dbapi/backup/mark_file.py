@@ -36,7 +36,7 @@ def decode_mark(content: bytes) -> dict[str, Any]:
         content = b"{" + content[_START:]
     values = json.loads(content, object_pairs_hook=_without_repeated_keys)
     if not (isinstance(values, dict) and {"index", "databases"} <= values.keys() <= _KEYS):
-        raise ValueError("it does not have the keys of a mark")
+        raise ValueError("it lacks the keys of a checkpoint record")
     numbers = [values.get(key, 0) for key in _NUMBERS]
     are_numbers = all(isinstance(each, int) and 0 <= each < 2**64 for each in numbers)
     if not (are_numbers and values["index"] <= values.get("begun", 0)):
@@ -52,5 +52,5 @@ def decode_mark(content: bytes) -> dict[str, Any]:
 def _without_repeated_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     values = dict(pairs)
     if len(values) < len(pairs):
-        raise ValueError("it does not fit its checksum")
+        raise ValueError("it does not match its checksum")
     return values

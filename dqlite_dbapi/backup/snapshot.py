@@ -226,7 +226,7 @@ def beside(target: Path) -> Iterator[FileSink]:
     if not target.parent.is_dir():
         raise FileNotFoundError(errno.ENOENT, "there is no such folder", str(target.parent))
     if target.exists() and not target.is_file():
-        raise FileExistsError(errno.EEXIST, "a copy needs an ordinary file", str(target))
+        raise FileExistsError(errno.EEXIST, "a copy needs a regular file", str(target))
     target = target.resolve()
     with tempfile.TemporaryDirectory(
         prefix=f".{target.name}.", dir=target.parent, ignore_cleanup_errors=True

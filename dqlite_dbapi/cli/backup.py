@@ -62,7 +62,7 @@ def verify(path: Path) -> str:
     if wanted is None:
         raise click.ClickException(
             f"{checksum} contains no SHA-256 of {path.name}; make it again with sha256sum, or"
-            " delete it to go on without the comparison"
+            " delete it to continue without the comparison"
         )
     if wanted != digest(path):
         raise click.ClickException(f"{path} does not match the checksum in {checksum.name}")
@@ -92,7 +92,7 @@ def refuse_link(path: Path) -> None:
     """Raise `ClickException` for a file of `dqlite-py link`: a program would lose its database."""
     if read_link(path) is not None:
         raise click.ClickException(
-            f"{path} stands for a database of a cluster, and has no data; name another file"
+            f"{path} is a link to a cluster's database, and has no data; name another file"
         )
 
 

@@ -133,7 +133,7 @@ def load(url: Options, script: Path, encoding: str | None, **options: Any) -> No
         if is_csv != (name in for_csv):
             word = {"types": "type", "extensions": "extension"}.get(name, name.replace("_", "-"))
             only = "SQL scripts" if is_csv else "CSV files"
-            raise click.UsageError(f"--{word} is for {only} only; {script.name} is none")
+            raise click.UsageError(f"--{word} is for {only} only, and {script.name} is not one")
     if is_csv:
         table = for_csv.pop("table") or script.stem
         _load_csv(url, script, table, csv_wanted(encoding=encoding, **for_csv))

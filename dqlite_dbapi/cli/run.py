@@ -136,7 +136,9 @@ def _move(file: Path, url: str) -> str:
                 write_link(file, url)
                 return ""
             if old.exists():
-                raise click.ClickException(f"{old} exists: rename it, to keep {file} as that")
+                raise click.ClickException(
+                    f"{old} exists: rename it, so that {file} can be kept under that name"
+                )
             restore(url, connection, check=True)
             _keep_as(old, file, connection)
             write_link(file, url)

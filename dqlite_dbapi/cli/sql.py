@@ -106,7 +106,11 @@ def _run(connection: Connection[Any], statement: str, style: str, verbose: bool)
 def _explain(error: Error, line: int, statement: str, committed: int) -> None:
     """Say which statement of a script failed, and how many before it stay committed."""
     error.message += f", in line {line}: {shown(statement)}"
-    hint = "`dqlite-py shell URL < SCRIPT` knows commands" if statement[0] == "." else error.hint
+    hint = (
+        "`dqlite-py shell URL < SCRIPT` supports dot commands"
+        if statement[0] == "."
+        else error.hint
+    )
     advice = f"; {hint}" if hint else ""
     error.hint = f"{describe_committed(committed)}{advice}"
 

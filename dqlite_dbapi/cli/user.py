@@ -143,7 +143,9 @@ def rotate(
     The previous password keeps working until you run the command again with --finish.
     """
     if finish + undo + (now or password_stdin) > 1:
-        raise click.UsageError("--finish and --undo go with no other step, and with no password")
+        raise click.UsageError(
+            "--finish and --undo cannot be combined with each other, --now or --password-stdin"
+        )
     given = _read_password() if password_stdin else None
     with Client(url) as client:
         if finish or undo:

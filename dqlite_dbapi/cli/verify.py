@@ -18,7 +18,7 @@ from dqlite_dbapi.protocol.verification import name_databases
 def _sentences(found: Verification) -> Iterator[str]:
     for address, reason in found.skipped.items():
         yield f"{address} was not compared: {reason}"
-    outcome = "" if found.undecided else "; it takes a new copy by itself"
+    outcome = "" if found.undecided else "; it replaces its copy automatically"
     for address, names in found.differing.items():
         yield f"{address} differs from a majority of the voters in {name_databases(names)}{outcome}"
     if found.undecided:
@@ -29,7 +29,7 @@ def _sentences(found: Verification) -> Iterator[str]:
     if len(found.compared) > 1:
         yield f"the copies of {members} are equal at entry {found.entry} of the log"
     elif found.compared:
-        yield f"there is no other copy to compare that of {members} with"
+        yield f"there is no other copy to compare with that of {members}"
 
 
 @click.command(cls=UrlCommand)

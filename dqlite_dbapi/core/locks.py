@@ -151,11 +151,15 @@ def keep_forgotten(executor: Executor, runner: object) -> None:
             executor,
             runner,
         )
-        _log.info("a forgotten connection keeps the locks %s until the process ends", names)
+        _log.info(
+            "a connection that the program no longer refers to keeps the locks %s until the"
+            " process ends",
+            names,
+        )
     elif names and not executor.closed:
         _log.warning(
-            "the locks %s have ended: their connection was forgotten, and was lost or had an open"
-            " transaction",
+            "the locks %s were released: the program no longer refers to their connection, which"
+            " was lost or had an open transaction",
             names,
         )
 

@@ -86,7 +86,7 @@ def _follow(file: Path) -> str | None:
 @cache  # once for each file: some programs connect for each request
 def _warn_of_content(file: str, url: str, *, is_ignored: bool) -> None:
     if is_ignored:
-        _log.warning("the content of %s is ignored: the file stands for %s", file, shown_url(url))
+        _log.warning("the content of %s is ignored: the file is a link to %s", file, shown_url(url))
         return
     _log.warning(
         "%s was a link to %s and is a local file now, so the cluster gets none of its changes;"

@@ -188,7 +188,8 @@ def _run_all(lines: Iterable[str], path: Path) -> None:
         if _ROLLBACK.fullmatch(last):
             raise DataError(
                 "the script ends with ROLLBACK, so it contains nothing",
-                hint="sqlite3 ends the dump of a damaged file so; .recover may read more of it",
+                hint="sqlite3 ends the dump of a damaged file this way; .recover may read more of"
+                " it",
             )
 
 

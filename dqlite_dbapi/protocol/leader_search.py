@@ -319,7 +319,7 @@ def find_successor(silent: Session, view: MemberView, clock: Callable[[], float]
             if (yield from _leader_of(silent.address, clock)) is not None:
                 return
             view.forget(silent.address, is_slow=True)
-            reason = f"the member does not answer, and {leader} leads now"
+            reason = f"the member does not answer, and {leader} is the leader now"
             raise ConnectionLost(reason, address=silent.address)
 
 

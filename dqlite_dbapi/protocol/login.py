@@ -33,7 +33,7 @@ LONGEST = 1024  #: bytes of one message
 #: A peer that has proved nothing yet must not choose how much work the client does.
 _MOST_ITERATIONS = 100_000
 _CHALLENGE = re.compile(r"r=[^,]+,s=[^,]+,i=([0-9]{4,6})")
-_CHECK = "check user and password, and that no proxy ends TLS in front of the member"
+_CHECK = "check user and password, and that no proxy terminates TLS in front of the member"
 _MASKED = "the password is ***, as in str(url): use url.render_as_string(hide_password=False)"
 _PUBLIC = "ScramClient", "ScramException", "ScramMechanism"  #: all that is used of scramp
 
@@ -55,7 +55,7 @@ def _body(data: bytes, expected: int) -> bytes | None:
     words, kind, _, _ = HEADER.unpack_from(data)
     size = WORD + words * WORD
     if kind != expected or not len(data) <= size <= LONGEST:
-        raise ValueError("no message of a login")
+        raise ValueError("the response is not a login message")
     return data[WORD:] if len(data) == size else None
 
 
@@ -100,7 +100,7 @@ def log_in(
         data = yield pack(text)
         while (answer := _answer(data, user, address, hint)) is None:
             if is_late():
-                raise timed_out("no login in time", address)
+                raise timed_out("the login timed out", address)
             data += yield b""
         return answer
 
@@ -113,7 +113,7 @@ def log_in(
         challenge = yield from ask(client.get_client_first())
         asked = _CHALLENGE.fullmatch(challenge)
         if asked is None or not ITERATIONS <= int(asked[1]) <= _MOST_ITERATIONS:
-            raise ValueError("no challenge that a member would send")
+            raise ValueError("the server's challenge is not valid")
         client.set_server_first(challenge)
         try:
             proof = client.get_client_final()

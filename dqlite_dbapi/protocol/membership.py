@@ -420,14 +420,17 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
     members = yield from cluster(session)
     others = [each for each in members if each.address != session.address]
     if not member_id and all(each.role != Role.VOTER for each in others):
-        raise OperationalError("there is no other voter that could lead", address=session.address)
+        raise OperationalError(
+            "there is no other voter that could become the leader", address=session.address
+        )
     if member_id:
         member = _named(member_id, members)
         if member.address == session.address:
             return
         if member.role != Role.VOTER:
             raise OperationalError(
-                f"member {member.id} at {member.address} is no voter, and cannot lead",
+                f"member {member.id} at {member.address} is not a voter, and cannot become the"
+                " leader",
                 address=session.address,
                 hint="assign it the role voter first",
             )
@@ -473,5 +476,7 @@ def greet(session: Session) -> Flow[None]:
     """Open a session without a database, if the member itself leads; else `NotLeader`."""
     yield from session.open(None)
     if session.leader != session.address:
-        known = f"it names {session.leader}" if session.leader else "it knows no leader"
+        known = (
+            f"it reports {session.leader} as the leader" if session.leader else "it knows no leader"
+        )
         raise NotLeader(known, address=session.address)

@@ -42,6 +42,6 @@ class PageCache(NamedTuple):
 
 def read(session: Session) -> Flow[PageCache | None]:
     """The cache of the asked member; None if it cannot tell, as older versions."""
-    what = "figures of its cache"
+    what = "cache statistics"
     found = yield from read_counters(session, _CACHE, PageCache._fields, what)
     return None if found is None else PageCache(*found)

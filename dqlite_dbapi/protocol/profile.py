@@ -127,4 +127,4 @@ def _warning(name: str, values: Mapping[str, list[str]]) -> str:
     where = "; ".join(f"{value} on {', '.join(addresses)}" for value, addresses in values.items())
     if name == SQLITE:
         return f"the version of SQLite differs ({where}): install the same build on all members"
-    return f"the setting {name} differs ({where}): give all members the same"
+    return f"the setting {name} differs ({where}): use the same value on all members"

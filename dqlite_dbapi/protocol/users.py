@@ -34,7 +34,7 @@ MOST_DATABASES = 500
 _NAME = re.compile(r"(?!dqlite-)[a-z0-9_.-]{1,63}")
 _PAUSE = 0.05  # seconds between two questions to a member
 _ANSWER = 2.0  # seconds for a member to answer one
-_OLDER = "it is of an older release, which lets its clients read and change the users: upgrade it"
+_OLDER = "it runs an older release, which lets its clients read and change the users: upgrade it"
 _TABLES = (
     "CREATE TABLE IF NOT EXISTS user (name TEXT PRIMARY KEY, role TEXT NOT NULL,"
     " databases TEXT NOT NULL, salt TEXT NOT NULL, iterations INTEGER NOT NULL,"
@@ -107,7 +107,10 @@ def _listed(databases: Iterable[str], role: str | None) -> str:
     """Check the names of a user's databases, and return them as the table has them."""
     names = sorted(map(check_database, {databases} if isinstance(databases, str) else {*databases}))
     if role == "operator":
-        raise InterfaceError("an operator has all databases", hint="name none, or another role")
+        raise InterfaceError(
+            "an operator has access to all databases",
+            hint="name no database, or choose another role",
+        )
     if not 0 < len(names) <= MOST_DATABASES:
         raise InterfaceError(f"a user has 1 to {MOST_DATABASES} databases or all, not {len(names)}")
     for name in {MEMBERS_DATABASE, USERS_DATABASE}.intersection(names):
@@ -153,7 +156,7 @@ def rotation(name: str, password: str, *, keep_old: bool) -> Edit:
             return row
         if row.old_keys is not None:
             raise OperationalError(
-                f"the user {name!r} has two passwords already, and another would end the first",
+                f"the user {name!r} has two passwords already, and a third would revoke the first",
                 hint="finish the last rotation first, or undo it",
             )
         return row._replace(keys=keys, old_keys=row.keys)
@@ -180,7 +183,7 @@ def change_of_rights(
     if databases is not None and all_databases:
         raise InterfaceError("name databases, or allow all of them, but not both")
     if role is None and databases is None and not all_databases:
-        raise InterfaceError("nothing is to be changed", hint="give a role or databases")
+        raise InterfaceError("there is nothing to change", hint="give a role or databases")
     if role is not None:
         _check_role(role)
     wanted = databases if databases is None or isinstance(databases, str) else list(databases)
@@ -294,5 +297,5 @@ def await_revision(
         if told.users_revision >= revision:
             return ""
         if clock() >= deadline:
-            return "it is out of touch with the leader"
+            return "it has lost contact with the leader"
         yield Sleep(_PAUSE)

@@ -72,7 +72,7 @@ class Verification:
         remedy = (
             f"bring back or upgrade {', '.join(self.skipped)}"
             if self.skipped
-            else "choose the copy to keep, as a rule the leader's; stop a member that differs from"
+            else "choose the copy to keep, usually the leader's; stop a member that differs from"
             " it, move its directory away and start it again"
         )
         return (

@@ -87,7 +87,7 @@ def advice(message: str) -> str | None:
             " `dqlite-py drop-database`"
         )
     if message.lower().startswith('near "concurrent"'):
-        return "for write transactions side by side, use the option begin=concurrent and a BEGIN"
+        return "for concurrent write transactions, use the option begin=concurrent and a BEGIN"
     if message == "Recursion limit":
         return "the statement is nested too deeply: compute a part of it in a table of its own"
     found = _COPIED.search(message)

@@ -115,7 +115,7 @@ def _names(chunk: bytes, count: int) -> tuple[tuple[str, ...], int]:
 def _marker(words: tuple[int, ...], index: int) -> bool:
     """Read the last word of a part, which must be at `index`: True if another part follows."""
     if index != len(words) - 1:
-        raise ValueError("bytes stand behind its last row")
+        raise ValueError("it has extra bytes after its last row")
     if words[index] == _SIGNED_DONE:
         return False
     if words[index] == _SIGNED_PART:

@@ -124,7 +124,7 @@ static int append_rows(struct cursor *at, Py_ssize_t columns, PyObject *out)
 		uint64_t word = word_at(at->next);
 		if (word == DONE || word == PART) {
 			if (at->end - at->next != 8) {
-				damaged("bytes stand behind its last row");
+				damaged("it has extra bytes after its last row");
 				return -1;
 			}
 			return word == PART;

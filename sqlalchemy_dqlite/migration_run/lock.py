@@ -207,5 +207,5 @@ def _give_way(why: str) -> Steps[None]:
     yield "ROLLBACK"
     raise OperationalError(
         f"{why}, and another run has taken over",
-        hint="see with `alembic current` how far the other run has come",
+        hint="`alembic current` shows how far the other run has got",
     )

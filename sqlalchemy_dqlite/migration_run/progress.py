@@ -64,5 +64,5 @@ class Progress:
                 " revision from its start"
             )
         if self.is_commit_unknown:
-            parts.append("the last commit may have been applied: `alembic current` tells")
+            parts.append("the last commit may have been applied: check with `alembic current`")
         return "; ".join(parts) or "nothing was migrated"

@@ -147,7 +147,7 @@ class Run:
         """Keep the run from going on after SQLAlchemy has replaced a connection that was lost."""
         if not self._driver.is_usable or self._driver.raw is not self._raw:
             raise CommandError(
-                "the migration has lost its connection, and its lock with it;"
+                "the migration has lost its connection, and with it its lock;"
                 f" {self._supervisor.progress.summary()}"
             )
 

@@ -380,7 +380,7 @@ class MigrationSupervisor:
     def _require_whole(self) -> None:
         if self.is_running and self._failure is not None:
             raise CommandError(
-                f"{self._failure}; {self.progress.summary()}. To take back some statements only,"
+                f"{self._failure}; {self.progress.summary()}. To roll back only some statements,"
                 " run them in `with op.get_bind().begin_nested():`"
             )
 

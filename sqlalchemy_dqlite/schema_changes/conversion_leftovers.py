@@ -50,5 +50,7 @@ def warn_of_default(catalog: Catalog, table: str, column: Column, after: ColumnT
         # A Date cannot read a time, not even midnight.
         fits = f"{converted} = v" if after.kind is Kind.DATE else f"{converted} IS NOT NULL"
         if catalog.rows(f"SELECT 1 WHERE {sql.given(fits, v=default)} IS NOT TRUE"):
-            message = "%s.%s has the default %s, which is no %s; give it another server_default"
+            message = (
+                "%s.%s has the default %s, which is not a valid %s; give it another server_default"
+            )
             _log.warning(message, table, column.name, default, after.declared)

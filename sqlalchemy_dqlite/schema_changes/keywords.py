@@ -54,8 +54,8 @@ def check(table: str, operations: Sequence[Operation]) -> None:
     for method, _, options in operations:
         if method not in _KEYWORDS:
             raise CommandError(
-                f"cannot change {table}: a batch on dqlite does not know the operation {method}."
-                " Call it outside the batch, or write its SQL with op.execute()"
+                f"cannot change {table}: a batch on dqlite does not support the operation"
+                f" {method}. Call it outside the batch, or write its SQL with op.execute()"
             )
         for keyword, value in options.items():
             # `existing_*` only describes the column, and the stored definition does that better.
@@ -64,7 +64,7 @@ def check(table: str, operations: Sequence[Operation]) -> None:
                 continue
             if keyword not in _IGNORED and not keyword.startswith(_DIALECTS):
                 raise CommandError(
-                    f"cannot change {table}: {method}() on dqlite does not know the keyword"
+                    f"cannot change {table}: {method}() on dqlite does not support the keyword"
                     f" {keyword}. Correct or remove it; if it is new in Alembic, upgrade"
                     " dqlite-python"
                 )

@@ -93,7 +93,7 @@ def test_transfer_to_a_member_that_does_not_vote(victims, new_client):
     with new_client(victims.addresses) as client:
         target = next(member for member in client.cluster() if not member.is_leader)
         client.assign(target.id, Role.STANDBY)
-        with pytest.raises(OperationalError, match=f"{target.address} is no voter"):
+        with pytest.raises(OperationalError, match=f"{target.address} is not a voter"):
             client.transfer(target.id)
         client.assign(target.id, Role.VOTER)
         client.transfer(target.id)
@@ -125,7 +125,7 @@ def test_transfer_when_another_voter_wins_the_election(victims, new_client, monk
     client = new_client(victims.addresses)
     client.transfer(wanted.id)
     assert client.leader() == wanted.address
-    with pytest.raises(OperationalError, match="3 times, but another leads"):
+    with pytest.raises(OperationalError, match="3 times, but another member is the leader"):
         client.transfer(old.id)
 
 

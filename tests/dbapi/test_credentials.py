@@ -80,7 +80,7 @@ def test_the_environment_gives_what_is_missing(monkeypatch):
         ("dqlite//ann:hush@h/db", "not an address"),
         ("ann:hush,hush@h:1", "not an address"),
         ("postgresql://ann:hush@h/db", "instead of"),
-        ("dqlite://h/db&tls_key_password=hush", "no plain name"),
+        ("dqlite://h/db&tls_key_password=hush", "not a plain database name"),
         ("h:1?tls_key_password=hush", "not an address"),
         ("dqlite://h/db?timeout=5?password=hush", "takes seconds"),
     ],

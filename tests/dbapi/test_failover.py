@@ -165,7 +165,7 @@ def test_a_connection_to_a_leader_that_freezes_goes_on_with_the_next(
     try:
         start = time.monotonic()
         assert connection.execute("SELECT 1").fetchone() == (1,)
-        with pytest.raises(ConnectionLost, match="leads now"):
+        with pytest.raises(ConnectionLost, match="is the leader now"):
             writer.execute("INSERT INTO t VALUES (?)", ("more than fits into buffers" * 10**6,))
         assert time.monotonic() - start < 15  # and not after the timeout of 30 s
     finally:

@@ -367,7 +367,11 @@ def test_what_a_change_of_users_refuses(operator):
         (InterfaceError, "role is", lambda: operator.add_user("ann", role="root")),
         (InterfaceError, "not 0", lambda: operator.add_user("ann", databases=[])),
         (InterfaceError, "belongs to", lambda: operator.add_user("a", databases=["dqlite-users"])),
-        (InterfaceError, "has all", lambda: operator.add_user("a", role="operator", databases="a")),
+        (
+            InterfaceError,
+            "access to all",
+            lambda: operator.add_user("a", role="operator", databases="a"),
+        ),
         (InterfaceError, "nothing", lambda: operator.change_user("odd")),
         (OperationalError, "no previous", lambda: operator.finish_rotation("odd", undo=True)),
         (OperationalError, "no user 'ann'", lambda: operator.remove_user("ann")),
@@ -411,12 +415,12 @@ def test_a_member_that_refuses_the_operator_is_named(secured, name, monkeypatch,
     monkeypatch.setattr(users, "greet", refuse_at_one)
     with Client(secured.addresses, secret=SECRET) as client:
         password = client.add_user(name, role="operator")
-    assert f"{odd_one} may not know the change" in caplog.text
-    assert caplog.text.count("may not know") == 1
+    assert f"{odd_one} may not have received the change" in caplog.text
+    assert caplog.text.count("may not have received") == 1
     caplog.clear()
     with Client(secured.addresses, user=name, password=password) as client:
         client.remove_user(name)  # now a refusal is the proof
-    assert "may not know" not in caplog.text
+    assert "may not have received" not in caplog.text
 
 
 def test_a_member_of_an_older_release_is_named(secured, name, monkeypatch, caplog):
@@ -428,7 +432,7 @@ def test_a_member_of_an_older_release_is_named(secured, name, monkeypatch, caplo
     monkeypatch.setattr(users.profile, "read", as_older)
     with Client(secured.addresses, secret=SECRET) as client:
         client.remove_user(name, missing_ok=True)
-    assert caplog.text.count("it is of an older release") == len(secured.addresses)
+    assert caplog.text.count("it runs an older release") == len(secured.addresses)
 
 
 def test_the_command(secured, name, monkeypatch):

@@ -170,7 +170,7 @@ def test_a_key_that_cannot_be_used_is_told(authority, encrypted, ca, tmp_path):
     other = authority.client(tmp_path / "other")
     cert = encrypted["tls_cert"]
     for options, said in (
-        ({**encrypted, "tls_key_password": "wrong"}, "tls_key_password is not the one"),
+        ({**encrypted, "tls_key_password": "wrong"}, "tls_key_password is wrong"),
         ({"tls_cert": cert}, "has no private key"),
         ({"tls_cert": cert, "tls_key": other.key}, "does not belong to the certificate"),
     ):

@@ -127,7 +127,7 @@ def test_all_are_damaged_and_need_each_other(cluster, caplog):
     first = cluster.members[0]
     first.start()
     wait_until(lambda: "no other member answers" in first.trouble, 30)
-    assert "page 30 does not fit" in first.trouble
+    assert "page 30 does not match" in first.trouble
     assert "recover --drop-damaged" in first.trouble
     assert first.status == "joining"
     cluster.members[1].start()
@@ -202,7 +202,7 @@ def test_a_running_member_is_mended_without_a_restart(cluster, caplog):
     pid = member.pid
     spoil(member, 50)
     wait_until(lambda: "has mended" in caplog.text, 90)
-    assert "page 50 does not fit its checksum" in caplog.text
+    assert "page 50 does not match its checksum" in caplog.text
     assert member.pid == pid
 
 
@@ -276,6 +276,6 @@ def test_an_application_comes_back(tmp_path, caplog):
         apps[2].close()
         spoil(apps[2], 40)
         hosts.start([2])
-        assert "page 40 does not fit" in caplog.text
+        assert "page 40 does not match" in caplog.text
         wait_until(lambda: hosts.roles() == [Role.VOTER] * 3, 60)
         assert replicas_agree(hosts.addresses, "app")

@@ -184,7 +184,7 @@ def test_a_request_that_is_larger_than_that_memory(small, database, sql):
     with closing(connect(small.address, database)) as db:
         db.executescript("CREATE TABLE t (a)")
         db.execute("INSERT INTO t VALUES (1)")
-        with pytest.raises(DataError, match="takes 33,554,432 at a time"):
+        with pytest.raises(DataError, match="at most 33,554,432 at a time"):
             db.execute(sql, (bytes(32 * MIB),))
         assert db.execute("SELECT length(?) FROM t", (bytes(31 * MIB),)).fetchall() == [(31 * MIB,)]
     with RawClient(small.address, database) as client, pytest.raises((OSError, ConnectionLost)):

@@ -51,7 +51,7 @@ def test_clients_take_all_connections(has_tls, certificates):
         held, error = fill(stack, cluster.addresses, autocommit=True, **options)
         assert error.code == TOO_MANY_CONNECTIONS
         assert len(held) == CONNECTIONS[has_tls]
-        assert f"takes {len(held)} with its limit of 256 file descriptors" in str(error)
+        assert f"allows {len(held)} with its limit of 256 file descriptors" in str(error)
         assert "LimitNOFILE" in str(error)
         leader = client.leader()
         for _ in range(300):  # such as a health check that never closes
@@ -82,7 +82,7 @@ def test_connections_of_one_address(certificates):
     with LocalCluster(1, tls=certificates.member(connections=3)) as cluster, ExitStack() as stack:
         held, error = fill(stack, cluster.addresses, **options)
         assert len(held) == 3
-        assert "too many connections from 127.0.0.1: the member takes 3" in str(error)
+        assert "too many connections from 127.0.0.1: the member allows 3" in str(error)
         assert "--tls-connections" in str(error)
         connect(cluster.addresses, "app", **certificates.options("member")).close()
         with Client(cluster.addresses, **options) as client:
@@ -131,7 +131,7 @@ def test_the_number_of_databases(monkeypatch):
         for number in range(DATABASES - 1):
             create(cluster.addresses, f"d{number}")
         with closing(connect(cluster.addresses, "last", autocommit=True)) as last:
-            with pytest.raises(OperationalError, match=f"databases: the member takes {DATABASES}"):
+            with pytest.raises(OperationalError, match=f"databases: the member allows {DATABASES}"):
                 connect(cluster.addresses, "one more")  # a name that is open counts
             last.execute("CREATE TABLE t (a)")
         with pytest.raises(OperationalError, match="remove a database") as caught:

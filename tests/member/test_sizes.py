@@ -171,7 +171,7 @@ def test_a_spare_that_takes_no_parts(tmp_path, stack):
     wait_until(lambda: Takers(cluster.members[0].data_dir).known.get(2) is False)
     spare.stop()
     cluster.restart(0)
-    assert f"64 MB, which holds because member {spare.address} takes no" in refusal(
+    assert f"64 MB, which applies because member {spare.address} does not" in refusal(
         open_table(stack, cluster)
     )
     client.remove(spare.id)

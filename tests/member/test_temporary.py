@@ -117,5 +117,5 @@ def test_another_folder_that_is_full(tmp_path, monkeypatch):
 
 def test_another_folder_that_is_missing(tmp_path, monkeypatch):
     monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path / "missing"))
-    with pytest.raises(NodeStartError, match=f"SQLITE_TMPDIR is {tmp_path}/missing, which is no"):
+    with pytest.raises(NodeStartError, match=f"SQLITE_TMPDIR is {tmp_path}/missing, which is not"):
         LocalCluster(1).start()

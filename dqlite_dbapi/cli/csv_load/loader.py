@@ -185,7 +185,7 @@ class _Import:
         if len(header) > _MOST_COLUMNS:
             raise click.ClickException(
                 f"{self._file.path}, line {line}: {len(header):,} columns, but a table has at most"
-                f" {_MOST_COLUMNS:,}; split the file, or exchange its rows and columns"
+                f" {_MOST_COLUMNS:,}; split the file, or transpose it"
             )
         columns = self._columns()
         is_new, has_header = not columns, True
@@ -233,7 +233,7 @@ class _Import:
                 line = next(row.line for row in rows if row.values == header)
                 self._notes.append(
                     f"line {line} repeats the names of the columns, and became a row; if the file"
-                    " was made of several, load each by itself"
+                    " was joined from several files, load each one separately"
                 )
                 header = None
             for number, values in enumerate(zip(*piece, strict=True)):
@@ -298,12 +298,12 @@ class _Import:
         unknown = [name for name, column in zip(first, found, strict=True) if column is None]
         if has_header and unknown:
             reason = (
-                f"{self._table} has no column {_listed(unknown)}, but {names}; correct the names,"
-                " or add the columns to the table"
+                f"{self._table} has no column {_listed(unknown)} (its columns are {names});"
+                " correct the names, or add the columns to the table"
             )
         else:
             reason = (
-                f"it has {len(first)} values, and {self._table} the columns {names}; begin the"
+                f"it has {len(first)} values, but {self._table} has the columns {names}; begin the"
                 " file with a line that names the columns of its values"
             )
         raise click.ClickException(f"{self._file.path}, line {line}: {reason}")

@@ -107,16 +107,18 @@ class Target(NamedTuple):
             remedy = f"{self._again('--decimal-comma')} for 1,5, or write 1,500 as 1500 in the file"
             return "numbers with a comma", outcome, f"to store numbers, {remedy}"
         if form in (Form.COMMA, Form.AMOUNT):
-            remedy = "to store numbers, write them without units and groups in the file"
+            remedy = (
+                "to store numbers, write them without units and thousands separators in the file"
+            )
             return "formatted amounts", outcome, remedy
         if form is Form.SIGNED:
             return "numbers in another notation", outcome, f"to store numbers, {numbers}"
         if form is Form.MISSING:
             remedy = f"to store NULL, {self._again(f'--null={shell_words(value)}')}"
-            return "marks for missing values", outcome, remedy
+            return "placeholders for missing values", outcome, remedy
         if form in (Form.WORDS, Form.BLOB):
             remedy = "correct the file, or use --skip if the table begins there, or --null"
-            return "values that are no numbers", outcome, remedy
+            return "values that are not numbers", outcome, remedy
         what = "numbers with leading zeros or too many digits"
         return what, outcome, f"to store them rounded, {numbers}"
 
@@ -158,7 +160,7 @@ def row_as_names(header: Sequence[str], names: Sequence[str], line: int) -> Iter
         )
     for number, (old, new) in enumerate(zip(header, names, strict=True), 1):
         if old.strip() != new:
-            reason = "there twice" if old.strip() else "empty"
+            reason = "a duplicate" if old.strip() else "empty"
             yield f"column {number} is called {new}, as its name is {reason}"
 
 

@@ -41,7 +41,7 @@ _CAUSES = (
                                " belong to the values, use --no-quotes"),
     ("field larger than", "a value of many megabytes begins here, or a quotation mark is never"
                           " closed; if such marks belong to the values, use --no-quotes"),
-    ("expected after", "there is text behind a closing quotation mark; within a quoted value,"
+    ("expected after", "there is text after a closing quotation mark; within a quoted value,"
                        " write each quotation mark twice, or use --no-quotes if none is quoted"),
 )  # fmt: skip
 
@@ -133,7 +133,9 @@ class CsvFile:
     ) -> None:
         self._size = path.stat().st_size
         if not (path.is_file() or path.is_dir()):
-            raise click.ClickException(f"{path} is a pipe; save it to a file, which is read twice")
+            raise click.ClickException(
+                f"{path} is a pipe; save it to a file first, because it has to be read twice"
+            )
         self.path = path
         self._encoding = encoding
         self._report = report
@@ -291,7 +293,7 @@ class CsvFile:
             usual, count = Counter(found).most_common(1)[0] if found else (1, 0)
             if found[0:1] == [1] and usual > 1 and 1 < count >= len(found) / 2:
                 raise click.ClickException(
-                    f"{self.path}: the first lines are no part of the table, whose values are"
+                    f"{self.path}: the first lines are not part of the table, whose values are"
                     f" separated by {_SEPARATORS[separator]}; use --skip with the number of lines"
                     " above the column names, or name another separator with --separator"
                 )

@@ -96,7 +96,7 @@ class Shell(LiteCli):  # type: ignore[misc]
             style_factory(self.syntax_style, self.cli_style)
             self.config["main"].as_bool("enable_pager")
         except UnicodeError as error:
-            raise click.ClickException(f"{settings} is not in UTF-8; save it so") from error
+            raise click.ClickException(f"{settings} is not in UTF-8; save it as UTF-8") from error
         except _MISTAKES as error:
             raise click.ClickException(
                 f"{settings} has a mistake: {error}; correct it, or delete the file"
@@ -142,7 +142,9 @@ class Shell(LiteCli):  # type: ignore[misc]
         """Change the output format: one of litecli's, or one that sqlite3's shell has too."""
         formats = sorted({*self.formatter.supported_formats, *_MODES})
         if arg not in formats:
-            raise click.ClickException(f"there is no format {arg!r}, but {', '.join(formats)}")
+            raise click.ClickException(
+                f"there is no format {arg!r}; the formats are {', '.join(formats)}"
+            )
         changed: Iterable[tuple[Any, ...]] = super().change_table_format(
             _MODES.get(arg, arg), **options
         )

@@ -21,8 +21,8 @@ _ELECTIONS = (0.25, 0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 30.0, 60.0)
 #: Fields of `PageCache` that are bytes, and those that count.
 _CACHE_SIZES = {
     "size": "Memory that the member may use for pages.",
-    "used": "Memory that has pages.",
-    "changed": "Pages in the cache that the databases' files do not have yet.",
+    "used": "Memory that cached pages use.",
+    "changed": "Changed pages in the cache that wait for a checkpoint.",
     "overflow": "Changed pages that wait on disk, since the cache has no room.",
 }
 _CACHE_COUNTS = {
@@ -60,7 +60,7 @@ class HealthGauges(Collector):
             yield from _caches(self.health)
             yield from _commits(self.health)
             yield from _concurrency(self.health)
-            quorum = "1 when a member leads and a majority of the voters takes part."
+            quorum = "1 when the cluster has a leader and a quorum."
             serves = self.health.has_quorum and self.health.leader is not None
             yield GaugeMetricFamily("dqlite_quorum_ok", quorum, value=float(serves))
         if self._directory is not None:
@@ -72,7 +72,7 @@ class HealthGauges(Collector):
         if (stopped_at := self._stopped_at) is not None:
             ages.append(time.monotonic() - stopped_at)
         if ages:
-            text = "For how long the archive has lacked something."
+            text = "How far the archive lags behind the cluster."
             yield GaugeMetricFamily("dqlite_archive_age_seconds", text, value=max(ages))
 
 
@@ -84,7 +84,7 @@ def _settings(health: Health) -> Iterator[Metric]:
         differs.add_metric([name], float(name in differing))
     yield differs
     if health.voters_wanted is not None:
-        text = "How many voters the cluster has fewer than its settings ask for."
+        text = "Voters that the cluster lacks to reach its target number."
         missing = max(health.voters_wanted - health.voters, 0)
         yield GaugeMetricFamily("dqlite_voters_missing", text, value=missing)
     text = "Addresses at which a member of another cluster answers."
@@ -92,9 +92,11 @@ def _settings(health: Health) -> Iterator[Metric]:
 
 
 def _members(health: Health) -> Iterator[Metric]:
-    up = GaugeMetricFamily("dqlite_node_up", "1 when the member takes part.", labels=["node"])
-    leads = GaugeMetricFamily("dqlite_node_is_leader", "1 when the member leads.", labels=["node"])
-    text = "1 when the member reports trouble; the status page says which."
+    up = GaugeMetricFamily("dqlite_node_up", "1 when the member is available.", labels=["node"])
+    leads = GaugeMetricFamily(
+        "dqlite_node_is_leader", "1 when the member is the leader.", labels=["node"]
+    )
+    text = "1 when the member reports a problem; the status page describes it."
     trouble = GaugeMetricFamily("dqlite_node_trouble", text, labels=["node"])
     for member in health.members:
         up.add_metric([member.address], float(member.takes_part))
@@ -126,7 +128,7 @@ def _releases(health: Health) -> Metric:
 
 
 def _clients(health: Health) -> Iterator[Metric]:
-    text = "For how long a client has held the write lock of a database, from 0.1 s on."
+    text = "How long a client has held the write lock of a database, from 0.1 s on."
     labels = ["database", "client", "statement"]
     locks = GaugeMetricFamily("dqlite_write_lock_seconds", text, labels=labels)
     for lock in health.write_locks:
@@ -135,9 +137,9 @@ def _clients(health: Health) -> Iterator[Metric]:
     if usage := health.usage:
         for name, text, value in (
             ("dqlite_connections", "Connections of clients to the leader.", usage.connections),
-            ("dqlite_connections_max", "Connections that the leader takes.", usage.max_connections),
+            ("dqlite_connections_max", "The leader's limit of connections.", usage.max_connections),
             ("dqlite_databases", "Databases of the cluster.", usage.databases),
-            ("dqlite_databases_max", "Databases that the leader takes.", usage.max_databases),
+            ("dqlite_databases_max", "The leader's limit of databases.", usage.max_databases),
         ):
             yield GaugeMetricFamily(name, text, value=value)
 
@@ -196,7 +198,7 @@ def _directory(path: Path) -> Iterator[Metric]:
     text = "Size of the member's directory."
     yield GaugeMetricFamily("dqlite_data_dir_bytes", text, value=sum(sizes))
     if times:
-        text = "Since a part of the log was written to the databases' files."
+        text = "Time since the last checkpoint."
         age = time.time() - (mark or min(times))
         yield GaugeMetricFamily("dqlite_snapshot_age_seconds", text, value=max(age, 0.0))
 

@@ -85,7 +85,7 @@ def _verdict(health: Health, at: float, cluster: str) -> str:
     else:
         margin = "none may fail now"
     voters = (
-        f"{health.voters_reachable} of {health.voters} voters take part, {health.quorum} needed"
+        f"{health.voters_reachable} of {health.voters} voters available, {health.quorum} needed"
     )
     told = f"{voters} {_DASH} {margin}" if health.is_known else "the list of members is unknown"
     leader = f"led by {escape(health.leader)}" if health.leader else "no leader"

@@ -18,7 +18,7 @@ from dqlite_node.archive.summing import Summing
 from dqlite_node.data.part import Landmark
 from dqlite_node.errors import ArchiveError, FileDamaged
 
-_GAP = "the members' logs were cut before the archive had them"
+_GAP = "the members deleted these log entries before they were archived"
 
 _log = get_logger("dqlite_node")
 
@@ -207,7 +207,7 @@ class _Moment:
         after = next(((generation, each.at) for each in intact), None) or _first_of(self._later)
         hints = [error.hint, _nearest(before or _last_before(generation), after)]
         if isinstance(error, Mismatch):
-            hints.append("--no-verify restores this moment all the same")
+            hints.append("--no-verify restores this moment anyway")
         return type(error)(error.message, hint="; ".join(filter(None, hints)))
 
 

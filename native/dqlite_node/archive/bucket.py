@@ -87,8 +87,8 @@ class Bucket:
             return False
         if not self._is_checked and self._create(name, content):
             raise ArchiveError(
-                f"the archive {self._location}: the store replaces what it should keep",
-                hint="use one that knows conditional writes (If-None-Match)",
+                f"the archive {self._location}: the store overwrites existing objects",
+                hint="use a store that supports conditional writes (If-None-Match)",
             )
         self._is_checked = True
         return True

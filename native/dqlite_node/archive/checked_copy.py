@@ -15,7 +15,7 @@ from dqlite_node.data.base_reader import read_pages
 from dqlite_node.data.log_reader import Files
 
 MAX_DAMAGED = 1 << 20  #: pages of one database that are remembered; more are an error at once
-_WRONG = "page {page} of database {database!r} is missing, or does not fit its checksum in {sums}"
+_WRONG = "page {page} of database {database!r} is missing, or does not match its checksum in {sums}"
 _NOT_KEPT = "page {page} of database {database!r} was damaged when the member replaced it"
 
 

@@ -32,7 +32,7 @@ from dqlite_node.data.whole_log import WholeLog, lost_entries
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 
 TOO_OLD = "the history of this member does not reach back so far"
-SEE = "`dqlite-py history` shows from when on it does"
+SEE = "`dqlite-py history` shows how far back it reaches"
 _TORN = (
     "the log file %s ends in an incomplete write, as after a power cut; the result ends with entry"
     " %d (another member or the archive may have later ones)"
@@ -356,7 +356,7 @@ class MemberHistory:
         with self._files.loan():
             yield
         for message in dict.fromkeys(each.message for each in self.damage):
-            _log.warning("going on without a damaged file: %s", message)
+            _log.warning("continuing without a damaged file: %s", message)
 
 
 def _steps(names: Mapping[str, int]) -> list[_Step]:

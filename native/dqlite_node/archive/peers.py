@@ -86,7 +86,7 @@ class Peers:
                     votes += same(client.profile(voter).leader, address)
                 if 2 * votes > len(voters):
                     return
-        raise ArchiveError("no majority of the voters confirms that this member is the leader")
+        raise ArchiveError("no quorum confirms that this member is the leader")
 
     def read(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
         """Do the same as `LogReader.read`; another member helps where the own log fails.

@@ -145,7 +145,7 @@ class FolderStore:
     def _failure(self, error: OSError) -> ArchiveError:
         hint = None
         if error.errno in (errno.EPERM, errno.ENOTSUP):
-            hint = "the folder's file system must know hard links, as local ones and NFS do"
+            hint = "the folder's file system must support hard links, as local ones and NFS do"
         return ArchiveError(f"the archive {self._folder}: {error.strerror}", hint=hint)
 
 

@@ -157,7 +157,7 @@ class ArchiveWriter:
                 if self._keeper.base.mark.index <= self._looked:
                     raise  # a new generation would begin before the entry, and lack it too
                 _log.warning("member %s begins the archive again: %s", self._settings.address,
-                             "the log was cut before it was stored")  # fmt: skip
+                             "log entries were deleted before they were archived")  # fmt: skip
                 place = self._begin(self._archive, place.generation + 1, self._own_end())
                 continue
             if last == self._looked:

@@ -236,7 +236,7 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
             with suppress(NodeNotRunningError):  # it will read them when it starts again
                 app.node.reload_tls()
         if app.node.is_lost:
-            _say(f"the member has ended by itself: {app.node.crash}", err=True)
+            _say(f"the member has exited unexpectedly: {app.node.crash}", err=True)
             return ENDED
         trouble = app.node.trouble
         waits = app.node.status != SERVING and bool(trouble)

@@ -139,7 +139,7 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
     if health.is_out_of_reach:
         yield Fact("voters", describe_reach(health))
     if is_certain:
-        yield Fact("voters", f"{health.voters}, of which {health.voters_reachable} take part")
+        yield Fact("voters", f"{health.voters}, of which {health.voters_reachable} are available")
         if health.voters_wanted:
             yield Fact("voters wanted", health.voters_wanted)
         yield Fact("quorum", health.quorum, _quorum_advice(health))
@@ -226,7 +226,9 @@ def directory(path: Path) -> Iterator[Fact]:
     yield Fact(
         "free on disk", "unknown" if space.free == UNLIMITED else f"{space.free // _MIB} MiB", low
     )
-    many = "many log segments: look in the member's log for why" if len(sizes) > _MANY_FILES else ""
+    many = (
+        "many log segments: see the member's log for the reason" if len(sizes) > _MANY_FILES else ""
+    )
     yield Fact("files", f"{len(sizes)}, {sum(sizes) // _MIB} MiB", many)
     older = [entry.stat().st_size for entry in path.glob("older-copy/**/*") if entry.is_file()]
     if older:
@@ -265,7 +267,7 @@ def _lineage(path: Path, member_id: int) -> Iterator[Fact]:
 
     see = "see docs/how-to/recovery.md"
     if origin := read_origin(path, member_id):
-        waits = f"it does not serve, since it has met a cluster at work: {see}"
+        waits = f"it does not serve, because it has found another cluster running: {see}"
         yield Fact("cluster", f"{origin.how} on {origin.at}", waits if origin.rivals else "")
     if successor := read_successor(path, member_id):
         value = f"by the cluster at {', '.join(successor.addresses)}, on {successor.at}"

@@ -159,12 +159,15 @@ def restore_at(
     table, sql, style = output
     name = database or (source.database if isinstance(source, Options) else None)
     if isinstance(moment, float) and time.time() < moment < NEWEST:
-        say("dqlite-py: by this machine's clock, this time is still to come", err=True)
+        say("dqlite-py: by this machine's clock, this time is in the future", err=True)
     if address is not None:
         if target is None:
             raise click.UsageError("--address needs the new member's directory in place of FILE")
         if check or any(each is not None for each in (database, table, sql)):
-            raise click.UsageError("--address restores all databases: it only goes with --key")
+            raise click.UsageError(
+                "--address restores all databases: it cannot be combined with --check, --database,"
+                " --table or --sql"
+            )
         done = restore_member(source, target, address, moment, key_file=key, verify=not no_verify)
         say(f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}")
         say(_reached(done))

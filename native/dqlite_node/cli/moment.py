@@ -41,4 +41,4 @@ def read_moment(text: str) -> float:
         return moment.timestamp()
     except ValueError:
         form = "'2026-03-01 14:30', '14:30', '20m' (ago) or 'now'"
-        raise click.BadParameter(f"{text!r} is no time; write it like {form}") from None
+        raise click.BadParameter(f"{text!r} is not a time; write it like {form}") from None

@@ -82,7 +82,7 @@ def _needed_file(
 def _note_load_options(options: dict[str, Any]) -> None:
     """Refuse the options for a load beside `--at`; only warn of those that scripts may have."""
     if options["extensions"]:
-        raise click.UsageError("--extension does not go with --at, which copies whole pages")
+        raise click.UsageError("--extension cannot be combined with --at, which copies whole pages")
     context = click.get_current_context()
     for name in options:
         if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:

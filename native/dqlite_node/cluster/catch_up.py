@@ -52,7 +52,7 @@ _OLDER = (
     "its directory is an older copy, so it waits until the others have a leader; if one of them is"
     " lost for good, see docs/how-to/recovery.md"
 )
-_LAGS = "it does not take part: it has no leader, or lacks what the leader has written for seconds"
+_LAGS = "it is not ready: it has no leader, or is several seconds behind the leader"
 _TABLE = "CREATE TABLE IF NOT EXISTS token (member TEXT PRIMARY KEY, value TEXT)"
 #: An archive has no list of members but this one, from which a restored member knows whom to ask.
 _ADDRESSES = "CREATE TABLE IF NOT EXISTS address (member TEXT PRIMARY KEY, value TEXT)"
@@ -197,7 +197,7 @@ class CatchUp:
             self._measure(role)
         except Error as error:
             reason = error.details
-            _log.debug("member %s cannot tell how old its copy is: %s", self._address, reason)
+            _log.debug("member %s cannot determine how old its copy is: %s", self._address, reason)
         is_done = time.monotonic() - self._level_at <= self._longest_lag
         if is_done or self.is_done:  # while it has not caught up since its start, nothing is wrong
             self.trouble = "" if is_done else _LAGS

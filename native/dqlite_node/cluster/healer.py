@@ -125,7 +125,7 @@ class Healer:
                 # The disk may work again, or the base may have written over the pages.
                 damage = self._compare_again(name, known.pages)
                 if damage and damage.is_unreadable and begun < self._since + PATIENCE:
-                    self._obstacle = "it waits whether the error passes"
+                    self._obstacle = "it is waiting to see whether the error is temporary"
                 elif damage and not self.is_alone:
                     self._keep(name, self._mend(damage))
         except OSError as error:
@@ -225,7 +225,9 @@ class Healer:
             try:
                 pages |= copy.fetch(database, missing, self._base.mark.index)
             except NotSupportedError:
-                self._obstacle = f"another program hosts {address}, which gives no pages"
+                self._obstacle = (
+                    f"another program hosts {address}, and does not support copying pages"
+                )
                 continue
             except Error as error:
                 self._obstacle = f"{address}: {error.message}"

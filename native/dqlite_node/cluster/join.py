@@ -163,7 +163,7 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
             missing.append(f"{address} (it was started with another list of members)")
         elif answer >> WEIGHT_BITS == Mark.FOUNDER:  # it does not wait for this member
             raise ClusterJoinError(
-                f"waiting for {address} to found the cluster (bootstrap=True)",
+                f"waiting for {address} to bootstrap the cluster (bootstrap=True)",
                 address=settings.address,
             )
         elif answer >> WEIGHT_BITS == Mark.WILLING:
@@ -173,15 +173,15 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
         if not settings.is_listed:
             problem += f"; {settings.address}, this member's address, is not in its own list"
     elif not may_found:
-        problem = "no member may found the cluster: all have bootstrap=False (--no-bootstrap)"
+        problem = "no member may bootstrap the cluster: all have bootstrap=False (--no-bootstrap)"
     elif (first := min(may_found, key=str.lower)) != settings.address:
-        problem = f"waiting for {first} to found the cluster"
+        problem = f"waiting for {first} to bootstrap the cluster"
     else:
         return True
     raise ClusterJoinError(
         problem,
         address=settings.address,
-        hint="to found a cluster without the others, use bootstrap=True (--bootstrap)",
+        hint="to bootstrap a cluster without the others, use bootstrap=True (--bootstrap)",
     )
 
 

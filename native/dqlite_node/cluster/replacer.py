@@ -66,7 +66,7 @@ class Replacer:
         if self.pending is not None:
             sources = " or ".join(self.pending.sources) or "another member"
             return f"{self.pending.reason}; it serves nothing until it has a copy from {sources}"
-        return self._obstacle and f"it waits to take a new copy: {self._obstacle}"
+        return self._obstacle and f"it is waiting to take a new copy: {self._obstacle}"
 
     def begin(self, wanted: Replacement | None) -> bool:
         """Give up the member's data if that is `wanted` and its turn; return whether it has.

@@ -62,7 +62,7 @@ class Succession:
         self._successor = read_successor(self._directory, member_id)
         self._is_stored = True  # what is known about the successor
         self._unopposed_since: float | None = None  # monotonic
-        self._awaited = "it checks that the cluster that it replaces has no leader"
+        self._awaited = "it is checking that the cluster that it replaces has no leader"
 
     @property
     def is_replaced(self) -> bool:
@@ -222,13 +222,15 @@ class Succession:
         for peer in running.values():
             voters = _voters(peer)
             if 2 * len(running.keys() & voters) > len(voters):
-                self._awaited = f"{', '.join(running)} run, and can elect a leader: stop them"
+                self._awaited = (
+                    f"{', '.join(running)} are running, and can elect a leader: stop them"
+                )
                 return True
         if not answers.keys().isdisjoint(origin.rivals):
             left = [each for each in origin.rivals if not self._is_vacated(each)]
             if running or 2 * len(left) > len(origin.rivals):
                 names = ", ".join(dict.fromkeys((*left, *running)))
-                self._awaited = f"another cluster was at work at {names}, and may come back"
+                self._awaited = f"another cluster was running at {names}, and may come back"
                 return True
         if undecided := _undecided(answers):
             self._awaited = f"{undecided[0]} was recovered or restored, too"

@@ -50,8 +50,8 @@ def conclude(found: Verification, address: str, voters: set[str], before: Findin
             return Finding(reason, True, Replacement(reason, sources))
         # If all of them withheld their copies, nobody could make a backup.
         return Finding(
-            f"{reason}, but so does each member's in some database, so nothing is replaced: see"
-            " docs/how-to/verify.md"
+            f"{reason}, but every member's copy differs in some database, so nothing is replaced:"
+            " see docs/how-to/verify.md"
         )
     is_confirmed = len(voters.intersection(found.compared)) >= max(len(voters) // 2 + 1, 2)
     if not found.skipped:

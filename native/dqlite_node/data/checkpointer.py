@@ -58,7 +58,7 @@ class BaseKeeper:
             "base",
             self._step,
             self._note_failure,
-            log_prefix=f"member {settings.address} cannot keep its files",
+            log_prefix=f"member {settings.address} cannot checkpoint",
             log_level=logging.ERROR,
             stopping=stopping,
         )
@@ -91,14 +91,14 @@ class BaseKeeper:
 
     def _note_failure(self, error: Exception) -> float:
         self.damage = error.message if isinstance(error, NodeStartError) else ""
-        self.trouble = f"it cannot write what its log has to its database files: {error}"
+        self.trouble = f"it cannot checkpoint its log to its database files: {error}"
         return min(max(PAUSE, time.monotonic() - self._step_begun), LONGEST_PAUSE)
 
     def _follow(self) -> bool:
         """Do one step; whether there may be more to do at once."""
         committed = libdqlite.committed()
         if self.base.adopt_snapshot(committed):
-            _log.info("member %s has taken over the databases of a snapshot", self._address)
+            _log.info("member %s has installed the databases of a snapshot", self._address)
         is_quiet, self._committed = committed == self._committed, committed
         # What is applied now need not be at the next start, nor by a member that copies the files.
         is_urgent = self._hasten_parts()

@@ -108,7 +108,11 @@ class StoredDatabase:
         is_whole = self.is_whole(total)
         if not pages and (is_whole or first > 1):
             return None
-        how = f"page {pages[0]} does not fit its checksum" if is_whole else "their sizes do not fit"
+        how = (
+            f"page {pages[0]} does not match its checksum"
+            if is_whole
+            else "their sizes do not match"
+        )
         problem = f"{self.path} (database {self.name}) or {self.sums_path} is damaged: {how}"
         return Damage(self, self._unreadable or problem, bool(self._unreadable), pages)
 

@@ -9,7 +9,9 @@ from pathlib import Path
 from dqlite_node.data.directory import damage_hint
 from dqlite_node.errors import NodeStartError
 
-SHORTAGE_HINT = "the data may be intact: mend the disk or this machine's limits, and start again"
+SHORTAGE_HINT = (
+    "the data may be intact: repair the disk or raise this machine's limits, and start again"
+)
 LIMITS_HINT = "the data may be intact: raise the limits of the process, and start again"
 
 

@@ -149,7 +149,7 @@ def _parts(files: Files, name: str) -> Iterator[Part]:
             more = files.read(name, offset, max(size - len(content), _AT_ONCE))
             content, offset = content + more, offset + len(more)
         if len(content) < size:
-            raise files.damaged(name, "it ends within a part")
+            raise files.damaged(name, "it ends in the middle of a chunk")
         taken, content = content[:size], content[size:]
         return taken
 
@@ -161,4 +161,4 @@ def _parts(files: Files, name: str) -> Iterator[Part]:
     while size := take_length():
         yield open_part(files, name, take(size).removeprefix(_NOT_KEPT))
     if content or files.read(name, offset, 1):  # zeros in place of a length are not the end
-        raise files.damaged(name, "it goes on behind its last part")
+        raise files.damaged(name, "it has extra bytes after its last chunk")

@@ -231,7 +231,7 @@ class Recovery:
         )
         raise RecoveryError(
             f"a member could not start in {chosen.directory}: {chosen.obstacle}",
-            hint=f"{other}; or use --drop-damaged to go on with what is left of it",
+            hint=f"{other}; or use --drop-damaged to continue with what is left of it",
         )
 
     def _survey(self, directory: Path) -> Survivor:

@@ -90,7 +90,7 @@ class Accounts:
         self._problem = ""
         if self.secrets != before:
             state = "is open to everybody" if self.is_open else "is secured"
-            _log.info("member %s uses the new lines of its secret, and %s", self._address, state)
+            _log.info("member %s has reloaded its secret, and %s", self._address, state)
 
     def take(self, table: UserTable) -> None:
         """Replace the users. Rows that cannot be read, as of a later release, admit nobody."""
@@ -132,8 +132,8 @@ class Accounts:
             return
         if OPEN in found and self._has_certificate:
             raise NodeStartError(
-                f"the secret has the line {OPEN}, which would undo the member's certificates",
-                hint="remove that line: members with certificates need no steps to take a secret",
+                f"the secret has the line {OPEN}, which would let clients in without a certificate",
+                hint="remove that line: members with certificates can be given a secret directly",
             )
         keys = tuple(derive(each, self._members.salt) for each in set(found) - {OPEN})
         self._members, self.secrets = self._members._replace(keys=keys), found

@@ -217,7 +217,7 @@ class Gate:
             return True
         for host, _ in Counter(each.host for each in self._newcomers).most_common(1):
             oldest = next(each for each in self._newcomers if each.host == host)
-            oldest.fail(ConnectionAbortedError("it did not go on, and others are waiting"))
+            oldest.fail(ConnectionAbortedError("it stalled while other connections were waiting"))
             return True
         return False
 

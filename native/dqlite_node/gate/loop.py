@@ -111,7 +111,7 @@ class EventLoop:
                     try:
                         handler(mask)
                     except Exception:
-                        _log.exception("a connection through the gate failed")
+                        _log.exception("a connection through the TLS proxy failed")
                         self.forget(descriptor)
 
     def _tick(self) -> None:
@@ -124,4 +124,4 @@ class EventLoop:
         try:
             job()
         except Exception:
-            _log.exception("a job of the gate failed")
+            _log.exception("a task of the TLS proxy failed")

@@ -149,7 +149,7 @@ def check_name(name: bytes) -> None:
 def _text(body: bytes, at: int) -> bytes:
     end = body.find(0, at)
     if end < 0:
-        raise Malformed("a text without an end, or too long")
+        raise Malformed("a string that is unterminated or too long")
     return body[at:end]
 
 

@@ -82,7 +82,7 @@ UNRESTRICTED = Identity("", ROLES["member"])
 
 def redacted(profile: Profile) -> Profile:
     """Return a member's profile for users of named databases: its trouble may name others."""
-    hidden = "it has trouble, which a user of all databases can see"
+    hidden = "it has a problem, which only users with access to all databases can see"
     return replace(profile, trouble=hidden) if profile.trouble else profile
 
 
@@ -119,6 +119,6 @@ def receive_rights(accepted: socket.socket) -> Right:
     introduction = b""
     while len(introduction) < size:
         if not (part := accepted.recv(size - len(introduction))):
-            raise ConnectionResetError("the gate has closed the connection")
+            raise ConnectionResetError("the member's TLS proxy has closed the connection")
         introduction += part
     return Right(int(introduction.split()[0]))

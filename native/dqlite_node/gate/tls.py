@@ -261,7 +261,7 @@ def _try_handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) ->
             waiting.remove(side)
         if not waiting:
             return ours
-    raise ValueError("the handshake with itself does not end")
+    raise ValueError("a test handshake with itself did not finish")
 
 
 class Keyring:
@@ -298,7 +298,7 @@ class Keyring:
                 return
             self.current = loaded
             self._versions, self._problem, self._warned = versions, "", 0.0
-            _log.info("member %s uses the new files of its certificate", self._address)
+            _log.info("member %s has reloaded its certificate", self._address)
 
     def distrust(self, chain: Chain) -> str:
         """Return why a peer that was accepted with `chain` is not trusted any more, or ""."""

@@ -104,7 +104,7 @@ def compare(hello: Message, running: Options, *, is_needed: bool) -> Verdict:
         hint = f"give all processes the same options, or stop those that use it first: {_REPLACE}"
         return Verdict(standing, refusal=NodeStartError(problem, hint=hint))
     if found:
-        later = "it is replaced when the processes that want it so have ended"
+        later = "it is replaced once the processes that asked for these settings have exited"
         return Verdict(standing, f"{problem}; {later} ({_REPLACE})")
     if omitted := ", ".join(_differences(asked, running)):
         return Verdict(

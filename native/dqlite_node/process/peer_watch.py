@@ -245,7 +245,8 @@ def _conflict(settings: Settings, addresses: list[str]) -> str:
         return ""
     return (
         f"another cluster, with databases of its own, serves at {', '.join(sorted(addresses))},"
-        f" which the list of the cluster names. {settings.address} has other data, in"
-        f" {settings.data_dir}, and the two are never merged: correct the list, or keep the data of"
-        " one cluster and start the other machines with empty directories (docs/how-to/recovery.md)"
+        f" which is in this member's list of addresses. {settings.address} has other data, in"
+        f" {settings.data_dir}, and the two are never merged: correct the list, or keep the data"
+        " of one cluster and start the other machines with empty directories"
+        " (docs/how-to/recovery.md)"
     )

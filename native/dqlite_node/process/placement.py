@@ -73,4 +73,6 @@ def _move(settings: Settings, identity: Identity) -> None:
     is_kept = settings.node_id == identity.id
     new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
     move(settings, replace(new, address=settings.address))
-    _log.info("member %s has taken its data along from %s", settings.address, identity.address)
+    _log.info(
+        "member %s has kept its data from its old address %s", settings.address, identity.address
+    )

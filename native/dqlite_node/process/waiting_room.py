@@ -36,7 +36,7 @@ PATIENCE = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
 _TEXT, _BLOB, _NULL = 3, 4, 5  # the codes of the types
 _FAILED = 1  # SQLITE_ERROR
-_WAITS = "this member waits for its cluster"
+_WAITS = "this member is waiting for its cluster"
 POLL = 0.01  #: seconds until `stop` is noticed, at most
 
 

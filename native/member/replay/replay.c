@@ -80,7 +80,7 @@ static void end_by_conflict(struct connection *c, const struct entry *last)
 {
 	const char *text = last == NULL ? "BEGIN" : text_of_entry(last);
 	if (c->code == 0) {
-		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "another one has changed the result of: %s", text);
+		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "another transaction has changed the result of: %s", text);
 	} else {
 		char reason[sizeof c->text];
 		strcpy(reason, c->text);

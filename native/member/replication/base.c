@@ -200,7 +200,7 @@ static int read_next(const struct stored *stored, void *into, size_t size)
 
 static int not_whole(const char *name, const struct stored *pages)
 {
-	snprintf(problem, sizeof problem, "%s (database %.99s) or %s.sums is damaged: their sizes do not fit", pages->path, name,
+	snprintf(problem, sizeof problem, "%s (database %.99s) or %s.sums is damaged: their sizes do not match", pages->path, name,
 		 pages->path);
 	return RAFT_CORRUPT;
 }
@@ -216,7 +216,7 @@ static int load(const char *name, const struct stored *pages, const struct store
 		return rc;
 	}
 	if (expected != __wrap_byteCrc32(first, PAGE, 0)) {
-		snprintf(problem, sizeof problem, "%s (database %.99s) or %s is damaged: page 1 does not fit its checksum", pages->path, name,
+		snprintf(problem, sizeof problem, "%s (database %.99s) or %s is damaged: page 1 does not match its checksum", pages->path, name,
 			 sums->path);
 		return RAFT_CORRUPT;
 	}

@@ -163,9 +163,9 @@ static int apply_pages(struct store *s, const struct frames_entry *entry, uint64
 {
 	bool is_own = s->line != NULL;
 	require(s, !is_own || (raft_state(member_raft()) == RAFT_LEADER && term == s->line->progress.term),
-		"commits 1, each entry of a database with a line is this leader's own");
+		"commits 1, each entry of a database with a group commit queue is this leader's own");
 	if (entry->place > 1 && (incomplete.store != s || incomplete.parts + 1 != entry->place)) {
-		return fail(RAFT_CORRUPT, index, "lacks parts of its transaction");
+		return fail(RAFT_CORRUPT, index, "lacks chunks of its transaction");
 	}
 	int rc = is_own ? SQLITE_OK : add_pages(s, entry);
 	if (rc != SQLITE_OK) {
@@ -209,5 +209,5 @@ int apply_entry(const struct raft_buffer *content, uint64_t index, uint64_t term
 		return 0;
 	}
 	struct store *s = store_for(entry.name);
-	return s == NULL ? end_on_error(RAFT_NOMEM, "memory is short") : apply_pages(s, &entry, index, term);
+	return s == NULL ? end_on_error(RAFT_NOMEM, "out of memory") : apply_pages(s, &entry, index, term);
 }

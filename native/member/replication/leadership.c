@@ -135,7 +135,7 @@ int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const st
 {
 	struct append *append = malloc(sizeof *append);
 	if (append == NULL) {
-		return end_on_error(RAFT_NOMEM, "memory is short");
+		return end_on_error(RAFT_NOMEM, "out of memory");
 	}
 	int rc = UvAppend(io, request, entries, count, finish_append);
 	if (rc != 0) {
@@ -157,5 +157,5 @@ int __wrap_UvFsTruncateAndRenameFile(const char *folder, size_t size, const char
 
 int __wrap_uvSegmentTruncate(struct uv *uv, struct uvSegmentInfo *segment, raft_index index)
 {
-	return end_on_error(uvSegmentTruncate(uv, segment, index), "the log cannot be cut");
+	return end_on_error(uvSegmentTruncate(uv, segment, index), "the log cannot be truncated");
 }

@@ -110,11 +110,11 @@ static bool fits_message(struct connection *c, uint32_t count)
 	if (known.without_parts[0] == '\0') { /* it has just told */
 		return true;
 	}
-	refuse(c, SQLITE_FULL, "the transaction is too large: it changes more than the limit of %.0f MB, which holds because member %s %s",
+	refuse(c, SQLITE_FULL, "the transaction is too large: it changes more than the limit of %.0f MB, which applies because member %s %s",
 	       in_mib((long long)most * PAGE), known.without_parts,
 	       strcmp(known.without_parts, known.stranger) == 0
-		       ? "has not told that it takes transactions in parts: start it with this version of dqlite-python, or remove it"
-		       : "takes no transactions in parts: let this version of dqlite-python run it, or remove it");
+		       ? "has not reported that it supports chunked transactions: start it with this version of dqlite-python, or remove it"
+		       : "does not support chunked transactions: run it with this version of dqlite-python, or remove it");
 	return false;
 }
 

@@ -366,23 +366,23 @@ static int check_room(const struct peer *p, const char *name, bool creates, char
 {
 	long clients = lists[CLIENT].count;
 	if (creates && is_founding) {
-		snprintf(text, size, "the cluster is new, and waits for its other members to join (see dqlite-py cluster status)");
+		snprintf(text, size, "the cluster is new, and is waiting for its other members to join (see dqlite-py cluster status)");
 		return SQLITE_IOERR_NOT_LEADER; /* after which drivers try again */
 	}
 	if (creates && !is_database_in_use(name) && used_databases() >= most_databases) {
-		snprintf(text, size, "too many databases: the member takes %ld; remove a database, or start another cluster", most_databases);
+		snprintf(text, size, "too many databases: the member allows %ld; remove a database, or start another cluster", most_databases);
 		return MEMBER_TOO_MANY_DATABASES;
 	}
 	if (p->standing == CLIENT) {
 		return 0;
 	}
 	if (clients >= most_clients || (clients > 0 && is_reserved(p->socket) && !has_descriptors_left())) {
-		snprintf(text, size, "too many connections: the member takes %ld with its limit of %ld file descriptors; close unused"
+		snprintf(text, size, "too many connections: the member allows %ld with its limit of %ld file descriptors; close unused"
 			 " connections, make pools smaller, or raise that limit (LimitNOFILE, ulimit -Hn)", clients, granted);
 		return MEMBER_TOO_MANY_CLIENTS;
 	}
 	if (is_host_full(p)) {
-		snprintf(text, size, "too many connections from %.*s: the member takes %ld from one address; close unused connections,"
+		snprintf(text, size, "too many connections from %.*s: the member allows %ld from one address; close unused connections,"
 			 " make pools smaller, or raise that limit (--tls-connections)", (int)p->host_size, p->address, p->most_of_host);
 		return MEMBER_TOO_MANY_CLIENTS;
 	}

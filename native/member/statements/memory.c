@@ -71,7 +71,7 @@ static bool has_memory(struct connection *c, long long more)
 {
 	if (c->run->held + c->run->taken + more > statement_limit) {
 		refuse(c, SQLITE_NOMEM,
-		       "the statement%s more than the %lld MiB of memory that a member grants: work on fewer rows or smaller"
+		       "the statement%s more than the %lld MiB of memory that a member allows: work on fewer rows or smaller"
 		       " values at a time, or raise the members' option statement_memory",
 		       c->run->held > GRANTED ? " and what its connection holds need" : " needs", statement_limit / MIB);
 		return false;
@@ -128,7 +128,7 @@ static void refuse_depth(struct connection *c)
 	}
 	refuse(c, SQLITE_NOMEM,
 	       "the statement is nested too deeply: its WITH steps, views, triggers or subqueries need more than the %d MiB of"
-	       " stack that a member grants; store the rows of some level in a table, and go on from there",
+	       " stack that a member allows; store an intermediate result in a table, and continue from there",
 	       MOST_STACK / MIB);
 }
 

@@ -21,7 +21,7 @@ static int remove_at_commit(void *connection)
 static void ask_for_removal(struct connection *c)
 {
 	if (c->run->has_own_transaction || sqlite3_txn_state(c->db, "main") != SQLITE_TXN_WRITE) {
-		refuse(c, SQLITE_ERROR, "PRAGMA delete_database has to stand between BEGIN IMMEDIATE and COMMIT");
+		refuse(c, SQLITE_ERROR, "PRAGMA delete_database must run between BEGIN IMMEDIATE and COMMIT");
 	} else if (is_clusters_own(c->leader->db->filename)) {
 		refuse(c, SQLITE_AUTH, "the database %s cannot be removed: the members need it", c->leader->db->filename);
 	}

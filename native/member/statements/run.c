@@ -57,7 +57,7 @@ static void begin(struct connection *c, sqlite3_stmt *statement)
 void keep_error(struct connection *c)
 {
 	if (sqlite3_errcode(c->db) == SQLITE_TOOBIG) {
-		refuse(c, SQLITE_TOOBIG, "%s: a statement, a value or a row may have %d bytes; divide it", sqlite3_errmsg(c->db),
+		refuse(c, SQLITE_TOOBIG, "%s: a statement, a value or a row may have %d bytes; split it", sqlite3_errmsg(c->db),
 		       sqlite3_limit(c->db, SQLITE_LIMIT_LENGTH, -1));
 	}
 	refuse(c, sqlite3_extended_errcode(c->db), "%s", __wrap_sqlite3_errmsg(c->db));

@@ -117,7 +117,7 @@ static void end_member(struct store *s, uint32_t number, bool is_in_base, int er
 {
 	char text[2 * PATH_MAX], path[PATH_MAX];
 	int size = snprintf(text, sizeof text, "page %u of database %s in %s is damaged: %s\n", number, s->name,
-			    is_in_base ? s->path : "the overflow of the cache", error != 0 ? strerror(error) : "it does not fit its checksum");
+			    is_in_base ? s->path : "the overflow of the cache", error != 0 ? strerror(error) : "it does not match its checksum");
 	fprintf(stderr, "<3>%s", text);
 	snprintf(path, sizeof path, "%s/base/doubted", member_folder());
 	if (is_in_base) {

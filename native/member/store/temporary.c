@@ -103,7 +103,7 @@ static int check_space(const struct temporary *t)
 		return SQLITE_OK;
 	}
 	char reason[120];
-	snprintf(reason, sizeof reason, "where %lld MiB are left after %lld MiB of it, and %lld MiB have to stay free", left / MIB,
+	snprintf(reason, sizeof reason, "where %lld MiB are left after writing %lld MiB, and %lld MiB have to stay free", left / MIB,
 		 (long long)t->size / MIB, kept_free / MIB);
 	return fail(SQLITE_FULL, reason);
 }

@@ -27,7 +27,7 @@ int __wrap_UvFsRemoveFile(const char *folder, const char *name, char *reason)
 	}
 	struct removal *removal = malloc(sizeof *removal);
 	if (removal == NULL) {
-		return end_on_error(RAFT_NOMEM, "memory is short");
+		return end_on_error(RAFT_NOMEM, "out of memory");
 	}
 	memcpy(removal->name, name, sizeof removal->name);
 	removal->older = newest;

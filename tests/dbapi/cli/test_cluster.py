@@ -101,7 +101,7 @@ def test_through_a_port_forward_the_state_is_unknown(run, tmp_path):
             dqlite_dbapi.connect(forwarded).close()
             status, doctor = run("cluster", "status", forwarded), run("doctor", forwarded)
     assert status.exit_code == UNKNOWN
-    assert f"{forwarded} answers and says that {inside} leads" in status.stdout
+    assert f"{forwarded} answers and reports {inside} as the leader" in status.stdout
     for said in (status.stdout, doctor.stdout):
         assert f"{inside} cannot be reached from here" in said
         assert [

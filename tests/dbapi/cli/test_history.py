@@ -112,7 +112,7 @@ def test_a_whole_database(run, orders, tmp_path):
     ("words", "text"),
     [
         (["--at", "1999-01-01"], r"no database at that time|does not reach back"),
-        (["--at", "soon"], "is no time"),
+        (["--at", "soon"], "is not a time"),
         (["--at", "now", "--table", "nothing"], "no table 'nothing'"),
         (["--at", "now", "--table", "pages"], "'pages' is a view, a virtual table"),
         (["--at", "now", "--sql", "SELECT 1; SELECT 2"], "one statement at a time"),
@@ -164,7 +164,7 @@ def test_an_endless_query_can_be_interrupted(run, orders):
 
 def test_a_time_to_come_is_told(run, orders):
     done = run("restore", orders, "--at", "2999-01-01", "--sql", "SELECT 1")
-    assert "still to come" in done.stderr
+    assert "is in the future" in done.stderr
 
 
 def test_now_is_after_a_commit_by_a_clock_that_is_ahead(run, orders, monkeypatch):
@@ -189,7 +189,7 @@ def test_times_as_people_write_them():
     for clock in ("00:00", "9:30", "23:59:59"):
         assert now - 86400 <= read_moment(clock) <= time.time()
     for wrong in ("0001-01-01", f"{'9' * 400}d", "25:00"):
-        with pytest.raises(click.BadParameter, match="is no time"):
+        with pytest.raises(click.BadParameter, match="is not a time"):
             read_moment(wrong)
 
 

@@ -312,7 +312,7 @@ def test_a_connection_that_is_forgotten_in_a_transaction_releases(
         del forgotten
         wait_until(lambda: (gc.collect(), is_free(connection))[1])
     connection.execute("CREATE TABLE t (a)")
-    assert "the locks ['job'] have ended" in caplog.text
+    assert "the locks ['job'] were released" in caplog.text
 
 
 FORKS = """

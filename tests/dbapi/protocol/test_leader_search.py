@@ -85,7 +85,9 @@ def test_a_silent_leader_is_given_up_once_another_one_leads(others, itself, is_l
     store = MemoryNodeStore((), [ListedMember(n, f"{'abc'[n]}:1", 0) for n in range(3)])
     silent = Session("alias:1", cluster.clock, 1.0)
     silent.leader = "a:1"
-    expected = pytest.raises(ConnectionLost, match="b:1 leads") if is_lost else nullcontext()
+    expected = (
+        pytest.raises(ConnectionLost, match="b:1 is the leader") if is_lost else nullcontext()
+    )
     with expected:
         cluster.run(find_successor(silent, store, cluster.clock))
 

@@ -108,4 +108,4 @@ def test_a_client_follows_to_another_cluster_only_if_its_own_is_gone(caplog):
         clusters.leader(store)
     clusters.members["b:1"] = "refused"
     assert clusters.leader(store) == "x:1"
-    assert "going on with another cluster, which x:1 leads" in caplog.text
+    assert "continuing with another cluster, led by x:1" in caplog.text

@@ -11,7 +11,7 @@ from tests.faults.life.model import Moment
 from tests.faults.matrix.rig import Host
 
 #: A member says that it has other data than before, and so no history.
-COPIED = "has copied|joins as a new member|begins anew"
+COPIED = "has copied|joins as a new member|history in .* starts over"
 _TOO_OLD = "does not reach back"
 _GAP = "has a gap|lacks a copy"
 _REMOVED = "is missing in the archive"  #: while the restore was reading

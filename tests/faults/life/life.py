@@ -28,7 +28,7 @@ from tests.support.crashes import GAVE_UP, crashes
 
 #: Messages that are findings; the second kind only while disks and files are intact.
 NEVER = "Traceback|unexpected error|another cluster writes"
-NOT_WITHOUT_DAMAGE = f"{ALARM}|{EXIT}|cannot keep its files|could not keep its history"
+NOT_WITHOUT_DAMAGE = f"{ALARM}|{EXIT}|cannot checkpoint|could not keep its history"
 _BESIDE = ("archive absent", "archive slow", "archive unreliable")  #: a fault of the matrix
 
 

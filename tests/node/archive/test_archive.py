@@ -144,7 +144,7 @@ def test_a_store_that_is_away(folder, tmp_path, eventually):
         member = cluster.members[0]
         eventually(lambda: "does not exist" in member.trouble, 60)
         with Client(cluster.addresses) as client:
-            eventually(lambda: "the archive has lacked" in "".join(client.health().warnings), 60)
+            eventually(lambda: " s behind: see the log" in "".join(client.health().warnings), 60)
         (tmp_path / "away").rename(folder)
         eventually(lambda: last_number(folder, tmp_path / "then") == 60)
         eventually(lambda: not member.trouble)
@@ -392,7 +392,7 @@ def test_an_archive_without_its_first_copy(make_node, folder, eventually):
     obstacle.touch()
     with make_node(archive=folder) as member, Client(member.address) as client:
         insert([member.address], 1)
-        eventually(lambda: "the archive has lacked" in "".join(client.health().warnings), 20)
+        eventually(lambda: " s behind: see the log" in "".join(client.health().warnings), 20)
         assert "no new copy" in member.trouble
         obstacle.unlink()
         eventually(lambda: not client.health().warnings, 20)

@@ -109,11 +109,11 @@ def test_only_the_leader_is_confirmed(folder):
         leader = cluster.leader_index()
         peers = [Peers(each._settings, each.data_dir) for each in cluster.members]
         peers[leader].confirm_leadership()
-        with pytest.raises(ArchiveError, match="no majority"):
+        with pytest.raises(ArchiveError, match="no quorum"):
             peers[leader - 1].confirm_leadership()
         for other in {0, 1, 2} - {leader}:
             cluster.kill(other)
-        with pytest.raises(ArchiveError, match="no majority"):
+        with pytest.raises(ArchiveError, match="no quorum"):
             peers[leader].confirm_leadership()
 
 

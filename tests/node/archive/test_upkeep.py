@@ -55,7 +55,7 @@ def test_files_that_have_parts_of_later_entries(monkeypatch, make_node, tmp_path
     keeper.base.folder.mkdir(parents=True)
     (keeper.base.folder / "mark").write_bytes(Mark(index=5).up_to(8).to_json())
     archive = Archive(str(tmp_path))
-    with pytest.raises(ArchiveError, match="in part"):
+    with pytest.raises(ArchiveError, match=r"checkpoint .* is incomplete"):
         Upkeep(node._settings, keeper, lambda: place)._store(archive, place)
     assert not Generation(archive, 1).bases
 

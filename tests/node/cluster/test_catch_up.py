@@ -179,7 +179,7 @@ def test_a_member_that_answers_without_a_leader_is_behind(tmp_path, monkeypatch,
             member.pause()
         eventually(lambda: not takes_part())
         assert is_behind()
-        assert "does not take part" in watch.trouble
+        assert "it is not ready" in watch.trouble
         for member in others:
             member.resume()
         eventually(takes_part)

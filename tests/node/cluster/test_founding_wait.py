@@ -54,7 +54,7 @@ def lacking_one(hosts, eventually):
 
 
 def assert_refuses(app):
-    with pytest.raises(NoLeader, match="the cluster is new, and waits for its other members"):
+    with pytest.raises(NoLeader, match="the cluster is new, and is waiting for its other members"):
         app.connect("library", connect_timeout=2)
 
 

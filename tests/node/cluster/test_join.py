@@ -88,7 +88,7 @@ def test_a_second_cluster_that_is_forced_at_a_voters_address(hosts, managers, ev
     three.apps[1].close(0)
     (manager,) = managers(1)
     manager.start(three.addresses[1], "--bootstrap")
-    eventually(lambda: "has founded" in manager.log())
+    eventually(lambda: "has bootstrapped" in manager.log())
     with three.apps[0].client() as client:
         eventually(lambda: client.health().strangers == (three.addresses[1],))
         assert not client.health().is_healthy

@@ -258,7 +258,7 @@ def test_the_last_part_has_the_size_of_the_first():
     assert assembly.first == 4
     last, parts = assembly.read(entry(6, "a", {9: page(9, 0, 0)}, 2))
     assert (last.size, list(last.pages), parts, assembly.first) == (9, [9], [4], 0)
-    with pytest.raises(MissingParts, match="3 parts, but the log has only 1"):
+    with pytest.raises(MissingParts, match="3 chunks, but the log has only 1"):
         assembly.read(entry(7, "a", {9: page(9, 0, 0)}, 3))
 
 
@@ -279,7 +279,7 @@ def test_no_step_fills_what_a_file_has_lost_with_zeros(tmp_path, monkeypatch, le
     follow(base, first)
     for path, size in ((base.folder / "0", PAGE), (base.folder / "0.sums", 4)):
         path.unlink() if left is None else os.truncate(path, left * size)
-    with pytest.raises(NodeStartError, match="lost its end"):
+    with pytest.raises(NodeStartError, match="or truncated"):
         follow(base, len(log.entries))
     assert base.mark.begun == first
     suspect.assert_called_once_with(0, 1)

@@ -76,7 +76,7 @@ def test_files_that_end_at_the_same_page(file):
     os.truncate(file.sums_path, 10 * 4)
     damage = Damage.of(file.compare_all())
     assert list(damage.pages) == list(range(11, PAGES + 1))
-    assert "sizes do not fit" in damage.problem
+    assert "sizes do not match" in damage.problem
 
 
 def test_a_start_compares_all_pages_only_after_a_doubt(file, healer, monkeypatch):
@@ -97,18 +97,18 @@ def test_a_sole_member_names_what_a_round_finds(file, healer, a_round):
     assert healer.trouble == ""
     flip(file.path, 600 * PAGE)
     a_round()
-    assert "page 601 does not fit" in healer.trouble
+    assert "page 601 does not match" in healer.trouble
     assert "recover --drop-damaged" in healer.trouble
     assert "page 601 of database 'app'" in file.path.with_name(DOUBTED).read_text()
 
 
 def test_no_snapshot_for_other_programs_has_a_damaged_page(file, healer, tmp_path):
     flip(file.path, 600 * PAGE)
-    with pytest.raises(NodeStartError, match="does not fit its checksum"):
+    with pytest.raises(NodeStartError, match="does not match its checksum"):
         Base(tmp_path).write_snapshot()
     keeper = SimpleNamespace(lock=threading.Lock(), directory=tmp_path)
     Scrubber(keeper, healer, bool, threading.Event()).tick(0.0)  # long before its first round
-    assert "page 601 does not fit" in healer.trouble
+    assert "page 601 does not match" in healer.trouble
 
 
 def test_a_page_that_a_step_has_begun_is_no_damage(file, healer, a_round):

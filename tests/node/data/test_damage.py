@@ -132,7 +132,7 @@ def test_the_command_of_the_hint_keeps_what_is_intact(directory, rows, file, dam
 
 def test_the_command_of_the_hint_also_helps_if_a_database_is_short(killed, directory, rows, capsys):
     os.truncate(directory / "base" / "0", 100_000)
-    with pytest.raises(NodeStartError, match=r"sizes do not fit.*recover --drop-damaged"):
+    with pytest.raises(NodeStartError, match=r"sizes do not match.*recover --drop-damaged"):
         rows()
     salvage(directory)
     assert "pages 25 to " in capsys.readouterr().out

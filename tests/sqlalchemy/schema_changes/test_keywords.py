@@ -13,7 +13,7 @@ def table(site):
 
 
 def test_an_unknown_operation_is_an_error(site):
-    with pytest.raises(CommandError, match="does not know the operation rename_table"):
+    with pytest.raises(CommandError, match="does not support the operation rename_table"):
         site.batch(lambda batch: batch.impl.rename_table("t", "u"))
 
 

@@ -164,8 +164,8 @@ def test_what_cannot_be_recognised_is_named(run, url, tmp_path):
     ("text", "named"),
     [
         ('id,size\n1,2\n2,"6 inch\n3,4\n', "line 3: a quotation mark"),
-        ('id,size\n1,2\n2,"Red" wine\n3,4\n', "line 3: there is text behind"),
-        ('id,size\n1,"say \\"yes\\" now"\n', "line 2: there is text behind"),
+        ('id,size\n1,2\n2,"Red" wine\n3,4\n', "line 3: there is text after"),
+        ('id,size\n1,"say \\"yes\\" now"\n', "line 2: there is text after"),
         ("name;price,EUR\nAnn;3,50\n", "--separator"),
         ("Prices of May\n\nname;price\nAnn;3\nBo;4\n", "column names"),
         ("Prices of May,,\nname,price,city\nAnn,3,Rome\n", "title"),

@@ -271,7 +271,7 @@ def test_rows_for_other_programs(pipe, tmp_path):
 @pytest.mark.parametrize(
     ("command", "cause"),
     [
-        (".mode insert", "but ascii"),
+        (".mode insert", "the formats are ascii"),
         ("\\e", "terminal"),
         (".version", ".version"),
         (".import missing.csv t", "missing.csv: No such file"),
