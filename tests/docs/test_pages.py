@@ -14,7 +14,7 @@ from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 from tests.faults.outages.situations import SITUATIONS
-from tests.support.reader import CLUSTER, SAVE, Block, Reader, blocks
+from tests.support.reader import CLUSTER, Block, Reader, blocks
 
 pytestmark = pytest.mark.slow
 
@@ -26,6 +26,7 @@ PAGES = [
     *sorted((ROOT / "docs").rglob("*.md")),
     *(page for folder in ("examples", "native", "tests") for page in ROOT.glob(f"{folder}/*/*.md")),
 ]
+#: test_tutorial.py runs these.
 FIRST = [ROOT / "README.md", ROOT / "docs" / "tutorial.md"]
 LINK = re.compile(r"\]\((?!\w+:)([^)#]+)")
 
@@ -75,33 +76,6 @@ def test_the_tests_that_a_page_names_exist(page: Path) -> None:
         if block.test:
             path, _, name = block.test.partition("::")
             assert f"def {name}(" in (ROOT / path).read_text(encoding="utf-8"), block.test
-
-
-@pytest.mark.programs
-@pytest.mark.parametrize("page", FIRST, ids=_name)
-def test_the_first_pages_as_they_tell_the_reader(page: Path, reader: Reader) -> None:
-    """With only what `make demo` installs. The test's cluster stands for the one that it keeps."""
-    reader.has_only("demo")
-    for block in blocks(page, "python", "sh"):
-        if block.language == "sh":
-            for line in block.code.splitlines():
-                if "serve-status" in line:
-                    assert "<html" in reader.open_served_page(line)
-                elif not line.startswith("make "):
-                    reader.run(line)
-        elif saved := SAVE.search(block.lead):
-            reader.save(saved["file"], block.code)
-            assert reader.run(saved["command"]) == block.output
-        else:
-            assert "at its prompt" in block.lead
-            assert reader.type_at_prompt(block.code) == block.output
-
-
-def test_the_readmes_program_is_short_and_can_be_pasted_into_the_prompt(reader: Reader) -> None:
-    """Before Python 3.13, only an empty line ends a block there."""
-    block = blocks(FIRST[0], "python")[0]
-    assert len(block.code.splitlines()) <= 10
-    assert reader.type_at_prompt(block.code).endswith(block.output)
 
 
 @pytest.mark.programs

@@ -10,7 +10,6 @@ import subprocess
 import sys
 import tempfile
 import textwrap
-import urllib.request
 from collections.abc import Iterable
 from contextlib import suppress
 from importlib import metadata
@@ -72,10 +71,10 @@ def blocks(page: Path, *languages: str) -> list[Block]:
     return [block for block in found if block.language in languages or not languages]
 
 
-def installed_by(extra: str) -> set[str]:
-    """The distributions that `pip install .[extra]` brings."""
+def installed_by(extra: str, *others: str) -> set[str]:
+    """The distributions that `pip install .[extra] others` brings."""
     project = tomllib.loads(PROJECT.read_text(encoding="utf-8"))["project"]
-    seen, wanted = set(), [f"{project['name']}[{extra}]"]
+    seen, wanted = set(), [f"{project['name']}[{extra}]", *others]
     while wanted:
         requirement = Requirement(wanted.pop())
         name = canonicalize_name(requirement.name)
@@ -128,9 +127,9 @@ class Reader:
                 os.killpg(group, signal.SIGTERM)
         wait_until(lambda: not _running_groups() & {*self._groups}, 60)
 
-    def has_only(self, extra: str) -> None:
-        """From now on, no package can be imported that this extra does not install."""
-        kept = installed_by(extra)
+    def has_only(self, extra: str, *others: str) -> None:
+        """From now on, only what this extra and these distributions install can be imported."""
+        kept = installed_by(extra, *others)
         hidden = [
             module
             for module, names in metadata.packages_distributions().items()
@@ -208,9 +207,9 @@ class Reader:
             if saved:
                 self.save(saved["file"], block.code, append=saved["verb"].lower() == "add")
                 if saved["command"]:
-                    self._compare(self.run(saved["command"]), block.output)
+                    self.compare(self.run(saved["command"]), block.output)
             elif block.language == "sh":
-                self._compare(self.run(block.code), block.output or "...")
+                self.compare(self.run(block.code), block.output or "...")
             else:
                 assert block.language == "text", f"no test runs this block:\n{block.code}"
         self._run_program(program)
@@ -219,9 +218,9 @@ class Reader:
         if program:
             self.save("page.py", "\n".join(block.code for block in program))
             printed = self.run(f"python {_STRICT} page.py")
-            self._compare(printed, "".join(block.output for block in program))
+            self.compare(printed, "".join(block.output for block in program))
 
-    def _compare(self, printed: str, shown: str) -> None:
+    def compare(self, printed: str, shown: str) -> None:
         """The amount of white space does not count, and `...` stands for any text."""
         flags = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
         is_same = doctest.OutputChecker().check_output(self._here(shown), printed, flags)
@@ -243,13 +242,3 @@ class Reader:
                 printed += "".join(f"{each}\n" for each in terminal.before.splitlines()[1:])
         assert "Error" not in printed
         return printed
-
-    def open_served_page(self, command: str) -> str:
-        """Start a server, read the page whose address it prints, and press Ctrl-C."""
-        with self._spawn(f"{self._here(command)} --port 0") as terminal:
-            terminal.expect(r"http://127\.0\.0\.1:\d+/")
-            with urllib.request.urlopen(terminal.after) as response:  # noqa: S310
-                page = response.read().decode()
-            terminal.sendintr()
-            terminal.expect(pexpect.EOF)
-        return page
