@@ -99,6 +99,25 @@ def test_explain_after_the_schema_has_changed(raw, connect):
         raw.query("SELECT * FROM t")
 
 
+@pytest.mark.parametrize("begin", ["", "BEGIN; ", "BEGIN IMMEDIATE; "])
+def test_a_trigger_on_a_full_text_table_after_the_schema_has_changed(connect, begin):
+    """SQLite itself answers "no such table: parent"."""
+    migrating, pooled = connect(), connect()
+    migrating.execute("""
+        CREATE TABLE parent (id INTEGER PRIMARY KEY, name UNIQUE);
+        CREATE TABLE child (parent REFERENCES parent ON DELETE CASCADE);
+        CREATE VIRTUAL TABLE words USING fts5 (body);
+        CREATE TRIGGER gone AFTER DELETE ON parent
+            BEGIN DELETE FROM words WHERE rowid = old.id; END;
+        INSERT INTO parent VALUES (1, 'one');
+    """)
+    pooled.execute("PRAGMA foreign_keys = ON")
+    assert pooled.query("SELECT id FROM parent") == [(1,)]
+    migrating.execute("CREATE TABLE added (a)")
+    pooled.execute(f"{begin}DELETE FROM parent WHERE name = 'one'")
+    assert pooled.query("SELECT id FROM parent") == []
+
+
 def test_a_select_cannot_write(raw):
     """FTS5 writes its index when it is asked for it; only a transaction that writes may do so."""
     raw.execute("CREATE VIRTUAL TABLE f USING fts5(x)")

@@ -253,6 +253,17 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 	return rc;
 }
 
+/* A virtual table that connects during the compiling, as for a trigger, may be the first to notice that another client has changed
+ * the schema. SQLite then reads the new one halfway, and misses a table that is there. A second attempt begins with that schema.
+ */
+static int compile_with_retry(struct connection *c, const char *sql, sqlite3_stmt **out, const char **end)
+{
+	static const char missing[] = "no such table";
+	int rc = compile(c, sql, out, end);
+	bool is_missing = rc == SQLITE_ERROR && c->code == 0 && strncmp(sqlite3_errmsg(c->db), missing, sizeof missing - 1) == 0;
+	return is_missing ? compile(c, sql, out, end) : rc;
+}
+
 static bool may_prepare(struct connection *c)
 {
 	if (c->run->prepared_count >= MOST_PREPARED) {
@@ -280,7 +291,7 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 	c->run->is_compiling = true;
 	int rc = is_prepared && !may_prepare(c) ? SQLITE_NOMEM : set_up(c);
 	long long begun = worked_ms();
-	rc = rc != SQLITE_OK ? rc : compile(c, sql, out, &end);
+	rc = rc != SQLITE_OK ? rc : compile_with_retry(c, sql, out, &end);
 	c->run->is_compiling = false;
 	if (rc != SQLITE_OK && c->replay != NULL) {
 		parking_callbacks.note_compile_error(c);
