@@ -110,6 +110,11 @@ nav:
       - reference/options.md
       - reference/errors.md
       - reference/types.md
+      - reference/transactions.md
+      - reference/pool.md
+      - reference/locks.md
+      - reference/functions.md
+      - reference/optimize.md
       - reference/limits.md
       - reference/compatibility.md
       - reference/rights.md

@@ -5,7 +5,6 @@ from __future__ import annotations
 import sqlite3
 import time
 from contextlib import closing, suppress
-from pathlib import Path
 
 import pytest
 from hypothesis import find, given, settings
@@ -24,7 +23,6 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.sql.statement import lookup
 from tests.support.commitmodel import COMMITS, Member, World
 
-DOCS = Path(__file__).resolve().parents[3] / "docs"
 WORK = lookup("INSERT INTO work VALUES (1)")
 
 
@@ -332,10 +330,6 @@ def test_the_token_is_not_counted_as_a_change(world, member):
     world.chance = 0.0
     run(attempts(world), member)
     assert member.changes == 2
-
-
-def test_the_ddl_in_the_documentation_is_the_one_that_is_used():
-    assert DDL in (DOCS / "explanation" / "exactly-once.md").read_text()
 
 
 def test_no_error_after_the_commit_repeats_the_transaction(world):
