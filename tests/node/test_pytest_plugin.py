@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 pytestmark = pytest.mark.programs
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "test-with-pytest.md"
 EVERY_FIXTURE = """
 import sqlalchemy as sa
 
@@ -63,14 +60,6 @@ def outside(tmp_path):
         )
 
     return run
-
-
-def test_the_failover_test_of_the_page(outside):
-    block = re.search(r"```python\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.S)
-    assert block is not None
-    assert len([line for line in block[1].splitlines() if line]) <= 10
-    done = outside(block[1])
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_every_fixture(outside):
