@@ -88,6 +88,7 @@ nav:
       - how-to/app.md
       - how-to/services.md
       - how-to/containers.md
+      - how-to/disk.md
       - how-to/passwords.md
       - how-to/tls.md
       - how-to/backup.md
@@ -117,11 +118,14 @@ nav:
       - reference/optimize.md
       - reference/limits.md
       - reference/compatibility.md
+      - reference/platforms.md
       - reference/rights.md
+      - reference/certificates.md
       - reference/differences-from-sqlite3.md
       - reference/dialects.md
       - reference/migrations.md
       - reference/command-line.md
+      - reference/app.md
       - reference/node.md
       - reference/hazards.md
       - API:

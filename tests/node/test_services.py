@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import signal
 import socket
 import subprocess
 import sys
@@ -21,6 +22,7 @@ import yaml
 from dqlite_dbapi import AuthenticationError, connect
 from dqlite_node.cli.commands import notify
 from tests.support.netns import Network
+from tests.support.reader import blocks
 
 pytestmark = pytest.mark.slow
 
@@ -29,6 +31,12 @@ PAGE = ROOT / "docs" / "how-to" / "services.md"
 CONTAINERS = ROOT / "examples" / "containers"
 MANIFEST = ROOT / "examples" / "kubernetes" / "books.yaml"
 SECRET, SECRET_FILE = "s" * 32, "/etc/books/secret"
+
+
+def scripts(page, test):
+    """Return the commands that a page leaves to this test."""
+    shown = blocks(PAGE.with_name(page), "sh")
+    return [block.code for block in shown if block.test and block.test.endswith(f"::{test}")]
 
 
 class Machines:
@@ -50,6 +58,7 @@ class Machines:
         self._commands = commands
         self._probe = probe
         self._places = [n + 1 for n in range(len(names))]  # numbers of network namespaces
+        self._write_hosts()
 
     def _write_hosts(self):
         """Let machines know each other, and themselves as on Debian and Ubuntu."""
@@ -97,14 +106,32 @@ class Machines:
         """Run the probe."""
         return subprocess.run(self._command(number, self._probe), check=False).returncode == 0
 
+    def shell(self, number, script):
+        """Run commands on a machine, and return what they print."""
+        command = self._command(number, ["bash", "-ec", script])
+        return subprocess.check_output(command, cwd=self._secret_file.parent, text=True)
+
+    def upgrade(self, number, script):
+        """Run commands on a machine, with its manager as systemd; the package stays the same."""
+        for step in re.split(r"^(systemctl .*|.*/pip install .*)\n", script, flags=re.M):
+            if step == "systemctl stop books":
+                assert self.managers[number].stop() == 0
+                self.managers[number].wait_for("STOPPING=1")
+            elif step == "systemctl start books":
+                self.start(number)
+                self.managers[number].wait_for("STATUS=member")
+            elif step and "/pip install " not in step:
+                self.shell(number, step)
+
     @contextmanager
-    def connect(self):
-        """Connect as a client that knows the addresses."""
+    def connect(self, database="books", **login):
+        """Connect as a client that knows the addresses; by default with the secret."""
+        login = login or {"secret_file": self._secret_file}
         known = [f"{self._network.host(place)}:9001" for place in self._places]
         with self._network.inside():
             with pytest.raises(AuthenticationError):
-                connect(known, "books")
-            with closing(connect(known, "books", autocommit=True, secret=SECRET)) as client:
+                connect(known, database)
+            with closing(connect(known, database, autocommit=True, **login)) as client:
                 yield client
 
 
@@ -117,18 +144,31 @@ def machines(managers, tmp_path):
 
 @pytest.mark.root
 @pytest.mark.programs
+@pytest.mark.timeout(300)
 def test_the_unit(machines):
     """Each machine finds 127.0.1.1 for its own name, and runs the same command."""
     command = re.search(r"^ExecStart=(.*?[^\\])$", PAGE.read_text(), re.M | re.S)[1]
     words = shlex.split(command.replace("\\\n", ""))
     here = machines(["db1", "db2", "db3"], [words] * 3)
+    make_secret, add_user = scripts("services.md", "test_the_unit")
+    here.shell(0, make_secret.replace("-g books", "-g root"))
     for number, service in enumerate(here.managers):
         here.start(number)
         assert service.hear() == "READY=1"
     for service in here.managers:
         service.wait_for("STATUS=member")
-    with here.connect() as connection:
+    login = {"user": "books", "password": here.shell(0, add_user).strip()}
+    with here.connect(**login) as connection:
         connection.execute("CREATE TABLE book (title)")
+    before, as_usual, with_an_empty_directory, after = scripts("upgrade.md", "test_the_unit")
+    here.shell(0, before)
+    here.upgrade(1, as_usual)
+    here.upgrade(2, with_an_empty_directory)
+    assert here.managers[2].data_dir.with_suffix(".old").is_dir()
+    exports = before.splitlines(keepends=True)[0]
+    assert here.shell(0, exports + after).endswith("integrity_check\nok\n")
+    with here.connect(**login) as connection:
+        connection.execute("INSERT INTO book VALUES ('Emma')")
     for service in here.managers:
         assert service.stop() == 0
         service.wait_for("STOPPING=1")
@@ -151,9 +191,24 @@ def test_the_compose_file(machines, eventually):
     commands = [json.loads(entry) + each["command"] for each in members.values()]
     probe = members["db1"]["healthcheck"]["test"][1].replace("$$", "$")
     here = machines(list(members), commands, ["sh", "-c", probe], members["db1"]["environment"])
-    here.start_all(eventually)
-    with here.connect() as connection:
-        connection.execute("CREATE TABLE book (title)")
+    shell = services["shell"]
+    as_shell = shlex.join(
+        ["env", f"DQLITE_URL={shell['environment']['DQLITE_URL']}", *shell["entrypoint"]]
+    )
+    actions = {
+        "up --build --wait": lambda: here.start_all(eventually),
+        "kill db1": lambda: here.managers[0].stop(signal.SIGKILL),
+        "start db1": lambda: here.start(0),
+    }
+    script = "".join(scripts("containers.md", "test_the_compose_file"))
+    for command in re.findall(r"^docker compose (.*)", script, re.M):
+        if command.startswith("run --rm shell "):
+            printed = here.shell(1, command.replace("run --rm shell", as_shell))
+        else:
+            actions[command]()
+    eventually(lambda: here.is_ready(0), 30)
+    with here.connect("app", user="app", password=printed.strip()) as connection:
+        assert connection.execute("SELECT title FROM book").fetchall() == [("Emma",)]
 
 
 def test_the_image_can_read_the_bucket_that_the_archive_job_names():
@@ -186,7 +241,11 @@ def test_the_manifest(machines, eventually):
     commands = [container["command"] + container["args"]] * len(names)
     pods = machines(names, commands, probe, variables)
     pods.start_all(eventually)
-    with pods.connect() as connection:
+    (script,) = scripts("services.md", "test_the_manifest")
+    secret = spec["template"]["spec"]["volumes"][0]["secret"]["secretName"]
+    assert f"generic {secret} --from-file={Path(SECRET_FILE).name}=" in script
+    password = pods.shell(0, script.partition("kubectl exec books-0 -- ")[2]).strip()
+    with pods.connect(user="books", password=password) as connection:
         connection.execute("CREATE TABLE book (title)")
         connection.execute("INSERT INTO book VALUES ('kept')")
     for number, place in ((1, 4), (0, 2), (2, 1)):

@@ -1,0 +1,23 @@
+"""The budget of disk.md has the members' defaults."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from dqlite_node.data import base, directory, history_room
+from tests.support.reader import blocks
+
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "disk.md"
+MIB = 2**20
+
+
+@pytest.mark.parametrize(
+    ("data", "kept_log"), [(0, base.LEAST_KEPT), (800 * MIB, 100 * MIB), (2**40, base.MOST_KEPT)]
+)
+def test_the_budget_has_the_defaults(data: int, kept_log: int) -> None:
+    page: dict = {}
+    exec(blocks(PAGE, "python")[0].code, page)  # noqa: S102
+    log = 2 * kept_log + 64 * MIB
+    assert page["everyday"](data) == data + log + history_room.MOST + directory.MOST_RESERVED
