@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import email
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from pathlib import Path
 import pytest
 
 import dqlite_dbapi
+from tests.support.reader import blocks
 
 pytestmark = pytest.mark.programs
 
@@ -125,3 +127,24 @@ def test_without_tools_make_names_the_command_of_each_package_manager(tmp_path):
     assert done.returncode
     for command in ("recommends gcc libc6-dev", "dnf install gcc", "pacman -S gcc", "add gcc musl"):
         assert command in done.stderr
+
+
+def test_the_commands_of_the_manual(sources):
+    """pip finds each extra, and all that it needs; the tests above compile."""
+    page = ROOT / "docs" / "how-to" / "install.md"
+    named = re.findall(r"^\| `(\w+)` \|", page.read_text(encoding="utf-8"), re.M)
+    for block in blocks(page, "sh"):
+        for extras in re.findall(r"pip install .\.\[(.+)\]", block.code):
+            named += extras.split(",")
+    assert len(named) > 6
+    command = [sys.executable, "-m", "pip", "install", "--dry-run", "--no-index"]
+    done = subprocess.run(
+        [*command, "--no-build-isolation", f".[{','.join(sorted(set(named)))}]"],
+        cwd=sources,
+        env={**os.environ, "DQLITE_NATIVE": "off"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    assert "does not provide the extra" not in done.stderr

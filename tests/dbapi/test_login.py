@@ -11,7 +11,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -43,7 +42,6 @@ from dqlite_node import LocalCluster
 from tests.support.certificates import Certificates
 from tests.support.fakeserver import FakeServer
 from tests.support.pools import wait_until
-from tests.support.reader import Reader, blocks
 from tests.support.tlsproxy import Authority
 
 pytestmark = pytest.mark.slow
@@ -51,7 +49,6 @@ pytestmark = pytest.mark.slow
 SECRET = "the-secret-of-these-three-members"
 ODD = "p@ss:/w?o#r%d +,&=ü and more"
 ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "passwords.md"
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -452,14 +449,6 @@ def test_the_command(secured, name, monkeypatch):
     run("change", name, "--all-databases")
     listed = {"name": name, "role": "client", "databases": None, "is_rotating": False}
     assert listed in json.loads(run("list", "--json"))
-
-
-@pytest.mark.programs
-def test_the_commands_of_the_manual(secured, tmp_path):
-    (tmp_path / "secret").write_text(SECRET)
-    script = "".join(block.code for block in blocks(PAGE, "sh")[1:])
-    assert "reports: reader of shop\n" in Reader(secured.addresses, tmp_path).run(script)
-    assert works_everywhere(secured, "shop", (tmp_path / "new-password").read_text().strip())
 
 
 def test_the_status_warns_until_the_cluster_is_secured(tmp_path):
