@@ -43,6 +43,16 @@ def test_what_was_found_once_is_found_again(reader):
         reader.execute("SELECT 1", consistency="wishful")
 
 
+def test_a_read_of_a_copy_is_traced_and_logged(driver_connect, cluster, database, reader, caplog):
+    traced = []
+    connection = driver_connect(cluster.addresses, database, staleness=math.inf, slow_query=0)
+    connection.set_trace_callback(traced.append)
+    connection.execute("SELECT 7", consistency="stale").fetchall()
+    connection.close()
+    assert "SELECT 7" in traced
+    assert " s: SELECT ?" in caplog.text
+
+
 def test_a_session_sees_its_own_writes(reader):
     for number in range(200, 230):
         reader.execute("INSERT INTO t (a) VALUES (?)", (number,))
