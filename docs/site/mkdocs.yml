@@ -95,6 +95,8 @@ nav:
       - how-to/go-back.md
       - how-to/databases.md
       - how-to/operate.md
+      - how-to/csv.md
+      - how-to/logging.md
       - how-to/observe.md
       - how-to/failures.md
       - how-to/verify.md
@@ -127,6 +129,11 @@ nav:
       - reference/command-line.md
       - reference/app.md
       - reference/node.md
+      - reference/cluster.md
+      - reference/metrics.md
+      - reference/backup.md
+      - reference/archive.md
+      - reference/recovery.md
       - reference/hazards.md
       - API:
           - reference/api/dqlite_dbapi.md

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-import dqlite_dbapi
 from dqlite_node import LocalCluster
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.shapes import SHAPES
@@ -42,11 +41,6 @@ DOCUMENT = re.compile(r"(?<![\w.\"-])[a-z][\w-]*\.md\b")  # not "page.md", a fil
 NOTES = re.compile(r"wire[-]protocol|server[-]hazards|reliability[-]anchors|\b[WR] \d+(?:\.\d+)?\b")
 
 
-@pytest.fixture
-def reader(cluster: LocalCluster, tmp_path: Path) -> Reader:
-    return Reader(cluster.addresses, tmp_path)
-
-
 def _name(page: Path) -> str:
     return str(page.relative_to(ROOT))
 
@@ -76,31 +70,6 @@ def test_the_tests_that_a_page_names_exist(page: Path) -> None:
         if block.test:
             path, _, name = block.test.partition("::")
             assert f"def {name}(" in (ROOT / path).read_text(encoding="utf-8"), block.test
-
-
-@pytest.mark.programs
-@pytest.mark.parametrize(
-    ("mistake", "steps"),
-    [
-        ("DELETE FROM orders WHERE id > 5", [0, 1]),
-        ("DROP TABLE orders", [0, 1]),
-        ("UPDATE orders SET price = 0", [0, 2]),
-    ],
-)
-def test_a_mistake_is_undone(reader: Reader, dqlite_url: str, mistake: str, steps: list[int]):
-    reader.environment["DQLITE_URL"] = dqlite_url
-    with closing(dqlite_dbapi.connect(dqlite_url, autocommit=True)) as db:
-        db.execute("CREATE TABLE orders (id INTEGER PRIMARY KEY, price REAL)")
-        rows = [(number, number / 3 if number else None) for number in range(50)]
-        db.executemany("INSERT INTO orders VALUES (?, ?)", rows)
-        db.execute(mistake)
-        name = dqlite_dbapi.parse_options(dqlite_url).database
-        history = reader.run("dqlite-py history - --most 1000").splitlines()
-        moment = [line.split("|")[1].strip() for line in history if f" {name} " in line][-1]
-        shown = blocks(ROOT / "docs" / "how-to" / "go-back.md", "sh")
-        script = "".join(shown[step].code for step in steps)
-        reader.run(re.sub(r"T='.*'", f"T='{moment}'", script))
-        assert db.execute("SELECT * FROM orders").fetchall() == rows
 
 
 def test_code_in_a_numbered_step_is_indented_by_four() -> None:

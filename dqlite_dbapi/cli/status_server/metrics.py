@@ -1,4 +1,4 @@
-"""The metrics that `serve-status` offers to Prometheus; docs/how-to/observe.md lists them."""
+"""The metrics that `serve-status` offers to Prometheus; docs/reference/metrics.md lists them."""
 
 from __future__ import annotations
 

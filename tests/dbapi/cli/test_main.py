@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import os
-import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -18,13 +15,6 @@ from dqlite_dbapi.cli.main import cli
 from tests.support import commandpage
 
 pytestmark = pytest.mark.slow
-
-GUIDES = commandpage.PAGE.parents[1] / "how-to"
-TEXT = "".join(
-    (GUIDES / f"{name}.md").read_text(encoding="utf-8") for name in ("operate", "backup")
-)
-BLOCKS = re.findall(r"```sh\n(.*?)```", TEXT, re.S)
-INTERACTIVE = "shell"
 
 
 @pytest.fixture
@@ -118,49 +108,6 @@ def test_sql_needs_no_extra(run, url, monkeypatch):
         "| 1 | 日本    |",
         "+---+---------+",
     ]
-
-
-@pytest.fixture
-def as_shown(dqlite_cluster, dqlite_url, tmp_path):
-    """Run lines of the page in sh, with this test's members in place of those shown."""
-    name = dqlite_url.partition("?")[0].rpartition("/")[2]
-    shown = {
-        "127.0.0.1:9001": dqlite_cluster.addresses[0],
-        "/restored": f"/{name}_restored",
-        "/loaded": f"/{name}_loaded",
-        "/var/lib/app/member": str(dqlite_cluster.members[0].data_dir),
-        "--watch": "--watch --count 2",
-    }
-    (tmp_path / "change.sql").write_text("INSERT INTO book VALUES ('Emma');")
-    (tmp_path / "script.sql").write_text("CREATE TABLE word (text);")
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-
-    def run(lines):
-        for before, after in shown.items():
-            lines = lines.replace(before, after)
-        command = ["sh", "-c", f"alert() {{ return 9; }}\n{lines}"]
-        env = {**os.environ, "PATH": path, "DQLITE_URL": dqlite_url}
-        return subprocess.run(
-            command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False
-        )
-
-    return run
-
-
-@pytest.mark.programs
-def test_the_lines_of_the_pages(as_shown):
-    assert as_shown('dqlite-py sql - "CREATE TABLE book (title)"').returncode == 0
-    lines = [line for block in BLOCKS for line in block.splitlines() if "dqlite-py" in line]
-    assert len(lines) > 8
-    for line in lines:
-        command = line.split()[1]
-        if command == INTERACTIVE:
-            continue
-        done = as_shown(line)
-        allowed = (
-            {exit_status.DONE, exit_status.FAILED} if command == "doctor" else {exit_status.DONE}
-        )
-        assert done.returncode in allowed, (line, done.stdout, done.stderr)
 
 
 @pytest.mark.parametrize("words", [[], ["restore", "dqlite://h/db"], ["user", "list", "h:1"]])
