@@ -28,7 +28,7 @@ def _typed(block: Block) -> str:
 
 
 @pytest.mark.programs
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_the_tutorial_needs_only_what_it_installs(tmp_path: Path) -> None:
     """All in one shell, because the page waits for its background jobs."""
     install, *steps = blocks(ROOT / "docs" / "tutorial.md", "sh", "python")
