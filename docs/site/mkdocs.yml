@@ -67,23 +67,32 @@ nav:
   - Write a program:
       - how-to/driver.md
       - how-to/exactly-once.md
+      - how-to/pool.md
+      - how-to/locks.md
+      - how-to/concurrent.md
+      - how-to/read-near.md
+      - how-to/statistics.md
+      - how-to/databases.md
+      - how-to/extensions.md
+  - SQLAlchemy and Alembic:
       - how-to/sqlalchemy.md
       - how-to/alembic.md
       - how-to/change-tables.md
       - how-to/change-types.md
       - how-to/backfill.md
-      - how-to/locks.md
-      - how-to/concurrent.md
-      - how-to/pool.md
-      - how-to/read-near.md
-      - how-to/statistics.md
+  - Frameworks:
       - how-to/fastapi.md
       - how-to/flask.md
+      - how-to/django.md
       - how-to/celery.md
       - how-to/notebooks.md
-      - how-to/extensions.md
       - how-to/test-with-pytest.md
-  - Deploy and operate:
+  - Move an existing program:
+      - how-to/any-program.md
+      - how-to/migrate-from-sqlite.md
+      - how-to/coming-from-postgresql.md
+      - how-to/migrate-from-other-drivers.md
+  - Deploy:
       - how-to/directory.md
       - how-to/app.md
       - how-to/services.md
@@ -91,50 +100,49 @@ nav:
       - how-to/disk.md
       - how-to/passwords.md
       - how-to/tls.md
-      - how-to/backup.md
-      - how-to/go-back.md
-      - how-to/databases.md
+  - Operate:
       - how-to/operate.md
-      - how-to/csv.md
-      - how-to/logging.md
+      - how-to/cluster-client.md
       - how-to/observe.md
+      - how-to/logging.md
+      - how-to/backup.md
+      - how-to/csv.md
+      - how-to/upgrade.md
+  - Fix a problem:
       - how-to/failures.md
+      - how-to/go-back.md
       - how-to/verify.md
       - how-to/recovery.md
-      - how-to/upgrade.md
-      - how-to/cluster-client.md
-  - Move an existing program:
-      - how-to/any-program.md
-      - how-to/django.md
-      - how-to/migrate-from-sqlite.md
-      - how-to/coming-from-postgresql.md
-      - how-to/migrate-from-other-drivers.md
   - Reference:
-      - reference/options.md
-      - reference/errors.md
-      - reference/types.md
-      - reference/transactions.md
-      - reference/pool.md
-      - reference/locks.md
-      - reference/functions.md
-      - reference/optimize.md
       - reference/limits.md
-      - reference/compatibility.md
       - reference/platforms.md
-      - reference/rights.md
-      - reference/certificates.md
-      - reference/differences-from-sqlite3.md
-      - reference/dialects.md
-      - reference/migrations.md
-      - reference/command-line.md
-      - reference/app.md
-      - reference/node.md
-      - reference/cluster.md
-      - reference/metrics.md
-      - reference/backup.md
-      - reference/archive.md
-      - reference/recovery.md
-      - reference/hazards.md
+      - reference/compatibility.md
+      - Driver:
+          - reference/options.md
+          - reference/errors.md
+          - reference/types.md
+          - reference/transactions.md
+          - reference/pool.md
+          - reference/locks.md
+          - reference/functions.md
+          - reference/optimize.md
+          - reference/differences-from-sqlite3.md
+      - SQLAlchemy and Alembic:
+          - reference/dialects.md
+          - reference/migrations.md
+      - Members:
+          - reference/app.md
+          - reference/node.md
+          - reference/rights.md
+          - reference/certificates.md
+          - reference/hazards.md
+      - Operations:
+          - reference/command-line.md
+          - reference/cluster.md
+          - reference/metrics.md
+          - reference/backup.md
+          - reference/archive.md
+          - reference/recovery.md
       - API:
           - reference/api/dqlite_dbapi.md
           - reference/api/aio.md
