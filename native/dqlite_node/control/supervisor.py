@@ -6,6 +6,7 @@ A connection by URL waits for the import of this module, so it must need little.
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import threading
@@ -406,6 +407,7 @@ class Supervisor:
             "returns": returns,
             "is_shared": self._is_shared,
             "release": __version__,
+            "debug": _log.isEnabledFor(logging.DEBUG),
         }
         has_ended = threading.Event()
         on_change = partial(_on_change, self.known_cluster, has_ended)

@@ -163,6 +163,8 @@ def main(descriptor: int) -> int:
     if not messages:
         return 1
     hello = messages[0]
+    if hello.get("debug"):
+        _log.setLevel(logging.DEBUG)
     try:
         options = read_options(completed(read_options(hello["options"]), hello["inherited"]))
     except NodeError as error:

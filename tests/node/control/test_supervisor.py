@@ -18,8 +18,9 @@ import sqlite_vec
 
 import dqlite_dbapi
 import dqlite_node
-from dqlite_node import NodeCrashed, NodeStartError
+from dqlite_node import LocalCluster, NodeCrashed, NodeStartError
 from tests.support.hosts import is_process
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -226,3 +227,11 @@ def test_a_long_log_is_emptied_and_read_on(make_node, eventually, caplog):
         eventually(lambda: os.fstat(log.fileno()).st_size < 4000)
         log.write(b"<30>the next line\n")
         eventually(lambda: "the next line" in caplog.text)
+
+
+def test_the_debug_level_reaches_the_member(caplog):
+    """Without a quorum its periodic tasks fail, and say why."""
+    caplog.set_level(logging.DEBUG, "dqlite_node")
+    with LocalCluster(2) as cluster:
+        cluster.kill(0)
+        wait_until(lambda: logging.DEBUG in {record.levelno for record in caplog.records}, 60)
