@@ -18,7 +18,7 @@ from dqlite_node.archive.summing import Summing
 from dqlite_node.data.part import Landmark
 from dqlite_node.errors import ArchiveError, FileDamaged
 
-_GAP = "the members deleted these log entries before they were archived"
+_GAP = "the members deleted log entries before they were archived"
 
 _log = get_logger("dqlite_node")
 
