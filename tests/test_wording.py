@@ -1,0 +1,92 @@
+"""Messages, `--help` and the manual use the field's words, and not those of the code."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parent.parent
+SOURCES = ["dqlite_dbapi", "sqlalchemy_dqlite", "native/dqlite_node", "examples/quickstart"]
+#: The code's phrases, and what to write for users instead.
+INSTEAD = {
+    r"(?:takes?|taking|took) part": "is available",
+    r"takes? (?:no )?(?:transactions in )?parts": "supports chunked transactions",
+    r"found a (?:new )?cluster|(?:to|may) found|founds|founded|founding": "bootstrap",
+    r"ha(?:s|ve) not told|(?:does|did) not tell its": "report",
+    r"steps? of the base": "checkpoint",
+    r"patience": "timeout",
+    r"anew": "again",
+}
+#: Not as a part of a name, such as `founding_wait.py` or `session.patience`.
+PHRASES = re.compile(rf" [(*]*(?:{'|'.join(f'({each})' for each in INSTEAD)})(?![\w`]|\.\w)")
+JOINT = re.compile(r'"\s+f?"')  #: between two pieces of one string
+
+
+def _advice(text: str) -> list[str]:
+    better = list(INSTEAD.values())
+    found = PHRASES.finditer(" ".join(["", *text.lower().replace('"', " ").split()]))
+    return [f"{each[0].strip()!r}: write {better[(each.lastindex or 0) - 1]!r}" for each in found]
+
+
+def _makes_command(decorator: ast.expr) -> bool:
+    return bool(re.search(r"click\.|command|group", ast.unparse(decorator)))
+
+
+def _python_texts(source: str) -> Iterator[str]:
+    """Yield the strings of several words. Of docstrings only those of commands, their `--help`."""
+    docstrings = set()
+    for node in ast.walk(ast.parse(source)):  # parents come first
+        match node:
+            case ast.Expr(value):
+                docstrings.add(value)
+            case ast.FunctionDef() if any(map(_makes_command, node.decorator_list)):
+                yield ast.get_docstring(node) or ""
+            case ast.Constant(str(text)) if " " in text and node not in docstrings:
+                yield text
+
+
+def _texts(path: Path) -> Iterator[str]:
+    """Yield what users may read of a file."""
+    source = path.read_text(encoding="utf-8")
+    if path.suffix == ".md":
+        yield source
+    elif path.suffix != ".py":
+        code = re.sub(r"/\*.*?\*/", "", JOINT.sub("", source), flags=re.S)
+        yield from re.findall(r'"((?:[^"\\\n]|\\.)*)"', code)
+    elif _advice(JOINT.sub("", source)):  # to parse all files would take seconds
+        yield from _python_texts(source)
+
+
+def _files() -> Iterator[Path]:
+    for folder in SOURCES:
+        yield from (ROOT / folder).rglob("*.py")
+    yield from (ROOT / "native" / "member").rglob("*.[ch]")
+    yield from ROOT.glob("*.md")
+    yield from (page for page in (ROOT / "docs").rglob("*.md") if page.name != "glossary.md")
+
+
+def test_users_read_the_words_of_the_field() -> None:
+    breaches = [
+        f"{path.relative_to(ROOT)}: {advice}"
+        for path in _files()
+        for text in _texts(path)
+        for advice in _advice(text)
+    ]
+    assert not breaches, "\n".join(breaches)
+
+
+@pytest.mark.parametrize(
+    ("source", "count"),
+    [
+        ('raise Error(f"{n} voters take" " part")', 1),
+        ('@click.command()\ndef run():\n    """Found a\n    cluster."""', 1),
+        ('def run():\n    """Found a cluster."""', 0),
+        ('log("no leader was found, see founding_wait.py")', 0),
+    ],
+)
+def test_messages_and_help_are_read_but_not_other_docstrings(source: str, count: int) -> None:
+    assert sum(len(_advice(text)) for text in _python_texts(source)) == count
