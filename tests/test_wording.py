@@ -15,7 +15,7 @@ SOURCES = ["dqlite_dbapi", "sqlalchemy_dqlite", "native/dqlite_node", "examples/
 INSTEAD = {
     r"(?:takes?|taking|took) part": "is available",
     r"takes? (?:no )?(?:transactions in )?parts": "supports chunked transactions",
-    r"found a (?:new )?cluster|(?:to|may) found|founds|founded|founding": "bootstrap",
+    r"found a (?:new )?cluster|(?:to|may) found|found(?:s|ed|ing|er)": "bootstrap",
     r"ha(?:s|ve) not told|(?:does|did) not tell its": "report",
     r"steps? of the base": "checkpoint",
     r"patience": "timeout",
