@@ -115,6 +115,25 @@ def test_without_a_leader_the_token_says_it_later(
     assert count(connection) == was_applied
 
 
+def test_asking_without_a_connection_leaves_the_outcome_unknown(
+    driver, connection, single, database
+):
+    token = driver.begin(connection)
+    connection.commit()
+    opener = driver.opener(single.addresses, database)
+    failures = [dqlite_dbapi.PoolTimeout("busy"), dqlite_dbapi.NoLeader("down")]
+
+    def open_late():
+        if failures:
+            raise failures.pop()
+        return opener()
+
+    with pytest.raises(CommitUnknown) as caught:
+        driver.was_applied(open_late, token, deadline=0)
+    assert (caught.value.token, caught.value.is_retryable) == (token, False)
+    assert driver.was_applied(open_late, token, deadline=600)
+
+
 def test_opting_out_leaves_an_unknown_outcome_to_the_caller(driver, connection, spoiled, proxy):
     proxy.mishaps[:] = ["answer"]
     with pytest.raises(CommitUnknown) as caught:

@@ -61,9 +61,9 @@ class Sync:
         """Call `commit_transaction`."""
         sync_retry.commit_transaction(connection, **options)
 
-    def was_applied(self, source: Any, token: str) -> bool:
+    def was_applied(self, source: Any, token: str, **options: Any) -> bool:
         """Call `was_applied`."""
-        return sync_retry.was_applied(source, token)
+        return sync_retry.was_applied(source, token, **options)
 
     def lender(self, connection: Any) -> Lender:
         """A pool of one connection."""
@@ -114,9 +114,9 @@ class Aio:
         """Call `commit_transaction`."""
         self._loop.run(aio_retry.commit_transaction(self._real(connection), **options))
 
-    def was_applied(self, source: Any, token: str) -> bool:
+    def was_applied(self, source: Any, token: str, **options: Any) -> bool:
         """Call `was_applied`."""
-        return self._loop.run(aio_retry.was_applied(self._real(source), token))
+        return self._loop.run(aio_retry.was_applied(self._real(source), token, **options))
 
     def lender(self, connection: Any) -> Lender:
         """A pool of one connection."""
