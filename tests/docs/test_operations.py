@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from dqlite_dbapi import Client, ConnectionLost, NoLeader, connect, parse_options
+from dqlite_dbapi import Client, ConnectionLost, NoLeader, connect, parse_options, run_transaction
 from dqlite_node import LocalCluster, Node
 from tests.support.hosts import Hosts
 from tests.support.pools import wait_until
@@ -85,7 +85,7 @@ class Machines:
         addresses = self.hosts.addresses
         self.wait_for_three_voters()
         with closing(connect(addresses, "books")) as db, Client(addresses) as client:
-            db.executescript(BOOK)
+            run_transaction(db, lambda tx: [tx.execute(each) for each in BOOK.split(";")])
             end = client.inspect().entries
             wait_until(lambda: all(client.inspect(each).entries >= end for each in addresses), 120)
 
@@ -250,7 +250,7 @@ def test_all_machines_are_lost(tmp_path: Path, stack: ExitStack) -> None:
         hosts.start([1, 2])
         machines.add_the_book()
         read = "dqlite-py restore ./archive --at now --database books --sql 'SELECT * FROM book'"
-        service.run(f"until {read}; do test $SECONDS -lt 120; done")
+        service.run(f"until {read} | grep Emma; do test $SECONDS -lt 120; done")
         for app in hosts.apps[1:]:
             app.close(0)
     machines.reader.run("rm -r host0 host1 host2")

@@ -27,6 +27,8 @@ PAGES = [
 ]
 #: test_tutorial.py runs these.
 FIRST = [ROOT / "README.md", ROOT / "docs" / "tutorial.md"]
+#: No election for six seconds: most examples do not retry, and some print who leads.
+PATIENT = {"network_latency_ms": 400}
 LINK = re.compile(r"\]\((?!\w+:)([^)#]+)")
 
 PROTOCOL = ROOT / "docs" / "reference" / "protocol.md"
@@ -60,7 +62,7 @@ def test_a_page_works_as_printed(page: Path, tmp_path: Path) -> None:
     shown = _to_follow(page)
     with ExitStack() as stack:
         is_needed = any(address in block.code for block in shown for address in CLUSTER)
-        addresses = stack.enter_context(LocalCluster(3)).addresses if is_needed else []
+        addresses = stack.enter_context(LocalCluster(3, **PATIENT)).addresses if is_needed else []
         stack.enter_context(Reader(addresses, tmp_path)).follow(shown)
 
 
