@@ -3,7 +3,7 @@
 {
   const QUERY = 2; // the type of the theme's message to its worker
   const LITTLE = /^(a|an|and|are|can|do|does|how|i|in|is|it|my|of|on|the|to|what|with)$/i;
-  const ENDING = /(?<=^[a-z]{4,})(ing|ed|ies|es|s|(?<=r)y)$/i;
+  const ENDING = /(?<=^[a-z]{4,})(?:(?<=([a-z]))\1(?:ing|ed)|ing|ed|ies|es|s|(?<=r)y)$/i; // "dropping" becomes "drop"
   const post = Worker.prototype.postMessage;
   Worker.prototype.postMessage = function (message) {
     const words = message.type === QUERY ? message.data.split(/\s+|\b-\b/).filter((word) => word && !LITTLE.test(word)) : [];
