@@ -55,7 +55,7 @@ def test_the_search_finds_a_page_by_the_readers_words(pages, tmp_path):
         "how do I add a column": "change-tables",  # little words
         "dropping columns": "change-tables",  # endings
         "restore from backup": "backup",  # before the API's `restore`
-        "wait_leader": "dqlite_node",
+        "client_context": "dqlite_node",  # a name that no guide has
     }
     with browser(tmp_path) as tab:
         tab.open((SITE / "index.html").as_uri())
