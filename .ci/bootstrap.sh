@@ -72,6 +72,11 @@ missing_packages() {
     [ -n "$python" ] || [ -n "${PYTHON:-}" ] || echo python3 python3-venv python3-dev
     has_compiler || echo gcc libc6-dev
     [ "$extra" = demo ] || [ -e /usr/share/zoneinfo/zone1970.tab ] || echo tzdata
+    if [ "$extra" = test ]; then # for the examples of the manual
+        for each in curl:curl openssl:openssl pgrep:procps; do
+            command -v "${each%:*}" >/dev/null || echo "${each#*:}"
+        done
+    fi
     # Other systems keep their certificates elsewhere.
     [ -e /etc/ssl/certs/ca-certificates.crt ] || ! can_install || echo ca-certificates
 }
@@ -102,6 +107,7 @@ names_for() {
         dnf:libfuse3-dev) echo fuse3-devel ;;
         pacman:libfuse3-dev) echo fuse3 ;;
         apk:libfuse3-dev) echo fuse3-dev ;;
+        dnf:procps | pacman:procps) echo procps-ng ;;
         dnf:iproute2) echo iproute ;;
         *:mount) echo util-linux ;;
         *:chromium-headless-shell) echo chromium ;;
