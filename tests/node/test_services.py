@@ -161,11 +161,12 @@ def test_the_unit(machines):
     with here.connect(**login) as connection:
         connection.execute("CREATE TABLE book (title)")
     before, as_usual, with_an_empty_directory, after = scripts("upgrade.md", "test_the_unit")
-    here.shell(0, before)
-    here.upgrade(1, as_usual)
+    secret = add_user.splitlines(keepends=True)[0]
+    here.shell(0, secret + before)
+    here.upgrade(1, as_usual.replace("until ", f"{secret}until "))
     here.upgrade(2, with_an_empty_directory)
     assert here.managers[2].data_dir.with_suffix(".old").is_dir()
-    exports = before.splitlines(keepends=True)[0]
+    exports = secret + before.splitlines(keepends=True)[0]
     assert here.shell(0, exports + after).endswith("integrity_check\nok\n")
     with here.connect(**login) as connection:
         connection.execute("INSERT INTO book VALUES ('Emma')")
