@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import tarfile
 from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
@@ -77,7 +76,10 @@ def _apt(*words: str, cwd: Path | None = None) -> str:
 def _unpack(downloads: Path, folder: Path) -> None:
     """Let `folder` be the tree in the only archive of `downloads`."""
     (archive,) = downloads.glob("*.tar.gz")
-    with tarfile.open(archive) as packed:
-        packed.extractall(downloads / "tree", filter="data")
+    (downloads / "tree").mkdir()
+    # Not tarfile, whose filter for unsafe paths Debian 12's Python lacks.
+    subprocess.run(
+        ["tar", "--no-same-owner", "-xzf", archive, "-C", downloads / "tree"], check=True
+    )
     (found,) = (downloads / "tree").iterdir()
     found.rename(folder)
