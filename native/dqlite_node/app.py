@@ -253,7 +253,11 @@ class App(EarlierApp):
         return unless_user(self._node.client_options, self._given_options)
 
     def _not_running(self) -> NodeNotRunningError:
-        return NodeNotRunningError("the application is not running", address=self.address or None)
+        return NodeNotRunningError(
+            "the application is not running",
+            address=self.address or None,
+            hint="call start() first, or use the App in a `with` block",
+        )
 
     def _stay_for(self, user: object) -> None:
         """Keep this object, and with it the member, until `user` is freed."""
