@@ -58,3 +58,10 @@ url_argument = argument(
     type=read_url,
     metavar="URL",
 )
+health_timeout_option = click.option(
+    "--timeout",
+    metavar="SECONDS",
+    default=2.0,
+    show_default=True,
+    help="Time to wait for the members' answers.",
+)

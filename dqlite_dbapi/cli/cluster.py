@@ -6,7 +6,7 @@ import click
 
 from dqlite_dbapi import Client, Options
 from dqlite_dbapi.cli import members
-from dqlite_dbapi.cli.arguments import url_argument
+from dqlite_dbapi.cli.arguments import health_timeout_option, url_argument
 from dqlite_dbapi.cli.exit_status import DONE, FAILED, Commands
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples
@@ -29,13 +29,7 @@ cluster.add_command(verify)
 
 @cluster.command()
 @url_argument
-@click.option(
-    "--timeout",
-    metavar="SECONDS",
-    default=2.0,
-    show_default=True,
-    help="Time to wait for the members' answers.",
-)
+@health_timeout_option
 def ready(url: Options, timeout: float) -> int:
     """Check whether the members in URL are ready.
 

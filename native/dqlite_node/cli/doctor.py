@@ -18,7 +18,7 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, Error, Health, Options, Role
-from dqlite_dbapi.cli.arguments import read_url
+from dqlite_dbapi.cli.arguments import health_timeout_option, read_url
 from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import markdown_message, say
 from dqlite_dbapi.cli.help_text import argument, examples
@@ -298,13 +298,7 @@ def _listener(address: str) -> str:
     type=click.Path(path_type=Path),
     help="Also check this data directory of a member.",
 )
-@click.option(
-    "--timeout",
-    metavar="SECONDS",
-    default=2.0,
-    show_default=True,
-    help="Time to wait for the members' answers.",
-)
+@health_timeout_option
 def doctor(url: Options | None, data_dir: Path | None, timeout: float) -> int:
     """Check the installation and a cluster, and give advice.
 
