@@ -45,14 +45,14 @@ def eventually():
 def hosts(tmp_path):
     """Make hosts for applications, which are closed after the test."""
     with ExitStack() as stack:
-        yield lambda n: Hosts(n, tmp_path, stack)
+        yield lambda n, **options: Hosts(n, tmp_path, stack, **options)
 
 
 @pytest.fixture
 def machines(tmp_path):
     """Make machines for nodes, which are closed after the test."""
     with ExitStack() as stack:
-        yield lambda count: Machines(count, tmp_path, stack)
+        yield lambda count, **options: Machines(count, tmp_path, stack, **options)
 
 
 @pytest.fixture

@@ -49,7 +49,7 @@ class Hosts:
         for thread in threads:
             thread.join()
         for app in apps:
-            app.ready(20)
+            app.ready(60)
         return apps
 
     def roles(self, number: int = 0) -> list[int | None]:

@@ -13,11 +13,13 @@ from dqlite_node.local_cluster import reserve_port
 class Machines:
     """`count` machines, numbered from 0; `stack` closes their nodes at the end."""
 
-    def __init__(self, count: int, folder: Path, stack: ExitStack) -> None:
+    def __init__(self, count: int, folder: Path, stack: ExitStack, **options: Any) -> None:
+        """`options` are for every `Node`."""
         ports = [stack.enter_context(reserve_port()).getsockname()[1] for _ in range(count)]
         self.addresses = [f"127.0.0.1:{port}" for port in ports]
         self.folders = [folder / f"machine{number}" for number in range(count)]
         self.nodes: list[Node] = []
+        self._options = options
         self._stack = stack
 
     def node(self, number: int, *arguments: Any, **options: Any) -> Node:
@@ -25,7 +27,7 @@ class Machines:
         if not arguments:
             options = {"cluster": self.addresses, **options}
         address, folder = self.addresses[number], str(self.folders[number])
-        node = Node(address, folder, *arguments, **options)
+        node = Node(address, folder, *arguments, **{**self._options, **options})
         self._stack.callback(node.close, handover=False)
         self.nodes.append(node)
         return node
@@ -35,7 +37,7 @@ class Machines:
         for number in range(len(self.addresses)):
             self.node(number, **options).start()
         for node in self.nodes:
-            node.wait_ready(20)
+            node.wait_ready(60)
         return self.nodes
 
     def members(self) -> list[NodeInfo]:

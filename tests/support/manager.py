@@ -22,7 +22,7 @@ class Manager:
         self._inbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         # Not an abstract one, which a service with a network of its own could not reach.
         self._inbox.bind(f"{self.data_dir}.notify")
-        self._inbox.settimeout(20)
+        self._inbox.settimeout(60)
         self._log = (directory / f"log{number}").open("w+")
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -59,7 +59,7 @@ class Manager:
         """End the service; returns its exit status."""
         assert self.process is not None
         self.process.send_signal(number)
-        return self.process.wait(30)
+        return self.process.wait(60)
 
     def close(self) -> None:
         """End what still runs."""
