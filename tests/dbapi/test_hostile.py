@@ -10,7 +10,6 @@ import socket
 import struct
 import threading
 import time
-import tracemalloc
 from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
@@ -26,6 +25,7 @@ from dqlite_dbapi import (
     ProtocolViolation,
     Timeout,
 )
+from tests.support.allocations import allocates_less_than
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, about, failure, message, text
 
@@ -91,16 +91,11 @@ def peer(transport, driver_connect, database):
 @contextmanager
 def little(seconds=4.0):
     """What happens within takes little processor time and memory, and no default time limit."""
-    tracemalloc.start()
     start, worked = time.monotonic(), time.process_time()
-    try:
+    with allocates_less_than(MEMORY):
         yield
-        _, most = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
     assert time.process_time() - worked < seconds
     assert time.monotonic() - start < max(seconds, 9)  # connect_timeout is 10 s
-    assert most < MEMORY
 
 
 def each_byte(raw, pause=0.05):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import sqlite3
 import time
-import tracemalloc
 from contextlib import closing
 
 import pytest
@@ -14,6 +13,7 @@ import dqlite_dbapi
 import dqlite_dbapi.snapshot
 from dqlite_dbapi import DataError, InterfaceError
 from dqlite_dbapi.loading.script_source import read_script
+from tests.support.allocations import allocates_less_than
 
 
 def test_iterdump_comes_back(copies, target, full):
@@ -266,11 +266,8 @@ def test_a_message_names_the_cause(target, tmp_path, data, named):
 def test_one_statement_with_all_rows_takes_little_memory(tmp_path):
     rows = ",".join(f"({n},'name {n}')" for n in range(100_000))
     script = f"CREATE TABLE t (a, b); INSERT INTO t VALUES {rows};"
-    tracemalloc.start()
-    read_script(script, tmp_path / "copy.db")
-    most = tracemalloc.get_traced_memory()[1]
-    tracemalloc.stop()
-    assert most < 6 * len(script)
+    with allocates_less_than(6 * len(script)):
+        read_script(script, tmp_path / "copy.db")
 
 
 @pytest.mark.parametrize(

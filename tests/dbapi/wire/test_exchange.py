@@ -15,7 +15,7 @@ import pytest
 
 from dqlite_dbapi import _rows
 from dqlite_dbapi.network.sockets import limit
-from tests.support.leaks import growth
+from tests.support.allocations import growth
 
 DONE, PART = b"\xff" * 8, b"\xee" * 8
 
@@ -265,4 +265,4 @@ def test_nothing_leaks():
             with pytest.raises(BlockingIOError):
                 _rows.ask(ours.fileno(), b"?")
 
-    assert growth(everything, first=5, then=60) < 20_000
+    assert growth(everything, first=5, then=30) < 10_000

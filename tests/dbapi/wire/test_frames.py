@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import struct
-import tracemalloc
 from itertools import product
 
 import pytest
@@ -15,6 +14,7 @@ from dqlite_dbapi.errors import ProtocolViolation
 from dqlite_dbapi.wire import pyrows
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer
 from dqlite_dbapi.wire.rows import find_blob
+from tests.support.allocations import allocates_less_than
 
 
 def message(kind, body):
@@ -139,9 +139,7 @@ A_BLOB = struct.pack("<Q", 1) + b"a".ljust(8, b"\0") + b"\4".ljust(8, b"\0")
 def test_memory_is_made_for_what_came_and_not_for_what_was_announced(body):
     buffer = FrameBuffer()
     buffer.feed(ANNOUNCED + body)
-    tracemalloc.start()
-    assert buffer.next_frame() is None
-    with buffer.room() as room:
-        assert len(room) < 1 << 25
-    assert tracemalloc.get_traced_memory()[1] < 1 << 26
-    tracemalloc.stop()
+    with allocates_less_than(1 << 26):
+        assert buffer.next_frame() is None
+        with buffer.room() as room:
+            assert len(room) < 1 << 25

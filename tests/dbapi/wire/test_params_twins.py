@@ -14,7 +14,7 @@ from dqlite_dbapi.errors import Error
 from dqlite_dbapi.types import Adapters
 from dqlite_dbapi.wire import pyparams
 from dqlite_dbapi.wire.params import encode_params, encode_row, encode_value
-from tests.support.leaks import growth
+from tests.support.allocations import growth
 
 TWINS = {"c": _rows, "python": pyparams}
 ADAPTERS = Adapters()
@@ -153,4 +153,4 @@ def everything():
 
 
 def test_nothing_leaks():
-    assert growth(everything, first=50, then=300) < 20_000
+    assert growth(everything, first=50, then=150) < 10_000

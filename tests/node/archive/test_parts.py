@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-import tracemalloc
 from contextlib import closing
 
 import pytest
@@ -38,6 +37,7 @@ from tests.node.archive.made_up import (
     restored,
     store_base,
 )
+from tests.support.allocations import allocates_less_than
 from tests.support.killed import killed_at
 
 pytestmark = pytest.mark.slow
@@ -319,8 +319,7 @@ def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp
         log.migrate("app", 4000)
     log.close()
     writer = make_writer()
-    tracemalloc.start()
-    try:
+    with allocates_less_than(8 << 20):
         follow(writer._keeper.base, log)
         Archive(str(folder)).begin(1, Start(1, FIRST_STAMP, 0, 0))
         writer._write()
@@ -329,6 +328,3 @@ def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp
                 source.restore(Stamp(before), Copy(files.open_sink, files.drop_sink, tmp_path))
             with files.paths["app"].open("rb") as written:
                 assert all(written.read(PAGE) == page for page in log.states[before]["app"])
-        assert tracemalloc.get_traced_memory()[1] < 8 << 20
-    finally:
-        tracemalloc.stop()

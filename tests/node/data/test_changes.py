@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import tracemalloc
 from collections import Counter
 from unittest.mock import Mock
 
@@ -17,6 +16,7 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.changes import PageNumbers
 from dqlite_node.data.log import UNCOMMITTED_PARTS, closed_segments, shown_committed
 from dqlite_node.data.salvage import drop_damaged
+from tests.support.allocations import allocates_less_than
 from tests.support.killed import killed_at
 from tests.support.logs import MadeLog, command, page, random_log
 
@@ -95,14 +95,9 @@ def test_the_log_is_read_twice_however_long_it_takes(tmp_path, monkeypatch):
 def test_memory_does_not_grow_with_a_transaction(tmp_path):
     log, base = one_large(4000, part=50), Base(tmp_path)
     log.save(tmp_path, 4)
-    tracemalloc.start()
-    try:
+    with allocates_less_than(4000 * PAGE / 6):
         follow(base, len(log.entries))
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
     assert databases(base) == log.databases
-    assert peak < 4000 * PAGE / 6
 
 
 def test_a_kill_between_any_two_system_calls(tmp_path, monkeypatch):

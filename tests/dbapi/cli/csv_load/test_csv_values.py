@@ -6,7 +6,6 @@ import csv
 import json
 import random
 import re
-import tracemalloc
 from decimal import Decimal
 
 import click
@@ -17,6 +16,7 @@ from dqlite_dbapi.cli.csv_load import reader as csv_file
 from dqlite_dbapi.cli.csv_load.columns import distinct
 from dqlite_dbapi.cli.csv_load.reader import CsvFile
 from tests.dbapi.cli.csv_load.test_csv_import import read
+from tests.support.allocations import allocates_less_than
 from tests.support.texts import odd_texts
 
 pytestmark = pytest.mark.slow
@@ -242,14 +242,12 @@ def read_all(path):
         pass
 
 
-def test_memory_does_not_grow_with_the_file(tmp_path, monkeypatch, request):
+def test_memory_does_not_grow_with_the_file(tmp_path, monkeypatch):
     large, unclosed = tmp_path / "large.csv", tmp_path / "open.csv"
     large.write_text("id,body\n" + f"1,{'x' * 100_000}\n" * 300)
     unclosed.write_text('id,body\n1,"Ann\n' + f"1,{'x' * 1000}\n" * 30_000)
     monkeypatch.setattr(csv_file, "_MAX_OPEN_VALUE", 1 << 20)
-    tracemalloc.start()
-    request.addfinalizer(tracemalloc.stop)
-    read_all(large)
-    with pytest.raises(click.ClickException, match=r"line 2: .* never closed"):
-        read_all(unclosed)
-    assert tracemalloc.get_traced_memory()[1] < 25e6
+    with allocates_less_than(25e6):
+        read_all(large)
+        with pytest.raises(click.ClickException, match=r"line 2: .* never closed"):
+            read_all(unclosed)
