@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -19,16 +20,18 @@ def killed_at(
 ) -> Iterator[None]:
     """Leave the `with` block at the call with this number.
 
-    `calls`: owners and names of the functions that count.
+    `calls`: owners and names of the functions that count. Calls of threads that run already do not,
+    such as those that read the logs of the session's members.
     """
-    left = number
+    left, others = number, set(threading.enumerate()) - {threading.current_thread()}
 
     def counted(function: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
             nonlocal left
-            left -= 1
-            if left == 0:
-                raise Killed
+            if threading.current_thread() not in others:
+                left -= 1
+                if left == 0:
+                    raise Killed
             return function(*arguments, **options)
 
         return call

@@ -1,4 +1,4 @@
-"""Changes a cluster's leader, for tests that need one without memories."""
+"""Changes a cluster's leader, and waits for its followers."""
 
 from __future__ import annotations
 
@@ -21,3 +21,10 @@ def change_leader(addresses: Sequence[str]) -> None:
             return client.leader() != old
 
         wait_until(has_changed, 60)
+
+
+def wait_until_level(addresses: Sequence[str]) -> None:
+    """Wait until each of these members has the entries that their leader has now."""
+    with Client(addresses, timeout=60) as client:
+        last = client.inspect().entries
+        wait_until(lambda: all(client.inspect(each).entries >= last for each in addresses), 60)

@@ -23,12 +23,14 @@ def wait_until(
 ) -> None:
     """Wait until `condition()` is true, for at most so many seconds.
 
-    `failure` is the message of the AssertionError; a function is called for it.
+    `failure` is the message of the AssertionError; a function is called for it. A long wait pauses
+    for up to 50 ms, since many conditions keep members busy.
     """
-    give_up = time.monotonic() + seconds
+    begun = time.monotonic()
     while not condition():
-        assert time.monotonic() < give_up, failure() if callable(failure) else failure
-        time.sleep(pause)
+        waited = time.monotonic() - begun
+        assert waited < seconds, failure() if callable(failure) else failure
+        time.sleep(max(pause, min(waited / 20, 0.05)) if pause else 0)
 
 
 def sockets() -> int:

@@ -1,0 +1,28 @@
+"""Launchers that change the process of a member, which `monkeypatch` does not reach."""
+
+from __future__ import annotations
+
+import sys
+
+#: Its arguments begin with the code, and go on with the member's own command line.
+_PROGRAM = """
+import gc, sys
+gc.disable()  # as the member's program does for its imports
+exec(sys.argv[1], {})
+program, sys.argv[1:] = sys.argv[4], sys.argv[5:]
+exec(program)
+"""
+
+
+def running_first(code: str) -> tuple[str, ...]:
+    """Return a launcher that runs Python code in the member's process, before the member."""
+    return (sys.executable, "-c", _PROGRAM, code)
+
+
+def with_constants(constants: dict[str, float]) -> tuple[str, ...]:
+    """Return a launcher that sets constants of `dqlite_node`, such as `archive.writer.LATE`."""
+    lines = []
+    for path, value in constants.items():
+        module, _, name = f"dqlite_node.{path}".rpartition(".")
+        lines += [f"from {module} import {name}", f"import {module} as it", f"it.{name} = {value}"]
+    return running_first("\n".join(lines))
