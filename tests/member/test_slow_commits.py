@@ -15,6 +15,7 @@ import sqlalchemy as sa
 
 from dqlite_dbapi import connect
 from dqlite_node import LocalCluster
+from tests.support.leaders import wait_for_tokens
 from tests.support.migrations import run_revisions
 
 pytestmark = pytest.mark.slow
@@ -27,7 +28,8 @@ SHELL = [sys.executable, "-m", "dqlite_dbapi", "shell"]
 def pair():
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("DQLITE_PART_PAGES", "4")
-        with LocalCluster(2, network_latency_ms=1000) as cluster:  # the leader waits for 15 s
+        with LocalCluster(2, network_latency_ms=4000) as cluster:  # the leader waits for 60 s
+            wait_for_tokens(cluster.addresses)
             yield cluster
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 
-from dqlite_dbapi import Client, Error
+from dqlite_dbapi import Client, Error, connect
+from dqlite_dbapi.options import MEMBERS_DATABASE
 from tests.support.pools import wait_until
 
 
@@ -28,3 +29,21 @@ def wait_until_level(addresses: Sequence[str]) -> None:
     with Client(addresses, timeout=60) as client:
         last = client.inspect().entries
         wait_until(lambda: all(client.inspect(each).entries >= last for each in addresses), 60)
+
+
+def wait_for_tokens(addresses: Sequence[str], **options: object) -> None:
+    """Wait until each of these voters of a new cluster has written its token.
+
+    Members do so soon after they have joined, and then write nothing of their own for an hour.
+    While such a write lacks its majority, nobody can connect.
+    """
+
+    def count() -> int:
+        with (
+            suppress(Error),  # also before the table is there
+            closing(connect(addresses, MEMBERS_DATABASE, **options)) as connection,
+        ):
+            return connection.execute("SELECT count(*) FROM token").fetchone()[0]
+        return 0
+
+    wait_until(lambda: count() >= len(addresses), 60)

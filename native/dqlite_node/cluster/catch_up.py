@@ -253,11 +253,11 @@ class CatchUp:
         write_yaml(self._path, [*known[1 - KEPT :], token])
         addresses = self._members.preferred(self._address, *self._members.addresses)
         with closing(self._connect(*addresses)) as connection:
-            connection.execute(_TABLE)
-            connection.execute("INSERT OR REPLACE INTO token VALUES (?, ?)", [str(self._id), token])
             connection.execute(_ADDRESSES)
             listed = {each.id: each.address for each in self._members.members}
             connection.execute(_LIST, [json.dumps(listed)])
+            connection.execute(_TABLE)
+            connection.execute("INSERT OR REPLACE INTO token VALUES (?, ?)", [str(self._id), token])
         write_yaml(self._path, [token])
         self._token, self._is_token_back = token, False
         self._next_token = time.monotonic() + VALIDITY
