@@ -12,7 +12,6 @@ from itertools import pairwise
 import pytest
 
 import dqlite_dbapi
-from dqlite_node import LocalCluster
 from dqlite_node.pytest_plugin import url_of
 from tests.support.components import need
 from tests.support.pools import wait_until
@@ -24,19 +23,13 @@ KILLS = 2
 SECONDS = 60
 
 
-@pytest.fixture(scope="module")
-def members():
-    with LocalCluster(3) as members:
-        yield members
-
-
 @pytest.fixture(params=["dqlite", "sqlite+aiodqlite"])
-def client(request, members, database):
+def client(request, victims, database):
     need("httpx2", "'httpx2>=2.14'")
     need("fastapi", "'fastapi>=0.162'")
     testing = importlib.import_module("fastapi.testclient")
     orders = importlib.import_module("tests.apps.programs.orders")
-    app = orders.create_app(url_of(members.addresses, database, request.param))
+    app = orders.create_app(url_of(victims.addresses, database, request.param))
     with testing.TestClient(app) as client:
         yield client
 
@@ -105,16 +98,16 @@ def kill_leader(members):
         wait_until(lambda: client.health(timeout=5).voters_reachable >= count, SECONDS, 0.1)
 
 
-def test_every_request_is_answered_and_applied_once(client, members, database):
+def test_every_request_is_answered_and_applied_once(client, victims, database):
     with Load(client) as load:
         load.wait_for_more(50)
         for _ in range(KILLS):
-            killing = kill_leader(members)
+            killing = kill_leader(victims)
             next(killing)
             load.wait_for_more(100)
             next(killing, None)
             load.wait_for_more(50)
-    with closing(dqlite_dbapi.connect(members.addresses, database)) as connection:
+    with closing(dqlite_dbapi.connect(victims.addresses, database)) as connection:
         stored = Counter(connection.execute("SELECT client, number FROM orders").fetchall())
         accounts = dict(connection.execute("SELECT client, orders FROM accounts").fetchall())
     acknowledged = {row for _, row in load.added}

@@ -35,7 +35,7 @@ def wait_for_tokens(addresses: Sequence[str], **options: object) -> None:
     """Wait until each of these voters of a new cluster has written its token.
 
     Members do so soon after they have joined, and then write nothing of their own for an hour.
-    While such a write lacks its majority, nobody can connect.
+    While such a write lacks its majority, no new database can be opened.
     """
 
     def count() -> int:
