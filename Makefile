@@ -13,9 +13,10 @@ endif
 # Where it is set, each interpreter that a test starts would compile the sources again.
 export PYTHONDONTWRITEBYTECODE :=
 run := $(VENV)/bin/python
+# Tests run in a random order; TEST_SEED=1 repeats the order of an earlier run.
 # Three tests at a time, since many wait. A worker that has run its share takes tests from others.
 WORKERS ?= 3
-spread := --numprocesses $(WORKERS) --dist worksteal
+spread := --numprocesses $(WORKERS) --dist worksteal $(if $(TEST_SEED),--randomly-seed $(TEST_SEED))
 # The marks of the tests that `make test` leaves out; pyproject.toml describes them.
 rest := slow or root or programs
 # Not empty if ARGS names files or folders of tests.
