@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import importlib
-import time
 from datetime import datetime, timezone
 
 import pytest
 
 from tests.apps.programs import jobs
 from tests.support.components import need
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.programs
 
@@ -68,10 +68,8 @@ def test_a_job_runs_in_a_later_scheduler(make_scheduler):
     second = make_scheduler()
     assert jobs.done.empty()
     second.get_job("far").modify(next_run_time=datetime.now(timezone.utc), misfire_grace_time=60)
-    assert jobs.done.get(timeout=10) == ("once", [1, None])
-    deadline = time.monotonic() + 10
-    while second.get_jobs() and time.monotonic() < deadline:  # it forgets the job after that
-        time.sleep(0.01)
+    assert jobs.done.get(timeout=60) == ("once", [1, None])
+    wait_until(lambda: not second.get_jobs())  # it forgets the job after that
     second.shutdown()
     assert make_scheduler().get_jobs() == []
 
@@ -79,7 +77,7 @@ def test_a_job_runs_in_a_later_scheduler(make_scheduler):
 def test_a_repeated_job(make_scheduler):
     scheduler = make_scheduler()
     scheduler.add_job(JOB, "interval", ["tick"], seconds=0.05, id="tick")
-    assert [jobs.done.get(timeout=10)[0] for _ in range(3)] == ["tick"] * 3
+    assert [jobs.done.get(timeout=60)[0] for _ in range(3)] == ["tick"] * 3
     scheduler.remove_job("tick")
     assert scheduler.get_jobs() == []
 

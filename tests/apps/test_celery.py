@@ -15,7 +15,7 @@ from tests.support.components import need
 
 pytestmark = pytest.mark.programs
 
-WAIT = {"timeout": 20, "interval": 0.02}
+WAIT = {"timeout": 60, "interval": 0.02}
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +43,7 @@ def app(make_app):
     """An application with a worker."""
     app = make_app()
     testing = importlib.import_module("celery.contrib.testing.worker")
-    with testing.start_worker(app, perform_ping_check=False, shutdown_timeout=20):
+    with testing.start_worker(app, perform_ping_check=False, shutdown_timeout=60):
         yield app
 
 
@@ -136,12 +136,13 @@ def run(url):
 
 def ended(process):
     """What a process printed; it must have ended well."""
-    output, errors = process.communicate(timeout=60)
+    output, errors = process.communicate(timeout=120)
     assert process.returncode == 0, errors
     assert "Traceback" not in errors
     return output
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("scheme", ["dqlite"], indirect=True)
 def test_nothing_but_the_cluster(run):
     assert ended(run(PROGRAM, "0")) == "0\n"

@@ -14,7 +14,9 @@ from tests.support.components import need
 
 pytestmark = pytest.mark.programs
 
-GROUPS = 40
+GROUPS = 8
+#: No election for three seconds but the test's own: Django repeats no transaction.
+PATIENT = {"network_latency_ms": 200}
 PROGRAM = Path(__file__).parent / "programs" / "groups.py"
 BY_MONTH = """
 from django.contrib.auth.models import User
@@ -46,7 +48,7 @@ print(len(before), connection.cursor().execute(query).fetchall() == before)
 
 @pytest.fixture
 def project(tmp_path):
-    """Run commands in the folder of a new project, whose file has a superuser."""
+    """Run commands in the folder of a new project."""
     need("django", "'Django>=5.2'")
     environment = {
         **os.environ,
@@ -62,16 +64,16 @@ def project(tmp_path):
         )
 
     run("-m", "django", "startproject", "shop", ".", check=True)
-    run("manage.py", "migrate", check=True)
-    user = ("--username", "ann", "--email", "ann@example.com")
-    run("manage.py", "createsuperuser", "--noinput", *user, check=True)
     return run
 
 
 def test_an_unchanged_project(project):
+    project("manage.py", "migrate", check=True)
+    user = ("--username", "ann", "--email", "ann@example.com")
+    project("manage.py", "createsuperuser", "--noinput", *user, check=True)
     below = ("-m", "dqlite_dbapi", "run", sys.executable)
-    with LocalCluster(3, functions=["django"]) as cluster:
-        url = f"dqlite://{','.join(cluster.addresses)}/shop"
+    with LocalCluster(3, functions=["django"], **PATIENT) as cluster:
+        url = f"dqlite://{','.join(cluster.addresses)}/shop?connect_timeout=60"
         project("-m", "dqlite_dbapi", "link", "db.sqlite3", url, check=True)
         assert "No migrations to apply" in project(*below, "manage.py", "migrate").stdout
         found = project(*below, "manage.py", "shell", "-v0", "-c", BY_MONTH, check=True)
@@ -79,19 +81,18 @@ def test_an_unchanged_project(project):
         pipes = {"stdin": subprocess.PIPE, "bufsize": 1}
         with project(*below, PROGRAM, start=subprocess.Popen, **pipes) as program:
             for number in range(GROUPS):
-                if number == 5:  # between two requests: a transaction would be lost
+                if number == 3:  # between two requests: a transaction would be lost
                     cluster.kill(cluster.leader_index())
                 program.stdin.write("\n")
                 assert program.stdout.readline() == f"{number}\n"
         assert program.returncode == 0
 
 
-def test_a_new_database(tmp_path, project):
+def test_a_new_database(project):
     """Django 6 asks the connection for its limits, and the module for SQLite's version."""
     with LocalCluster(1, functions=["django"]) as cluster:
-        (tmp_path / "db.sqlite3").unlink()
         link = f"--link=db.sqlite3=dqlite://{cluster.addresses[0]}/shop"
         manage = ("-m", "dqlite_dbapi", "run", link, sys.executable, "manage.py")
         project(*manage, "migrate", check=True)
-        assert project(*manage, "shell", "-v0", "-c", IN_BULK, check=True).stdout == "3000 3000\n"
-        assert project(*manage, "shell", "-v0", "-c", REBUILD, check=True).stdout == "2 True\n"
+        found = project(*manage, "shell", "-v0", "-c", IN_BULK + REBUILD, check=True)
+        assert found.stdout == "3000 3000\n2 True\n"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections import Counter
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -14,7 +14,7 @@ from tests.support.components import need
 pytestmark = pytest.mark.programs
 
 PROGRAM = Path(__file__).parent / "programs" / "mail.py"
-COUNT = 30
+COUNT = 20
 
 
 @pytest.fixture
@@ -42,23 +42,14 @@ def ended(process):
     return output.splitlines()
 
 
-def expected(*senders):
-    return [f"{who} {number}" for who in senders for number in range(COUNT)]
-
-
-def test_messages_wait_for_their_receiver(start, url):
-    ended(start("send", url, "a", COUNT))
-    receiver = start("receive", url)
-    ended(start("send", url, "b", COUNT))
-    ended(start("send", url, "stop", 1))
-    assert ended(receiver) == expected("a", "b")
-
-
-def test_two_senders_and_two_receivers(start, url):
-    ended(start("send", url, "x", 0))
+def test_messages_wait_and_arrive_once_and_in_order(start, url):
+    ended(start("send", url, "early", COUNT))
     receivers = [start("receive", url) for _ in range(2)]
-    for sender in [start("send", url, who, COUNT) for who in "ab"]:
+    for sender in [start("send", url, who, COUNT, "stop") for who in "ab"]:
         ended(sender)
-    ended(start("send", url, "stop", 2))
-    received = [ended(receiver) for receiver in receivers]
-    assert Counter(received[0] + received[1]) == Counter(expected("a", "b"))
+    received = [[line.split() for line in ended(receiver)] for receiver in receivers]
+    sent = [[who, str(number)] for who in ("early", "a", "b") for number in range(COUNT)]
+    assert sorted(received[0] + received[1]) == sorted(sent)
+    for messages, later in product(received, "ab"):
+        kept = [each for each in messages if each[0] in ("early", later)]
+        assert kept == sorted(kept, key=sent.index)

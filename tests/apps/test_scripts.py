@@ -1,6 +1,7 @@
 """Scripts share the member of one directory, while they start, end and are killed at random.
 
-`make hosting` runs 200 of them. SEED=N repeats the choices of a run, though not its timing.
+`make hosting` runs 200 of them, with new choices each time. SEED=N repeats the choices of a run,
+though not its timing.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ import pytest
 from tests.support.deployments import PATIENCE, Deployment
 
 SCRIPTS = int(os.environ.get("SCRIPTS", "12"))
-SEED = int(os.environ.get("SEED", str(random.SystemRandom().getrandbits(32))))
+#: With 4, twelve scripts have all interfaces and endings, two kills, and a member that stops.
+SEED = int(os.environ.get("SEED", random.getrandbits(32) if "SCRIPTS" in os.environ else 4))
 MOST_AT_ONCE = 6
 LONGEST_PAUSE = 8.0  #: seconds; longer than a member waits for its next process
 
@@ -74,7 +76,7 @@ def test_scripts_come_and_go(tmp_path, capsys):
     members, scripts = set(), []
 
     def watch(tasks):
-        while wait(tasks, timeout=0.05).not_done:
+        while wait(tasks, timeout=0.1).not_done:
             now = shop.members()
             assert len(now) <= 1
             members.update(now)

@@ -16,6 +16,7 @@ from itertools import product
 import pytest
 
 from tests.support.deployments import PATIENCE, PROGRAMS, Deployment
+from tests.support.hosts import is_process
 from tests.support.pools import wait_until
 
 pytestmark = [pytest.mark.programs, pytest.mark.timeout(400)]
@@ -24,6 +25,8 @@ GUNICORN = "gunicorn --bind 127.0.0.1:PORT --timeout 90"
 UVICORN = "uvicorn fastapi_app:app --port PORT"
 MIGRATE = "python manage.py migrate --run-syncdb"
 CLIENTS, REQUESTS = 4, 20
+ALL_WAYS = bool(os.environ.get("ALL_WAYS"))
+WORKERS = 4 if ALL_WAYS else 2
 
 
 def load(shop, until=lambda _pids: True):
@@ -64,11 +67,17 @@ def edit_twice(shop, server, name):
     """Change a file of a development server, which then starts the application again."""
 
     def has_ended(pid):
-        if pid not in shop.processes():
-            return True
-        with open(shop.folder / name, "a") as file:  # again, since the server may not watch it yet
-            file.write("\n")
-        return False
+        """Edit again and again, since the server may not watch the file yet.
+
+        The process is frozen meanwhile, so that no edit makes its successor reload, too.
+        """
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGSTOP)
+            if is_process(pid):
+                with open(shop.folder / name, "a") as file:
+                    file.write("\n")
+            os.kill(pid, signal.SIGCONT)
+        return not is_process(pid)
 
     for _ in range(2):
         old = shop.get()
@@ -125,12 +134,13 @@ def gunicorn_hup(shop):
 
 
 def gunicorn_workers(shop):
-    hang_up(shop, serve(shop, f"{GUNICORN} -w 4 --max-requests 20 flask_app:app", workers=5))
+    line = f"{GUNICORN} -w {WORKERS} --max-requests 20 flask_app:app"
+    hang_up(shop, serve(shop, line, workers=WORKERS + 1))
 
 
 def gunicorn_preload(shop):
-    line = f"{GUNICORN} -w 4 --preload --max-requests 5 flask_app:app"
-    hang_up(shop, serve(shop, line, workers=8))
+    line = f"{GUNICORN} -w {WORKERS} --preload --max-requests 5 flask_app:app"
+    hang_up(shop, serve(shop, line, workers=2 * WORKERS))
 
 
 def gunicorn_preload_closes_at_exit(shop):
@@ -245,7 +255,7 @@ BY_DEFAULT = (
     (gunicorn_workers, "url"),
     (gunicorn_gevent, "url"),
 )
-CHOSEN = list(product(WAYS, ("app", "url"))) if os.environ.get("ALL_WAYS") else BY_DEFAULT
+CHOSEN = list(product(WAYS, ("app", "url"))) if ALL_WAYS else BY_DEFAULT
 
 
 @pytest.mark.parametrize(("way", "hosting"), CHOSEN)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import importlib
-import subprocess
 import sys
+from functools import partial
 
 import pytest
 import sqlalchemy as sa
@@ -52,15 +52,16 @@ def made_engine(url):
 
 @pytest.fixture
 def generate(url, database, made_engine, tmp_path, monkeypatch):
-    """Run the tool as a user does, and the module that it wrote."""
-    need("sqlacodegen", "'sqlacodegen>=4.0'")
+    """Run the tool's command, whose imports take seconds, and the module that it wrote."""
+    cli = need("sqlacodegen.cli", "'sqlacodegen>=4.0'")
+    # The command never closes its engine's connections.
+    monkeypatch.setattr(cli, "create_engine", partial(sa.create_engine, poolclass=sa.NullPool))
 
-    def run(generator, *options):
-        command = [sys.executable, "-m", "sqlacodegen", "--generator", generator, *options, url]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-        assert (done.returncode, done.stderr) == (0, "")
+    def run(generator):
         name = f"generated_{database}"
-        (tmp_path / f"{name}.py").write_text(done.stdout, encoding="utf-8")
+        options = [f"--generator={generator}", f"--outfile={tmp_path / name}.py"]
+        monkeypatch.setattr(sys, "argv", ["sqlacodegen", *options, url])
+        cli.main()
         monkeypatch.syspath_prepend(tmp_path)
         return importlib.import_module(name)
 

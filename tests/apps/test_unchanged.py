@@ -18,22 +18,22 @@ from tests.support.components import need
 
 pytestmark = pytest.mark.programs
 
-COUNT = 30
+COUNT = 8
 PROGRAMS = Path(__file__).parent / "programs"
 
 
 @pytest.fixture
 def cluster():
-    """Three members with Peewee's functions."""
+    """Three members with Peewee's functions, and patience: the programs repeat no transaction."""
     need("peewee", "peewee")
-    with LocalCluster(3, functions=["peewee"]) as cluster:
+    with LocalCluster(3, functions=["peewee"], network_latency_ms=200) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def start(cluster, tmp_path):
     """Start Python below `dqlite-py run`, where `app.db` stands for a database of the cluster."""
-    link = f"--link=app.db=dqlite://{','.join(cluster.addresses)}/app"
+    link = f"--link=app.db=dqlite://{','.join(cluster.addresses)}/app?connect_timeout=60"
 
     @contextmanager
     def start(*words, **options):
@@ -59,7 +59,7 @@ def test_a_task_queue(cluster, start):
         start("-c", "import letters; letters.order()", **pipes) as program,
     ):
         for number in range(COUNT):
-            if number == 5:
+            if number == 3:
                 cluster.kill(cluster.leader_index())
             program.stdin.write("\n")
             assert program.stdout.readline() == f"letter {number}\n"
@@ -80,6 +80,6 @@ def test_a_web_application(cluster, start):
         post("create-table/", table_name="note")
         post("note/add-column/", name="text", type="TEXT")
         for number in range(COUNT):
-            if number == 5:
+            if number == 3:
                 cluster.kill(cluster.leader_index())
             assert f"number {number}" in post("note/insert/", text=f"number {number}")

@@ -7,6 +7,7 @@ import threading
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -59,7 +60,7 @@ class Clients:
         number = 0
         fresh = self._http.Limits(max_keepalive_connections=0)  # servers close idle ones
         with self._http.Client(timeout=60, limits=fresh) as client:
-            while not self._stop.is_set():
+            while not self._stop.wait(0.05):  # leaves time for a machine that boots
                 isbn = f"{writer}-{number:05}"
                 if self._add(client, isbn):
                     self.added.append(isbn)
@@ -80,7 +81,7 @@ class Clients:
     def more(self, count, seconds=60):
         """Wait until so many more books are there."""
         goal = len(self.added) + count
-        wait_until(lambda: len(self.added) >= goal, seconds, failure=self.statuses)
+        wait_until(lambda: len(self.added) >= goal, seconds, 0.05, failure=self.statuses)
 
     def __enter__(self):
         for thread in self._threads:
@@ -136,25 +137,26 @@ def leader(instances):
 def test_a_machine_dies_and_comes_back(http, instances):
     living = list(instances)
     with Clients(http, living) as clients:
-        clients.more(40)
+        clients.more(5 * WRITERS)
         lost = leader(instances)
         living.remove(lost)
         lost.kill()
-        clients.more(40)
+        clients.more(5 * WRITERS)
         lost.boot()
         wait_for_roles(http, lost, instances)
         living.append(lost)
-        clients.more(40)
+        clients.more(5 * WRITERS)
         second = leader(instances)
         living.remove(second)
         second.kill()
-        clients.more(40)
+        clients.more(5 * WRITERS)
     assert set(clients.statuses) == {204}
     assert clients.broken == []
+    get = partial(http.get, timeout=PATIENCE)
     for instance in living:
-        assert http.get(f"{instance.url}/books").json() == sorted(clients.added)
-        assert http.get(f"{instance.url}/books/{clients.added[-1]}").json() == BOOK
-        assert http.get(f"{instance.url}/books/none").status_code == 404
+        assert get(f"{instance.url}/books").json() == sorted(clients.added)
+        assert get(f"{instance.url}/books/{clients.added[-1]}").json() == BOOK
+        assert get(f"{instance.url}/books/none").status_code == 404
     with Client([each.address for each in living]) as client:
         assert {member.role for member in client.cluster()} == {Role.VOTER}
     for instance in living:

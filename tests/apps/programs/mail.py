@@ -1,4 +1,4 @@
-"""Sends or receives through a Kombu queue: `mail.py send URL WHO COUNT`, `mail.py receive URL`."""
+"""Sends or receives through Kombu: `mail.py send URL WHO COUNT [stop]`, `mail.py receive URL`."""
 
 import sys
 import time
@@ -8,11 +8,13 @@ from kombu import Connection
 STOP = "stop"
 
 
-def send(url: str, who: str, count: int) -> None:
-    """Put numbered messages into the queue."""
+def send(url: str, who: str, count: int, *, stops: bool) -> None:
+    """Put numbered messages into the queue, and if it `stops`, one that ends a receiver."""
     with Connection(f"sqla+{url}") as connection, connection.SimpleQueue("mail") as queue:
         for number in range(count):
             queue.put([who, number])
+        if stops:
+            queue.put([STOP])
 
 
 def receive(url: str) -> None:
@@ -22,7 +24,7 @@ def receive(url: str) -> None:
             try:
                 message = queue.get(block=False)
             except queue.Empty:
-                time.sleep(0.02)
+                time.sleep(0.1)
                 continue
             message.ack()
             if message.payload[0] == STOP:
@@ -32,6 +34,6 @@ def receive(url: str) -> None:
 
 if __name__ == "__main__":
     if sys.argv[1] == "send":
-        send(sys.argv[2], sys.argv[3], int(sys.argv[4]))
+        send(sys.argv[2], sys.argv[3], int(sys.argv[4]), stops=STOP in sys.argv)
     else:
         receive(sys.argv[2])

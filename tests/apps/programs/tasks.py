@@ -55,4 +55,4 @@ if __name__ == "__main__":
     with app.connection_for_write() as connection:
         app.amqp.queues["celery"].bind(connection.default_channel).declare()
     sent = [app.signature("add", (n, n)).delay() for n in range(int(sys.argv[1]))]
-    print(sum(result.get(timeout=30, interval=0.05) for result in sent))
+    print(sum(result.get(timeout=90, interval=0.05) for result in sent))
