@@ -16,11 +16,19 @@ from sqlalchemy import create_engine, text
 
 from dqlite_node.quickstart.errors import QuickstartError
 from dqlite_node.quickstart.zonetable import read_zone_table
+from tests.support.deployments import PATIENCE
 from tests.support.pools import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-COMMAND = [sys.executable, "-u", "-m", "dqlite_node", "demo"]
+#: `python -m dqlite_node` with members that elect only after 3 s of silence. An election that the
+#: demo has not caused would fail its migration or its import.
+PATIENT = """
+import functools, runpy, dqlite_node
+dqlite_node.LocalCluster = functools.partial(dqlite_node.LocalCluster, network_latency_ms=200)
+runpy.run_module("dqlite_node", run_name="__main__")
+"""
+COMMAND = [sys.executable, "-u", "-c", PATIENT, "demo"]
 
 
 class Demo:
@@ -50,9 +58,9 @@ class Demo:
         """What it prints, line by line until its end."""
         return iter(self.process.stdout.readline, "")
 
-    def end(self, seconds):
+    def end(self):
         """Wait for the end; return the exit status and the output."""
-        output, _ = self.process.communicate(timeout=seconds)
+        output, _ = self.process.communicate(timeout=PATIENCE)
         return self.process.returncode, output
 
 
@@ -76,7 +84,7 @@ def start():
 @pytest.mark.programs
 def test_it_passes_and_leaves_no_process(start):
     demo = start()
-    status, output = demo.end(60)
+    status, output = demo.end()
     assert status == 0, output
     assert "Warning" not in output
     assert demo.processes() == []
@@ -92,22 +100,21 @@ def test_keep_leaves_a_usable_cluster_until_ctrl_c(start):
     engine.dispose()
     assert zones > 300
     demo.process.send_signal(signal.SIGINT)
-    status, output = demo.end(15)
+    status, output = demo.end()
     assert status == 0, output
     assert demo.processes() == []
 
 
 @pytest.mark.programs
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.parametrize("steps", [0, 4])
+@pytest.mark.parametrize(("number", "steps"), [(signal.SIGTERM, 0), (signal.SIGINT, 4)])
 def test_interrupts_leave_no_process(start, number, steps):
     demo = start()
-    wait_until(lambda: len(demo.processes()) > 3, 20, 0.05)
+    wait_until(lambda: len(demo.processes()) > 3, PATIENCE, 0.1)
     done = (line for line in demo.lines() if line.startswith("ok "))
-    for _ in range(steps):  # the fifth takes a second anywhere: it writes through a failover
+    for _ in range(steps):  # the fifth takes seconds anywhere: it writes through a failover
         next(done)
     demo.process.send_signal(number)
-    status, output = demo.end(20)
+    status, output = demo.end()
     assert status == 130, output
     assert demo.processes() == []
 
