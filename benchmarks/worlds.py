@@ -19,6 +19,7 @@ from dqlite_node import LocalCluster
 from tests.support.plain import plain
 
 Reply = dict[str, Any]
+PATIENT: dict[str, Any] = {"network_latency_ms": 60}
 
 
 class World(NamedTuple):
@@ -133,7 +134,7 @@ class Arena:
             dialer=world.dialer,
             functions=world.functions,
             launcher=plain() if world.plain else slow_log() if world.slow_disk else (),
-            **({"network_latency_ms": 60} if world.patient else {}),
+            **(PATIENT if world.patient else {}),
         )
         with pinned(self._processors):
             self._stack.enter_context(cluster)

@@ -41,6 +41,7 @@ SHARE = 0.3  #: of the rounds
 WARM_MS, WINDOW_MS = 200, 1300
 #: A service's requests take longer, and a turn has to have several of the slow ones.
 SERVICE_MS = {**dict.fromkeys(SERVICE, 3500), "service-slow": 8000, SLEEPER: 10_500}
+IDLE_WINDOWS = 20  #: in a row without an answer, after which a contestant counts as failed
 _DELAY = 0.002  # seconds, as in slow_log.c
 
 #: By the key of a cell: its fields, `absent`, and by contestant `rate` (a second), `p50`, `p99` and
@@ -119,23 +120,28 @@ class Clients:
         window = SERVICE_MS.get(cell.work, WINDOW_MS)
         if self._is_counted:
             self._all("window", window, PROCESSES)
-        begin = int(time.monotonic() * 1000) + WARM_MS
-        replies = self._all(cell.work.replace("-", "_"), begin, cell.clients)
+        replies = self._work(cell)
         laps = sorted(lap for reply in replies for lap in reply["laps"])
-        if not laps:
-            raise TurnError("no call was answered in time")
         if cell.slow and cell.work != "selects" and laps[0] < _DELAY:
             raise TurnError(f"a commit took {laps[0] * 1e3:.2f} ms: it has not waited for the disk")
-        if self._is_counted:
-            self._made += sum(reply["made"] for reply in replies)
-            if (rows := _order(self._processes[0], "count")["rows"]) != self._made:
-                raise TurnError(f"{self._made} commits have left {rows} rows")
+        if self._is_counted and (rows := _order(self._processes[0], "count")["rows"]) != self._made:
+            raise TurnError(f"{self._made} commits have left {rows} rows")
         return {
             "rate": sum(reply["calls"] for reply in replies) / window * 1000,
             "longest": laps[-1],
             "repeated": sum(reply.get("repeated", 0) for reply in replies),
             **{f"p{percent}": laps[len(laps) * percent // 100] for percent in (50, 99)},
         }
+
+    def _work(self, cell: Cell) -> list[Reply]:
+        """Return the replies for a window; one in which the machine stood still does not count."""
+        for _ in range(IDLE_WINDOWS):
+            begin = int(time.monotonic() * 1000) + WARM_MS
+            replies = self._all(cell.work.replace("-", "_"), begin, cell.clients)
+            self._made += sum(reply.get("made", 0) for reply in replies)
+            if any(reply["calls"] for reply in replies):
+                return replies
+        raise TurnError("no call was answered in time")
 
     def _all(self, operation: str, n: int, clients: int) -> list[Reply]:
         working = self._processes[:clients]

@@ -78,14 +78,22 @@ def test_a_quick_run_measures_the_floor_and_the_driver(tmp_path: Path) -> None:
 
 
 @pytest.mark.programs
-def test_writers_are_measured_on_a_slow_disk(tmp_path: Path) -> None:
+def test_writers_are_measured_on_a_slow_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With fewer processes and shorter windows: the figures do not matter."""
+    monkeypatch.setattr(writers, "PROCESSES", 2)
+    monkeypatch.setattr(writers, "CLIENTS", (16,))
+    monkeypatch.setattr(writers, "WINDOW_MS", 300)
+    monkeypatch.setitem(writers.SERVICE_MS, "service-eight", 600)
+    monkeypatch.setattr(worlds, "PATIENT", {"network_latency_ms": 400})
     out = tmp_path / "figures.json"
     keys = ["writers-orm-slow-16", "writers-autocommit-slow-1", "writers-selects-slow-16"]
     keys.append("writers-service-eight-slow-16")
     options = ["--no-peers", "--rounds=1", f"--disk={tmp_path}", f"--json={out}"]
     options += [f"--plots={tmp_path}", *(f"--case={key}" for key in keys)]
-    done = subprocess.run([*RUN, *options], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    done = CliRunner().invoke(main, options, catch_exceptions=False)
+    assert done.exit_code == 0, done.output
     found = json.loads(out.read_text(encoding="utf-8"))["writers"]
     assert {key: cell["absent"] for key, cell in found.items()} == {key: {} for key in keys}
     assert found[keys[0]]["contestants"][writers.OURS]["rate"] > 0
