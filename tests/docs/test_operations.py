@@ -91,7 +91,7 @@ class Machines:
 
     def wait_for_three_voters(self) -> None:
         with Client(self.hosts.addresses) as client:
-            wait_until(lambda: client.health().voters_reachable == 3, 120)
+            wait_until(lambda: client.health().voters_reachable == 3, 120, 0.1)
 
 
 @pytest.fixture
@@ -146,12 +146,13 @@ def test_a_session_is_terminated(reader: Reader, dqlite_url: str) -> None:
 
 
 def test_a_member_is_added_and_removed(tmp_path: Path) -> None:
-    with LocalCluster(1) as cluster, Client(cluster.addresses) as client:
+    patient = {"network_latency_ms": 400}
+    with LocalCluster(1, **patient) as cluster, Client(cluster.addresses) as client:
         reader = Reader(cluster.addresses, tmp_path)
         reader.environment["DQLITE_URL"] = f"dqlite://{cluster.addresses[0]}"
         address = reader.run("echo 127.0.0.1:9004").strip()
         add, remove = shown("operate", "cluster add").splitlines()
-        with closing(Node(address, tmp_path / "fourth", 4)) as node:
+        with closing(Node(address, tmp_path / "fourth", 4, **patient)) as node:
             node.start()
             assert "is a voter" in reader.run(add)
             assert "is a standby" in reader.run(shown("operate", "cluster weight"))

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
-from contextlib import ExitStack
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from dqlite_dbapi import Client
 from dqlite_node import LocalCluster
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 from tests.faults.outages.situations import SITUATIONS
+from tests.support.pools import wait_until
 from tests.support.reader import CLUSTER, Block, Reader, blocks
 
 pytestmark = pytest.mark.slow
@@ -53,17 +55,32 @@ def _to_follow(page: Path) -> list[Block]:
     return [block for block in shown if not block.test]
 
 
+@pytest.fixture(scope="module")
+def members() -> Iterator[LocalCluster]:
+    with LocalCluster(3, **PATIENT) as cluster:
+        yield cluster
+
+
+def _as_new(cluster: LocalCluster) -> list[str]:
+    """Undo what the last page has done; return the addresses."""
+    with Client(cluster.addresses, timeout=60) as client:
+        client.transfer(cluster.members[0].id)
+        for name in client.databases():
+            client.drop_database(name, force=True)
+        wait_until(lambda: client.health().is_healthy, 60, 0.1, client.health)
+    return cluster.addresses
+
+
 @pytest.mark.programs
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "page", [page for page in PAGES if page not in FIRST and _to_follow(page)], ids=_name
 )
-def test_a_page_works_as_printed(page: Path, tmp_path: Path) -> None:
+def test_a_page_works_as_printed(page: Path, members: LocalCluster, tmp_path: Path) -> None:
     shown = _to_follow(page)
-    with ExitStack() as stack:
-        is_needed = any(address in block.code for block in shown for address in CLUSTER)
-        addresses = stack.enter_context(LocalCluster(3, **PATIENT)).addresses if is_needed else []
-        stack.enter_context(Reader(addresses, tmp_path)).follow(shown)
+    is_needed = any(address in block.code for block in shown for address in CLUSTER)
+    with Reader(_as_new(members) if is_needed else [], tmp_path) as reader:
+        reader.follow(shown)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=_name)
