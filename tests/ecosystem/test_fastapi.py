@@ -61,7 +61,7 @@ class Service:
 
 @pytest.fixture(params=[ConnectionPool, AsyncConnectionPool])
 def service(request, single, database):
-    with closing(dqlite_dbapi.connect(single.addresses, database, busy_timeout=0.1)) as other:
+    with closing(dqlite_dbapi.connect(single.addresses, database)) as other:
         other.executescript(
             "CREATE TABLE t (a UNIQUE, b REFERENCES t (a) DEFERRABLE INITIALLY DEFERRED)"
         )

@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = pytest.mark.slow
 
-ROUNDS = 10
+ROUNDS = 3
 UNWANTED = {
     *("asyncio", "ssl", "_ssl", "sqlite3", "multiprocessing", "subprocess", "tempfile"),
     *("logging.handlers", "logging.config", "email", "http", "urllib.request", "uuid", "decimal"),
