@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import socket
+import itertools
 import struct
 from contextlib import suppress
 from functools import partial
@@ -10,37 +10,25 @@ from functools import partial
 import pytest
 
 from dqlite_dbapi.errors import ConnectionLost
-from dqlite_dbapi.options import split_address
-from dqlite_dbapi.wire.requests import HANDSHAKE
 from dqlite_node import LocalCluster
 from dqlite_node.data.log import closed_segments, open_segments
 from dqlite_node.local_cluster import reserve_port
 from tests.support.pools import wait_until
+from tests.support.raft import APPEND_ENTRIES, connect_as, message, words
 from tests.support.raw import RawClient, Refused
 
 pytestmark = pytest.mark.slow
 
-CONNECT, APPEND_ENTRIES = 11, 1  # a request of members, and a message of Raft
 BARRIER = 2  # a type of entry
 TERM = 1000  # later than that of the member, which leads
 COUNT = 3
 
 
-def _words(*numbers: int) -> bytes:
-    return struct.pack(f"<{len(numbers)}Q", *numbers)
-
-
-def _connect(member_id: int, address: str) -> bytes:
-    text = address.encode() + bytes(8 - len(address) % 8)
-    body = _words(member_id) + text
-    return HANDSHAKE + struct.pack("<IBBH", len(body) // 8, CONNECT, 0, 0) + body
-
-
-def _first_entries(count: int) -> bytes:
+def _first_entries(count: int, term: int = TERM) -> bytes:
     """The entries 1 to `count`, with nothing known to be committed."""
     entries = b"".join(struct.pack("<QB3xI", 1, BARRIER, 8) for _ in range(count))
-    header = _words(TERM, 0, 0, 0, count) + entries + _words(0)
-    return _words(APPEND_ENTRIES, len(header)) + header + bytes(8 * count)
+    header = words(term, 0, 0, 0, count) + entries + words(0)
+    return message(APPEND_ENTRIES, header) + bytes(8 * count)
 
 
 _wait = partial(wait_until, pause=0.1)
@@ -66,10 +54,10 @@ def test_entries_that_were_cut_from_the_log(database: str) -> None:
         member.stop()
         member.start()
         _wait(takes_a_write)
-        with socket.create_connection(split_address(address)) as leader:
-            host, number = port.getsockname()
-            leader.sendall(_connect(99, f"{host}:{number}") + _first_entries(COUNT))
-            _wait(lambda: not takes_a_write())  # it follows the other one
+        with connect_as(99, port, address) as leader:
+            # It follows the other one, but only until its next election.
+            terms = itertools.count(TERM, TERM)
+            _wait(lambda: leader.sendall(_first_entries(COUNT, next(terms))) or not takes_a_write())
             _wait(takes_a_write)
         assert member.crash is None
 
@@ -84,8 +72,8 @@ def test_the_disk_fails_while_the_term_of_such_entries_is_stored(database: str, 
         for name in ("metadata1", "metadata2"):
             (member.data_dir / name).unlink(missing_ok=True)
             (member.data_dir / name).mkdir()
-        with socket.create_connection(split_address(address)) as leader:
-            leader.sendall(_connect(99, f"127.0.0.1:{port.getsockname()[1]}") + _first_entries(1))
+        with connect_as(99, port, address) as leader:
+            leader.sendall(_first_entries(1))
             _wait(lambda: "Raft has ended" in caplog.text or member.crash is not None)
         assert member.crash is None
 
@@ -102,16 +90,16 @@ def test_a_follower_commits_no_further_than_the_message_reaches() -> None:
         last = applied()
         terms = [1] * last + [TERM] * COUNT
         entries = b"".join(struct.pack("<QB3xI", term, BARRIER, 8) for term in terms)
-        header = _words(TERM, 0, 0, 0, len(terms)) + entries + _words(0)
-        uncommitted = _words(APPEND_ENTRIES, len(header)) + header + b"received" * len(terms)
-        header = _words(TERM + 1, last + 1, TERM, last + COUNT, 0, 0)
-        shortened = _words(APPEND_ENTRIES, len(header)) + header
+        header = words(TERM, 0, 0, 0, len(terms)) + entries + words(0)
+        uncommitted = message(APPEND_ENTRIES, header) + b"received" * len(terms)
+        header = words(TERM + 1, last + 1, TERM, last + COUNT, 0, 0)
+        shortened = message(APPEND_ENTRIES, header)
 
         def has_stored() -> bool:
             return any(b"received" in each.read_bytes() for each in open_segments(member.data_dir))
 
-        with socket.create_connection(split_address(address)) as leader:
-            leader.sendall(_connect(99, f"127.0.0.1:{port.getsockname()[1]}") + uncommitted)
+        with connect_as(99, port, address) as leader:
+            leader.sendall(uncommitted)
             _wait(has_stored)
             _wait(lambda: leader.sendall(shortened) or applied() > last)
             assert applied() == last + 1
