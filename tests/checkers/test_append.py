@@ -146,6 +146,6 @@ def test_the_history_of_a_minute_takes_seconds():
             times = (each.started + part * 100, each.ended + part * 100)
             everything.append(each._replace(value=steps, started=times[0], ended=times[1]))
         final.update({(part, key): elements for key, elements in lists.items()})
-    started = time.monotonic()
+    started = time.thread_time()
     assert not check_append(everything, final)
-    assert time.monotonic() - started < 30
+    assert time.thread_time() - started < 30

@@ -24,7 +24,7 @@ from tests.support.swallow import SwallowingProxy
 pytestmark = pytest.mark.slow
 
 CLIENTS = 4
-MISHAPS = 16  #: COMMITs that are spoilt in a trial, at least
+MISHAPS = 16  #: COMMITs that are spoilt for a broken client
 FEW = 4  #: of those have to be settled
 PACE, LONGEST = 0.05, 60.0  #: seconds between two of them, and for all
 TRIALS = 5
@@ -52,12 +52,14 @@ def try_out(proxy, database):
         workload.start()
 
         def has_enough():
+            if client_class is not None:
+                return spoilt >= MISHAPS
             done = sum(each.outcome == OK for each in workload.history.operations)
-            return client_class is not None or min(done, workload.settled.total()) >= FEW
+            return spoilt > 2 * FEW and min(done, workload.settled.total()) >= FEW
 
         mishaps = itertools.cycle(("answer", "request"))
         spoilt, end = 0, time.monotonic() + LONGEST
-        while time.monotonic() < end and (spoilt < MISHAPS or not has_enough()):
+        while time.monotonic() < end and not has_enough():
             if not proxy.mishaps:  # more than one would spoil what repeats the first, too
                 proxy.mishaps.append(next(mishaps))
                 spoilt += 1

@@ -179,6 +179,6 @@ def test_the_history_of_a_minute_takes_seconds():
         for each in execution(chance, 80, overlapping):
             value = {**each.value, "key": (key, each.value["key"])}
             history.append(Operation(0, each.function, value, *each[3:]))
-    started = time.monotonic()
+    started = time.thread_time()
     assert not check_registers(history)
-    assert time.monotonic() - started < 30
+    assert time.thread_time() - started < 30

@@ -13,7 +13,7 @@ import sqlite3
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -117,7 +117,10 @@ class Twins:
 class Game:
     """A voter, which no load can depose, a standby, and the same databases in SQLite."""
 
-    def __init__(self, cluster: LocalCluster, folder: Path, seed: int) -> None:
+    def __init__(
+        self, cluster: LocalCluster, folder: Path, seed: int, databases: Sequence[str]
+    ) -> None:
+        self._databases = databases
         self.counts: Counter[str] = Counter()
         self._cluster, self._folder = cluster, folder
         self._chance = random.Random(seed)
@@ -140,8 +143,8 @@ class Game:
             opened = (Twins(address, self._folder / name, self.counts) for _ in range(number))
             return [self._connections.enter_context(closing(each)) for each in opened]
 
-        self.writers = {name: twins(name, 2) for name in DATABASES}
-        self._readers = {name: twins(name, 3) for name in DATABASES}
+        self.writers = {name: twins(name, 2) for name in self._databases}
+        self._readers = {name: twins(name, 3) for name in self._databases}
 
     def _assign(self, number: int, role: Role) -> None:
         with Client(self._cluster.addresses, timeout=PATIENCE) as client:
@@ -201,7 +204,7 @@ class Game:
     def play(self) -> None:
         """Change a database, and read it."""
         chance = self._chance
-        name = chance.choice(DATABASES)
+        name = chance.choice(self._databases)
         writer, kind = chance.choice(self.writers[name]), chance.random()
         if kind < 0.6:
             self._transaction(name)
@@ -263,7 +266,7 @@ class Game:
     def compare_copies(self) -> None:
         """Compare each member's copy with SQLite's file."""
         addresses = self._cluster.addresses
-        for name in DATABASES:
+        for name in self._databases:
             assert replicas_agree(addresses, name), f"the copies of {name} differ"
             # The standby may have the same rows and still lack the last commit, such as a VACUUM.
             wait_until(partial(self._has_equal_pages, name), PATIENCE, failure="pages differ")
@@ -278,17 +281,17 @@ class Game:
 
 
 @contextmanager
-def game(seed: int) -> Iterator[Game]:
+def game(seed: int, databases: Sequence[str] = DATABASES) -> Iterator[Game]:
     """Give a game on new members; at its end their copies and their files must be equal."""
     with TemporaryDirectory() as folder:
         with (
             LocalCluster(2, directory=folder, stop_timeout=PATIENCE, **SMALL) as cluster,
-            closing(Game(cluster, Path(folder), seed)) as begun,
+            closing(Game(cluster, Path(folder), seed, databases)) as begun,
         ):
             yield begun
             begun.compare_copies()
         directories = [member.data_dir for member in cluster.members]
-        for name in DATABASES:
+        for name in databases:
             assert not (found := different_files(directories, name)), found
 
 

@@ -53,7 +53,7 @@ class Victim:
         return self.cluster.addresses[0]
 
     def damage(self, database: str) -> str:
-        """What is wrong with the member: it has ended, or takes no write within 2 s; else ""."""
+        """What is wrong with the member: it has ended, or stays locked; else ""."""
         found = self._try_to_write(database)
         if self.cluster.members[0].crash is not None:
             found = str(self.cluster.members[0].crash)
@@ -63,10 +63,10 @@ class Victim:
         return found
 
     def _try_to_write(self, database: str) -> str:
-        give_up = time.monotonic() + 2
+        give_up = time.monotonic() + 30
         while True:
             try:
-                with RawClient(self.address, database) as client:
+                with RawClient(self.address, database, patience=100) as client:
                     client.execute("CREATE TABLE IF NOT EXISTS alive (a)")
                     client.execute("INSERT INTO alive VALUES (1)")
                     return ""
@@ -92,28 +92,21 @@ def system_page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         yield
 
 
-@pytest.fixture
-def build_extension(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Path]:
+@pytest.fixture(scope="session")
+def build_extension(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Path]:
     """Compile an extension from the body of its entry function, which has `db`, and others."""
-    monkeypatch.syspath_prepend(ROOT / "native")
-    monkeypatch.chdir(ROOT)
-    import native_engine
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(ROOT / "native")
+        patch.chdir(ROOT)
+        import native_engine
+
+        folders = [*native_engine.find_engine().include_dirs, "native/member"]
 
     def build(body: str, functions: str = "") -> Path:
-        source, target = tmp_path / "extension.c", tmp_path / "extension.so"
+        source = tmp_path_factory.mktemp("extension") / "extension.c"
         source.write_text(EXTENSION % (functions, body))
-        headers = [f"-I{each}" for each in native_engine.find_engine().include_dirs]
-        command = [
-            CC,
-            "-shared",
-            "-fPIC",
-            *headers,
-            "-Inative/member",
-            source,
-            "-o",
-            target,
-        ]
-        subprocess.run(command, check=True)
+        target, headers = source.with_suffix(".so"), [f"-I{ROOT / each}" for each in folders]
+        subprocess.run([CC, "-shared", "-fPIC", *headers, source, "-o", target], check=True)
         return target
 
     return build

@@ -7,7 +7,6 @@ from contextlib import closing
 import pytest
 
 from dqlite_dbapi import CommitUnknown, connect, run_transaction
-from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
 
 pytestmark = pytest.mark.slow
@@ -30,24 +29,25 @@ def fill(addresses, database, writer):
 
 
 @pytest.mark.parametrize("rows", [21, 6000], ids=["small", "large"])
-def test_what_the_cluster_drops_the_old_leader_drops_too(database, rows):
-    with LocalCluster(3) as cluster:
-        with closing(connect(cluster.addresses, database)) as writer:
-            fill(cluster.addresses, database, writer)
-            leader = cluster.leader_index()
-            others = [number for number in range(3) if number != leader]
-            writer.execute("UPDATE t SET b = zeroblob(1000) WHERE id <= ?", (rows,))
-            for number in others:
-                cluster.kill(number)
-            with pytest.raises(CommitUnknown):
-                writer.commit()
-        cluster.pause(leader)
+def test_what_the_cluster_drops_the_old_leader_drops_too(patient_cluster, database, rows):
+    cluster = patient_cluster
+    cluster.heal(60)
+    with closing(connect(cluster.addresses, database)) as writer:
+        fill(cluster.addresses, database, writer)
+        leader = cluster.leader_index()
+        others = [number for number in range(3) if number != leader]
+        writer.execute("UPDATE t SET b = zeroblob(1000) WHERE id <= ?", (rows,))
         for number in others:
-            cluster.members[number].start()
-        rest = [cluster.addresses[number] for number in others]
-        with closing(connect(rest, database, connect_timeout=20)) as writer:
-            changed = "SELECT count(*) FROM t WHERE b = zeroblob(1000)"
-            assert writer.execute(changed).fetchone() == (0,)
-            run_transaction(writer, lambda t: t.execute("INSERT INTO t (b) VALUES (2)"))
-        cluster.resume(leader)
-        assert replicas_agree(cluster.addresses, database)
+            cluster.kill(number)
+        with pytest.raises(CommitUnknown):
+            writer.commit()
+    cluster.pause(leader)
+    for number in others:
+        cluster.members[number].start()
+    rest = [cluster.addresses[number] for number in others]
+    with closing(connect(rest, database, connect_timeout=60)) as writer:
+        changed = "SELECT count(*) FROM t WHERE b = zeroblob(1000)"
+        assert writer.execute(changed).fetchone() == (0,)
+        run_transaction(writer, lambda t: t.execute("INSERT INTO t (b) VALUES (2)"))
+    cluster.resume(leader)
+    assert replicas_agree(cluster.addresses, database)

@@ -15,16 +15,17 @@ from tests.faults.small import SMALL
 
 pytestmark = pytest.mark.slow
 
-ROUNDS = int(os.environ.get("ROUNDS", "3"))
+ROUNDS = int(os.environ.get("ROUNDS", "2"))
 
 
 @pytest.mark.timeout(120 + 60 * ROUNDS)
-@pytest.mark.parametrize("options", [{}, SMALL], ids=["default", "small"])
-def test_leaders_lose_commits_and_no_client_has_learned_of_them(tmp_path, options):
+@pytest.mark.parametrize(("options", "first"), [({}, 0), (SMALL, 1)], ids=["default", "small"])
+def test_leaders_lose_commits_and_no_client_has_learned_of_them(tmp_path, options, first):
+    """They begin with different faults, so that two rounds of each have all kinds."""
     seed = int(os.environ.get("SEED") or random.randrange(10**9))
     with LocalCluster(3, directory=tmp_path, network_latency_ms=30, **options) as cluster:
         trial = Trial(cluster, seed)
-        for number, fault in enumerate(islice(cycle(FAULTS), ROUNDS), 1):
+        for number, fault in enumerate(islice(cycle(FAULTS), first, first + ROUNDS), 1):
             trial.play(fault)
             findings = trial.judge()
             assert not findings, f"SEED={seed}, round {number}, {fault.__name__}: {findings}"

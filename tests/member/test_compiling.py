@@ -12,6 +12,7 @@ import dqlite_dbapi
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support.large_sql import SELECTS, TABLES, each
+from tests.support.leaders import PATIENT
 from tests.support.pools import wait_until
 from tests.support.processes import answers_during
 from tests.support.raw import FOREVER, RawClient, Refused
@@ -148,7 +149,7 @@ def test_a_large_value_is_read_and_written_in_another_thread(raw, connect):
 
 
 def test_a_member_steps_down_and_stops_while_it_compiles(database):
-    with LocalCluster(3) as cluster, dqlite_dbapi.Client(cluster.addresses) as client:
+    with LocalCluster(2, **PATIENT) as cluster, dqlite_dbapi.Client(cluster.addresses) as client:
         for ends in ("leadership", "process"):
             leader = cluster.members[cluster.addresses.index(client.leader())]
             with RawClient(leader.address, database) as raw, RawClient(leader.address) as observer:
@@ -164,7 +165,7 @@ def test_a_member_steps_down_and_stops_while_it_compiles(database):
 def test_the_disk_has_threads_while_statements_have_all_theirs(database):
     endless = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n) SELECT count(*) FROM n"
     with (
-        LocalCluster(3, pool_threads=1) as cluster,
+        LocalCluster(2, pool_threads=1, kept_log=1 << 20, **PATIENT) as cluster,
         closing(dqlite_dbapi.connect(cluster.addresses, database, autocommit=True)) as db,
         ExitStack() as stack,
     ):
@@ -176,7 +177,7 @@ def test_the_disk_has_threads_while_statements_have_all_theirs(database):
             reader.send(Request.LONG_READ, FOREVER, 0, database, endless, ())
         wait_until(lambda: running(observer))
         for _ in range(40):  # the log needs new files
-            db.execute("INSERT INTO t VALUES (zeroblob(1000000))")
+            db.execute("INSERT INTO t VALUES (zeroblob(100000))")
         count = "SELECT max(rowid) FROM t"
         wait_until(lambda: observer.read_copy(database, count) == [(40,)])
         assert len(running(observer)) == 1

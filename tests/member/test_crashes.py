@@ -43,34 +43,37 @@ def write_once(db):
     dqlite_dbapi.run_transaction(db, lambda db: db.execute("INSERT INTO t VALUES (crash(1))"))
 
 
+@pytest.fixture(scope="module")
+def extensions(build_extension):
+    return [str(build_extension(ADD, FUNCTIONS))]
+
+
 @pytest.mark.crashes
 @pytest.mark.parametrize(
-    ("use", "fault", "has_tls"),
-    [
-        (read, signal.SIGSEGV, False),
-        (read, signal.SIGSEGV, True),
-        (read_copy, signal.SIGABRT, False),
-        (write_once, signal.SIGABRT, False),
-    ],
+    ("uses", "has_tls"),
+    [([read, read_copy, write_once], False), ([read], True)],
+    ids=["plain", "tls"],
 )
-def test_only_one_member_ends(build_extension, certificates, database, use, fault, has_tls):
+def test_only_one_member_ends(extensions, certificates, database, uses, has_tls):
     tls = certificates.member() if has_tls else None
-    extensions = [str(build_extension(ADD, FUNCTIONS))]
-    with LocalCluster(3, extensions=extensions, tls=tls) as cluster:
-        options = tls.client_options if tls else {}
+    options = {"connect_timeout": 60, **(tls.client_options if tls else {})}
+    with LocalCluster(3, extensions=extensions, tls=tls, network_latency_ms=100) as cluster:
         with closing(dqlite_dbapi.connect(cluster.addresses, database, **options)) as db:
-            db.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
-            with pytest.raises(dqlite_dbapi.MemberCrashed, match="while it ran this statement"):
-                use(db)
-            assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
-        wait_until(lambda: any(member.crash for member in cluster.members))
-        assert [member.crash.signal for member in cluster.members if member.crash] == [fault]
+            dqlite_dbapi.run_transaction(db, lambda db: db.execute("CREATE TABLE t AS SELECT 1 a"))
+        for use in uses:
+            cluster.heal(60)
+            with closing(dqlite_dbapi.connect(cluster.addresses, database, **options)) as db:
+                with pytest.raises(dqlite_dbapi.MemberCrashed, match="while it ran this statement"):
+                    use(db)
+                assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
+            wait_until(lambda: any(member.crash for member in cluster.members))
+            fault = signal.SIGSEGV if use is read else signal.SIGABRT
+            assert [member.crash.signal for member in cluster.members if member.crash] == [fault]
 
 
 @pytest.mark.crashes
-def test_a_crash_in_the_event_loop_is_told(build_extension, database):
+def test_a_crash_in_the_event_loop_is_told(extensions, database):
     """A short read of a copy runs there, unless it needs a page from the disk."""
-    extensions = [str(build_extension(ADD, FUNCTIONS))]
     with (
         LocalCluster(1, extensions=extensions) as cluster,
         RawClient(cluster.addresses[0], database) as client,

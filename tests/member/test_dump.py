@@ -84,7 +84,7 @@ def cache(member):
 
 
 def test_pages_from_the_disk_are_not_read_in_the_event_loop(member, tmp_path):
-    for path in (member.data_dir / "base").iterdir():
+    for path in member.data_dir.glob("base/[0-9]*"):
         with path.open("rb") as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     before = cache(member)

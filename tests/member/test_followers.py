@@ -11,6 +11,7 @@ from dqlite_dbapi import Client, connect
 from dqlite_dbapi.protocol.membership import HOLD
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
+from tests.support.leaders import PATIENT
 
 pytestmark = pytest.mark.slow
 
@@ -19,7 +20,7 @@ def test_the_log_is_kept_for_a_member_whose_place_has_changed(database, caplog):
     """It catches up without a copy, although it has missed five times `kept_log`."""
     caplog.set_level(logging.INFO, "dqlite_node")
     with (
-        LocalCluster(4, kept_log=1 << 20, network_latency_ms=60) as cluster,
+        LocalCluster(4, kept_log=1 << 20, **PATIENT) as cluster,
         Client(cluster.addresses) as client,
         closing(connect(cluster.addresses, database, autocommit=True)) as connection,
     ):

@@ -18,6 +18,7 @@ from dqlite_node.archive.contents import decode_part
 from dqlite_node.archive.moments import Stamp
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.data.log_reader import ALL, LocalFiles, LogReader
+from tests.support.leaders import PATIENT
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
@@ -40,11 +41,11 @@ def folder(tmp_path, monkeypatch):
 
 
 def eventually(condition):
-    wait_until(condition, 60, pause=0.05)
+    wait_until(condition, 60, pause=0.2)
 
 
 def opened(addresses, database="app"):
-    return closing(connect(addresses, database, autocommit=True))
+    return closing(connect(addresses, database, autocommit=True, connect_timeout=60))
 
 
 def fill(connection, rows):
@@ -99,8 +100,8 @@ def test_back_before_each_step_of_a_migration(folder, tmp_path):
 
 def test_the_leader_is_killed_during_a_commit(folder, tmp_path):
     """No moment has a part of that transaction, or of the one that the next leader commits."""
-    rows = 8000
-    with LocalCluster(3, archive=folder, archive_interval=0.1, kept_log=KEPT) as cluster:
+    rows = 4000
+    with LocalCluster(3, archive=folder, archive_interval=0.1, kept_log=KEPT, **PATIENT) as cluster:
         with opened(cluster.addresses) as connection, ThreadPoolExecutor(1) as pool:
             fill(connection, rows)
             leader = cluster.leader_index()
@@ -109,6 +110,7 @@ def test_the_leader_is_killed_during_a_commit(folder, tmp_path):
             change = pool.submit(connection.execute, CHANGE)
             while LogReader(files).read(filled + 20, ALL, 1)[0] == filled + 20:
                 assert not change.done() or not change.exception()
+                time.sleep(0.002)
             cluster.kill(leader)
             with suppress(Error):
                 change.result()

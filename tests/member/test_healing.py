@@ -18,16 +18,18 @@ from dqlite_node.data.directory import read_cluster, write_cluster
 from dqlite_node.data.log import closed_segments
 from tests.faults.replicas import replicas_agree
 from tests.support.hosts import Hosts
+from tests.support.leaders import PATIENT
 from tests.support.plain import beside_plain
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
-OPTIONS = {"kept_log": 1 << 20, "cache_size": 1 << 20, "min_free": 0}
+OPTIONS = {"kept_log": 1 << 20, "cache_size": 1 << 20, "min_free": 0, "network_latency_ms": 100}
+WAITS = {"timeout": 60, "connect_timeout": 60}
 
 
 def execute(cluster, *statements):
-    with closing(connect(cluster.addresses, "app", autocommit=True, timeout=30)) as connection:
+    with closing(connect(cluster.addresses, "app", autocommit=True, **WAITS)) as connection:
         cursor = [connection.execute(each) for each in statements][-1]
         return cursor.fetchall() if cursor.description else None
 
@@ -47,6 +49,8 @@ def fill(cluster, rows=30):
 def three():
     with LocalCluster(3, **OPTIONS) as cluster:
         fill(cluster)
+        assert replicas_agree(cluster.addresses, "app")
+        rest(*cluster.members)
         yield cluster
 
 
@@ -55,8 +59,6 @@ def cluster(three, caplog):
     """Afterwards all members take part under their ids, with equal rows and intact files."""
     caplog.set_level(logging.INFO, "dqlite_node")
     ids = [member.id for member in three.members]
-    assert replicas_agree(three.addresses, "app")
-    rest(*three.members)
     yield three
     for member in three.members:
         if member.status == "stopped":
@@ -267,7 +269,7 @@ def test_beside_members_of_another_program_it_joins_as_a_new_one(caplog):
 
 def test_an_application_comes_back(tmp_path, caplog):
     with ExitStack() as stack:
-        hosts = Hosts(3, tmp_path, stack, kept_log=1 << 20)
+        hosts = Hosts(3, tmp_path, stack, kept_log=1 << 20, **PATIENT)
         apps = hosts.start()
         wait_until(lambda: hosts.roles() == [Role.VOTER] * 3, 60)
         fill(hosts, 10)

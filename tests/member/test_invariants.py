@@ -22,10 +22,10 @@ static void damage(sqlite3_context *context, int count, sqlite3_value **values)
     struct file *f;
     sqlite3_file_control(sqlite3_context_db_handle(context), "main", SQLITE_FCNTL_FILE_POINTER, &f);
     struct store *s = f->view.store;
-    %s;
+    switch (sqlite3_value_int(values[0])) { %s }
 }
 """
-ADD = 'return sqlite3_create_function(db, "damage", 0, SQLITE_UTF8, 0, damage, 0, 0);'
+ADD = 'return sqlite3_create_function(db, "damage", 1, SQLITE_UTF8, 0, damage, 0, 0);'
 BREAKS = {
     "store 3": "s->draft->size += 5",
     "store 4": "s->draft->older = NULL",
@@ -34,24 +34,31 @@ BREAKS = {
 }
 
 
-def commit_damage(raw):
-    raw.execute("INSERT INTO t VALUES (damage())")  # its answer has no commit to wait for
+@pytest.fixture(scope="module")
+def member(build_extension):
+    cases = " ".join(
+        f"case {number}: {each}; break;" for number, each in enumerate(BREAKS.values())
+    )
+    with LocalCluster(1, extensions=[build_extension(ADD, DAMAGE % cases)]) as cluster:
+        yield cluster.members[0]
+
+
+def commit_damage(raw, invariant):
+    number = list(BREAKS).index(invariant)
+    raw.execute("INSERT INTO t VALUES (damage(?))", number)  # its answer has no commit to wait for
     raw.execute("COMMIT")
 
 
 @pytest.mark.crashes
 @pytest.mark.parametrize("invariant", BREAKS)
-def test_it_ends_the_member_which_starts_again_without_the_commit(build_extension, invariant):
-    extension = build_extension(ADD, DAMAGE % BREAKS[invariant])
-    with LocalCluster(1, extensions=[extension], restart=0) as cluster:
-        (member,) = cluster.members
-        with RawClient(member.address, "app") as raw:
-            raw.execute("CREATE TABLE t AS SELECT 'kept' AS a")
-            raw.execute("BEGIN")
-            with pytest.raises((ConnectionLost, ConnectionError, Refused)):
-                commit_damage(raw)
-        wait_until(lambda: member.crash is not None)
-        assert f"invariant is broken in database app: {invariant}," in str(member.crash)
-        member.start()
-        with RawClient(member.address, "app") as raw:
-            assert raw.query("SELECT a FROM t") == [("kept",)]
+def test_it_ends_the_member_which_starts_again_without_the_commit(member, database, invariant):
+    with RawClient(member.address, database) as raw:
+        raw.execute("CREATE TABLE t AS SELECT 'kept' AS a")
+        raw.execute("BEGIN")
+        with pytest.raises((ConnectionLost, ConnectionError, Refused)):
+            commit_damage(raw, invariant)
+    wait_until(lambda: member.crash is not None)
+    assert f"invariant is broken in database {database}: {invariant}," in str(member.crash)
+    member.start()
+    with RawClient(member.address, database) as raw:
+        assert raw.query("SELECT a FROM t") == [("kept",)]

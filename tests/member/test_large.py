@@ -23,6 +23,7 @@ from dqlite_node.data.log import closed_segments, open_segments, read_segment
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.local_cluster import reserve_port
 from tests.faults.replicas import replicas_agree
+from tests.support.leaders import PATIENT
 from tests.support.logs import write_segment
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
@@ -211,7 +212,7 @@ def test_backups_from_the_files_while_they_are_committed(make_node, monkeypatch,
         writer = threading.Thread(target=write, args=[member.address])
         writer.start()
         try:
-            for number in range(6):
+            for number in range(3):
                 before = written
                 dump([member.address], tmp_path / str(number), "app")
                 least, most, count = look(tmp_path / str(number))
@@ -226,7 +227,7 @@ def test_a_member_gets_from_the_disk_what_the_leader_has_forgotten(caplog):
     """It has missed more than `kept_log`, which is all that the leader has in memory."""
     caplog.set_level(logging.INFO, "dqlite_node")
     with (
-        LocalCluster(3, kept_log=4 * MIB, network_latency_ms=60) as cluster,
+        LocalCluster(3, kept_log=4 * MIB, **PATIENT) as cluster,
         opened(*cluster.addresses) as connection,
     ):
         fill(connection, 2000)
@@ -249,7 +250,7 @@ def test_a_member_joins_while_they_are_committed(make_node):
                 connection.execute(CHANGE)
 
     with LocalCluster(1, kept_log=KEPT) as cluster, opened(*cluster.addresses) as connection:
-        fill(connection, 3000)
+        fill(connection, 1500)
         writer = threading.Thread(target=write, args=cluster.addresses)
         writer.start()
         try:

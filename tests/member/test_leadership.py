@@ -1,7 +1,11 @@
-"""A member that loses its leadership in the middle of its work, and one whose Raft has given up."""
+"""A member that loses its leadership in the middle of its work, and one whose Raft has given up.
+
+ROUNDS=50 causes each fault so often.
+"""
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Iterator
@@ -9,16 +13,18 @@ from contextlib import closing, contextmanager, suppress
 
 import pytest
 
-from dqlite_dbapi import Client, Error, connect
+from dqlite_dbapi import Client, Error, connect, run_transaction
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from tests.support.disks import fail, repair
-
-pytestmark = pytest.mark.slow
+from tests.support.pools import wait_until
 
 WRITERS = 8
+ROUNDS = int(os.environ.get("ROUNDS", "3"))
 #: In seconds. An election takes up to half of it.
 FREEZE = 1.0
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(120 + 10 * ROUNDS)]
 
 
 @contextmanager
@@ -57,7 +63,7 @@ def victims() -> Iterator[LocalCluster]:
 
 def create_table(cluster, database):
     with closing(connect(cluster.addresses, database, autocommit=True)) as connection:
-        connection.execute("CREATE TABLE t (v)")
+        run_transaction(connection, lambda db: db.execute("CREATE TABLE t (v)"))
 
 
 @pytest.fixture
@@ -66,8 +72,8 @@ def table(victims, database):
 
 
 def copies(cluster, database):
-    """The rows that each member has, when all have the same, or after some seconds."""
-    deadline = time.monotonic() + 10
+    """The rows that each member has, when all have the same, or after a minute."""
+    deadline = time.monotonic() + 60
     while True:
         found = []
         for address in cluster.addresses:
@@ -81,15 +87,15 @@ def copies(cluster, database):
 @pytest.mark.usefixtures("table")
 def test_a_busy_leader_that_stands_still_is_no_leader_when_it_goes_on(victims, database):
     with writers(victims, database) as acknowledged:
-        for _ in range(4):
+        for _ in range(ROUNDS):
             time.sleep(0.3)
             leader = victims.leader_index()
             victims.pause(leader)
             time.sleep(FREEZE)
             victims.resume(leader)
-        time.sleep(0.3)
+        before = len(acknowledged)
+        wait_until(lambda: len(acknowledged) > before + WRITERS, 60)
     assert [member.crash for member in victims.members] == [None] * 3
-    assert acknowledged
     first, second, third = copies(victims, database)
     assert first == second == third
     assert first >= acknowledged
@@ -103,7 +109,7 @@ def test_a_disk_that_fails_under_a_busy_leader(database):
         for name in names:
             create_table(cluster, name)
         with writers(cluster, *names):
-            for _ in range(8):
+            for _ in range(ROUNDS):
                 time.sleep(0.5)
                 leader = cluster.members[cluster.leader_index()]
                 if process := leader.pid:  # it may just be starting again
@@ -117,7 +123,7 @@ def test_a_disk_that_fails_under_a_busy_leader(database):
 def test_a_busy_leader_stops_without_a_crash(victims, database):
     """`stop` raises an error if the process has ended in another way."""
     with writers(victims, database):
-        for _ in range(3):
+        for _ in range(ROUNDS):
             time.sleep(0.3)
             leader = victims.members[victims.leader_index()]
             leader.stop(handover=False)

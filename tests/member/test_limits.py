@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import select
 import time
 from contextlib import closing, suppress
 from functools import partial
@@ -13,8 +14,10 @@ import dqlite_dbapi
 from dqlite_dbapi import Client
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.wire.constants import Request, Response
+from dqlite_dbapi.wire.responses import decode_failure
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
+from tests.support.leaders import PATIENT
 from tests.support.pools import wait_until
 from tests.support.processes import wait_until_idle
 from tests.support.raw import RawClient, Refused
@@ -166,7 +169,8 @@ def test_a_member_steps_down_within_one_long_step_of_a_statement(
 ):
     """It follows and leads again meanwhile, and the statement has no effect."""
     extension = build_extension(ADD_HELD_UP, HELD_UP % (tmp_path / "runs"))
-    with LocalCluster(3, extensions=[extension]) as cluster, Client(cluster.addresses) as manager:
+    cluster = LocalCluster(3, extensions=[extension], **PATIENT)
+    with cluster, Client(cluster.addresses) as manager:
         first = cluster.leader_index()
         other = (first + 1) % 3
         with RawClient(cluster.addresses[first], database, timeout=60) as client:
@@ -190,7 +194,7 @@ def test_a_member_steps_down_within_one_long_step_of_a_statement(
 @pytest.fixture(scope="module")
 def strict():
     """A member with short limits."""
-    with LocalCluster(1, statement_timeout=0.3, idle_transaction_timeout=0.3) as cluster:
+    with LocalCluster(1, statement_timeout=1, idle_transaction_timeout=0.3) as cluster:
         yield cluster.addresses[0]
 
 
@@ -210,9 +214,11 @@ def test_the_limit_spares_a_statement_that_was_committed(database):
     ):
         for rows in range(75, 100):
             with suppress(Refused):
-                select = ROWS.format(rows) + " SELECT zeroblob(200000) AS a FROM c"
-                client.execute(f"CREATE TABLE t{rows} AS {select}")
-            client.execute(f"CREATE TABLE next{rows} (a)")
+                query = ROWS.format(rows) + " SELECT zeroblob(200000) AS a FROM c"
+                client.execute(f"CREATE TABLE t{rows} AS {query}")
+            client.send(Request.EXEC_SQL, 0, f"CREATE TABLE next{rows} (a)", ())
+            answer = client.receive()  # on a busy machine this exceeds the limit, too
+            assert answer.kind == Response.RESULT or decode_failure(answer.body)[0] == ENDED
 
 
 def test_the_limit_does_not_count_the_time_of_a_slow_reader(strict, database):
@@ -220,7 +226,7 @@ def test_the_limit_does_not_count_the_time_of_a_slow_reader(strict, database):
         client.send(Request.QUERY_SQL, 0, LARGE, ())
         found = []
         client.read_part(found)
-        time.sleep(0.5)
+        time.sleep(1.1)
         while client.read_part(found):
             pass
         assert len(found) == 20_000
@@ -236,7 +242,7 @@ def consume(client):
 def test_the_limit_for_an_idle_transaction(strict, database, rows):
     with (
         RawClient(strict, database) as client,
-        RawClient(strict, database, patience=5000) as other,
+        RawClient(strict, database, patience=60_000) as other,
     ):
         other.execute("CREATE TABLE t (a)")
         client.execute("BEGIN IMMEDIATE")
@@ -249,19 +255,16 @@ def test_the_limit_for_an_idle_transaction(strict, database, rows):
 
 def test_a_transaction_that_waits_for_another_writer_is_not_idle(database):
     with (
-        LocalCluster(1, idle_transaction_timeout=0.3, busy_timeout_ms=5000) as cluster,
+        LocalCluster(1, idle_transaction_timeout=0.3, busy_timeout_ms=60_000) as cluster,
         RawClient(cluster.addresses[0], database) as writer,
         RawClient(cluster.addresses[0], database) as client,
     ):
         writer.execute("CREATE TABLE t (a)")
-        writer.execute("BEGIN IMMEDIATE")
-        client.execute("BEGIN")
-        client.send(Request.EXEC_SQL, 0, "INSERT INTO t VALUES (1)", ())
-        for _ in range(10):
-            writer.execute("INSERT INTO t VALUES (1)")
-            time.sleep(0.1)
-        writer.execute("COMMIT")
+        writer.send(Request.EXEC_SQL, 0, f"INSERT INTO t {ENDLESS}", ())
+        wait_until(lambda: client.read_copy("", "SELECT dqlite_statements()") != [("[]",)])
+        client.send(Request.EXEC_SQL, 0, "BEGIN; INSERT INTO t VALUES (1)", ())
+        assert not select.select([client.socket], [], [], 0.7)[0]
+        writer.close()
         client.read()
-        time.sleep(0.7)
-        with pytest.raises((ConnectionLost, ConnectionError)):
-            client.execute("COMMIT")
+        with pytest.raises((ConnectionLost, ConnectionError)):  # now it is
+            client.read()

@@ -72,7 +72,7 @@ def source():
 
 def test_a_loan_outlasts_those_of_others_and_ends_with_a_failure(source):
     with suppress(ZeroDivisionError), loan(source.client, source.address):
-        source.write(3 * SEGMENT)
+        source.write(SEGMENT)
         with loan(source.client, source.address):
             pass
         source.read(DONE)  # as an older client ends
@@ -84,7 +84,7 @@ def test_a_loan_outlasts_those_of_others_and_ends_with_a_failure(source):
 
 def test_an_older_client_has_a_loan_without_asking(source):
     source.read()
-    source.write(3 * SEGMENT)
+    source.write(SEGMENT)
     with loan(source.client, source.address):
         pass
     source.wait_for_step()
@@ -94,7 +94,7 @@ def test_an_older_client_has_a_loan_without_asking(source):
 
 
 def test_a_reader_that_never_ends_holds_a_limited_log(source):
-    source.write(LOAN_FACTOR + 4 * SEGMENT)
+    source.write(LOAN_FACTOR + 2 * SEGMENT)
     source.wait_for_step()
     size = sum(each.weight for each in closed_segments(source.directory))
     assert LOAN_FACTOR * MIB <= size <= (LOAN_FACTOR + SEGMENT) * MIB

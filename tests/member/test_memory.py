@@ -85,12 +85,20 @@ def test_a_member_runs_within_a_limit_that_counts_the_stacks_of_its_threads(data
 MIB = 2**20
 TOO_BIG = 18
 ROWS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n)"
+CARELESS = """
+static void careless(sqlite3_context *context, int count, sqlite3_value **values)
+{
+    sqlite3_result_blob(context, sqlite3_malloc(99 << 20), 1, sqlite3_free);
+}
+"""
+ADD = 'return sqlite3_create_function(db, "careless", 0, SQLITE_UTF8, 0, careless, 0, 0);'
 
 
 @pytest.fixture(scope="module")
-def small():
+def small(build_extension):
     """A member that grants a statement 32 MiB."""
-    with LocalCluster(1, statement_memory=32 * MIB) as cluster:
+    extensions = [build_extension(ADD, CARELESS)]
+    with LocalCluster(1, statement_memory=32 * MIB, extensions=extensions) as cluster:
         yield cluster.members[0]
         assert peak_memory(cluster.members[0].pid) < 350
 
@@ -103,7 +111,7 @@ def small():
         f"{ROWS} SELECT x FROM n ORDER BY randomblob(9999)",
         f"CREATE TEMP TABLE u AS {ROWS} SELECT randomblob(9999) FROM n",
         SELECTS["WITH that squares"](40, "SELECT a AS x FROM t"),
-        SELECTS["values"](150_000, "SELECT 1 AS x"),
+        SELECTS["values"](80_000, "SELECT 1 AS x"),
     ],
     ids=["value", "aggregate", "sort", "temporary table", "expansion", "compiled"],
 )
@@ -231,19 +239,9 @@ def test_the_memory_of_an_abandoned_transaction_comes_back(database, kind):
         wait_until(lambda: resident() < before + 50 * MIB)
 
 
-CARELESS = """
-static void careless(sqlite3_context *context, int count, sqlite3_value **values)
-{
-    sqlite3_result_blob(context, sqlite3_malloc(99 << 20), 1, sqlite3_free);
-}
-"""
-
-
 @pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
-def test_a_function_that_takes_a_refusal_of_memory_for_null(build_extension, database, begin):
-    add = 'return sqlite3_create_function(db, "careless", 0, SQLITE_UTF8, 0, careless, 0, 0);'
-    options = {"extensions": [str(build_extension(add, CARELESS))], "statement_memory": 32 * MIB}
-    with LocalCluster(1, **options) as cluster, RawClient(cluster.addresses[0], database) as client:
+def test_a_function_that_takes_a_refusal_of_memory_for_null(small, database, begin):
+    with RawClient(small.address, database) as client:
         client.execute("CREATE TABLE t (a)")
         with pytest.raises(Refused, match="statement_memory"):
             client.query("SELECT careless()")

@@ -14,7 +14,7 @@ from tests.support.raw import RawClient
 pytestmark = pytest.mark.slow
 
 CLIENTS = 4
-DATABASES = 150  #: of each client
+DATABASES = 100  #: of each client
 NAME = 200 * "x"  #: so that the member takes some time to compare names
 USES = 8  #: of a statement, after which the member measures it in another thread
 

@@ -13,6 +13,7 @@ from dqlite_dbapi.errors import COPY_TOO_OLD, TOO_MANY_CONNECTIONS, TOO_MANY_DAT
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
+from tests.support.leaders import PATIENT
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
@@ -45,7 +46,7 @@ def test_clients_take_all_connections(has_tls, certificates):
     """Those that were there go on, members find each other, and operators see what is wrong."""
     options = certificates.options("client") if has_tls else {}
     tls = {"tls": certificates.member()} if has_tls else {}
-    with LocalCluster(3, launcher=FEW, **tls) as cluster, ExitStack() as stack:
+    with LocalCluster(3, launcher=FEW, **PATIENT, **tls) as cluster, ExitStack() as stack:
         client = stack.enter_context(Client(cluster.addresses, **options))
         wait_until(lambda: client.health().is_healthy, 30)
         held, error = fill(stack, cluster.addresses, autocommit=True, **options)
@@ -172,10 +173,11 @@ def test_a_directory_with_more_databases_than_the_limit(monkeypatch):
 
 @pytest.mark.crashes
 @pytest.mark.parametrize("lacks", ["file descriptors", "memory"])
-def test_a_member_says_what_it_lacks(lacks, caplog):
+def test_a_member_says_what_it_lacks(patient_cluster, lacks, caplog):
     """Here its limit is lowered while it runs, so that no reserve helps."""
-    with LocalCluster(3) as cluster, closing(connect(cluster.addresses, autocommit=True)) as db:
-        db.execute("CREATE TABLE t (a)")
+    cluster = patient_cluster
+    with closing(connect(cluster.addresses, autocommit=True)) as db:
+        db.execute("CREATE TABLE IF NOT EXISTS t (a)")
         follower = next(each for each in cluster.members if each.address != db.server.address)
         kind = resource.RLIMIT_AS if lacks == "memory" else resource.RLIMIT_NOFILE
         pid = follower.pid
@@ -189,7 +191,7 @@ def test_a_member_says_what_it_lacks(lacks, caplog):
         wait_until(lambda: "crashed: Raft has ended: the process has" in caplog.text)
         assert lacks in caplog.text
         assert not [each for each in caplog.messages if follower.address in each and "disk" in each]
-        follower.start()
+        cluster.heal(60)
 
 
 def test_many_databases_with_long_names_are_listed(single, database):

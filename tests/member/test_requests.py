@@ -18,7 +18,8 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("schema", [0, 1])
 def test_any_request_with_a_senseless_body(raw, connect, body, schema):
     for kind in set(range(30)) - {11}:  # 11 makes the connection one between members
-        client = connect(timeout=0.5)
+        client = connect()
+        client.socket.settimeout(0.5)
         client.socket.sendall(HEADER.pack(len(body) // 8, kind, schema, 0) + body)
         with suppress(OSError):
             client.socket.recv(1000)
@@ -26,7 +27,8 @@ def test_any_request_with_a_senseless_body(raw, connect, body, schema):
 
 @pytest.mark.parametrize("words", [0, 0xFFFFFFFF])
 def test_a_wrong_size(connect, words):
-    client = connect(timeout=0.2)
+    client = connect()
+    client.socket.settimeout(0.2)
     client.socket.sendall(HEADER.pack(words, Request.EXEC_SQL, 0, 0))
     with suppress(OSError):
         assert client.socket.recv(1000) == b""

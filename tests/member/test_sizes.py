@@ -14,6 +14,7 @@ from dqlite_node.cluster.takers import Takers
 from dqlite_node.data.directory import MIB
 from dqlite_node.local_cluster import HOST, reserve_port
 from tests.support.disks import Disks
+from tests.support.leaders import PATIENT
 from tests.support.plain import plain
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
@@ -24,7 +25,6 @@ FILL = "INSERT INTO t SELECT zeroblob(1000000) FROM json_each(?)"
 ENDLESS = (
     "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT zeroblob(9999) FROM n"
 )
-PATIENT = {"network_latency_ms": 60}  # so that a busy machine causes no election
 
 
 @pytest.fixture
@@ -155,9 +155,9 @@ def test_room_that_is_made_counts_at_once(tmp_path, stack):
         connection.execute("ROLLBACK")
         return False
 
-    for _ in range(5):
+    for _ in range(3):
         disks.fill(0, 80 * MIB)
-        wait_until(is_refused)
+        wait_until(is_refused, pause=0.1)
         disks.free(0)
         assert not is_refused()
 
@@ -181,7 +181,7 @@ def test_a_spare_that_takes_no_parts(tmp_path, stack):
 @pytest.mark.usefixtures("small_parts")
 def test_members_of_ours_that_are_away_do_not_hinder(tmp_path, stack):
     cluster = stack.enter_context(LocalCluster(3, **PATIENT))
-    client = stack.enter_context(Client(cluster.addresses))
+    client = stack.enter_context(Client(cluster.addresses, timeout=60))
     spare = newcomer(stack, tmp_path, 4)
     client.add(spare.id, spare.address, Role.SPARE)
     wait_until(lambda: len(Takers(cluster.members[0].data_dir).known) == 4)
@@ -216,7 +216,7 @@ def test_a_member_without_parts_that_is_added_begins_behind_them(tmp_path, stack
 
 @pytest.mark.usefixtures("small_parts")
 def test_a_client_that_has_gone_ends_its_commit(stack):
-    cluster = stack.enter_context(LocalCluster(2, network_latency_ms=500))
+    cluster = stack.enter_context(LocalCluster(2, network_latency_ms=1000))
     client, connection = stack.enter_context(Client(cluster.addresses)), open_table(stack, cluster)
     follower = 1 - cluster.leader_index()
     with RawClient(connection.server.address, "app") as writer:

@@ -9,12 +9,13 @@ import pytest
 from dqlite_dbapi import connect
 from dqlite_node import LocalCluster
 from tests.faults.replicas import replicas_agree
+from tests.support.leaders import PATIENT
 
 pytestmark = pytest.mark.slow
 
 
 def test_two_of_three_go_on_after_the_leaders_disk_has_hung(interposer, database):
-    options = {"launcher": interposer.launcher, "kept_log": 1 << 20, "network_latency_ms": 100}
+    options = {"launcher": interposer.launcher, "kept_log": 1 << 20, **PATIENT}
     with (
         LocalCluster(3, **options) as cluster,
         closing(connect(cluster.addresses, database, autocommit=True)) as connection,

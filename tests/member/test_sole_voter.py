@@ -22,7 +22,7 @@ ROWS = "SELECT a FROM orders UNION ALL SELECT a FROM payments"
 @pytest.fixture
 def pair(interposer):
     """A voter and a standby, with two empty tables."""
-    with LocalCluster(2, launcher=interposer.launcher, network_latency_ms=100) as cluster:
+    with LocalCluster(2, launcher=interposer.launcher, network_latency_ms=200) as cluster:
         first = cluster.leader_index()
         voter, standby = cluster.members[first], cluster.members[1 - first]
         with Client(cluster.addresses) as client:
@@ -79,6 +79,6 @@ def test_a_leader_that_is_killed_while_it_demotes_the_other_voter_leads_again(pa
             client.health(1)  # some round trips, in which the other one would store the entry
             leader.kill()
     leader.start()
-    with closing(connect(addresses, "app", autocommit=True, timeout=20)) as db:
+    with closing(connect(addresses, "app", autocommit=True, connect_timeout=60)) as db:
         db.execute("INSERT INTO payments VALUES ('acknowledged')")
         assert db.execute(ROWS).fetchall() == [("acknowledged",)]

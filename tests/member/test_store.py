@@ -41,12 +41,18 @@ SCRIPTS = {
 }
 
 
+@pytest.fixture(scope="module")
+def playing():
+    """Each script has a database; at the end their copies and files are compared."""
+    with game(seed=0, databases=list(SCRIPTS)) as begun:
+        yield begun
+
+
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_members_have_what_sqlite_has(name):
-    with game(seed=0) as playing:
-        writer, other = playing.writers["one"]
-        for sql in SCRIPTS[name]:
-            writer.run(sql)
-            other.run("SELECT count(*), total(length(b)) FROM t")
-        writer.look()
-        other.run("PRAGMA integrity_check")
+def test_members_have_what_sqlite_has(playing, name):
+    writer, other = playing.writers[name]
+    for sql in SCRIPTS[name]:
+        writer.run(sql)
+        other.run("SELECT count(*), total(length(b)) FROM t")
+    writer.look()
+    other.run("PRAGMA integrity_check")

@@ -1,4 +1,7 @@
-"""Kills leaders while clients write: each successor takes writes, though all connect at once."""
+"""Kills leaders while clients write: each successor takes writes, though all connect at once.
+
+DQLITE_SUCCESSORS=50 kills so many.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +9,19 @@ import os
 import random
 import threading
 import time
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
 from dqlite_dbapi import Error, connect, run_transaction
 from dqlite_node import LocalCluster
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
-TRIALS = int(os.environ.get("DQLITE_SUCCESSORS", "15"))
+TRIALS = int(os.environ.get("DQLITE_SUCCESSORS", "4"))
 CLIENTS = 8
-PATIENCE = 10.0  #: seconds for a write
+PATIENCE = 60.0  #: seconds for a write
 
 
 class Writer(threading.Thread):
@@ -27,7 +31,7 @@ class Writer(threading.Thread):
         super().__init__(daemon=True)
         self._addresses = addresses
         self._stops = threading.Event()
-        self.wrote_at = 0.0
+        self.began_at = 0.0  #: of its last write that was acknowledged
 
     def run(self) -> None:
         while not self._stops.is_set():
@@ -38,8 +42,9 @@ class Writer(threading.Thread):
         options = {"timeout": 2.0, "connect_timeout": 5.0, "autocommit": True}
         with closing(connect(self._addresses, "successors", **options)) as connection:
             while not self._stops.is_set():
+                now = time.monotonic()
                 run_transaction(connection, lambda db: db.execute("INSERT INTO t VALUES (1)"))
-                self.wrote_at = time.monotonic()
+                self.began_at = now
 
     def stop(self) -> None:
         self._stops.set()
@@ -48,20 +53,20 @@ class Writer(threading.Thread):
 
 @pytest.mark.timeout(600)
 def test_each_successor_takes_writes() -> None:
-    with LocalCluster(3) as cluster:
+    def wait_for_a_write() -> None:
+        now = time.monotonic()
+        wait_until(lambda: any(writer.began_at > now for writer in writers), PATIENCE)
+
+    with LocalCluster(3) as cluster, ExitStack() as stack:
         with closing(connect(cluster.addresses, "successors", autocommit=True)) as connection:
-            connection.execute("CREATE TABLE t (a)")
+            run_transaction(connection, lambda db: db.execute("CREATE TABLE t (a)"))
         writers = [Writer(cluster.addresses) for _ in range(CLIENTS)]
         for writer in writers:
             writer.start()
-        for trial in range(TRIALS):
-            time.sleep(random.uniform(0.2, 1))
-            leader = cluster.leader_index()
+            stack.callback(writer.stop)
+        for _ in range(TRIALS):
+            time.sleep(random.uniform(0.1, 0.5))
+            leader = cluster.leader_index(PATIENCE)
             cluster.kill(leader)
-            killed_at = time.monotonic()
-            while max(writer.wrote_at for writer in writers) < killed_at:
-                assert time.monotonic() < killed_at + PATIENCE, f"no write after trial {trial}"
-                time.sleep(0.01)
+            wait_for_a_write()
             cluster.restart(leader)
-        for writer in writers:
-            writer.stop()

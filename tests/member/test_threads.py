@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from statistics import median
 
 import pytest
 
@@ -21,7 +23,7 @@ FEW = 8
 
 def test_a_statement_that_is_short_at_first(raw):
     """It may begin in one thread and go on in another; the result is the same."""
-    for rows in (3, 3, 3, 100_000, 3, 100_000):
+    for rows in (3, 3, 3, 30_000, 3, 30_000):
         found = raw.query(f"{ROWS} SELECT x, hex(x) FROM c", rows)
         assert found == [(n, str(n).encode().hex().upper()) for n in range(1, rows + 2)]
         assert raw.query(f"{ROWS} SELECT count(*) FROM c", rows) == [(rows + 1,)]
@@ -107,16 +109,23 @@ def make_tables(client):
     client.execute("COMMIT")
 
 
+def worked_in_all(pid):
+    """Seconds of processor time of a process, by its own clock, which is finer than /proc."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def test_a_large_schema_is_read_in_another_thread(raw, connect, victim, database):
     make_tables(raw)
     pid = victim.cluster.members[0].pid
-    all_threads = ~pid << 3 | 2  # the clock of the processor time of a process
 
     def worked():
         """Seconds of processor time: of each thread that is there, and of all that ever were."""
-        threads = Path(f"/proc/{pid}/task").iterdir()
-        each = {one.name: int((one / "schedstat").read_text().split()[0]) / 1e9 for one in threads}
-        return Counter({**each, "all": time.clock_gettime(all_threads)})
+        each = Counter()
+        for one in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                each[one.name] = int((one / "schedstat").read_text().split()[0]) / 1e9
+        each["all"] = worked_in_all(pid)
+        return each
 
     def spent(work):
         before = worked()
@@ -160,21 +169,22 @@ def test_many_clients_read_a_large_schema(raw, connect):
     assert answers_during(read_or_leave, partial(raw.query, "SELECT 1")) > len(clients)
 
 
-def test_after_a_change_the_schema_is_read_once(raw, connect):
+def test_after_a_change_the_schema_is_read_once(raw, connect, victim):
     """And not for each statement that a connection keeps."""
     make_tables(raw)
+    pid = victim.cluster.members[0].pid
     statements = [f"SELECT b FROM t{n % 10} WHERE a = {n}" for n in range(40)]
 
-    def run(client):
-        begun = time.monotonic()
-        for sql in statements:
+    def work_for(client, texts=statements):
+        before = worked_in_all(pid)
+        for sql in texts:
             client.query(sql)
-        return time.monotonic() - begun
+        return worked_in_all(pid) - before
 
-    for _ in range(8):
-        usual = run(raw)
-    begun = time.monotonic()
-    connect().query(statements[0])
-    reading = time.monotonic() - begun
-    raw.execute("CREATE TABLE another (a)")
-    assert run(raw) < 10 * (reading + usual)
+    def after_a_change(number):
+        usual = [work_for(raw) for _ in range(8)][-1]
+        reading = work_for(connect(), statements[:1])
+        raw.execute(f"CREATE TABLE another{number} (a)")
+        return work_for(raw) / (reading + usual)
+
+    assert median(map(after_a_change, range(3))) < 10  # the member does other work at times

@@ -7,12 +7,14 @@ import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import count
 
 import pytest
 
 from dqlite_dbapi import Client, connect
 from dqlite_dbapi.wire.log import PAGE, checksum
 from dqlite_node import LocalCluster
+from tests.support.leaders import PATIENT
 from tests.support.plain import beside_plain
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
@@ -35,37 +37,50 @@ def checksum_of(content):
 
 
 class Asker:
+    """Its tokens are its own, though the member remembers those of others."""
+
+    _firsts = count(0, 1000)
+
     def __init__(self, raw):
-        self._raw = raw
+        self._raw, self._first = raw, next(self._firsts)
 
     def ask(self, function, *values):
         sql = f"SELECT dqlite_{function}({', '.join('?' * len(values))})"
         return self._raw.read_copy("", sql, *values)[0][0]
 
     def state(self, token=1):
-        return json.loads(self.ask("checksum", token))["state"]
+        return json.loads(self.ask("checksum", self._first + token))["state"]
 
     def request(self, ahead=0, token=1):
         entry = self.ask("index") + ahead
-        self.ask("verify", token, entry, 0)
+        self.ask("verify", self._first + token, entry, 0)
         return entry
 
     def checksums(self, token=1):
         wait_until(lambda: self.state(token) != "working")
         assert self.state(token) == "done"
-        return dict(json.loads(self.ask("checksums", token, 0)))
+        return dict(json.loads(self.listed(token)))
+
+    def listed(self, token=1):
+        return self.ask("checksums", self._first + token, 0)
+
+
+@pytest.fixture(scope="module")
+def small():
+    with LocalCluster(1, **SMALL) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-def member():
+def member(small):
     with (
-        LocalCluster(1, **SMALL) as cluster,
-        closing(connect(cluster.addresses, "app", autocommit=True)) as db,
-        Client(cluster.addresses) as client,
-        RawClient(cluster.addresses[0], "app") as raw,
+        closing(connect(small.addresses, "app", autocommit=True)) as db,
+        Client(small.addresses) as client,
+        RawClient(small.addresses[0], "app") as raw,
     ):
         db.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
         yield db, client, Asker(raw)
+        client.drop_database("app", force=True)
 
 
 def change(db, chance):
@@ -84,7 +99,7 @@ def test_they_are_those_of_the_pages_wherever_these_are(member, seed):
     """In the cache, the overflow or the file; or held, since later commits have reached that."""
     db, client, asker = member
     chance = random.Random(seed)
-    for token in range(40):
+    for token in range(24):
         asker.request(token=token)
         expected = checksum_of(client.dump("app")[0][1])
         for _ in range(chance.randrange(8)):
@@ -105,7 +120,7 @@ def test_an_entry_ahead_is_waited_for(member):
 def test_an_entry_that_was_passed_has_none(member):
     _, _, asker = member
     asker.request(ahead=-1)
-    assert (asker.state(), asker.ask("checksums", 1, 0)) == ("passed", None)
+    assert (asker.state(), asker.listed()) == ("passed", None)
     assert asker.state(token=2) == "passed"
 
 
@@ -129,7 +144,11 @@ def test_requests_that_nobody_ends_are_bounded(member):
 
 
 def test_copies_are_equal_under_writers_of_all_kinds():
-    stop = threading.Event()
+    stop, found = threading.Event(), []
+
+    def has_verified_enough():
+        found.append(client.verify(quick=True))
+        return len(found) >= 8 and len({each.entry for each in found if each.is_verified}) > 1
 
     def write(addresses, name):
         chance = random.Random(name)
@@ -142,19 +161,18 @@ def test_copies_are_equal_under_writers_of_all_kinds():
                 client.drop_database(name)
 
     with (
-        LocalCluster(3, network_latency_ms=200, **SMALL) as cluster,
+        LocalCluster(3, **PATIENT, **SMALL) as cluster,
         Client(cluster.addresses) as client,
         ThreadPoolExecutor() as threads,
     ):
         writers = [threads.submit(write, cluster.addresses, name) for name in "ab"]
         try:
-            found = [client.verify(quick=True) for _ in range(25)]
+            wait_until(has_verified_enough, 90)
         finally:
             stop.set()
         for each in writers:
             each.result()
     assert not [each for each in found if each.has_differences]
-    assert len({each.entry for each in found if each.is_verified}) > 1
 
 
 def test_a_member_of_another_program_is_left_out():

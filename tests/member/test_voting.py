@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import ExitStack, closing
 
 import pytest
@@ -9,11 +10,14 @@ import pytest
 from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import Node
+from tests.support.leaders import wait_for_tokens
 from tests.support.netns import Network
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
 pytestmark = pytest.mark.slow
+
+LATENCY = {"network_latency_ms": 100}
 
 
 @pytest.mark.root
@@ -23,20 +27,26 @@ def test_a_member_votes_before_it_hears_of_its_promotion(tmp_path, caplog, resta
         network = stack.enter_context(Network(2))
         stack.enter_context(network.inside())
         addresses = [f"{network.host(number)}:9001" for number in (1, 2)]
-        first = Node(addresses[0], tmp_path / "1", launcher=network.launcher(1))
+        first = Node(addresses[0], tmp_path / "1", launcher=network.launcher(1), **LATENCY)
         options = {"cluster": addresses, "join_role": Role.STANDBY, "launcher": network.launcher(2)}
-        second = Node(addresses[1], tmp_path / "2", **options)
+        second = Node(addresses[1], tmp_path / "2", **options, **LATENCY)
         for member in first, second:
             stack.enter_context(member).wait_ready(60)
         client = stack.enter_context(Client(addresses))
-        db = stack.enter_context(closing(connect(addresses, autocommit=True, timeout=30)))
+        db = stack.enter_context(closing(connect(addresses, autocommit=True, connect_timeout=60)))
         db.execute("CREATE TABLE t AS SELECT 1")
 
         def role_at(member):
             return {each.id: each.role for each in client.cluster(member.address)}[second.id]
 
+        def is_log_at_rest():
+            before = client.inspect(first.address).entries
+            time.sleep(0.5)
+            return all(client.inspect(each).entries == before for each in addresses)
+
         # Only a member that has the whole log is promoted at once.
-        wait_until(lambda: len({client.inspect(each).entries for each in addresses}) == 1)
+        wait_for_tokens(addresses)
+        wait_until(is_log_at_rest)
         caplog.clear()
         network.cut(2)
         stack.enter_context(RawClient(first.address)).send(Request.ASSIGN, second.id, Role.VOTER)

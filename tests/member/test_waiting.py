@@ -7,6 +7,7 @@ import time
 import pytest
 
 from dqlite_dbapi.wire.constants import Request
+from tests.support.pools import wait_until
 from tests.support.raw import Refused
 
 pytestmark = pytest.mark.slow
@@ -32,12 +33,13 @@ def test_the_client_says_for_how_long(raw, connect, write):
 
 
 @writes
-def test_a_wait_is_cancelled(raw, connect, write):
+def test_a_wait_is_cancelled(raw, connect, database, write):
     client = connect(patience=60_000)
     ((number,),) = client.query("SELECT dqlite_session()")
     raw.execute("BEGIN IMMEDIATE")
     client.send(*write)
-    time.sleep(0.1)
+    waiting = "SELECT dqlite_writers(?) ->> '$[0].waiting'"
+    wait_until(lambda: raw.read_copy("", waiting, database) == [(1,)])
     raw.read_copy("", "SELECT dqlite_cancel(?)", number)
     with pytest.raises(Refused) as caught:
         client.read()

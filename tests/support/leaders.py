@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from typing import Any
 
 from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from tests.support.pools import wait_until
+
+#: Options for members whose leader has to stay: they elect another after 4.5 to 9 s of silence.
+PATIENT: dict[str, Any] = {"network_latency_ms": 300}
 
 
 def change_leader(addresses: Sequence[str]) -> None:

@@ -33,13 +33,17 @@ def wait_until_idle(pids: Iterable[int]) -> None:
 
 
 def answers_during(work: Callable[[], object], ask: Callable[[], object]) -> int:
-    """How often `ask` gets an answer while `work` runs; once or twice if the member only works."""
+    """How often `ask` gets an answer while `work` runs; once or twice if the member only works.
+
+    The count ends at 200, since asking takes a processor.
+    """
     worker = threading.Thread(target=work)
     worker.start()
     answers = 0
-    while worker.is_alive():
+    while worker.is_alive() and answers < 200:
         ask()
         answers += 1
+    worker.join()
     return answers
 
 

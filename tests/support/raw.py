@@ -30,7 +30,7 @@ class RawClient:
         self,
         address: str | socket.socket,
         database: str | None = None,
-        timeout: float = 10,
+        timeout: float = 60,
         patience: int = 0,
     ) -> None:
         """`address` may be a connected socket. `patience`: ms to wait for another writer."""
