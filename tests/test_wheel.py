@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 
 import dqlite_dbapi
+from tests.support.compiler import CC
 from tests.support.reader import blocks
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.programs, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).resolve().parent.parent
 SOURCES = ["dqlite_dbapi", "sqlalchemy_dqlite", "native", "examples"]
@@ -26,6 +27,13 @@ CODEC = "dqlite_dbapi/_rows.abi3.so"
 MEMBER = "dqlite_node/_ffi.abi3.so"
 NO_COMPILER = {"PATH": str(Path(sys.executable).parent)}
 NO_ENGINE = {"DQLITE_ENGINE": "nowhere"}
+PIP = ("-m", "pip", "wheel", "-w", "built", "--no-deps", "--no-index", "--no-build-isolation", ".")
+BACKEND = ("-c", "import native_build; native_build.build_wheel('built')")
+#: Compiles our own sources quickly. The libraries keep their flags, and their cache.
+UNOPTIMIZED = f"""
+case "$*" in *" -c native/member/"* | *" -c "*_ffi.c*) set -- "$@" -O0 ;; esac
+exec {os.environ.get("CC") or CC} "$@"
+"""
 
 
 @pytest.fixture
@@ -41,12 +49,16 @@ def sources(tmp_path):
 
 
 def build(sources, native, environment):
-    """Run pip wheel; gives its result and the wheels there are."""
-    command = [sys.executable, "-m", "pip", "wheel", "-w", "built", "--no-deps", "--no-index"]
+    """Build a wheel; gives the result of the command, and the wheels there are.
+
+    pip does it for `require`. It starts the backend three times, so the others call that directly.
+    """
+    (sources / "cc").write_text(UNOPTIMIZED)
+    command, path = (PIP, {}) if native == "require" else (BACKEND, {"PYTHONPATH": "native"})
     done = subprocess.run(
-        [*command, "--no-build-isolation", "."],
+        [sys.executable, *command],
         cwd=sources,
-        env={**os.environ, "DQLITE_NATIVE": native, **environment},
+        env={**os.environ, "DQLITE_NATIVE": native, **path, **environment},
         capture_output=True,
         text=True,
         check=False,
@@ -57,7 +69,7 @@ def build(sources, native, environment):
 @pytest.mark.parametrize(
     ("native", "environment", "compiled"),
     [
-        pytest.param("require", {}, {CODEC, MEMBER}, id="require"),
+        pytest.param("require", {"CC": "sh cc"}, {CODEC, MEMBER}, id="require"),
         pytest.param("off", {}, set(), id="off"),
         pytest.param("auto", NO_COMPILER, set(), id="no compiler"),
         pytest.param("auto", NO_ENGINE, {CODEC}, id="no libdqlite"),
