@@ -29,8 +29,8 @@ ROUNDS = int(os.environ.get("ROUNDS", "2"))
 SEED = int(os.environ.get("SEED", str(random.SystemRandom().getrandbits(32))))
 LONGEST_GAP = 0.5
 MOMENT = 0.2
-#: An election begins after 1.5 s at the earliest: a leader that follows at once was handed over.
-PATIENT = {"network_latency_ms": 100}
+#: An election begins after 6 s at the earliest: a leader that follows at once was handed over.
+PATIENT = {"network_latency_ms": 400}
 
 
 def around(choose):

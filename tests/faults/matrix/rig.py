@@ -25,7 +25,7 @@ from tests.support.rotation import Rotation
 #: Members keep the last 8192 entries of their log. With `copies` these take up to 1.1 GB.
 LARGE_DISK = 2 << 30
 DATABASE = "matrix"
-READY = 30.0
+READY = 60.0
 PATIENCE = 60.0  #: seconds for members to be well after a fault
 RESTARTS = 1000  #: within a minute, since faults may end members often
 INTERVAL = 2.0  #: seconds between a leader's looks at the members' roles

@@ -350,7 +350,7 @@ class TakingBack(OneOfThree):
 
     def play(self, stage: Stage) -> None:
         # The leader stays one for seconds when alone. Of small parts it would store only the first.
-        stage.start(0, 1, 2, network_latency_ms=100, launcher=("env", "-u", "DQLITE_PART_PAGES"))
+        stage.start(0, 1, 2, network_latency_ms=400, launcher=("env", "-u", "DQLITE_PART_PAGES"))
         stage.settle()
         leader = stage.leader()
         others = [number for number in stage.members if number != leader]

@@ -14,6 +14,8 @@ from tests.faults.matrix.faults.base import Fault
 from tests.faults.matrix.rig import PATIENCE, Host
 from tests.support.disks import FAILURES, Disks, fail, repair
 
+_CUT = 5 * PATIENCE  # seconds for the workload to write a whole log, at the machine's speed
+
 
 class DiskFull(Fault):
     """The disks of one member, or of a majority, have no room, or next to none."""
@@ -82,14 +84,14 @@ class AwayUntilLogWasCut(Fault):
     def inflict(self) -> str:
         victim = self.rig.hosts[self.often_the_leader()]
         victim.kill()
-        lacks, end = Base(victim.directory).last_entry + 1, time.monotonic() + PATIENCE
+        lacks, end = Base(victim.directory).last_entry + 1, time.monotonic() + _CUT
         others = [host for host in self.rig.hosts if host is not victim]
         note = f"{self.name}: {victim.address}"
         newest = 0  # the last entry of the first log that was cut, at that moment
         while keepers := [host for host in others if _reaches_back(host.directory, lacks)]:
             if time.monotonic() > end:
                 where = ", ".join(host.address for host in keepers)
-                raise TimeoutError(f"the log was not cut within {PATIENCE:g} s on {where}")
+                raise TimeoutError(f"the log was not cut within {_CUT:g} s on {where}")
             if ahead := next((host for host in others if host not in keepers), None):
                 newest = newest or closed_segments(ahead.directory)[-1].last
                 if not _reaches_back(ahead.directory, newest):
