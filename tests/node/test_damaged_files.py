@@ -11,7 +11,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.crashes]
 
 @pytest.mark.timeout(600)
 def test_a_damaged_file_gives_the_right_rows_or_is_named(tmp_path):
-    result = run(Share(seed=1, flips=1, cuts=1, report=tmp_path))
+    """One of two lanes: each kind of file gets a flip or a cut, in turn."""
+    result = run(Share(seed=1, flips=1, cuts=1, lanes=2, report=tmp_path))
     assert result.findings == []
     needed = ("archive: N/log/N", "archive: N/data/N-N/N-N", "directory: base/N", "directory: N-N")
     assert all(result.counts[kind][NAMED] for kind in needed)

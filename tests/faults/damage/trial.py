@@ -28,7 +28,7 @@ RIGHT, NAMED, UNNAMED, WRONG = "right rows", "names the file", "other failure", 
 
 
 class Share(NamedTuple):
-    """Of the `flips` and `cuts` in each kind of file, every `lanes`-th from `lane` on.
+    """Of the `flips` and `cuts` in each kind of file, every `lanes`-th; lanes take turns to begin.
 
     `kinds`: only those whose name contains this text.
     """
@@ -79,9 +79,9 @@ class Trial:
             for what, outcome, text in self._reads(place, None):
                 assert outcome == RIGHT, f"without damage, {what}: {text}"
             self._host.put_back()
-            for kind, names in kinds_in(folder).items():
+            for turn, (kind, names) in enumerate(kinds_in(folder).items(), share.lane):
                 if share.kinds in f"{place}: {kind}":
-                    for number in range(share.lane, share.flips + share.cuts, share.lanes):
+                    for number in range(turn % share.lanes, share.flips + share.cuts, share.lanes):
                         chance = Random(f"{share.seed} {kind} {number}")
                         cuts = number >= share.flips
                         done = damage(folder, chance.choice(names), chance, cuts=cuts)
