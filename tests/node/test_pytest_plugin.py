@@ -23,6 +23,7 @@ def test_it_is_healed(dqlite_node):
 
 
 def test_engine(dqlite_engine, dqlite_cluster):
+    assert len(dqlite_cluster.members) == 3
     dqlite_cluster.kill(dqlite_cluster.leader_index())
     with dqlite_engine.connect() as connection:
         assert connection.scalar(sa.text("SELECT 1")) == 1
@@ -36,6 +37,14 @@ def test_async_engine(dqlite_async_engine):
             return await connection.scalar(sa.text("SELECT count(*) FROM sqlite_master"))
 
     assert asyncio.run(ask()) == 0
+"""
+OPTIONS = """
+import pytest
+
+
+@pytest.fixture(scope="session")
+def dqlite_options():
+    return {}
 """
 PORTS = """
 import os
@@ -67,22 +76,13 @@ def test_every_fixture(outside):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_workers_have_members_of_their_own(outside, tmp_path):
+def test_workers_have_members_of_their_own_with_the_given_options(outside, tmp_path):
+    (tmp_path / "conftest.py").write_text(OPTIONS.format({"n": 1}))
     done = outside(PORTS, "--dist", "each", "--tx", "2*popen")
     assert done.returncode == 0, done.stdout + done.stderr
     ports = [path.read_text().splitlines() for path in tmp_path.glob("ports-*")]
-    assert [len(each) for each in ports] == [3, 3]
-    assert len({port for each in ports for port in each}) == 6
-
-
-def test_options_of_the_members(outside, tmp_path):
-    conftest = (
-        "import pytest\n@pytest.fixture(scope='session')\ndef dqlite_options(): return {'n': 1}"
-    )
-    (tmp_path / "conftest.py").write_text(conftest)
-    text = "def test_one(dqlite_cluster): assert len(dqlite_cluster.members) == 1"
-    done = outside(text)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert [len(each) for each in ports] == [1, 1]
+    assert len({port for each in ports for port in each}) == 2
 
 
 def test_a_session_without_it_loads_nothing(outside):
@@ -101,15 +101,13 @@ def test_members_are_healed(dqlite_session_cluster):
     cluster = dqlite_session_cluster
     cluster.pause((cluster.leader_index() + 1) % 3)
     cluster.kill(cluster.leader_index())
-    cluster.heal()
+    cluster.heal(60)
     assert all(member.is_running for member in cluster.members)
     assert cluster.wait_leader() in cluster.addresses
 
 
 def test_members_with_a_secret(outside, tmp_path):
-    options = "def dqlite_options(): return {'n': 1, 'secret': 'hush' * 8}"
-    conftest = f"import pytest\n@pytest.fixture(scope='session')\n{options}"
-    (tmp_path / "conftest.py").write_text(conftest)
+    (tmp_path / "conftest.py").write_text(OPTIONS.format({"n": 1, "secret": "hush" * 8}))
     done = outside(
         "def test_it(dqlite_engine, dqlite_url):\n"
         "    assert 'hush' not in dqlite_url and 'secret_file' in dqlite_url\n"

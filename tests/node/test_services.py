@@ -22,6 +22,7 @@ import yaml
 from dqlite_dbapi import AuthenticationError, connect
 from dqlite_node.cli.commands import notify
 from tests.support.netns import Network
+from tests.support.pools import wait_until
 from tests.support.reader import blocks
 
 pytestmark = pytest.mark.slow
@@ -31,6 +32,7 @@ PAGE = ROOT / "docs" / "how-to" / "services.md"
 CONTAINERS = ROOT / "examples" / "containers"
 MANIFEST = ROOT / "examples" / "kubernetes" / "books.yaml"
 SECRET, SECRET_FILE = "s" * 32, "/etc/books/secret"
+PATIENT = "--network-latency-ms=100"  # so that a busy machine causes no election
 
 
 def scripts(page, test):
@@ -93,14 +95,19 @@ class Machines:
         """Start a member, if `place` is given with the network address that belongs to it."""
         self._places[number] = place or self._places[number]
         self._write_hosts()
-        self.managers[number].run(self._command(number, self._commands[number]))
+        self.managers[number].run(self._command(number, [*self._commands[number], PATIENT]))
 
-    def start_all(self, eventually):
+    def start_all(self):
         """Start every member, and wait until they are ready."""
         for number in range(len(self._names)):
             self.start(number)
         for number in range(len(self._names)):
-            eventually(lambda: self.is_ready(number), 30)  # noqa: B023
+            self.wait_ready(number)
+
+    def wait_ready(self, number):
+        """Wait until the probe passes. It starts Python, so first wait for the service's word."""
+        self.managers[number].wait_for("STATUS=member")
+        wait_until(lambda: self.is_ready(number), 60, 0.5)
 
     def is_ready(self, number):
         """Run the probe."""
@@ -185,7 +192,8 @@ def test_an_abstract_socket_of_the_service_manager(monkeypatch, tmp_path):
 
 @pytest.mark.root
 @pytest.mark.programs
-def test_the_compose_file(machines, eventually):
+@pytest.mark.timeout(300)
+def test_the_compose_file(machines):
     entry = (CONTAINERS / "Dockerfile").read_text().partition("ENTRYPOINT ")[2].replace("\\\n", "")
     services = yaml.safe_load((CONTAINERS / "compose.yaml").read_text())["services"]
     members = {name: each for name, each in services.items() if "healthcheck" in each}
@@ -197,7 +205,7 @@ def test_the_compose_file(machines, eventually):
         ["env", f"DQLITE_URL={shell['environment']['DQLITE_URL']}", *shell["entrypoint"]]
     )
     actions = {
-        "up --build --wait": lambda: here.start_all(eventually),
+        "up --build --wait": here.start_all,
         "kill db1": lambda: here.managers[0].stop(signal.SIGKILL),
         "start db1": lambda: here.start(0),
     }
@@ -207,7 +215,7 @@ def test_the_compose_file(machines, eventually):
             printed = here.shell(1, command.replace("run --rm shell", as_shell))
         else:
             actions[command]()
-    eventually(lambda: here.is_ready(0), 30)
+    here.wait_ready(0)
     with here.connect("app", user="app", password=printed.strip()) as connection:
         assert connection.execute("SELECT title FROM book").fetchall() == [("Emma",)]
 
@@ -231,7 +239,7 @@ def test_a_restricted_namespace_takes_the_manifest(name):
 @pytest.mark.root
 @pytest.mark.programs
 @pytest.mark.timeout(300)
-def test_the_manifest(machines, eventually):
+def test_the_manifest(machines):
     """A pod that is replaced has another IP address and the same name."""
     spec = list(yaml.safe_load_all(MANIFEST.read_text()))[-1]["spec"]
     container = spec["template"]["spec"]["containers"][0]
@@ -241,7 +249,7 @@ def test_the_manifest(machines, eventually):
     assert variables["DQLITE_SECRET_FILE"] == SECRET_FILE
     commands = [container["command"] + container["args"]] * len(names)
     pods = machines(names, commands, probe, variables)
-    pods.start_all(eventually)
+    pods.start_all()
     (script,) = scripts("services.md", "test_the_manifest")
     secret = spec["template"]["spec"]["volumes"][0]["secret"]["secretName"]
     assert f"generic {secret} --from-file={Path(SECRET_FILE).name}=" in script
@@ -251,8 +259,9 @@ def test_the_manifest(machines, eventually):
         connection.execute("INSERT INTO book VALUES ('kept')")
     for number, place in ((1, 4), (0, 2), (2, 1)):
         assert pods.managers[number].stop() == 0
+        pods.managers[number].wait_for("STOPPING=1")
         assert not pods.is_ready(number)
         pods.start(number, place)
-        eventually(lambda: pods.is_ready(number), 30)  # noqa: B023
+        pods.wait_ready(number)
     with pods.connect() as connection:
         assert connection.execute("SELECT title FROM book").fetchall() == [("kept",)]

@@ -27,11 +27,13 @@ from tests.support.hosts import is_process
 pytestmark = pytest.mark.slow
 
 NOBODY = 65534
-#: Prints the member's pid, and ends without `close` at the end of its input.
+#: Starts after a line of input, prints the member's pid, and ends without `close` with its input.
 USER = """
 import sys
 from dqlite_node import App
 app = App(sys.argv[1])
+print(flush=True)
+sys.stdin.readline()
 app.start()
 print(app.node.pid, flush=True)
 sys.stdin.read()
@@ -54,14 +56,20 @@ def start(data):
 
 @pytest.fixture
 def other_user(data):
-    """Start another process that uses the member; returns it and the member's pid."""
+    """Start another process that uses the member; returns it and the member's pid.
+
+    `before` is called when Python has started, which may take longer than an unused member waits.
+    """
     with ExitStack() as stack:
 
-        def make():
-            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        def make(before=lambda: None):
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
             user = stack.enter_context(
                 subprocess.Popen([sys.executable, "-c", USER, data], **pipes)
             )
+            user.stdout.readline()
+            before()
+            user.stdin.write(b"\n")
             return user, int(user.stdout.readline())
 
         yield make
@@ -97,8 +105,7 @@ def test_the_last_close_stops_the_member(start):
 
 def test_a_member_outlives_its_starter_and_ends_after_a_killed_user(other_user, eventually):
     starter, pid = other_user()
-    starter.communicate()
-    last, same = other_user()
+    last, same = other_user(before=starter.communicate)
     assert same == pid
     last.kill()
     eventually(lambda: not is_process(pid))
@@ -139,7 +146,7 @@ print(store.app.node.pid)
 
 
 def test_a_node_and_an_app_do_not_share(start, data, addresses, monkeypatch):
-    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 2.0)
+    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 0.5)
     with Node(addresses[0], data), pytest.raises(NodeStartError, match="in use"):
         start(addresses[0])
     start(addresses[0])
@@ -410,11 +417,12 @@ with App(sys.argv[1]) as app:
 def test_only_the_owner_gets_in_and_root_leaves_it_the_files():
     script = """
 import os, sys, encodings.idna, dqlite_dbapi
-address, user = sys.argv[1], int(sys.argv[2])
+address, user, seconds = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 dqlite_dbapi.connect(address, "shop").execute("SELECT 1")  # imports what is needed
 os.setuid(user)
 try:
-    print(dqlite_dbapi.connect(address, "shop", connect_timeout=1).execute("SELECT 7").fetchone())
+    connection = dqlite_dbapi.connect(address, "shop", connect_timeout=seconds)
+    print(connection.execute("SELECT 7").fetchone())
 except dqlite_dbapi.Error:
     print("refused")
 """
@@ -423,8 +431,8 @@ except dqlite_dbapi.Error:
         (foreign := Path(folder) / "root.yaml").touch()
         with App(folder) as app:
             add(app, "tea")
-            assert run(script, app.address, str(NOBODY)) == "(7,)\n"
-            assert run(script, app.address, str(NOBODY - 1)) == "refused\n"
+            assert run(script, app.address, str(NOBODY), "30") == "(7,)\n"
+            assert run(script, app.address, str(NOBODY - 1), "1") == "refused\n"
         assert foreign.stat().st_uid == 0
         foreign.unlink()
         assert (Path(folder) / channel.LOCK_FILE).exists()

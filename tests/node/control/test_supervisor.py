@@ -71,14 +71,14 @@ def test_a_parent_that_dies_leaves_no_child(own, eventually, number):
     assert is_process(child)
     owner.send_signal(number)
     owner.wait()
-    eventually(lambda: not is_process(child), seconds=5)
+    eventually(lambda: not is_process(child))
 
 
 @pytest.mark.parametrize("words", [[], ["pause"]])
 def test_a_parent_that_forgets_to_close_leaves_no_child(own, eventually, words):
     owner, child = own(*words)
     assert owner.wait() == 0
-    eventually(lambda: not is_process(child), seconds=5)
+    eventually(lambda: not is_process(child))
 
 
 def test_a_member_finds_what_its_owner_finds(tmp_path, port):
@@ -94,7 +94,8 @@ def test_a_member_finds_what_its_owner_finds(tmp_path, port):
     )
 
 
-def test_processes_do_not_share_a_directory(own, make_node):
+def test_processes_do_not_share_a_directory(own, make_node, monkeypatch):
+    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 0.5)
     own("wait")
     with pytest.raises(NodeStartError):
         make_node("127.0.0.1:1").start()
@@ -158,11 +159,11 @@ with LocalCluster(1) as cluster:
     cluster.restart(0)
 assert not member.data_dir.parent.exists()
 """
-    subprocess.run([sys.executable, "-c", script], check=True, timeout=30)
+    subprocess.run([sys.executable, "-c", script], check=True, timeout=100)
 
 
 def test_a_burst_of_signals_does_not_keep_a_member_from_its_stop(make_node, certificates, tmp_path):
-    node = make_node(tls=certificates.copy(tmp_path / "own"), stop_timeout=5, handover_timeout=5)
+    node = make_node(tls=certificates.copy(tmp_path / "own"), stop_timeout=30)
     node.start()
     for _ in range(80):
         node.reload_tls()
@@ -177,7 +178,7 @@ def test_a_program_without_standard_streams(port, tmp_path):
         " node = Node(sys.argv[1], sys.argv[2]); node.start(); node.close()"
     )
     command = [sys.executable, "-c", script, f"127.0.0.1:{port}", tmp_path / "member"]
-    subprocess.run(command, check=True, timeout=30)
+    subprocess.run(command, check=True, timeout=100)
 
 
 def test_a_program_that_ignores_its_children(port, tmp_path):

@@ -23,7 +23,7 @@ from tests.support.logins import NEW, OLD, replace_secrets
 from tests.support.netns import Network
 
 pytestmark = pytest.mark.slow
-PATIENT = {"network_latency_ms": 60}
+PATIENT = {"network_latency_ms": 100}
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +101,7 @@ def test_a_member_that_was_away_learns_of_a_removal(secured, operator, eventuall
 
 
 def test_removal_comparison_and_going_back(
-    secured, operator, database, tmp_path, eventually, own_log
+    secured, operator, database, tmp_path, port, eventually, own_log
 ):
     login = {"user": "kept", "password": operator.add_user("kept", databases=[database])}
     rows(secured.addresses, database, "CREATE TABLE t AS SELECT 7", **login)
@@ -115,14 +115,12 @@ def test_removal_comparison_and_going_back(
             return restore_file(str(secured.archive), database, tmp_path / "then.db", NEWEST)
 
     eventually(is_archived, 60)
-    with LocalCluster(1, directory=tmp_path, secret=NEW) as unused:
-        address = unused.addresses[0]
-        unused.stop(0)
-        restore_member(str(secured.archive), tmp_path / "restored", address, NEWEST)
-        assert "users and passwords are those of that time" in own_log.text
-        with Node(address, tmp_path / "restored", secret=NEW):
-            eventually(lambda: is_let_in(address, **login))
-            assert rows(address, database, "SELECT * FROM t", **login) == [(7,)]
+    address = f"127.0.0.1:{port}"
+    restore_member(str(secured.archive), tmp_path / "restored", address, NEWEST)
+    assert "users and passwords are those of that time" in own_log.text
+    with Node(address, tmp_path / "restored", secret=NEW):
+        eventually(lambda: is_let_in(address, **login))
+        assert rows(address, database, "SELECT * FROM t", **login) == [(7,)]
 
 
 @contextmanager

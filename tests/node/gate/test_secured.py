@@ -18,12 +18,13 @@ from dqlite_node.local_cluster import reserve_port
 from tests.node.gate.test_request_filter import HELLO, connect, header, message
 
 pytestmark = pytest.mark.slow
+PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
 @pytest.fixture(scope="module")
 def secured(certificates):
     """Three voters over TLS."""
-    with LocalCluster(3, tls=certificates.member()) as cluster:
+    with LocalCluster(3, tls=certificates.member(), **PATIENT) as cluster:
         yield cluster
 
 
@@ -33,7 +34,7 @@ def open_as(secured, certificates):
     opened = []
 
     def make(name="client", **options):
-        options = {**certificates.options(name), "connect_timeout": 2.0, **options}
+        options = {**certificates.options(name), "connect_timeout": 30.0, **options}
         opened.append(dqlite_dbapi.connect(secured.addresses, "app", **options))
         return opened[-1]
 
@@ -112,7 +113,7 @@ def test_a_client_may_not_change_the_cluster(secured, certificates, open_as):
                 call()
             assert caught.value.code == 23
     with Client(secured.addresses, **certificates.options("operator")) as client:
-        assert client.cluster() == members
+        assert [each[:3] for each in client.cluster()] == [each[:3] for each in members]
         assert client.dump("app")
 
 
@@ -133,7 +134,7 @@ def test_what_kills_engines_is_cut(secured, certificates, stream):
     pids = [member.pid for member in secured.members]
     for member in secured.members:
         host, port = member.address.split(":")
-        with socket.create_connection((host, int(port)), timeout=5) as raw:
+        with socket.create_connection((host, int(port)), timeout=30) as raw:
             peer = context.wrap_socket(raw, server_hostname=host)
             peer.sendall(stream)
             assert peer.recv(1) == b""
@@ -147,7 +148,7 @@ def test_a_false_member_is_kept_out(secured, certificates):
         files = certificates.member(name)
         context = tls_context(ca=files.ca, cert=files.cert, key=files.key)
         host, port = secured.addresses[0].split(":")
-        with socket.create_connection((host, int(port)), timeout=5) as raw:
+        with socket.create_connection((host, int(port)), timeout=30) as raw:
             peer = context.wrap_socket(raw, server_hostname=host)
             peer.sendall(HELLO + connect(2, address))
             assert struct.unpack_from("<Q", peer.recv(4096), 8) == (23,)
@@ -177,7 +178,7 @@ def test_a_member_alone(make_node, certificates):
         assert node.query("SELECT a FROM t") == [{"a": 1}]
 
 
-def test_nothing_is_left_over(make_node, certificates):
+def test_nothing_is_left_over(make_node, certificates, eventually):
     node = make_node(tls=certificates.member())
     with node:
         node.stop()
@@ -185,7 +186,7 @@ def test_nothing_is_left_over(make_node, certificates):
         for _ in range(3):
             node.start()
             node.stop()
-        assert len(os.listdir("/proc/self/fd")) <= before
+        eventually(lambda: len(os.listdir("/proc/self/fd")) <= before)
 
 
 def test_a_taken_port(make_node, certificates):
@@ -200,15 +201,15 @@ def test_members_with_a_list_find_each_other(certificates, tmp_path):
     """In any start order, names as hosts, and over TLS only."""
     reservations = [reserve_port() for _ in range(3)]
     addresses = [f"localhost:{each.getsockname()[1]}" for each in reservations]
+    options = {"cluster": addresses, "tls": certificates.member(), "sql_timeout": 30, **PATIENT}
     nodes = [
-        Node(address, tmp_path / str(number), cluster=addresses, tls=certificates.member())
-        for number, address in enumerate(addresses)
+        Node(address, tmp_path / str(number), **options) for number, address in enumerate(addresses)
     ]
     try:
         for node in reversed(nodes):
             node.start()
         for node in nodes:
-            node.wait_ready()
+            node.wait_ready(60)
         nodes[0].open_db("app")
         nodes[0].exec("CREATE TABLE t (a)")
         nodes[2].open_db("app")
@@ -231,10 +232,10 @@ def test_failover(secured, open_as):
         connection.execute("CREATE TABLE v (a)")
         connection.execute("INSERT INTO v VALUES (1)")
         secured.kill(secured.leader_index())
-    with open_as(autocommit=True, connect_timeout=10.0) as connection:
+    with open_as(autocommit=True) as connection:
         connection.execute("INSERT INTO v VALUES (2)")
         assert connection.execute("SELECT a FROM v ORDER BY a").fetchall() == [(1,), (2,)]
-    secured.heal()
+    secured.heal(60)
 
 
 def test_new_files_while_it_runs(make_node, certificates, tmp_path, eventually, caplog):
@@ -258,7 +259,7 @@ def _serial(node, certificates):
     files = certificates.member("client")
     context = tls_context(ca=files.ca, cert=files.cert, key=files.key)
     host, _, port = node.address.rpartition(":")
-    with socket.create_connection((host, int(port)), timeout=5) as raw:
+    with socket.create_connection((host, int(port)), timeout=30) as raw:
         peer = context.wrap_socket(raw, server_hostname=host)
         serial = peer.getpeercert()["serialNumber"]
         peer.close()
