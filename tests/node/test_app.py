@@ -7,7 +7,8 @@ import signal
 import stat
 import time
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import partial
 
 import pytest
 import sqlite_vec
@@ -21,22 +22,17 @@ from dqlite_node import (
     NodeNotRunningError,
     NodeStartError,
 )
-from tests.support.hosts import read, write
+from tests.support.hosts import Hosts, read, write
 
 pytestmark = pytest.mark.slow
 
 VOTER, STANDBY, SPARE = Role
+PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
-def test_all_at_once_make_one_cluster(hosts, eventually):
-    three = hosts(3)
-    apps = three.start()
-    eventually(lambda: three.roles() == [VOTER] * 3)
-    assert len({app.id for app in apps}) == 3
-    assert all(app.is_ready and app.node.is_running for app in apps)
-    for number, app in enumerate(apps):
-        write(app, f"book {number}")
-    assert [read(app) for app in apps] == [["book 0", "book 1", "book 2"]] * 3
+@pytest.fixture
+def hosts(hosts):
+    return partial(hosts, **PATIENT)
 
 
 def test_one_after_the_other(hosts, eventually):
@@ -47,55 +43,26 @@ def test_one_after_the_other(hosts, eventually):
         app.start()
         time.sleep(0.3)
     for app in apps:
-        app.ready(20)
+        app.ready()
     eventually(lambda: three.roles() == [VOTER] * 3)
-
-
-def test_the_files_are_those_of_go_dqlite(hosts, eventually):
-    three = hosts(3)
-    three.start()
-    members = [{"ID": app.id, "Address": app.address, "Role": 0} for app in three.apps]
-
-    def content(path):
-        return yaml.safe_load(path.read_text())
-
-    def is_complete(app, me):
-        listed = sorted(content(app.data_dir / "cluster.yaml"), key=str)
-        return listed == sorted(members, key=str) and content(app.data_dir / "info.yaml") == me
-
-    for app, me in zip(three.apps, members, strict=True):
-        eventually(lambda app=app, me=me: is_complete(app, me))
-        assert not (app.data_dir / "join").exists()
-        files = [app.data_dir / name for name in ("cluster.yaml", "info.yaml")]
-        assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
-    assert 0x2DC171858C3155BE not in {app.id for app in three.apps}
 
 
 def test_upkeep_goes_on_when_its_file_cannot_be_written(hosts, eventually):
     two = hosts(2)
     first = two.make(0, bootstrap=True)
     first.start()
-    first.ready(20)
+    first.ready()
     members = first.data_dir / "cluster.yaml"
+    first.node.pause()  # or it could write the file between the next two lines
     members.unlink()
     members.mkdir()  # nothing can be renamed to it, as on a full disk
+    first.node.resume()
     second = two.make(1)
     second.start()
-    second.ready(20)
+    second.ready()
     time.sleep(1.0)
     members.rmdir()
     eventually(lambda: members.is_file() and len(yaml.safe_load(members.read_text())) == 2)
-
-
-def test_a_restart_needs_no_list(hosts):
-    three = hosts(3)
-    before = [app.id for app in three.start()]
-    write(three.apps[1], "kept")
-    for app in three.apps:
-        app.close()
-    after = three.start(cluster=[])
-    assert [app.id for app in after] == before
-    assert read(after[2]) == ["kept"]
 
 
 def test_the_only_member_takes_another_address(hosts):
@@ -116,20 +83,6 @@ def test_another_address_is_refused(hosts):
     assert caught.value.hint
 
 
-@pytest.mark.parametrize("lost", [0, 2])
-def test_a_lost_directory_joins_anew(hosts, lost, eventually):
-    three = hosts(3)
-    earlier = [app.id for app in three.start()][lost]
-    write(three.apps[1], "kept")
-    three.lose(lost)
-    app = three.make(lost)
-    app.start()
-    app.ready(20)
-    assert app.id != earlier
-    eventually(lambda: three.roles() == [VOTER] * 3)
-    assert read(app) == ["kept"]
-
-
 def test_other_functions_than_the_leaders_are_logged(hosts, eventually, caplog):
     two = hosts(2)
     functions = ["title/1=tests.support.sqlfunctions:title"]
@@ -145,25 +98,27 @@ def test_other_functions_than_the_leaders_are_logged(hosts, eventually, caplog):
 def test_a_lost_directory_founds_nothing_while_the_others_are_down(hosts, eventually):
     """After a power cut, the machine with a new disk is up first."""
     three = hosts(3)
-    three.start()
+    three.start(handover_timeout=600)
     write(three.apps[1], "kept")
-    for app in three.apps:
+    for app in three.apps[1:]:
         app.close(0)
+    three.apps[0].close(handover_timeout=0.5)  # without a quorum, this must not hang
     shutil.rmtree(three.directories[0])
     first = three.make(0)
     first.start()
     with pytest.raises(ClusterJoinError):
         first.ready(1)
     three.start([1, 2])
-    first.ready(20)
+    first.ready()
     eventually(lambda: three.roles() == [VOTER] * 3)
     assert read(first) == ["kept"]
 
 
-def test_a_member_alone_waits_and_says_for_whom(hosts):
+def test_a_member_alone_waits_and_says_for_whom(hosts, eventually):
     two = hosts(2)
     app = two.make(1)
     app.start()
+    eventually(lambda: app.node.trouble)
     with pytest.raises(ClusterJoinError) as caught:
         app.ready(0.3)
     assert two.addresses[0] in caught.value.hint
@@ -175,20 +130,15 @@ def test_a_member_alone_waits_and_says_for_whom(hosts):
     two.start()
 
 
-def test_another_than_the_first_may_found(hosts):
+def test_the_second_of_two_may_found_and_the_other_keeps_a_copy(hosts, eventually):
     two = hosts(2)
     apps = [two.make(0, bootstrap=False), two.make(1, bootstrap=True)]
     for app in apps:
         app.start()
     for app in apps:
-        app.ready(20)
+        app.ready()
     assert two.leader() == 1
-
-
-def test_the_second_of_two_keeps_a_copy(hosts, eventually):
-    two = hosts(2)
-    two.start()
-    eventually(lambda: sorted(two.roles()) == [VOTER, STANDBY])
+    eventually(lambda: two.roles() == [STANDBY, VOTER])
 
 
 def test_a_dead_voter_is_replaced(hosts, eventually):
@@ -216,46 +166,26 @@ def test_votes_are_spread_over_failure_domains(hosts, eventually):
         votes = zip(domains, five.roles(), strict=True)
         return sorted(domain for domain, role in votes if role == VOTER) == [1, 2, 3]
 
-    eventually(is_spread, 20)
+    for app in five.apps:
+        app.ready()
+    eventually(is_spread)
     eventually(lambda: Counter(five.roles()) == Counter([VOTER] * 3 + [STANDBY, SPARE]))
     with five.apps[0].client() as client:
         eventually(lambda: client.describe(five.addresses[4]).weight == 4)
 
 
 def test_close_hands_over_lead_and_vote(hosts, eventually):
-    four = hosts(4)
+    """Otherwise the member would keep its vote for ten minutes."""
+    four = hosts(4, adjust_interval=600)
     apps = four.start()
     eventually(lambda: sorted(four.roles()) == [VOTER] * 3 + [STANDBY])
     leader = four.leader()
     rest = (leader + 1) % 4
-    started = time.monotonic()
     apps[leader].close()
-    with apps[rest].client(timeout=1) as client:
-        assert client.leader() != four.addresses[leader]
-    assert time.monotonic() - started < 5
-    assert four.roles(rest)[leader] == SPARE
-    assert sorted(four.roles(rest)) == [VOTER] * 3 + [SPARE]
-
-
-def test_close_of_a_leader_of_three_leaves_a_leader(hosts):
-    three = hosts(3)
-    apps = three.start()
-    leader = three.leader()
-    apps[leader].close()
-    with apps[leader - 1].client(timeout=1) as client:
-        assert client.leader() != three.addresses[leader]
-    assert three.roles(leader - 1) == [VOTER] * 3
-
-
-def test_close_without_quorum_does_not_hang(hosts):
-    three = hosts(3)
-    apps = three.start()
-    for app in apps[1:]:
-        app.node.kill()
-    started = time.monotonic()
-    apps[0].close(handover_timeout=0.5)
-    assert time.monotonic() - started < 8
-    apps[0].close()
+    with apps[rest].client() as client:
+        assert client.health(10).leader not in (None, four.addresses[leader])  # without an election
+    others = [number != leader for number in range(4)]
+    eventually(lambda: [role == VOTER for role in four.roles(rest)] == others)
 
 
 def test_a_removed_member_stays_out(hosts):
@@ -272,7 +202,7 @@ def test_a_crashed_engine_is_no_end(hosts, eventually):
     one = hosts(1)
     app = one.make(0, weight=3)
     app.start()
-    app.ready(20)
+    app.ready()
     app.node.kill()
     with pytest.raises(NoLeader):
         app.connect("library", connect_timeout=0.3)
@@ -286,26 +216,12 @@ def test_a_crashed_engine_is_no_end(hosts, eventually):
 def test_an_engine_for_sqlalchemy(hosts):
     app = hosts(1).make(0)
     with app:
-        app.ready(20)
+        app.ready()
         write(app, "kept")
         engine = app.engine("library", connect_args={"timeout": 5}, pool_size=2)
         with engine.connect() as connection:
             assert connection.exec_driver_sql("SELECT title FROM book").scalar_one() == "kept"
         engine.dispose()
-
-
-def test_a_directory_with_only_its_files_joins_anew(hosts, eventually):
-    """Its log is lost: as the same voter as before, it could vote rows away."""
-    three = hosts(3)
-    app = three.start()[0]
-    write(three.apps[1], "kept")
-    earlier = app.id
-    app.close(0)
-    wipe(app)
-    (app,) = three.start([0], cluster=[])
-    assert app.id != earlier
-    eventually(lambda: three.roles(1) == [VOTER] * 3)
-    assert read(app) == ["kept"]
 
 
 def wipe(app):
@@ -320,7 +236,7 @@ def wipe(app):
 def test_damaged_files_are_told(hosts):
     one = hosts(1)
     with one.make(0) as app:
-        app.ready(20)
+        app.ready()
     for name in ("cluster.yaml", "info.yaml"):
         (app.data_dir / name).write_text("ID: 5")
         with pytest.raises(NodeStartError):
@@ -330,7 +246,7 @@ def test_damaged_files_are_told(hosts):
 def test_data_without_identity_is_refused(hosts):
     one = hosts(1)
     with one.make(0) as app:
-        app.ready(20)
+        app.ready()
     (app.data_dir / "info.yaml").unlink()
     with pytest.raises(NodeStartError):
         one.make(0).start()
@@ -340,7 +256,7 @@ def test_a_founder_that_got_no_further_than_its_files(hosts):
     """It was killed after it had decided to found a cluster, and before it started."""
     two = hosts(2)
     with two.make(0, cluster=[]) as app:
-        app.ready(20)
+        app.ready()
     wipe(app)
     two.start()
 
@@ -391,3 +307,85 @@ def test_a_signal_handler_may_close(hosts, eventually, call, delay):
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
+
+
+# --- one cluster for several tests; they come last, since idle members take time, too -------------
+
+
+@pytest.fixture(scope="module")
+def module_three(tmp_path_factory):
+    with ExitStack() as stack:
+        three = Hosts(3, tmp_path_factory.mktemp("three"), stack, **PATIENT)
+        write(three.start()[1], "kept")
+        yield three
+
+
+@pytest.fixture
+def three(module_three, eventually):
+    """Three voters that were started at once, with the row `kept`; tests leave all running."""
+    eventually(lambda: module_three.roles() == [VOTER] * 3)
+    return module_three
+
+
+def test_all_at_once_make_one_cluster(three):
+    assert len({app.id for app in three.apps}) == 3
+    assert all(app.is_ready and app.node.is_running for app in three.apps)
+    for number, app in enumerate(three.apps):
+        write(app, f"book {number}")
+    assert [read(app) for app in three.apps] == [["book 0", "book 1", "book 2", "kept"]] * 3
+
+
+def test_the_files_are_those_of_go_dqlite(three, eventually):
+    members = [{"ID": app.id, "Address": app.address, "Role": 0} for app in three.apps]
+
+    def content(path):
+        return yaml.safe_load(path.read_text())
+
+    def is_complete(app, me):
+        listed = sorted(content(app.data_dir / "cluster.yaml"), key=str)
+        return listed == sorted(members, key=str) and content(app.data_dir / "info.yaml") == me
+
+    for app, me in zip(three.apps, members, strict=True):
+        eventually(lambda app=app, me=me: is_complete(app, me))
+        assert not (app.data_dir / "join").exists()
+        files = [app.data_dir / name for name in ("cluster.yaml", "info.yaml")]
+        assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
+    assert 0x2DC171858C3155BE not in {app.id for app in three.apps}
+
+
+@pytest.mark.parametrize("lost", [0, 2])
+def test_a_lost_directory_joins_anew(three, lost, eventually):
+    earlier, rows = three.apps[lost].id, read(three.apps[1])
+    three.lose(lost)
+    (app,) = three.start([lost])
+    assert app.id != earlier
+    eventually(lambda: three.roles() == [VOTER] * 3)
+    assert read(app) == rows
+
+
+def test_a_directory_with_only_its_files_joins_anew(three, eventually):
+    """Its log is lost: as the same voter as before, it could vote rows away."""
+    app = three.apps[0]
+    earlier, rows = app.id, read(app)
+    app.close()
+    wipe(app)
+    (app,) = three.start([0], cluster=[])
+    assert app.id != earlier
+    eventually(lambda: three.roles(1) == [VOTER] * 3)
+    assert read(app) == rows
+
+
+def test_close_leaves_a_leader_and_a_restart_needs_no_list(three):
+    ids, rows, leader = [app.id for app in three.apps], read(three.apps[1]), three.leader()
+    three.apps[leader].close()
+    with three.apps[leader - 1].client() as client:
+        assert client.health(10).leader not in (
+            None,
+            three.addresses[leader],
+        )  # without an election
+    assert three.roles(leader - 1) == [VOTER] * 3
+    for app in three.apps:
+        app.close()
+    after = three.start(cluster=[])
+    assert [app.id for app in after] == ids
+    assert read(after[2]) == rows

@@ -28,13 +28,14 @@ from dqlite_node.exceptions import (
 from tests.support.machines import Machines
 
 pytestmark = pytest.mark.slow
+PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
     """Three nodes with the same list, for tests that leave them as they are."""
     with ExitStack() as stack:
-        yield Machines(3, tmp_path_factory.mktemp("three"), stack).up()
+        yield Machines(3, tmp_path_factory.mktemp("three"), stack).up(network_latency_ms=300)
 
 
 # --- Node -----------------------------------------------------------------------------------------
@@ -80,19 +81,20 @@ def test_one_cluster_in_any_order(machines, order):
         assert node.is_running
         time.sleep(0.2)
     for node in here.nodes:
-        node.wait_ready(20)
+        node.wait_ready(60)
     members = here.members()
     assert [member.role for member in members] == [0, 0, 0]
     assert {member.address for member in members} == set(here.addresses)
     assert {member.id for member in members} == {node.id for node in here.nodes}
 
 
-def test_the_first_waits_for_the_others_unless_it_is_told_not_to(machines, database):
+def test_the_first_waits_for_the_others_unless_it_is_told_not_to(machines, database, eventually):
     here = machines(3)
     node = here.node(0)
     node.start()
+    eventually(lambda: node.trouble)
     with pytest.raises(ClusterJoinError) as caught:
-        node.wait_ready(1)
+        node.wait_ready(0.5)
     assert all(address in str(caught.value) for address in here.addresses[1:])
     node.close()
     node = here.node(0, bootstrap=True)
@@ -103,8 +105,11 @@ def test_the_first_waits_for_the_others_unless_it_is_told_not_to(machines, datab
 
 
 def test_a_lost_directory_founds_no_second_cluster(machines, database):
-    """The first of the list has lost its directory; it joins the cluster of the others."""
-    here = machines(3)
+    """The first of the list has lost its directory; it joins the cluster of the others.
+
+    If they have no leader, and the only one left is frozen, it waits.
+    """
+    here = machines(3, **PATIENT)
     nodes = here.up()
     nodes[0].open_db(database)
     nodes[0].exec("CREATE TABLE t (a INTEGER)")
@@ -113,7 +118,7 @@ def test_a_lost_directory_founds_no_second_cluster(machines, database):
     here.folders[0].rename(here.folders[0].with_suffix(".lost"))
     again = here.node(0)
     again.start()
-    again.wait_ready(20)
+    again.wait_ready(60)
     assert again.id != old
     again.open_db(database)
     assert again.query("SELECT * FROM t") == []
@@ -121,21 +126,16 @@ def test_a_lost_directory_founds_no_second_cluster(machines, database):
     assert {member.id for member in members} == {again.id, nodes[1].id, nodes[2].id}
     assert [member.role for member in members] == [0, 0, 0]
 
-
-def test_a_lost_directory_waits_for_a_leader(machines):
-    """The only other member is frozen and does not answer: still no second cluster."""
-    here = machines(3)
-    nodes = here.up()
-    nodes[0].kill()
+    again.kill()
     nodes[1].kill()
     nodes[2].pause()
-    here.folders[0].rename(here.folders[0].with_suffix(".lost"))
-    again = here.node(0)
-    again.start()
+    here.folders[0].rename(here.folders[0].with_suffix(".lost-again"))
+    waiting = here.node(0)
+    waiting.start()
     with pytest.raises(ClusterJoinError):
-        again.wait_ready(1)
-    assert again.status == "joining"
-    again.stop()
+        waiting.wait_ready(1)
+    assert waiting.status == "joining"
+    waiting.stop()
 
 
 # --- SQL ------------------------------------------------------------------------------------------
@@ -224,7 +224,7 @@ def test_the_client(three):
         assert [member.role_name for member in members] == ["voter"] * 3
         assert sum(member.is_leader for member in members) == 1
         client.add(three[1].id, three[1].address)
-        health = client.health()
+        health = client.health(10)
         assert (health.voters, health.quorum, health.has_quorum) == (3, 2, True)
         for node in three:
             client.transfer(node.id)
@@ -234,7 +234,7 @@ def test_the_client(three):
 
 def test_members_by_hand(machines):
     """Without a list: number the nodes, and add them to the first one's cluster."""
-    here = machines(3)
+    here = machines(3, **PATIENT)
     nodes = [here.node(number, number + 1) for number in range(3)]
     for node in nodes:
         node.start()
@@ -254,7 +254,7 @@ def test_no_leader_is_told_in_time(machines):
     started = time.monotonic()
     with Client(addresses, timeout=0.5) as client, pytest.raises(NoLeaderError):
         client.leader()
-    assert time.monotonic() - started < 5
+    assert time.monotonic() - started < 10  # which the default timeout would take
 
 
 # --- errors ---------------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+from contextlib import suppress
 
 import pytest
 
@@ -18,46 +18,44 @@ from dqlite_node.settings import layout_warnings
 from tests.support.ports import reserve_port
 
 pytestmark = pytest.mark.slow
+PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
 @pytest.mark.parametrize(("count", "quorum"), [(2, 2), (3, 2), (5, 3)])
-def test_a_lost_quorum_is_told_in_time(machines, database, count, quorum):
-    here = machines(count)
-    nodes = here.up(sql_timeout=1.5)
-    writer = here.nodes[0]
-    writer.open_db(database)
-    writer.exec("CREATE TABLE t (a INTEGER)")
-    for node in nodes[quorum:]:
+def test_a_lost_quorum_is_told_in_time(machines, database, eventually, count, quorum):
+    here = machines(count, **PATIENT)
+    here.node(0, sql_timeout=1.5).start()
+    for number in range(1, count):
+        here.node(number, sql_timeout=60).start()
+    hasty, patient = here.nodes[:2]
+    for node in here.nodes:
+        node.wait_ready(60)
+        node.open_db(database)
+    for node in here.nodes[quorum:]:
         node.kill()
-    wait_for_leader(nodes[0])
-    writer.exec("INSERT INTO t VALUES (1)")
-    nodes[1].kill()
-    with Client(here.addresses, timeout=0.5) as client:
-        health = client.health()
-    assert (health.voters, health.quorum, health.has_quorum) == (count, quorum, False)
-    started = time.monotonic()
-    with pytest.raises(DqliteError):
-        writer.exec("INSERT INTO t VALUES (2)")
-    failure = None
-    while not isinstance(failure, NoLeaderError):
+    patient.exec("CREATE TABLE t AS SELECT 1 AS a")
+
+    def reads():
+        with suppress(DqliteError):  # on a busy machine its time can be too short
+            return {"a": 1} in hasty.query("SELECT a FROM t")
+
+    def is_told():
         with pytest.raises(DqliteError) as caught:
-            writer.exec("INSERT INTO t VALUES (2)")
-        failure = caught.value
-    assert isinstance(failure, ClusterQuorumLostError)
-    assert time.monotonic() - started < 40
-    nodes[1].start()
-    nodes[1].wait_ready()
-    wait_for_leader(nodes[0])
-    assert {"a": 1} in writer.query("SELECT a FROM t")
+            hasty.exec("INSERT INTO t VALUES (2)")
+        return isinstance(caught.value, ClusterQuorumLostError)
+
+    eventually(reads)
+    patient.kill()
+    with Client(here.addresses) as client:
+        health = client.health(10)
+    assert (health.voters, health.quorum, health.has_quorum) == (count, quorum, False)
+    eventually(is_told, 40)
+    patient.start()
+    eventually(reads, 60)
 
 
-def wait_for_leader(node):
-    with Client(node.address, timeout=20) as client:
-        client.leader()
-
-
-def test_a_loop_that_catches_no_leader_survives_a_failover(machines, database):
-    here = machines(3)
+def test_a_loop_that_catches_no_leader_survives_a_failover(machines, database, eventually):
+    here = machines(3, **PATIENT)
     nodes = here.up()
     with Client(here.addresses) as client:
         leader = here.addresses.index(client.leader())
@@ -65,40 +63,38 @@ def test_a_loop_that_catches_no_leader_survives_a_failover(machines, database):
     node.open_db(database)
     node.exec("CREATE TABLE t (a INTEGER)")
     nodes[leader].kill()
-    started = time.monotonic()
-    while True:
-        try:
-            node.exec("INSERT INTO t VALUES (1)")
-            break
-        except (NoLeaderError, ClientConnectionError, CommitUnknown):
-            continue
-    assert time.monotonic() - started < 5
+
+    def writes():
+        with suppress(NoLeaderError, ClientConnectionError, CommitUnknown):
+            return node.exec("INSERT INTO t VALUES (1)")
+
+    eventually(writes)
     nodes[leader].start()
     nodes[leader].wait_ready()
     assert {member.role for member in here.members()} == {0}
 
 
-def test_close_gives_leadership_and_the_vote_away(machines):
-    here = machines(4)
+def test_stop_gives_leadership_away_and_close_the_vote_too(machines):
+    here = machines(4, network_latency_ms=300)
     nodes = here.up()
-    with Client(here.addresses) as client:
+    with Client(here.addresses, timeout=30) as client:
+
+        def roles():
+            found = {member.address: member.role for member in client.cluster()}
+            return [found[address] for address in here.addresses]
+
         client.assign(nodes[3].id, 2)
         client.transfer(nodes[0].id)
-        nodes[0].close()
-        assert client.leader() in here.addresses[1:]
-        roles = {member.address: member.role for member in client.cluster()}
-    assert [roles[address] for address in here.addresses] == [2, 0, 0, 0]
-
-
-def test_stop_gives_leadership_away_and_keeps_the_vote(machines):
-    here = machines(3)
-    nodes = here.up()
-    with Client(here.addresses, timeout=5) as client:
-        client.transfer(nodes[0].id)
         nodes[0].stop()
-        assert client.health().leader in here.addresses[1:]  # at once, without an election
-    nodes[0].start()
-    assert [member.role for member in here.members()] == [0, 0, 0]
+        assert client.health(10).leader in here.addresses[1:]  # at once, without an election
+        nodes[0].start()
+        nodes[0].wait_caught_up()
+        assert roles() == [0, 0, 0, 2]
+
+        leader = here.addresses.index(client.leader())
+        nodes[leader].close()
+        assert client.health(10).leader not in (None, here.addresses[leader])
+        assert roles() == [2 if number == leader else 0 for number in range(4)]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 def roles(cluster):
-    with Client(cluster.addresses, timeout=10) as client:
+    with Client(cluster.addresses, timeout=30) as client:
         return {member.address: member.role_name for member in client.cluster()}
 
 
@@ -26,8 +26,11 @@ def count(cluster, database):
 
 @pytest.mark.parametrize("dialer", ["own", "engine"])
 def test_all_members_are_voters_and_take_writes(dialer, database):
-    with LocalCluster(3, dialer=dialer) as cluster, Client(cluster.addresses, timeout=10) as client:
-        assert {member.knows_voters for member in client.health().members} == {3}
+    with (
+        LocalCluster(3, dialer=dialer, network_latency_ms=200) as cluster,
+        Client(cluster.addresses, timeout=30) as client,
+    ):
+        assert {member.knows_voters for member in client.health(10).members} == {3}
         assert roles(cluster) == dict.fromkeys(cluster.addresses, "voter")
         assert [member.id for member in cluster.members] == [1, 2, 3]
         assert cluster.wait_leader() == cluster.addresses[cluster.leader_index()]
@@ -43,13 +46,12 @@ def test_all_members_are_voters_and_take_writes(dialer, database):
 
 
 @pytest.mark.parametrize("action", ["kill", "stop", "pause"])
-def test_a_lost_leader_is_replaced_and_comes_back(victims, action):
+def test_a_lost_leader_is_replaced_and_comes_back(victims, action, eventually):
     lost = victims.leader_index()
     getattr(victims, action)(lost)
     others = [a for a in victims.addresses if a != victims.addresses[lost]]
     with Client(others, timeout=20) as client:
-        while client.leader() not in others:
-            pass
+        eventually(lambda: client.leader() in others)
     if action == "pause":
         victims.resume(lost)
     victims.restart(lost)

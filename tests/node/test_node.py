@@ -28,7 +28,7 @@ from dqlite_node.control.supervisor import TRANSITIONS, NodeState
 
 
 def leads(node):
-    with Client(node.address, timeout=5) as client:
+    with Client(node.address, timeout=30) as client:
         return client.leader() == node.address
 
 
@@ -102,7 +102,7 @@ def test_any_order_of_calls_from_any_thread(make_node):
     assert leads(node)
 
 
-def test_starts_and_stops_leak_no_descriptors(make_node):
+def test_starts_and_stops_leak_no_descriptors(make_node, eventually):
     node = make_node()
     node.start()
     node.stop()
@@ -110,7 +110,7 @@ def test_starts_and_stops_leak_no_descriptors(make_node):
     for _ in range(3):
         node.start()
         node.stop()
-    assert descriptors() <= before
+    eventually(lambda: descriptors() <= before)  # other threads open and close some, too
 
 
 def test_identity_and_modes_in_the_directory(make_node, port, tmp_path):
@@ -154,7 +154,8 @@ def test_data_without_identity_needs_an_id(make_node):
         assert leads(adopted)
 
 
-def test_one_directory_per_member(make_node):
+def test_one_directory_per_member(make_node, monkeypatch):
+    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 0.5)
     with make_node() as node, socket.create_server(("127.0.0.1", 0)) as other:
         second = make_node(f"127.0.0.1:{other.getsockname()[1]}", node.data_dir)
         with pytest.raises(NodeStartError):
@@ -298,15 +299,14 @@ def test_kill_pause_and_resume(make_node):
     assert not node.is_running
 
 
-def test_stop_while_the_callback_is_busy(tmp_path):
+def test_stop_while_the_callback_is_busy(tmp_path, caplog):
     """Two of three members are down, so the last one tries to connect all the time."""
-    with LocalCluster(3, directory=tmp_path) as cluster:
+    with LocalCluster(3, directory=tmp_path, connect_timeout=600) as cluster:
         cluster.stop(0)
         cluster.stop(1)
         time.sleep(0.5)
-        started = time.monotonic()
-        cluster.stop(2)
-        assert time.monotonic() - started < 5
+        cluster.stop(2)  # NodeStopError if it has to be killed
+        assert f"{cluster.addresses[2]} did not hand over in time" not in caplog.text
 
 
 def test_a_signal_handler_closes_a_node_that_starts(make_node, eventually):

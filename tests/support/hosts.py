@@ -71,14 +71,14 @@ class Hosts:
 
 def write(app: App, value: str) -> None:
     """Add a row."""
-    with closing(app.connect("library", autocommit=True)) as connection:
+    with closing(app.connect("library", autocommit=True, connect_timeout=60)) as connection:
         connection.execute("CREATE TABLE IF NOT EXISTS book (title)")
         connection.execute("INSERT INTO book VALUES (?)", [value])
 
 
 def read(app: App) -> list[str]:
     """Return all rows, sorted."""
-    with closing(app.connect("library")) as connection:
+    with closing(app.connect("library", connect_timeout=60)) as connection:
         return sorted(title for (title,) in connection.execute("SELECT title FROM book"))
 
 

@@ -6,6 +6,7 @@ import operator
 import os
 import subprocess
 import time
+from pathlib import Path
 from typing import Any
 
 print("some modules print when they are imported")  # which members must not take for their answer
@@ -26,6 +27,14 @@ def compute(seconds: float) -> int:
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         pass
+    return os.getpid()
+
+
+def busy(path: str) -> int:
+    """Make a file, compute until it is removed, and return the process's id."""
+    Path(path).touch()
+    while Path(path).exists():
+        compute(0.01)
     return os.getpid()
 
 
@@ -88,7 +97,8 @@ def register(connection: Any) -> None:
     connection.create_function("title", 1, title, deterministic=True)
     connection.create_function("same", 1, same)
     connection.create_function("compute", 1, compute)
-    connection.create_function("pause", 0, lambda: compute(0.4))
+    connection.create_function("busy", 1, busy)
+    connection.create_function("pause", 0, lambda: time.sleep(0.4))
     connection.create_function("fail", 1, fail)
     connection.create_function("crash", 1, crash)
     connection.create_function("leave", 1, leave)

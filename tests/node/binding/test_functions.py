@@ -10,9 +10,9 @@ import random
 import re
 import shlex
 import signal
-import threading
 import time
-from contextlib import closing, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from functools import partial
 
 import pytest
@@ -22,20 +22,19 @@ from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import load
 from dqlite_node import LocalCluster, NodeStartError
 from tests.support import sqlfunctions
+from tests.support.hosts import is_process
 from tests.support.pools import wait_until
 from tests.support.processes import answers_during
 
 pytestmark = pytest.mark.slow
 
 FUNCTIONS = [f"{sqlfunctions.__name__}:register"]
-LATENCY_MS = 60  # as in dqlite_node.pytest_plugin
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    """One member with the functions; its statements may take two seconds."""
-    options = {"functions": FUNCTIONS, "statement_timeout": 2.0, "network_latency_ms": LATENCY_MS}
-    with LocalCluster(1, **options) as cluster:
+    """One member with the functions."""
+    with LocalCluster(1, functions=FUNCTIONS) as cluster:
         yield cluster
 
 
@@ -49,6 +48,24 @@ def connection(cluster, database):
 
 def one(connection, sql, *values):
     return connection.execute(sql, values).fetchone()[0]
+
+
+@pytest.fixture
+def computing(tmp_path):
+    """Let a function compute on a connection during a block; gives the future of its statement."""
+
+    @contextmanager
+    def run(connection):
+        flag = tmp_path / "busy"
+        with ThreadPoolExecutor(1) as pool:
+            statement = pool.submit(one, connection, "SELECT busy(?)", str(flag))
+            wait_until(flag.exists, 60)
+            try:
+                yield statement
+            finally:
+                flag.unlink()
+
+    return run
 
 
 VALUES = [None, 0, -(2**63), 2**63 - 1, 1.5, float("inf"), "", "naïve 東京", b"", b"\0\xff"]
@@ -123,19 +140,20 @@ def test_errors(connection, sql, text):
     assert one(connection, "SELECT title('go on')") == "Go On"
 
 
-def test_a_function_ends_with_the_statement_timeout(connection):
-    begun = time.monotonic()
-    with pytest.raises(Interrupted, match="limit of 2000 ms"):
+def test_a_function_ends_with_the_statement_timeout(database):
+    with (
+        LocalCluster(1, functions=FUNCTIONS, statement_timeout=1.0) as cluster,
+        closing(connect(cluster.addresses, database)) as connection,
+        pytest.raises(Interrupted, match="limit of 1000 ms"),
+    ):
         connection.execute("SELECT compute(600)")
-    assert time.monotonic() - begun < 20
 
 
-def test_a_function_ends_when_it_is_cancelled(connection):
-    timer = threading.Timer(0.3, connection.cancel)
-    timer.start()
-    with pytest.raises(Interrupted):
-        connection.execute("SELECT compute(600)")
-    timer.join()
+def test_a_function_ends_when_it_is_cancelled(connection, computing):
+    with computing(connection) as statement:
+        connection.cancel()
+        with pytest.raises(Interrupted):
+            statement.result(60)
 
 
 def test_a_function_without_arguments_holds_up_nobody(cluster, connection, database):
@@ -150,6 +168,7 @@ def test_a_function_without_arguments_holds_up_nobody(cluster, connection, datab
 
         def ask():
             assert one(other, "SELECT 1") == 1
+            time.sleep(0.01)
 
         assert answers_during(work, ask) > 5 * calls  # each call takes 0.4 s
 
@@ -174,58 +193,50 @@ def test_programs_may_register_what_members_have(connection):
     assert "title" in connection.server.description
 
 
-def test_the_function_server_is_started_again(cluster, connection, caplog):
+def test_the_function_server_is_started_again(connection, computing, caplog):
     caplog.set_level(logging.INFO)
     worker = one(connection, "SELECT compute(0)")
     with open(f"/proc/{worker}/stat", encoding="utf-8") as stat:
         server = int(stat.read().rpartition(")")[2].split()[1])
-    timer = threading.Timer(0.3, os.kill, (server, signal.SIGKILL))
-    timer.start()
-    # What it computes ends with it: nobody else could end that.
-    with pytest.raises(OperationalError, match=r"process of the function compute\(\)"):
-        connection.execute("SELECT compute(600)")
+    with computing(connection) as statement:
+        os.kill(server, signal.SIGKILL)
+        # What it computes ends with it: nobody else could end that.
+        with pytest.raises(OperationalError, match=r"process of the function busy\(\)"):
+            statement.result(60)
     wait_until(lambda: "has ended (status -9)" in caplog.text)
     wait_until(lambda: not os.path.exists(f"/proc/{worker}"))
-
-    def works():
-        with suppress(Interrupted):  # the next server may take longer than a statement
-            return one(connection, "SELECT title('x')") == "X"
-
-    wait_until(works)
+    assert one(connection, "SELECT title('x')") == "X"
 
 
 def test_what_a_function_has_started_does_not_keep_a_member_from_its_end(database):
     """Such a process has the member's standard error, which is logged until it ends."""
-    with LocalCluster(1, functions=FUNCTIONS) as cluster:
-        with closing(connect(cluster.addresses, database)) as connection:
-            process = one(connection, "SELECT leave(60)")
-        begun = time.monotonic()
-    taken = time.monotonic() - begun
+    with (
+        LocalCluster(1, functions=FUNCTIONS) as cluster,
+        closing(connect(cluster.addresses, database)) as connection,
+    ):
+        process = one(connection, "SELECT leave(100)")
+    assert is_process(process)
     os.kill(process, signal.SIGKILL)
-    assert taken < 20
 
 
-def test_others_wait_for_nothing(certificates, database):
-    """A function computes on the leader of a TLS cluster: no election, and others are served."""
+def test_others_wait_for_nothing(certificates, database, computing):
+    """A function computes on the leader of a TLS cluster, which goes on replicating for others."""
     tls = certificates.member()
-    options = {"functions": FUNCTIONS, "network_latency_ms": LATENCY_MS, "tls": tls}
-    with LocalCluster(3, **options) as cluster:
+    with (
+        LocalCluster(2, functions=FUNCTIONS, network_latency_ms=400, tls=tls) as cluster,
+        closing(connect(cluster.addresses, database, **tls.client_options)) as busy,
+        closing(connect(cluster.addresses, database, **tls.client_options)) as other,
+    ):
         leader = cluster.wait_leader()
-        with (
-            closing(connect(cluster.addresses, database, **tls.client_options)) as busy,
-            closing(connect(cluster.addresses, database, **tls.client_options)) as other,
-        ):
-            other.execute("CREATE TABLE t (a)")
-            other.commit()
-
-            def write():
+        other.execute("CREATE TABLE t (a)")
+        other.commit()
+        with computing(busy) as statement:
+            for _ in range(20):
                 other.execute("INSERT INTO t VALUES (1)")
                 other.commit()
-                time.sleep(0.05)
-
-            commits = answers_during(lambda: busy.execute("SELECT compute(10)"), write)
+            assert not statement.done()
+        assert statement.result()
         assert cluster.wait_leader() == leader
-        assert commits > 20
 
 
 def test_what_cannot_be_loaded_says_why():

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 
 def leader(addresses):
-    with Client(addresses, timeout=5) as client:
+    with Client(addresses, timeout=60) as client:
         return client.leader()
 
 
@@ -58,11 +58,10 @@ def test_each_option_of_the_classes_is_one_of_the_service():
     assert wanted | files <= {option.name for option in run.params}
 
 
-def test_a_service_that_is_ended_while_it_joins(managers, addresses):
+def test_a_service_that_is_ended_while_it_joins(managers, addresses, eventually):
     (service,) = managers(1)
     service.start(addresses[0], "--cluster", addresses[1], "--cluster", addresses[0])
-    while not (service.data_dir / "cluster.yaml").exists():
-        assert service.process.poll() is None
+    eventually((service.data_dir / "cluster.yaml").exists, 60)
     assert service.stop() == 0
 
 
@@ -78,28 +77,21 @@ def test_a_service_that_is_ended_while_it_joins(managers, addresses):
 def test_what_cannot_start(managers, addresses, arguments, status):
     (service,) = managers(1)
     service.start(addresses[0], *arguments)
-    assert service.process.wait(20) == status
+    assert service.process.wait(60) == status
     assert service.log()
 
 
-def test_the_log_goes_to_standard_error(managers, addresses):
+def test_a_service_logs_to_standard_error_and_outlives_sighup(managers, addresses):
+    """It reads the certificate again then. systemd would take its end for an orderly one."""
     (service,) = managers(1)
     service.start(addresses[0], "--bind", addresses[0], "--log-level", "info")
     service.hear()
+    service.process.send_signal(signal.SIGHUP)
+    with Client(addresses[0]) as client:
+        assert client.health(10).is_healthy
     assert service.stop() == 0
     assert addresses[0] in service.log()
     assert service.process.stdout.read() == b""
-
-
-def test_a_service_outlives_sighup(managers, addresses):
-    """It reads the certificate again then. systemd would take its end for an orderly one."""
-    (service,) = managers(1)
-    service.start(addresses[0])
-    service.hear()
-    service.process.send_signal(signal.SIGHUP)
-    with Client(addresses[0]) as client:
-        assert client.health().is_healthy
-    assert service.stop() == 0
 
 
 def test_a_member_ends_with_its_terminal(managers, addresses):

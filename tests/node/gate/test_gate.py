@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import select
 import socket
 import ssl
 import struct
@@ -40,14 +41,14 @@ def echo():
 def make_gate(echo, port, certificates):
     gates = []
 
-    def make(files=None, **options):
+    def make(files=None, handshake_timeout=60.0):
         address = f"127.0.0.1:{port}"
         gate = Gate(
             Keyring(files or certificates.member(), address),
             address,
-            2.0,
+            30.0,
             lambda _address: None,
-            **options,
+            handshake_timeout=handshake_timeout,
         )
         gates.append(gate)
         gate.bind(address)
@@ -65,7 +66,7 @@ def dial(certificates, port):
     opened = []
 
     def connect_as(name="client", context=None):
-        raw = socket.create_connection(("127.0.0.1", port), timeout=10)
+        raw = socket.create_connection(("127.0.0.1", port), timeout=30)
         opened.append(raw)
         files = certificates.member(name)
         context = context or tls_context(ca=certificates.path("ca.pem"), cert=files.cert,
@@ -92,13 +93,15 @@ def read(peer, size):
 def exchange(peer, sent):
     """Send and read in turns: two threads must not share a TLS socket."""
     peer.setblocking(False)
-    got, waiting, give_up = b"", memoryview(sent), time.monotonic() + 10
+    got, waiting, give_up = b"", memoryview(sent), time.monotonic() + 60
     while len(got) < len(sent) and time.monotonic() < give_up:
         with suppress(ssl.SSLWantReadError, ssl.SSLWantWriteError):
             waiting = waiting[peer.send(waiting[:16384]) :] if waiting else waiting
         with suppress(ssl.SSLWantReadError, BlockingIOError):
             got += peer.recv(65536)
-    peer.settimeout(10)
+            continue
+        select.select([peer], [peer] if waiting else [], [], 1)
+    peer.settimeout(30)
     return got
 
 
@@ -194,7 +197,7 @@ def test_old_tls(make_gate, dial, certificates):
 
 def test_a_plain_client(make_gate, port, echo):
     make_gate()
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as raw:
+    with socket.create_connection(("127.0.0.1", port), timeout=30) as raw:
         raw.sendall(LEADER)
         assert struct.unpack_from("<Q", rest(raw), 8) == (CERTIFICATE_NEEDED,)
     assert not echo.got
@@ -202,7 +205,7 @@ def test_a_plain_client(make_gate, port, echo):
 
 def test_a_stalled_handshake(make_gate, port):
     make_gate(handshake_timeout=0.3)
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as raw:
+    with socket.create_connection(("127.0.0.1", port), timeout=30) as raw:
         raw.sendall(b"\x16\x03\x01")
         started = time.monotonic()
         assert rest(raw) == b""
@@ -212,7 +215,7 @@ def test_a_stalled_handshake(make_gate, port):
 @pytest.mark.parametrize("begin", [b"", b"\x16\x03\x01\x02\x00\x01"], ids=["silent", "half"])
 def test_stalled_handshakes_do_not_keep_members_out(make_gate, port, dial, begin, monkeypatch):
     monkeypatch.setattr("dqlite_node.gate.gate.HANDSHAKES", (32, 32))
-    make_gate(handshake_timeout=30.0)
+    make_gate()
     stalled = [socket.create_connection(("127.0.0.1", port)) for _ in range(40)]
     for each in stalled:
         each.sendall(begin)
@@ -235,16 +238,15 @@ def test_a_slow_handshake_holds_up_no_connection(make_gate, dial, certificates):
     def hold(*_arguments):
         if is_slow.is_set():
             is_begun.set()
-            may_end.wait(5)
+            may_end.wait(60)
 
     files = certificates.member()
     make_gate(Files(files.ca, files.cert, files.key))
     peer = dial()
-    peer.settimeout(2)
     is_slow.set()
     slow = threading.Thread(target=dial)
     slow.start()
-    assert is_begun.wait(10)
+    assert is_begun.wait(30)
     peer.sendall(LEADER)
     try:
         assert read(peer, len(LEADER)) == LEADER
@@ -379,7 +381,7 @@ def test_a_removed_authority_ends_its_connections_only(make_gate, dial, certific
         FakeServer(rest, context) as server,
         socket.socket(fileno=gate.dial(server.address)) as raft,
     ):
-        raft.settimeout(10)
+        raft.settimeout(30)
         Path(files.ca).write_text(ours)
         assert rest(stolen) == rest(raft) == b""
     assert is_echoed(kept)
@@ -404,7 +406,7 @@ def test_the_dialled_end_is_plain(make_gate, certificates, port):
     gate = make_gate()
     descriptor = gate.dial(f"127.0.0.1:{port}")
     with socket.socket(fileno=descriptor) as plain:
-        plain.settimeout(10)
+        plain.settimeout(30)
         assert os.get_blocking(descriptor) or plain.gettimeout()
         plain.sendall(HELLO + connect())
     assert not gate.dial.failures

@@ -6,7 +6,7 @@ import os
 import shutil
 import signal
 import socket
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -27,24 +27,26 @@ from dqlite_node.data.directory import (
     default_min_free,
     disk_space,
 )
+from tests.support.disks import Disks
 
 pytestmark = pytest.mark.slow
+PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 # --- options --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    "options",
-    [
-        {"snapshot_params": (4, 8), "snapshot_strategy": "dynamic"},
-        {"snapshot_compression": True},
-        {"block_size": 4096},
-        {"busy_timeout_ms": 100},
-    ],
-)
-def test_an_option_is_set(make_node, options):
-    with make_node(**options) as member, Client(member.address) as client:
-        assert client.leader() == member.address
+def test_options_are_set(make_node):
+    snapshots = {"snapshot_params": (4, 8), "snapshot_strategy": "dynamic"}
+    with make_node(
+        snapshot_compression=True,
+        block_size=4096,
+        busy_timeout_ms=100,
+        pool_threads=40,
+        **snapshots,
+    ) as member:
+        member.open_db("app")
+        member.exec("CREATE TABLE t (a)")
+        assert 40 < len(os.listdir(f"/proc/{member.pid}/task")) < 60
 
 
 def test_options_that_every_libdqlite_has(make_node):
@@ -53,13 +55,6 @@ def test_options_that_every_libdqlite_has(make_node):
     )
     with member, Client(member.address) as client:
         assert client.describe(member.address).failure_domain == 2**63
-
-
-def test_the_number_of_threads(make_node):
-    with make_node(pool_threads=40) as member:
-        member.open_db("app")
-        member.exec("CREATE TABLE t (a)")
-        assert 40 < len(os.listdir(f"/proc/{member.pid}/task")) < 60
 
 
 def test_auto_recovery_is_a_choice(make_node):
@@ -82,15 +77,16 @@ def test_auto_recovery_is_a_choice(make_node):
 # --- joining --------------------------------------------------------------------------------------
 
 
-def test_an_id_of_another_member_is_refused(make_node, addresses, tmp_path):
+def test_an_id_of_another_member_is_refused(make_node, addresses, tmp_path, eventually):
     with LocalCluster(1) as cluster:
         taken, address = cluster.members[0].id, cluster.addresses[0]
         with make_node(node_id=2, cluster=[address]) as first:
             first.wait_ready()
             second = make_node(addresses[0], tmp_path / "second", 2, cluster=[address])
             second.start()
+            eventually(lambda: "is already used" in second.trouble)
             with pytest.raises(ClusterJoinError) as caught:
-                second.wait_ready(1.5)
+                second.wait_ready(0)
             assert first.address in str(caught.value)
             second.stop()
         assert taken == 1
@@ -115,27 +111,30 @@ def test_a_bootstrap_id_does_not_found_while_others_are_there(make_node, caplog)
 
 
 @pytest.mark.parametrize("node_id", [None, 2])
-@pytest.mark.parametrize("kept", [[], ["info.yaml"]], ids=["nothing", "identity"])
-def test_a_lost_log_is_never_a_voter_again(make_node, eventually, node_id, kept):
+def test_a_lost_log_is_never_a_voter_again(make_node, node_id):
     """With the old vote and an empty log it could vote rows away, so it is removed first."""
-    with LocalCluster(1) as cluster:
-        listed = [*cluster.addresses, make_node().address]
-        with make_node(node_id=node_id, cluster=listed) as lost:
-            lost.wait_ready()
-            first = lost.id
-            with Client(listed) as client:
-                client.assign(lost.id, Role.SPARE)  # or the other one could not go on alone
-        identity = {name: (lost.data_dir / name).read_bytes() for name in kept}
-        shutil.rmtree(lost.data_dir)
-        lost.data_dir.mkdir()
-        for name, text in identity.items():
-            (lost.data_dir / name).write_bytes(text)
-        with make_node(node_id=node_id, cluster=listed) as again:
-            again.wait_ready()
-            assert (again.id == first) is (node_id is not None)
-            with Client(listed) as client:
-                ids = [member.id for member in client.cluster()]
-            assert sorted(ids) == sorted([1, again.id])
+    with LocalCluster(1, **PATIENT) as cluster, Client(cluster.addresses, timeout=30) as client:
+
+        def join():
+            listed = [*cluster.addresses, make_node().address]
+            member = make_node(node_id=node_id, cluster=listed, **PATIENT)
+            member.start()
+            member.wait_ready()
+            assert sorted(each.id for each in client.cluster()) == sorted([1, member.id])
+            return member
+
+        member = join()
+        for kept in ([], ["info.yaml"]):
+            lost = member.id
+            client.assign(lost, Role.SPARE)  # or the other one could not go on alone
+            member.close()
+            identity = {name: (member.data_dir / name).read_bytes() for name in kept}
+            shutil.rmtree(member.data_dir)
+            member.data_dir.mkdir()
+            for name, text in identity.items():
+                (member.data_dir / name).write_bytes(text)
+            member = join()
+            assert (member.id == lost) is (node_id is not None)
 
 
 def test_a_join_that_was_cut_short_goes_on(make_node):
@@ -196,28 +195,29 @@ def leads(client, member):
     return client.leader() == member.address
 
 
-def test_a_member_leaves_a_full_disk_and_returns(tmp_path, eventually):
-    free = disk_space(tmp_path, 0).free
-    with LocalCluster(3, directory=tmp_path) as cluster:
-        leader = cluster.members[cluster.leader_index()]
-        others = [each for each in cluster.addresses if each != leader.address]
-        short = type(leader)(leader.address, leader.data_dir, min_free=free - 1024 * MIB)
-        leader.stop()
-        cluster.members[leader.id - 1] = short
-        short.start()
-        with Client(others) as client:
+@pytest.fixture
+def disk(tmp_path):
+    """A disk for the folder `member1`, since other tests change the free space of `tmp_path`."""
+    with ExitStack() as stack:
+        yield Disks([tmp_path / "member1"], stack, 160 * MIB)
+
+
+@pytest.mark.root
+def test_a_member_leaves_a_full_disk_and_returns(disk, tmp_path, eventually):
+    with LocalCluster(3, directory=tmp_path, **PATIENT) as cluster:
+        short, *rest = cluster.members
+        others = cluster.addresses[1:]
+        with Client(others, timeout=30) as client:
             eventually(lambda: client.health().is_healthy)
             eventually(lambda: leads(client, short))
-            with (tmp_path / "filler").open("wb") as filler:
-                os.posix_fallocate(filler.fileno(), 0, 2048 * MIB)
+            disk.fill(0, LEAST_RESERVED - MIB)
             eventually(lambda: short.status == "no space")
             assert client.leader() in others
             assert short.is_running
             assert not short.has_caught_up
-            rest = [member for member in cluster.members if member is not short]
             for member in rest:
                 member.pause()
-            (tmp_path / "filler").unlink()
+            disk.free(0)
             eventually(lambda: short.status == "serving")
             assert not short.has_caught_up
             for member in rest:
@@ -226,18 +226,18 @@ def test_a_member_leaves_a_full_disk_and_returns(tmp_path, eventually):
             eventually(lambda: client.health().is_healthy)
 
 
-def test_a_member_that_cannot_load_its_data_gets_another_chance(make_node, tmp_path, eventually):
-    with make_node() as node:
-        pass
+@pytest.mark.root
+def test_a_member_that_cannot_load_its_data_gets_another_chance(disk, make_node, eventually):
+    node = make_node(data_dir=disk.folders[0])
+    node.start()
+    node.stop()
     segment = next(node.data_dir.glob("0000*-*"))
     intact = segment.read_bytes()
     segment.write_bytes(intact[:40] + bytes(20) + intact[60:])
-    with (tmp_path / "filler").open("wb") as filler:
-        os.posix_fallocate(filler.fileno(), 0, 2048 * MIB)
-    node = make_node(min_free=disk_space(tmp_path, 0).free + 1024 * MIB)
+    disk.fill(0, LEAST_RESERVED - MIB)
     node.start()
     assert node.status == "no space"
-    (tmp_path / "filler").unlink()
+    disk.free(0)
     eventually(lambda: node.status == "disk error")
     assert str(node.data_dir) in node.trouble
     segment.write_bytes(intact)
@@ -302,7 +302,7 @@ def test_too_many_crashes_are_not_answered(make_node, eventually):
 @pytest.mark.crashes
 def test_a_member_whose_disk_was_away_goes_on(eventually, caplog):
     """Also with `restart=0`, since that is no crash. It does not begin anew while it is away."""
-    with LocalCluster(3) as cluster:
+    with LocalCluster(3, **PATIENT) as cluster:
         number = cluster.leader_index()
         member, other = cluster.members[number], cluster.members[number - 1]
         other.open_db("app")
@@ -326,7 +326,8 @@ def test_a_member_whose_disk_was_away_goes_on(eventually, caplog):
 
 
 def test_a_stop_wins_over_a_restart(make_node, eventually, monkeypatch):
-    monkeypatch.setattr("dqlite_node.control.restarts.FIRST_DELAY", 5.0)
+    for name in ("FIRST_DELAY", "LONGEST_DELAY"):
+        monkeypatch.setattr(f"dqlite_node.control.restarts.{name}", 600.0)
     member = make_node()
     member.start()
     os.kill(member.pid, signal.SIGKILL)

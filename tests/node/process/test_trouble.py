@@ -67,7 +67,7 @@ def test_two_troubles_from_their_start_to_their_end(make_node, tmp_path, eventua
         assert command("ready", node.address).returncode == 0
         with served(node.address) as site:
             assert until(site, "/readyz", 200) == "ok\n"
-            assert warning in until(site, "/", 200)
+            eventually(lambda: warning in until(site, "/", 200))
         node.wait_ready(0)
 
         (tmp_path / "away").rename(archive)
