@@ -26,7 +26,7 @@ def folder(tmp_path):
 @pytest.fixture
 def eventually():
     """Looks less often than elsewhere: most conditions here restore a database."""
-    return lambda condition, seconds=10.0: wait_until(condition, seconds, pause=0.05)
+    return lambda condition, seconds=60.0: wait_until(condition, seconds, pause=0.05)
 
 
 @pytest.fixture

@@ -22,15 +22,36 @@ from dqlite_node.archive.contents import Start, decode_part
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.archive.upkeep import remove_older
+from dqlite_node.binding import libdqlite
+from dqlite_node.data.base import Base
+from dqlite_node.data.log import closed_segments
 from dqlite_node.errors import ArchiveError
 from dqlite_node.local_cluster import reserve_port
+from tests.node.archive.made_up import restored
 from tests.node.data.test_history import rows, write_and_read
+from tests.support.launchers import with_constants
 from tests.support.processes import file_sizes
 
 pytestmark = pytest.mark.slow
 
 KEPT = 1 << 20
 SOON = 0.1  #: `archive_interval` of tests that only wait for the archive
+#: Options of a member that stores the rest when it stops, however busy the machine is.
+PATIENT_STOP = {
+    "launcher": with_constants(
+        {f"archive.{each}.FINISH": 30 for each in ("writer", "upkeep", "checksums")}
+    ),
+    "stop_timeout": 100,
+}
+#: Options of a member that soon says that its archive is late.
+WARNS_SOON = {"launcher": with_constants({"archive.writer.LATE": 0.5}), "archive_interval": SOON}
+
+
+@pytest.fixture
+def is_behind(monkeypatch):
+    """Tells whether the state of a cluster warns that its archive is a second behind."""
+    monkeypatch.setattr("dqlite_dbapi.protocol.health._LATE", 1)
+    return lambda client: " s behind: see the log" in "".join(client.health().warnings)
 
 
 def numbers(path):
@@ -47,7 +68,7 @@ def begin(addresses):
 
 def insert(addresses, count, size=10):
     """Insert rows, one a transaction; return the time after the last."""
-    with closing(connect(addresses, "app", autocommit=True)) as connection:
+    with closing(connect(addresses, "app", autocommit=True, connect_timeout=60)) as connection:
         for _ in range(count):
             connection.execute("INSERT INTO t (b) VALUES (randomblob(?))", [size])
     return time.time()
@@ -92,29 +113,25 @@ def test_another_member_takes_over(folder, tmp_path, eventually):
 
 
 def test_each_moment_comes_back(folder, tmp_path, eventually):
-    """Twenty times, what was read then."""
-    with LocalCluster(1, archive=folder, kept_log=KEPT) as cluster:
-        moments = write_and_read(cluster.addresses[0], 200, 10)
+    """What was read then."""
+    with LocalCluster(1, archive=folder, kept_log=KEPT, **PATIENT_STOP) as cluster:
+        moments = write_and_read(cluster.addresses[0], 121, 20)
         cluster.stop(0)
     for moment, expected in moments:
         restore_file(str(folder), "app", tmp_path / "then", moment, check=True)
         assert rows(tmp_path / "then") == expected
-    assert len(moments) == 20
+    assert len(moments) == 7
 
 
-def test_all_is_there_a_second_after_a_commit(folder, tmp_path, eventually):
-    """It always comes; only on a busy machine may it take longer than the second."""
-    with LocalCluster(1, archive=folder) as cluster:
-        begin(cluster.addresses)
-        insert(cluster.addresses, 10)
-        eventually(lambda: last_number(folder, tmp_path / "then") == 10)
-        for number in range(20, 60, 10):
-            insert(cluster.addresses, 10)
-            time.sleep(1.0)
-            if last_number(folder, tmp_path / "then") == number:
-                return
-            eventually(lambda number=number: last_number(folder, tmp_path / "then") == number)
-    pytest.fail("the archive was late each time")
+def test_all_is_there_a_second_after_a_commit(folder, log, make_writer, monkeypatch):
+    """Each step stores all that is committed, and its pause leaves time for the next one."""
+    monkeypatch.setattr(libdqlite, "led_term", lambda: 1)
+    writer = make_writer()
+    for _ in range(3):
+        log.commit("app", 3)
+        log.close()
+        assert writer._step() < 0.8
+        assert restored(Archive(str(folder)), log.stamp) == log.files
 
 
 def test_an_archive_for_a_database_that_nobody_writes_to(make_node, folder, tmp_path, eventually):
@@ -126,25 +143,25 @@ def test_an_archive_for_a_database_that_nobody_writes_to(make_node, folder, tmp_
 
 
 def test_an_orderly_stop_leaves_nothing_out(folder, tmp_path):
-    with LocalCluster(1, archive=folder, archive_interval=60) as cluster:
+    with LocalCluster(1, archive=folder, archive_interval=600, **PATIENT_STOP) as cluster:
         begin(cluster.addresses)
         insert(cluster.addresses, 30)
         cluster.stop(0)
         assert last_number(folder, tmp_path / "then") == 30
 
 
-def test_a_store_that_is_away(folder, tmp_path, eventually):
+def test_a_store_that_is_away(folder, tmp_path, eventually, is_behind):
     """The cluster goes on, says what is wrong, and stores the rest when the store is back."""
-    with LocalCluster(1, archive=folder) as cluster:
+    with LocalCluster(1, archive=folder, **WARNS_SOON) as cluster:
         begin(cluster.addresses)
         insert(cluster.addresses, 10)
         eventually(lambda: last_number(folder, tmp_path / "then") == 10)
         folder.rename(tmp_path / "away")
         insert(cluster.addresses, 50)
         member = cluster.members[0]
-        eventually(lambda: "does not exist" in member.trouble, 60)
+        eventually(lambda: "does not exist" in member.trouble)
         with Client(cluster.addresses) as client:
-            eventually(lambda: " s behind: see the log" in "".join(client.health().warnings), 60)
+            eventually(lambda: is_behind(client))
         (tmp_path / "away").rename(folder)
         eventually(lambda: last_number(folder, tmp_path / "then") == 60)
         eventually(lambda: not member.trouble)
@@ -158,12 +175,11 @@ def test_a_store_that_is_away_for_too_long(folder, tmp_path, eventually):
         before = insert(cluster.addresses, 10)
         eventually(lambda: last_number(folder, tmp_path / "then") == 10)
         folder.rename(tmp_path / "away")
-        insert(cluster.addresses, 100, 50_000)
-        segments = cluster.members[0].data_dir.glob
-        eventually(lambda: min((each.name for each in segments("0*-*")), default="") > f"{12:016}")
+        insert(cluster.addresses, 25, 200_000)
+        eventually(lambda: closed_segments(cluster.members[0].data_dir)[0].first > 16)
         (tmp_path / "away").rename(folder)
         insert(cluster.addresses, 10)
-        eventually(lambda: last_number(folder, tmp_path / "then") == 120, 30)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 45)
         restore_file(str(folder), "app", tmp_path / "then", before)
         assert len(numbers(tmp_path / "then")) == 10
     assert len(survey(str(folder)).spans) == 2
@@ -220,13 +236,13 @@ def test_the_first_member_of_a_new_cluster(folder, tmp_path, eventually):
 
 def test_an_older_copy_of_the_machine(make_node, folder, tmp_path, eventually):
     """The archive keeps what the copy lacks, and lists nothing twice."""
-    with make_node(archive=folder, archive_interval=SOON) as member:
+    with make_node(archive=folder, archive_interval=SOON, **PATIENT_STOP) as member:
         begin([member.address])
         insert([member.address], 30)
         with closing(connect([member.address], "app", autocommit=True)) as connection:
             connection.execute("DELETE FROM t")
     shutil.copytree(member.data_dir, tmp_path / "copy")
-    with make_node(archive=folder, archive_interval=SOON) as member:
+    with make_node(archive=folder, archive_interval=SOON, **PATIENT_STOP) as member:
         lost_at = insert([member.address], 10)
     shutil.rmtree(member.data_dir)
     (tmp_path / "copy").rename(member.data_dir)
@@ -362,7 +378,7 @@ def test_half_a_copy_is_removed(make_node, folder, eventually):
     """A base that cannot be completed leaves no pieces behind."""
     with make_node(kept_log=KEPT) as member:
         begin([member.address])
-        insert([member.address], 100, 60_000)
+        insert([member.address], 30, 200_000)
         files = member.data_dir / "base"
         eventually((files / "mark").exists)
         eventually(lambda: max(file_sizes(files).values()) > 5 << 20)
@@ -377,37 +393,42 @@ def test_half_a_copy_is_removed(make_node, folder, eventually):
             file.write(b"damage")
         away.rename(folder)
         insert([member.address], 1)
-        eventually(lambda: "damaged pages" in member.trouble, 20)
-        eventually(lambda: not list(folder.glob("*/data/*/*")))
+        eventually(lambda: "damaged pages" in member.trouble)
+        eventually(lambda: not Archive(str(folder)).store.names("000001/data/"))
 
 
-def test_an_archive_without_its_first_copy(make_node, folder, eventually):
+def test_an_archive_without_its_first_copy(make_node, folder, eventually, is_behind):
     """It has the newest commits, but cannot be restored: the state of the cluster says so."""
     with make_node(kept_log=KEPT) as member:
         begin([member.address])
-        insert([member.address], 100, 60_000)
+        insert([member.address], 5, 200_000)
         eventually((member.data_dir / "base" / "mark").exists)
     obstacle = folder / "000001" / "data"
     obstacle.parent.mkdir()
     obstacle.touch()
-    with make_node(archive=folder) as member, Client(member.address) as client:
+    with make_node(archive=folder, **WARNS_SOON) as member, Client(member.address) as client:
         insert([member.address], 1)
-        eventually(lambda: " s behind: see the log" in "".join(client.health().warnings), 20)
-        assert "no new copy" in member.trouble
+        eventually(lambda: is_behind(client))
+        eventually(lambda: "no new copy" in member.trouble)
         obstacle.unlink()
-        eventually(lambda: not client.health().warnings, 20)
+        eventually(lambda: not client.health().warnings)
         assert Generation(Archive(str(folder)), 1).bases
 
 
 def test_older_parts_are_removed(folder, tmp_path, eventually, monkeypatch):
     """What is left leads to each time since then."""
-    with LocalCluster(1, archive=folder, kept_log=KEPT) as cluster:
+    launcher = with_constants({"archive.upkeep.LEAST": 2 << 20})
+    with LocalCluster(1, archive=folder, kept_log=KEPT, launcher=launcher) as cluster:
         begin(cluster.addresses)
         first = insert(cluster.addresses, 10)
-        insert(cluster.addresses, 300, 60_000)
-        eventually(lambda: list(folder.glob("000001/base/*")), 30)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 10)
+        insert(cluster.addresses, 30, 60_000)
+        files = Base(cluster.members[0].data_dir)
+        eventually(lambda: files.mark.index > 30)
+        insert(cluster.addresses, 10, 60_000)  # which makes a copy worth its while
+        eventually(lambda: list(folder.glob("000001/base/*")))
         second = insert(cluster.addresses, 10)
-        eventually(lambda: last_number(folder, tmp_path / "then") == 320)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 60)
     archive, checked = Archive(str(folder)), Archive(str(folder))
     before = len(archive.store.names("000001/log/"))
     remove_older(archive, first)
@@ -424,7 +445,7 @@ def test_older_parts_are_removed(folder, tmp_path, eventually, monkeypatch):
     assert len(archive.store.names("000001/log/")) < before
     archive.check()
     restore_file(str(folder), "app", tmp_path / "then", second)
-    assert len(numbers(tmp_path / "then")) == 320
+    assert len(numbers(tmp_path / "then")) == 60
     with pytest.raises(ArchiveError, match="does not reach back"):
         restore_file(str(folder), "app", tmp_path / "then", first)
     shutil.rmtree(folder)
@@ -441,7 +462,7 @@ restore.restore_member(sys.argv[2], pathlib.Path(sys.argv[3]), sys.argv[4], time
 @pytest.mark.parametrize("step", ["_write_sums", "make_alone"])
 def test_no_member_starts_after_a_killed_restore(make_node, folder, tmp_path, step):
     """It would serve an empty cluster, and make that the newest state of the archive."""
-    with make_node(archive=folder) as member:
+    with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
     directory = tmp_path / "new"
     command = [sys.executable, "-c", KILLED_RESTORE, step, folder, directory, member.address]

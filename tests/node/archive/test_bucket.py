@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -17,14 +18,20 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from obstore.exceptions import GenericError
 
-from dqlite_dbapi import connect
 from dqlite_node import LocalCluster
 from dqlite_node.archive import bucket as bucket_module
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.bucket import Bucket
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.errors import ArchiveError
-from tests.node.archive.test_archive import begin, check_chain, insert, last_number, numbers
+from tests.node.archive.test_archive import (
+    WARNS_SOON,
+    begin,
+    check_chain,
+    insert,
+    last_number,
+    numbers,
+)
 from tests.support.components import need
 
 pytestmark = pytest.mark.slow
@@ -80,14 +87,14 @@ def test_missing_keys_are_named(bucket, monkeypatch):
 
 
 class _Slow(BaseHTTPRequestHandler):
-    """Needs two seconds for a large content."""
+    """Needs five seconds to take or to give a large content."""
 
     contents: ClassVar[dict[str, bytes]] = {}
 
     def do_PUT(self):
         content = self.rfile.read(int(self.headers["Content-Length"]))
-        time.sleep(2)
         is_new = self.contents.setdefault(self.path, content) is content
+        time.sleep(5 if is_new else 0)
         self.send_response(200 if is_new else 412)
         self.send_header("ETag", "1")
         self.send_header("Content-Length", "0")
@@ -100,24 +107,27 @@ class _Slow(BaseHTTPRequestHandler):
         self.send_header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT")
         self.send_header("Content-Length", str(len(content)))
         self.end_headers()
-        for start in range(0, len(content), len(content) // 4):
-            self.wfile.write(content[start : start + len(content) // 4])
-            time.sleep(0.5)
+        for start in range(0, len(content), len(content) // 32):
+            self.wfile.write(content[start : start + len(content) // 32])
+            time.sleep(5 / 32)
 
 
 def test_a_large_content_on_a_slow_line(monkeypatch):
     """It may take longer than other requests, as long as something arrives."""
-    monkeypatch.setattr(bucket_module, "TIMEOUT", 1)
+    monkeypatch.setattr(bucket_module, "TIMEOUT", 4)
     monkeypatch.setattr(bucket_module, "LARGE", 1 << 16)
-    content = bytes(1 << 20)
+    content = bytes(2 << 20)
+    monkeypatch.setattr(_Slow, "contents", {"/backups/books/a/1": content})
     with ThreadingHTTPServer(("127.0.0.1", 0), _Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         address = f"http://127.0.0.1:{server.server_port}"
         for name, value in {**KEYS, "AWS_ENDPOINT_URL": address}.items():
             monkeypatch.setenv(name, value)
         store = Bucket("s3://backups/books")
-        assert store.create("a/1", content)
-        assert store.read("a/1") == content
+        with ThreadPoolExecutor(1) as pool:
+            read = pool.submit(store.read, "a/1")
+            assert store.create("a/2", content)
+        assert read.result() == content == _Slow.contents["/backups/books/a/2"]
         server.shutdown()
 
 
@@ -141,14 +151,10 @@ def test_a_bucket_that_does_not_exist(bucket, eventually):
     """It is a warning, and the cluster works."""
     with pytest.raises(ArchiveError, match="NoSuchBucket"):
         Bucket("s3://nowhere/books").create("a", b"")
-    with LocalCluster(1, archive="s3://nowhere/books") as cluster:
+    with LocalCluster(1, archive="s3://nowhere/books", **WARNS_SOON) as cluster:
         begin(cluster.addresses)
-        with closing(connect(cluster.addresses, "app")) as connection:
-            began = time.monotonic()
-            while time.monotonic() < began + 6:
-                connection.execute("INSERT INTO t VALUES (NULL, 1)")
-                connection.commit()
         eventually(lambda: "NoSuchBucket" in cluster.members[0].trouble)
+        insert(cluster.addresses, 10)
 
 
 class _Locked(BaseHTTPRequestHandler):

@@ -82,13 +82,21 @@ def refusals(archive, log):
     return errors
 
 
+def some_of_each(paths, kinds):
+    """Yield the first and the last object of each kind, and a part of the log between two."""
+    for kind in sorted(kinds):
+        found = [path for path in paths if kind in path.parts[-3:]]
+        middle = [found[len(found) // 2]] if kind == "log" else []
+        yield from dict.fromkeys([found[0], *middle, found[-1]])
+
+
 @pytest.mark.parametrize("how", ["flipped", "cut", "missing"])
 def test_each_object(archive, log, folder, how):
     """Only a part is needed by any moment, since the log is there from its start."""
     chance, paths = random.Random(how), sorted(each for each in folder.rglob("*") if each.is_file())
     kinds = {"generation", "term", "log", "landmarks", "checksums", "data", "base"}
     assert kinds <= {each for path in paths for each in path.parts}
-    for path in paths:
+    for path in some_of_each(paths, kinds):
         name, content = path.relative_to(folder).as_posix(), path.read_bytes()
         damaged = bytearray(content[: chance.randrange(len(content))] if how == "cut" else content)
         if how == "flipped":

@@ -22,7 +22,15 @@ from dqlite_node.archive.upkeep import KEPT_TERMS, remove_older
 from dqlite_node.binding import libdqlite
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.made_up import check, follow, restored, store_base
-from tests.node.archive.test_archive import KEPT, SOON, begin, insert, last_number, numbers
+from tests.node.archive.test_archive import (
+    KEPT,
+    PATIENT_STOP,
+    SOON,
+    begin,
+    insert,
+    last_number,
+    numbers,
+)
 from tests.node.archive.test_damage import checksum, nearest, refusals, write
 
 pytestmark = pytest.mark.slow
@@ -50,10 +58,10 @@ def test_a_restored_cluster_begins_a_generation(make_node, folder, tmp_path, eve
 
 def test_a_restored_member_that_stops_at_once_leaves_its_writes(make_node, folder, tmp_path):
     """Its new generation is of no use without a base."""
-    with make_node(archive=folder) as member:
+    with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
     restore_member(str(folder), tmp_path / "new", member.address, time.time())
-    with Node(member.address, tmp_path / "new", archive=folder) as new:
+    with Node(member.address, tmp_path / "new", archive=folder, **PATIENT_STOP) as new:
         new.wait_ready()
         insert([new.address], 1)
     assert last_number(folder, tmp_path / "then") == 1
@@ -63,7 +71,7 @@ def test_a_restored_member_that_stops_at_once_leaves_its_writes(make_node, folde
 def test_a_file_that_is_damaged_after_the_start_stops_no_archive(
     make_node, folder, tmp_path, eventually, name
 ):
-    with make_node(archive=folder) as member:
+    with make_node(archive=folder, **PATIENT_STOP) as member:
         begin([member.address])
     restore_member(str(folder), tmp_path / "new", member.address, time.time())
     folder.rename(tmp_path / "away")
@@ -75,14 +83,17 @@ def test_a_file_that_is_damaged_after_the_start_stops_no_archive(
         (new.data_dir / name).write_bytes(b"\0")
         folder.unlink()
         (tmp_path / "away").rename(folder)
-        eventually(lambda: last_number(folder, tmp_path / "then") == 3, 30)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 3)
     assert Generation(Archive(str(folder)), 2).term.cluster == Cluster((founder,), founder)
 
 
 def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventually):
     """The leader has copied its data while the archive was away."""
     options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT}
-    with LocalCluster(3, **options) as cluster, Client(cluster.addresses) as client:
+    with (
+        LocalCluster(3, network_latency_ms=200, **options) as cluster,
+        Client(cluster.addresses) as client,
+    ):
         begin(cluster.addresses)
         insert(cluster.addresses, 1)
         eventually(lambda: last_number(folder, tmp_path / "then") == 1)
@@ -90,22 +101,22 @@ def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventu
         away = (cluster.leader_index() + 1) % 3
         cluster.stop(away)
         moment = insert(cluster.addresses, 9)
-        insert(cluster.addresses, 8, 900_000)
+        insert(cluster.addresses, 6, 900_000)
         leader = cluster.members[cluster.leader_index()]
-        eventually(lambda: list(leader.data_dir.glob("history/*1-*.log")), 30)
+        eventually(lambda: list(leader.data_dir.glob("history/*1-*.log")))
         cluster.restart(away)
-        eventually(lambda: client.health().is_healthy or client.verify().is_verified, 30)
+        eventually(lambda: client.health().is_healthy or client.verify().is_verified)
         shutil.rmtree(cluster.members[away].data_dir / "history", ignore_errors=True)
         client.transfer(cluster.members[away].id)
         (tmp_path / "away").rename(folder)
-        eventually(lambda: last_number(folder, tmp_path / "then") == 18, 30)
+        eventually(lambda: last_number(folder, tmp_path / "then") == 16)
     assert Archive(str(folder)).generations() == [1]
     restore_file(str(folder), "app", tmp_path / "then", moment)
     assert len(numbers(tmp_path / "then")) == 10
 
 
 def test_only_the_leader_is_confirmed(folder):
-    with LocalCluster(3) as cluster:
+    with LocalCluster(3, network_latency_ms=200) as cluster:
         leader = cluster.leader_index()
         peers = [Peers(each._settings, each.data_dir) for each in cluster.members]
         peers[leader].confirm_leadership()
@@ -118,13 +129,13 @@ def test_only_the_leader_is_confirmed(folder):
 
 
 def test_a_damaged_leader_is_outvoted_on_the_checksums(eventually):
-    with LocalCluster(3, kept_log=KEPT) as cluster:
+    with LocalCluster(3, kept_log=KEPT, network_latency_ms=200) as cluster:
         begin(cluster.addresses)
-        insert(cluster.addresses, 8, 900_000)
+        insert(cluster.addresses, 4, 900_000)
         index = cluster.leader_index()
         leader = cluster.members[index]
         peers, base = Peers(leader._settings, leader.data_dir), leader.data_dir / "base"
-        eventually(lambda: any(each.stat().st_size > 2048 for each in base.glob("*.sums")), 30)
+        eventually(lambda: any(each.stat().st_size > 2048 for each in base.glob("*.sums")))
         right = peers.checksums()[1]
         with max(base.glob("*.sums"), key=lambda each: each.stat().st_size).open("r+b") as file:
             file.seek(1200)
@@ -300,7 +311,8 @@ def test_elections_of_an_idle_cluster_leave_few_records(log, folder, make_writer
 
 def test_a_restore_is_verified(folder, tmp_path):
     """By checksums of a real member, whatever it has done to its databases."""
-    with LocalCluster(1, archive=folder, archive_interval=SOON, kept_log=KEPT) as cluster:
+    options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT, **PATIENT_STOP}
+    with LocalCluster(1, **options) as cluster:
         begin(cluster.addresses)
         fill = "INSERT INTO t (b) SELECT randomblob(20000) FROM json_each('[1,2,3,4,5,6,7,8]')"
         steps = [fill, fill, "DELETE FROM t", "VACUUM", "BEGIN", fill, "DELETE FROM t", "COMMIT"]

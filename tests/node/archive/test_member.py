@@ -145,20 +145,24 @@ def assert_right_or_named(log, name, moments):
     return is_whole
 
 
+def test_without_damage_each_moment_is_restored(killed):
+    assert assert_right_or_named(killed, "no file", [*killed.states, NEWEST])
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_flipped_bits_and_cuts(killed, kind):
+    """`make damage` flips more bits, in the files of a real member."""
     pattern, place = KINDS[kind]
     path, chance = sorted(killed.directory.glob(pattern))[place], random.Random(kind)
     name, content = str(path.relative_to(killed.directory)), path.read_bytes()
     used, moments = len(content.rstrip(b"\0")), [*killed.states, NEWEST]
-    assert assert_right_or_named(killed, name, moments)
     listed = member(killed).survey(99)
-    flips = [flipped(content, chance.randrange(used), chance.randrange(8)) for _ in range(20)]
-    cuts = [content[:at] for at in (0, 8, used // 2, used // PAGE * PAGE, used - 1)]
+    flips = [flipped(content, chance.randrange(used), chance.randrange(8)) for _ in range(5)]
+    cuts = [content[:at] for at in sorted({0, 8, used // 2, used // PAGE * PAGE, used - 1})]
     for damaged in (*flips, *cuts):
         path.write_bytes(damaged)
-        assert_right_or_named(killed, name, [moments[0], *chance.sample(moments, 3), NEWEST])
+        assert_right_or_named(killed, name, [moments[0], chance.choice(moments[1:-1]), NEWEST])
         history = member(killed)
         found = outcome(history.survey, 99)
         errors = [found] if isinstance(found, ArchiveError) else history.damage

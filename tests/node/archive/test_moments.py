@@ -63,10 +63,10 @@ def test_a_clock_that_was_wrong(interposer, folder, tmp_path, eventually, error)
         with interposer("clock ahead", error):
             moments += [insert(cluster.addresses, 1), insert(cluster.addresses, 1)]
         moments += [insert(cluster.addresses, 1), insert(cluster.addresses, 1)]
-        insert(cluster.addresses, 8, 900_000)
+        insert(cluster.addresses, 5, 900_000)
         directory = cluster.members[0].data_dir
-        eventually(lambda: list(directory.glob("history/0000000000000001-*.log")), 30)
-        eventually(lambda: count_at(str(folder), 2.0**40, tmp_path) == 13)
+        eventually(lambda: list(directory.glob("history/0000000000000001-*.log")))
+        eventually(lambda: count_at(str(folder), 2.0**40, tmp_path) == 10)
         for source in (parse(cluster.addresses), str(directory), str(folder)):
             assert [count_at(source, each, tmp_path) for each in moments] == [1, 2, 3, 4, 5]
         for place in (directory, folder):
@@ -101,7 +101,9 @@ def test_a_clock_that_stays_behind(interposer, folder, tmp_path, eventually):
 def test_leaders_with_different_clocks(interposer, folder, tmp_path, eventually):
     """No moment is wrong. Those after the correction come back, and mostly all others, too."""
     options = {"archive": folder, "archive_interval": SOON}
-    with LocalCluster(3, launcher=interposer.launcher, **options) as cluster:
+    with LocalCluster(
+        3, launcher=interposer.launcher, network_latency_ms=100, **options
+    ) as cluster:
         begin(cluster.addresses)
         moments = [wait_for(insert(cluster.addresses, 1), eventually)]
         wrong = cluster.members[(cluster.leader_index() + 1) % 3]
@@ -131,6 +133,7 @@ def test_a_start_with_a_clock_that_is_ahead(interposer, folder, tmp_path, eventu
             cluster.restart(0)
             moments.append(insert(cluster.addresses, 1))
         moments += [insert(cluster.addresses, 1), insert(cluster.addresses, 1)]
+        eventually(lambda: count_at(str(folder), 2.0**40, tmp_path) == 4)
         cluster.stop(0)
         directory, address = cluster.members[0].data_dir, cluster.addresses[0]
         for source in (str(directory), str(folder)):

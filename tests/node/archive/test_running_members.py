@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -20,6 +20,7 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.log import open_segments
 from dqlite_node.data.log_reader import RemoteFiles
 from dqlite_node.errors import FileDamaged
+from tests.support.leaders import wait_until_level
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
@@ -34,7 +35,7 @@ def execute(cluster, *statements):
 @pytest.fixture
 def cluster():
     """Three members with 30 rows, of which their bases have some."""
-    with LocalCluster(3, kept_log=1 << 20, min_free=0, network_latency_ms=60) as cluster:
+    with LocalCluster(3, kept_log=1 << 20, min_free=0, network_latency_ms=200) as cluster:
         insert = "INSERT INTO t VALUES (randomblob(100000))"
         execute(cluster, "CREATE TABLE t (b)", *[insert] * 30)
         for member in cluster.members:
@@ -62,13 +63,16 @@ def count(path):
 
 
 def test_damage_in_the_logs_of_the_followers(cluster, tmp_path, monkeypatch):
-    execute(cluster, *(f"INSERT INTO t VALUES ('order {each}.')" for each in range(20)))
+    # This fills a segment, so the orders come at the beginning of one, which stays open.
+    execute(cluster, "CREATE TABLE filler AS SELECT randomblob(300000)")
+    wait_until_level(cluster.addresses)
+    execute(cluster, *(f"INSERT INTO t VALUES ('order {each}.')" for each in range(8, 13)))
     moment = time.time()
     hit = followers(cluster)
     for each in (member.data_dir for member in hit):
         wait_until(lambda each=each: spoil(open_segments(each), b"order 10.", b"order 11."))
     restore_file(Options(addresses=tuple(cluster.addresses)), "app", tmp_path / "then.db", moment)
-    assert count(tmp_path / "then.db") == 50
+    assert count(tmp_path / "then.db") == 35
     with Client(cluster.addresses) as client, pytest.raises(FileDamaged, match=r"file open-\d+ is"):
         MemberHistory(RemoteFiles(client, hit[0].address)).check()
 
@@ -77,7 +81,7 @@ def test_damage_in_the_logs_of_the_followers(cluster, tmp_path, monkeypatch):
     with pytest.raises(OperationalError, match=r"file open-\d+ is damaged"):
         dump(cluster.addresses, tmp_path / "one.db", database="app", address=hit[0].address)
     dump(cluster.addresses, tmp_path / "now.db", database="app")
-    assert count(tmp_path / "now.db") == 50
+    assert count(tmp_path / "now.db") == 35
 
 
 @pytest.mark.parametrize("is_running", [False, True])
@@ -89,7 +93,12 @@ def test_a_member_with_a_damaged_mark_takes_a_copy(cluster, is_running):
     assert spoil([path], b'"app"', b'"apq"')
     if not is_running:
         member.start()
-    wait_until(lambda: path.exists() and b'"app"' in path.read_bytes(), 60)
+
+    def is_mended():
+        with suppress(FileNotFoundError):  # while the copy takes the place of the old files
+            return b'"app"' in path.read_bytes()
+
+    wait_until(is_mended, 60)
     member.wait_ready(60)
     cluster.heal(60)
     assert member.id == identity
