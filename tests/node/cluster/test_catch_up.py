@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import shutil
-import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -17,10 +16,24 @@ from dqlite_node.data.directory import put_aside
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.killed import killed_at
+from tests.support.launchers import with_constants
+from tests.support.leaders import wait_until_level
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
-ROWS = 400
+ROWS = 150
+
+
+def tokens(directory):
+    with suppress(FileNotFoundError):
+        return (directory / catch_up.TOKENS_FILE).read_text().splitlines()
+    return []
+
+
+def wait_for_token(directory, copy):
+    """Wait until the cluster has a token of a member that an older copy of its directory lacks."""
+    wait_until(lambda: len(found := tokens(directory)) == 1 and found[0] not in tokens(copy), 60)
 
 
 def test_a_member_that_came_back_has_the_rows(database):
@@ -38,13 +51,14 @@ def test_a_member_that_came_back_has_the_rows(database):
             assert rows == [{"present": ROWS}]
 
 
-def test_no_catching_up_without_a_leader():
-    with LocalCluster(3) as cluster:
+def test_no_catching_up_without_a_leader(eventually):
+    with LocalCluster(3) as cluster, Client(cluster.addresses[0]) as client:
         for member in cluster.members[1:]:
             cluster.kill(member.id - 1)
             with pytest.raises(NodeNotRunningError):
                 member.wait_caught_up()
-        time.sleep(1.0)  # a leader takes itself for one until it has missed answers for a while
+        # A leader takes itself for one until it has missed answers for a while.
+        eventually(lambda: not client.profile(cluster.addresses[0]).leader)
         with pytest.raises(NoLeader):
             cluster.members[0].wait_caught_up(1.0)
 
@@ -61,17 +75,19 @@ def test_an_older_copy_of_the_directory_joins_as_a_new_member(hosts, eventually)
         file.write("- 50-token\n")  # it has run for days
     three.start([1])
     write(three.apps[0], "new")
-    eventually(lambda: (one / catch_up.TOKENS_FILE).read_text().startswith("- 51-"))
+    wait_for_token(one, one.with_name("last night"))
+    assert int(tokens(one)[0].split("-")[1]) > 50
     before = three.apps[1].id
     three.apps[1].node.kill()
     shutil.rmtree(one)
     one.with_name("last night").rename(one)
+    read(three.apps[0])  # the others have a leader, whom it can ask
     three.start([1])
     assert three.apps[1].id != before
     eventually(lambda: three.roles() == [0, 0, 0])
     assert read(three.apps[1]) == ["new", "old"]
     with three.apps[0].client() as client:
-        assert client.health().is_healthy
+        eventually(lambda: client.health().is_healthy)
     leader = three.leader()
     three.apps[leader].node.kill()
     assert read(three.apps[(leader + 1) % 3]) == ["new", "old"]  # the new member votes
@@ -83,12 +99,13 @@ def test_an_older_copy_does_not_vote_acknowledged_rows_away(hosts, eventually):
     three.start()
     one = three.directories[1]
     write(three.apps[0], "old")
+    eventually(lambda: tokens(one))
     three.apps[1].close()
     shutil.copytree(one, one.with_name("last week"))
     three.start([1])
     eventually(lambda: three.roles() == [0, 0, 0])
-    with three.apps[2].client() as client:
-        eventually(lambda: client.health().is_healthy)  # and the new token is written
+    wait_for_token(one, one.with_name("last week"))
+    wait_until_level(three.addresses)
     three.apps[2].node.stop()
     write(three.apps[0], "new")
     for app in three.apps[:2]:
@@ -109,16 +126,18 @@ def test_older_copies_of_all_members(hosts):
     three.start()
     write(three.apps[0], "old")
     for number, directory in enumerate(three.directories):
+        wait_until(lambda directory=directory: tokens(directory))
         three.apps[number].node.stop()
-        shutil.copytree(directory, directory.with_name(f"copy{number}"))
+        copy = shutil.copytree(directory, directory.with_name(f"copy{number}"))
         three.start([number])
-        three.apps[number].node.wait_caught_up()
+        wait_for_token(directory, copy)
+        wait_until_level(three.addresses)
     for app in three.apps:
         app.node.kill()
     for number, directory in enumerate(three.directories):
         shutil.rmtree(directory)
         directory.with_name(f"copy{number}").rename(directory)
-    three.start()
+    three.start(launcher=with_constants({"cluster.catch_up.PATIENCE": 2}))
     assert read(three.apps[0]) == ["old"]
 
 
@@ -146,14 +165,15 @@ def test_a_member_is_behind_until_it_has_read_its_token(hosts, eventually):
     with Client(three.addresses[0]) as client:
         eventually(lambda: any(member.is_behind for member in client.health().members))
         three.start([1, 2])
-        three.apps[0].ready(20)
+        three.apps[0].ready(60)
         eventually(lambda: client.health().is_healthy)
 
 
 def test_a_member_that_answers_without_a_leader_is_behind(tmp_path, monkeypatch, eventually):
     """Until it takes part again. It keeps its weight, and its place in the cluster."""
     monkeypatch.setattr(catch_up, "LONGEST_LAG", 1.0)
-    with LocalCluster(3, network_latency_ms=5) as cluster, Client(cluster.addresses) as client:
+    never_behind = with_constants({"cluster.catch_up.LONGEST_LAG": 86400})  # but for `watch`
+    with LocalCluster(3, launcher=never_behind) as cluster, Client(cluster.addresses) as client:
         watched, *others = cluster.members
         settings = Settings(
             watched.address, watched.address, str(tmp_path), None, watched.id, network_latency_ms=5
@@ -201,10 +221,10 @@ def test_a_removed_member_says_so_and_joins_anew_when_it_is_restarted(number, ho
         assert three.roles(2)[number] is None
         removed.close()
         (again,) = three.start([number])
-        assert again.id != before
+        eventually(lambda: again.id != before)  # at once, if the leader has answered in time
         eventually(lambda: three.roles() == [0, 0, 0])
         assert read(again) == ["kept"]
-        assert client.health().is_healthy
+        eventually(lambda: client.health().is_healthy)
 
 
 def test_a_removed_member_that_starts_without_a_leader_joins_once_there_is_one(

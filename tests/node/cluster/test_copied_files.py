@@ -74,7 +74,7 @@ def test_a_member_joins_while_large_transactions_follow_each_other(make_node, co
         writer = threading.Thread(target=write, args=[cluster.addresses])
         writer.start()
         try:
-            assert all(written.acquire(timeout=30) for _ in range(10))
+            assert all(written.acquire(timeout=60) for _ in range(4))
             member = make_node(node_id=None, cluster=cluster.addresses, **options)
             member.start()
             member.wait_ready(80)

@@ -15,8 +15,13 @@ from dqlite_node.cluster.join import waiting_mark
 from dqlite_node.process.waiting_room import WaitingRoom
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
+from tests.support.launchers import with_constants
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
+
+#: A founder that serves only when all have joined, however busy the machine is.
+AWAITS_ALL = {"launcher": with_constants({"cluster.founding_wait.MAX_JOIN_WAIT": 600})}
 
 
 @pytest.fixture
@@ -54,8 +59,14 @@ def lacking_one(hosts, eventually):
 
 
 def assert_refuses(app):
-    with pytest.raises(NoLeader, match="the cluster is new, and is waiting for its other members"):
-        app.connect("library", connect_timeout=2)
+    """Each attempt fails; on a busy machine one may end before the founder has given its reason."""
+
+    def gives_reason():
+        with pytest.raises(NoLeader) as caught:
+            app.connect("library", connect_timeout=1)
+        return "the cluster is new, and is waiting for its other members" in str(caught.value)
+
+    wait_until(gives_reason)
 
 
 def test_the_first_commit_survives_the_founder(start_nodes, addresses):
@@ -68,7 +79,7 @@ def test_the_first_commit_survives_the_founder(start_nodes, addresses):
 
 
 def test_list_transfer_and_remove_directly_after_the_start(start_nodes, addresses):
-    nodes = start_nodes({}, {}, {})
+    nodes = start_nodes(*[{"network_latency_ms": 200}] * 3)
     with Client(addresses, timeout=40) as client:
         assert [each.role for each in client.cluster()] == [Role.VOTER] * 3
         client.transfer(nodes[1].id)
@@ -80,7 +91,7 @@ def test_list_transfer_and_remove_directly_after_the_start(start_nodes, addresse
 
 
 def test_members_that_join_as_spares_are_not_awaited_as_voters(start_nodes, addresses):
-    nodes = start_nodes({}, {"join_role": 2}, {"join_role": 2})
+    nodes = start_nodes(AWAITS_ALL, {"join_role": 2}, {"join_role": 2})
     nodes[0].wait_ready()
     with Client(addresses) as client:
         assert sorted(each.role for each in client.cluster()) == [0, 2, 2]
@@ -89,18 +100,23 @@ def test_members_that_join_as_spares_are_not_awaited_as_voters(start_nodes, addr
 @pytest.mark.parametrize(("size", "voters"), [(2, 1), (3, 3), (4, 3)])
 def test_a_ready_application_knows_all_members(hosts, size, voters):
     many = hosts(size)
-    assert [len(app.members) for app in many.start()] == [size] * size
+    apps = many.start(adjust_interval=10, **AWAITS_ALL)
+    assert [len(app.members) for app in apps] == [size] * size
     assert many.roles().count(Role.VOTER) == voters
     assert not any((directory / FILE).exists() for directory in many.directories)
 
 
-def test_it_waits_for_a_machine_that_has_failed_and_says_so(lacking_one):
+def test_it_waits_for_a_machine_that_has_failed_and_says_so(lacking_one, eventually):
     founder, second, _ = lacking_one.apps
     assert_refuses(second)
-    for app in (founder, second):
-        with pytest.raises(ClusterJoinError, match=f"waiting for {lacking_one.addresses[2]}"):
-            app.ready(0.5)
-    with founder.client(timeout=2) as client:
+
+    def names_the_machine(app):
+        with pytest.raises(ClusterJoinError) as caught:
+            app.ready(0.1)
+        return f"waiting for {lacking_one.addresses[2]}" in str(caught.value)
+
+    eventually(lambda: names_the_machine(founder) and names_the_machine(second))
+    with founder.client() as client:
         assert not client.health(5).is_healthy
         assert len(client.cluster()) == 2
     lacking_one.start([2])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import time
 
@@ -13,26 +12,30 @@ from dqlite_node.cluster.join import waiting_mark
 from dqlite_node.process.waiting_room import WaitingRoom
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
+from tests.support.launchers import running_first, with_constants
+from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
 pytestmark = pytest.mark.slow
 
-#: A machine whose resolver does not know `localhost` yet.
+#: A machine whose resolver does not know `localhost` until a file exists.
 NO_NAMES = """
-import socket, time
+import os, socket
 known = socket.getaddrinfo
 def resolve(host, *arguments, **options):
-    if host == "localhost" and time.time() < {until}:
+    if host == "localhost" and not os.path.exists({flag!r}):
         raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
     return known(host, *arguments, **options)
 socket.getaddrinfo = resolve
 """
 
 
-def assert_waits(*apps):
+def assert_waits(*apps, saying):
+    """They have asked the others, and say why they neither found nor join a cluster."""
     for app in apps:
+        wait_until(lambda app=app: saying in app.node.trouble, 60)
         with pytest.raises(ClusterJoinError):
-            app.ready(1)
+            app.ready(0.3)
 
 
 def test_machines_that_list_themselves_first(hosts, eventually):
@@ -45,10 +48,10 @@ def test_machines_that_list_themselves_first(hosts, eventually):
     apps = [three.make(number, lists[number]) for number in (1, 0)]
     for app in apps:
         app.start()
-    assert_waits(*apps)
+    assert_waits(*apps, saying=f"the new cluster: {three.addresses[2]} (")
     three.make(2, lists[2]).start()
     for app in three.apps:
-        app.ready(20)
+        app.ready(60)
     eventually(lambda: three.roles() == [0, 0, 0])
 
 
@@ -57,10 +60,10 @@ def test_lists_that_differ(hosts):
     apps = [three.make(0), three.make(1, three.addresses[1:]), three.make(2)]
     for app in apps:
         app.start()
-    assert_waits(*apps)
+    assert_waits(*apps, saying="another list of members")
 
 
-def test_a_lost_directory_while_no_name_is_known(hosts, tmp_path, monkeypatch, eventually):
+def test_a_lost_directory_while_no_name_is_known(hosts, tmp_path, eventually):
     """The other two run all the time."""
     three = hosts(3)
     three.addresses[1:] = [each.replace("127.0.0.1", "localhost") for each in three.addresses[1:]]
@@ -69,12 +72,12 @@ def test_a_lost_directory_while_no_name_is_known(hosts, tmp_path, monkeypatch, e
     before = three.apps[0].id
     three.apps[0].node.kill()
     shutil.rmtree(three.directories[0])
-    (tmp_path / "sitecustomize.py").write_text(NO_NAMES.format(until=time.time() + 3))
-    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{os.environ.get('PYTHONPATH', '')}")
-    first = three.make(0)
+    flag = tmp_path / "names are known"
+    first = three.make(0, launcher=running_first(NO_NAMES.format(flag=str(flag))))
     first.start()
-    assert_waits(first)
-    first.ready(20)
+    assert_waits(first, saying="waiting for the other members")
+    flag.touch()
+    first.ready(60)
     assert first.id != before
     assert read(first) == ["kept"]
     eventually(lambda: three.roles() == [0, 0, 0])
@@ -110,7 +113,7 @@ def test_a_member_that_founds_without_waiting(hosts):
     room.start()
     other = two.make(two.addresses.index(first))
     other.start()
-    assert_waits(other)
+    assert_waits(other, saying=f"waiting for {second} to bootstrap")
     room.stop()
     room.close()
 
@@ -119,10 +122,10 @@ def test_addresses_of_two_clusters(hosts):
     three = hosts(3)
     for number in (0, 1):
         three.make(number, cluster=[]).start()
-        three.apps[number].ready(20)
-    undecided = three.make(2)
+        three.apps[number].ready(60)
+    undecided = three.make(2, launcher=with_constants({"cluster.join.ANSWER_TIMEOUT": 60}))
     undecided.start()
-    assert_waits(undecided)
+    assert_waits(undecided, saying="belong to two clusters")
     assert three.roles(0) == [0, None, None]
     assert three.roles(1) == [None, 0, None]
 
@@ -135,9 +138,9 @@ def test_host_names_in_capitals(hosts, eventually):
     for number in range(3):
         three.make(number, typed if number else [typed[0], *three.addresses[1:]]).start()
     for app in three.apps:
-        app.ready(20)
+        app.ready(60)
     eventually(lambda: three.roles() == [0, 0, 0])
-    assert {member.address for member in three.apps[0].members} == set(three.addresses)
+    eventually(lambda: {each.address for each in three.apps[0].members} == set(three.addresses))
 
 
 def test_an_address_that_is_not_in_the_list_is_named(hosts):
@@ -145,6 +148,7 @@ def test_an_address_that_is_not_in_the_list_is_named(hosts):
     named = [each.replace("127.0.0.1", "localhost") for each in two.addresses]
     app = two.make(0, named)
     app.start()
+    wait_until(lambda: "waiting for" in app.node.trouble)
     with pytest.raises(ClusterJoinError) as caught:
-        app.ready(2)
+        app.ready(0.1)
     assert f"{two.addresses[0]}, this member's address" in str(caught.value)

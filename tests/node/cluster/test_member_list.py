@@ -13,6 +13,7 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.salvage import restore_metadata
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
+from tests.support.launchers import with_constants
 
 pytestmark = pytest.mark.slow
 
@@ -42,13 +43,14 @@ def test_machines_that_ran_alone_and_get_a_list(hosts, eventually, caplog):
         (app,) = three.start([number], cluster=[])
         write(app, f"from {number}")
         app.close()
-    first = three.start([0])[0]  # the others are silent, which says nothing
+    asks_often = with_constants({"process.peer_watch.INTERVAL": 0.5})
+    first = three.start([0], launcher=asks_often)[0]  # the others are silent, which says nothing
     for number in (1, 2):
-        three.make(number).start()
+        three.make(number, launcher=asks_often).start()
         with pytest.raises(ClusterJoinError, match=f"another cluster.* {three.addresses[0]}"):
-            three.apps[number].ready(1)
+            three.apps[number].ready(60)
     eventually(lambda: three.addresses[1] in first.node.trouble)
-    assert any("another cluster" in each.message for each in caplog.records)
+    eventually(lambda: "another cluster" in caplog.text)
     with Client(first.address) as client:
         assert not client.health(5).is_healthy
 

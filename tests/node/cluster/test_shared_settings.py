@@ -40,11 +40,12 @@ def test_a_machine_from_an_older_template(hosts, tmp_path, eventually, caplog):
     three = hosts(3)
     (tmp_path / "archive").mkdir()
     newer = {"archive": tmp_path / "archive", "functions": ["half/1=math:sqrt"]}
-    apps = [three.make(0, voters=5), three.make(1, **newer), three.make(2, **newer)]
+    options = enumerate([{"voters": 5}, newer, newer])
+    apps = [three.make(number, network_latency_ms=200, **own) for number, own in options]
     for app in apps:
         app.start()
     for app in apps:
-        app.ready(20)
+        app.ready(60)
     eventually(lambda: three.roles() == [0, 0, 0], 30)
 
     def led_by(app):

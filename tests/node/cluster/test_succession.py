@@ -20,6 +20,7 @@ from dqlite_node.data.lineage import ORIGIN_FILE, REPLACED_FILE, read_origin
 from dqlite_node.data.recovery import Recovery
 from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write
+from tests.support.leaders import wait_until_level
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
@@ -45,8 +46,7 @@ def prepared(tmp_path_factory):
                 )
                 write(apps[0], "early")
                 wait_until(lambda: has_all_addresses(apps[0]), 30)
-                entries = client.inspect().entries
-                wait_until(lambda: client.inspect(apps[2].address).entries >= entries)
+            wait_until_level(four.addresses[:3])
             apps[2].node.stop()
             write(apps[1], "late")
             for app in apps:
@@ -221,7 +221,7 @@ def test_every_machine_is_restored(old):
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda app: app.start(), apps))
     wait_until(lambda: any("have a leader" in app.node.trouble for app in apps), 30)
-    assert sorted(app.node.status for app in apps) == ["joining", "serving"]
+    wait_until(lambda: sorted(app.node.status for app in apps) == ["joining", "serving"])
 
 
 @pytest.mark.programs

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 import logging
 import sqlite3
-import subprocess
-import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
+from click.testing import CliRunner
 
 from dqlite_dbapi import Client, Error, Role, Verification, connect, run_transaction
+from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.cluster.verifier import conclude
@@ -20,6 +20,8 @@ from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
 from tests.support.forgery import forge
 from tests.support.hosts import Hosts
+from tests.support.launchers import with_constants
+from tests.support.leaders import wait_until_level
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
@@ -29,7 +31,8 @@ RIGHT, WRONG = b"pay 1000", b"pay 9000"
 
 
 def execute(addresses, *statements, database="app"):
-    with closing(connect(addresses, database, autocommit=True, timeout=60)) as connection:
+    options = {"autocommit": True, "timeout": 60, "connect_timeout": 60}
+    with closing(connect(addresses, database, **options)) as connection:
         cursor = [connection.execute(each) for each in statements][-1]
         return cursor.fetchall() if cursor.description else None
 
@@ -43,6 +46,7 @@ def fill(addresses, members, databases=("app",)):
     execute(addresses, "CREATE TABLE filler (b)", database="filler")
     execute(addresses, *["INSERT INTO filler VALUES (zeroblob(300000))"] * 3, database="filler")
     wait_until(lambda: all(Base(each.data_dir).mark.index >= entry for each in members), 60)
+    wait_until_level(addresses)
 
 
 def payment_at(address, database="app"):
@@ -52,6 +56,13 @@ def payment_at(address, database="app"):
             return copy.execute("SELECT what FROM payment").fetchone()[0].encode()
     except Error:
         return None
+
+
+def given_payment(address, database="app"):
+    """Return what a member's own copy has, as soon as it gives one."""
+    found = []
+    wait_until(lambda: found.append(payment_at(address, database)) or found[-1], 60)
+    return found[-1]
 
 
 def restart_forged(member, database="app"):
@@ -65,18 +76,24 @@ def is_replaced(member):
 
 
 def tool(*words):
-    command = [sys.executable, "-m", "dqlite_dbapi", *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return CliRunner().invoke(cli, list(map(str, words)), catch_exceptions=False)
 
 
 def is_well(client):
-    return client.health(5).is_healthy and client.verify().is_verified
+    with suppress(Error):  # a member that takes a copy hands over first
+        return client.health(5).is_healthy and client.verify().is_verified
 
 
 @pytest.fixture
-def three(caplog):
+def three(caplog, request):
+    """Members that compare often; the parameter, if there is one, is their latency."""
     caplog.set_level(logging.INFO, "dqlite_node")
-    with LocalCluster(3, **OPTIONS) as cluster, Client(cluster.addresses) as client:
+    options = {
+        "launcher": with_constants({"cluster.verifier.INTERVAL": 3}),
+        "network_latency_ms": getattr(request, "param", 40),
+        **OPTIONS,
+    }
+    with LocalCluster(3, **options) as cluster, Client(cluster.addresses, timeout=60) as client:
         fill(cluster.addresses, cluster.members, ["app", "other"])
         yield cluster, client
 
@@ -96,17 +113,17 @@ def test_a_leader_that_differs_is_replaced_under_a_writer(three, caplog, tmp_pat
         written.append((len(written),))
         return is_replaced(member)
 
-    wait_until(writes_until_replaced, 120)
+    wait_until(writes_until_replaced, 120, pause=0.05)
     wait_until(lambda: is_well(client), 60)
     assert f"member {member.address}, at entry" in caplog.text
     assert "its copy differs from a majority of the voters in database 'app'" in caplog.text
     assert execute(cluster.addresses, "SELECT a FROM t", database="visits") == written
-    assert [payment_at(each) for each in cluster.addresses] == [RIGHT] * 3
+    assert [given_payment(each) for each in cluster.addresses] == [RIGHT] * 3
     assert [each.id for each in client.cluster()] == [1, 2, 3]
     assert [is_replaced(each) for each in cluster.members].count(True) == 1
     aside, file = member.data_dir / "older-copy", tmp_path / "old.db"
     done = tool("restore", aside, file, "--at", "now", "--database", "app")
-    assert done.returncode == 0, done.stderr
+    assert done.exit_code == 0, done.stderr
     with closing(sqlite3.connect(file)) as old:
         assert old.execute("SELECT what FROM payment").fetchall() == [(WRONG.decode(),)]
 
@@ -126,8 +143,9 @@ def test_two_that_differ_take_turns_and_copy_the_third(three, caplog):
     wait_until(are_replaced, 120)
     wait_until(lambda: is_well(client), 60)
     assert not any(at_once)
-    found = {payment_at(each, name) for each in cluster.addresses for name in ("app", "other")}
+    found = {given_payment(each, name) for each in cluster.addresses for name in ("app", "other")}
     assert found == {RIGHT}
+    wait_until(lambda: caplog.text.count("has copied all databases") >= 2)
     assert caplog.text.count("has copied all databases") == 2
 
 
@@ -139,16 +157,17 @@ def test_nothing_is_replaced_until_a_majority_agrees(three):
     wait_until(lambda: all("the copies differ" in each.trouble for each in (forged, right)), 60)
     assert f"bring back or upgrade {away.address}" in right.trouble
     done = tool("cluster", "verify", ",".join(cluster.addresses), "--json")
-    assert done.returncode == 1
+    assert done.exit_code == 1
     groups = json.loads(done.stdout)["undecided"]["app"]
     assert sorted(groups) == sorted([[forged.address], [right.address]])
     execute(cluster.addresses, "CREATE TABLE it_still_serves (a)", database="visits")
     assert not any(map(is_replaced, cluster.members))
     away.start()
     wait_until(lambda: is_replaced(forged) and is_well(client), 120)
-    assert payment_at(forged.address) == RIGHT
+    assert given_payment(forged.address) == RIGHT
 
 
+@pytest.mark.parametrize("three", [300], indirect=True)  # the leader has to stay
 def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothing(three):
     cluster, client = three
     at = cluster.leader_index()
@@ -156,12 +175,10 @@ def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothin
     away.kill()
     forge(forged.data_dir, RIGHT, WRONG)
     wait_until(lambda: all("the copies differ" in each.trouble for each in (forged, leader)), 90)
-    if client.leader() != leader.address:  # a busy machine
-        client.transfer(leader.id)
     write_replacement(away.data_dir, Replacement("its files are damaged"))
     away.start()
     wait_until(lambda: len(client.verify().compared) == 3, 60)
-    assert payment_at(away.address) == RIGHT
+    assert given_payment(away.address) == RIGHT
     assert read_finding(away.data_dir).abstains
     found = client.verify()
     assert (found.differing, list(found.undecided)) == ({}, ["app"])
@@ -170,7 +187,7 @@ def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothin
     forged.start()
     wait_until(lambda: is_well(client), 120)
     wait_until(lambda: {read_finding(each.data_dir) for each in cluster.members} == {Finding()}, 60)
-    assert [payment_at(each) for each in cluster.addresses] == [RIGHT] * 3
+    assert [given_payment(each) for each in cluster.addresses] == [RIGHT] * 3
 
 
 def test_a_member_that_has_given_up_its_data_never_serves_it_again(three):
@@ -205,9 +222,10 @@ def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
         voter, standby = apps[first], apps[1 - first]
         fill(hosts.addresses, apps)
         forge(standby.data_dir, RIGHT, WRONG)
+        wait_until(lambda: "move its directory away" in " ".join(client.health(5).warnings), 90)
         wait_until(lambda: any(each.is_behind for each in client.health(5).members), 60)
         done = tool("cluster", "status", ",".join(hosts.addresses), "--timeout", 5)
-        assert done.returncode == 1
+        assert done.exit_code == 1
         assert "move its directory away" in " ".join(done.stdout.split())
         assert payment_at(standby.address) is None
         with pytest.raises(Error, match="copy differs"):
@@ -227,10 +245,14 @@ def test_a_member_with_a_damaged_log_takes_a_new_copy(three, caplog):
     execute(cluster.addresses, "CREATE TABLE later AS SELECT 'pay 2000' AS what", "VACUUM")
 
     def find():
-        return [each for each in member.data_dir.glob("open-*") if b"pay 2000" in each.read_bytes()]
+        with suppress(FileNotFoundError):  # the segment before it is being closed
+            files = member.data_dir.glob("open-*")
+            found.extend(each for each in files if b"pay 2000" in each.read_bytes())
+        return found
 
+    found = []
     wait_until(find)
-    with find()[0].open("r+b") as file:
+    with found[0].open("r+b") as file:
         file.seek(file.read().index(b"pay 2000"))
         file.write(WRONG)
     grow = ["INSERT INTO filler VALUES (zeroblob(300000))"] * 3
