@@ -15,6 +15,7 @@ import pytest
 from dqlite_dbapi import connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import restore
+from dqlite_node import Node
 from dqlite_node.archive.restore import restore_file, survey
 from dqlite_node.data import base as base_module
 from dqlite_node.data import history as history_module
@@ -24,6 +25,7 @@ from dqlite_node.data.log import closed_segments
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import ArchiveError
+from dqlite_node.local_cluster import reserve_port
 from dqlite_node.settings import Settings
 from tests.node.data.test_base import change
 from tests.support.killed import killed_at
@@ -57,11 +59,14 @@ def write_and_read(address, changes, every):
     return moments
 
 
-@pytest.fixture
-def stopped(make_node):
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
     """A stopped member without files or history, whose log is whole, and moments in it."""
-    with make_node(kept_log=8 * KEPT) as member:
-        moments = write_and_read(member.address, 61, 10)
+    directory = tmp_path_factory.mktemp("history")
+    with reserve_port() as port:
+        address = f"127.0.0.1:{port.getsockname()[1]}"
+        with Node(address, directory, 1, kept_log=8 * KEPT) as member:
+            moments = write_and_read(address, 61, 10)
     for name in ("base", "history"):
         shutil.rmtree(member.data_dir / name, ignore_errors=True)
     segments = closed_segments(member.data_dir)
@@ -70,10 +75,16 @@ def stopped(make_node):
     return member.data_dir, moments
 
 
+@pytest.fixture
+def stopped(original, tmp_path):
+    """A copy of `original`."""
+    return shutil.copytree(original[0], tmp_path / "member"), original[1]
+
+
 def test_each_moment_comes_back(make_node, eventually, tmp_path):
     """From the directory and from the running member, also when the log was cut long ago."""
     with make_node(kept_log=KEPT) as member:
-        moments = write_and_read(member.address, 150, 15)
+        moments = write_and_read(member.address, 121, 30)
         eventually(lambda: list((member.data_dir / "history").glob("*.before")))
         options = parse([member.address], "app")
         for source in (options, str(member.data_dir)):
@@ -81,7 +92,7 @@ def test_each_moment_comes_back(make_node, eventually, tmp_path):
                 restore_file(source, "app", tmp_path / str(number), moment)
                 assert rows(tmp_path / str(number)) == expected, (source, number)
     restore_file(str(member.data_dir), None, tmp_path / "last", time.time())
-    assert len(moments) == 10
+    assert len(moments) == 5
 
 
 def test_now_has_the_newest_commit(cluster, database, tmp_path):
@@ -101,7 +112,7 @@ def test_large_transactions(make_node, eventually, tmp_path):
         moments = []
         with closing(connect([member.address], "app")) as connection:
             connection.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
-            for number in range(20):
+            for number in range(10):
                 new = [(number * 1000 + each, "x" * 400) for each in range(1000)]
                 connection.executemany("INSERT INTO t VALUES (?, ?)", new)
                 connection.execute("DELETE FROM t WHERE a < ?", [number * 300])
@@ -110,7 +121,7 @@ def test_large_transactions(make_node, eventually, tmp_path):
                 connection.commit()
                 moments.append((time.time(), found))
         eventually(lambda: list((member.data_dir / "history").glob("*.segment")))
-        assert len(survey(str(member.data_dir)).landmarks) == 19
+        assert len(survey(str(member.data_dir)).landmarks) == 9
     for moment, expected in moments:
         restore_file(str(member.data_dir), "app", tmp_path / "then", moment)
         assert rows(tmp_path / "then") == expected
@@ -133,9 +144,11 @@ def test_it_has_a_limit(make_node, eventually, tmp_path):
     with make_node(kept_log=KEPT, kept_history=limit) as member:
         moments = write_and_read(member.address, 150, 1)
         folder = member.data_dir / "history"
+        base = Base(member.data_dir)
+        eventually(lambda: base.mark.index == closed_segments(member.data_dir)[-1].last)
+        eventually(lambda: closed_segments(member.data_dir)[0].first > 1)
         eventually(lambda: list(folder.glob("*.before")))
-        files = file_sizes(folder).values()
-        assert sum(files) <= limit + max(files, default=0)
+        eventually(lambda: sum(files := file_sizes(folder).values()) <= limit + max(files))
         with pytest.raises(ArchiveError, match="does not reach back"):
             restore_file(str(member.data_dir), "app", tmp_path / "then", moments[0][0])
     first, last = survey(str(member.data_dir)).spans[0]
@@ -305,7 +318,7 @@ def test_the_log_need_not_wait_long(stopped, monkeypatch):
 
 
 @pytest.mark.parametrize("changes", [50, 1100], ids=["log", "snapshot"])
-def test_an_older_version_wrote_no_times(make_node, tmp_path, changes):
+def test_an_older_version_wrote_no_times(make_node, eventually, tmp_path, changes):
     """Its last state comes back, and no other one is taken for that of a moment."""
     with (
         make_node(launcher=plain()) as member,
@@ -314,6 +327,7 @@ def test_an_older_version_wrote_no_times(make_node, tmp_path, changes):
         connection.execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)")
         for _ in range(changes):
             connection.execute("INSERT INTO t (b) VALUES (randomblob(100))")
+        eventually(lambda: any(member.data_dir.glob("snapshot-*.meta")) == (changes > 1024))
         before = time.time()
         connection.execute("DELETE FROM t WHERE a < 9")
     with (

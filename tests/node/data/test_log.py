@@ -18,6 +18,7 @@ from dqlite_node.data.log import closed_segments, intact, open_segments
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.log_repair import repair_log
 from tests.faults.replicas import content, replicas_agree
+from tests.support.leaders import wait_for_tokens
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,9 @@ LOST = ("one", "two", "three")  #: databases with a transaction that only the le
 
 
 def execute(cluster, database, *statements):
-    with closing(connect(cluster.addresses, database, autocommit=True)) as connection:
+    with closing(
+        connect(cluster.addresses, database, autocommit=True, connect_timeout=60)
+    ) as connection:
         for statement in statements:
             connection.execute(statement)
 
@@ -43,6 +46,7 @@ def log_size(directory):
 
 def lose_the_leader(cluster):
     """Kill all members, the leader with entries in two segments that no other has; return it."""
+    wait_for_tokens(cluster.addresses)
     connections = [connect(cluster.addresses, name, autocommit=True) for name in LOST]
     for each in connections:
         each.execute("CREATE TABLE t (a)")
@@ -76,11 +80,15 @@ def lose_the_leader(cluster):
 
 
 @pytest.mark.parametrize("removal", [1, 2])
-def test_a_kill_while_entries_are_taken_back(interposer, removal):
+def test_a_kill_while_entries_are_taken_back(interposer, removal, tmp_path):
     """The next starts neither apply them, nor number other entries wrongly."""
-    # With this latency the leader goes on for some seconds without the others.
-    with LocalCluster(3, launcher=interposer.launcher, network_latency_ms=200) as cluster:
-        member = lose_the_leader(cluster)
+    # With this latency the leader goes on for 15 seconds without the others.
+    with LocalCluster(3, directory=tmp_path, network_latency_ms=1000) as patient:
+        place = patient.members.index(lose_the_leader(patient))
+    ports = [int(each.rpartition(":")[2]) for each in patient.addresses]
+    options = {"launcher": interposer.launcher, "network_latency_ms": 200}
+    with closing(LocalCluster(3, directory=tmp_path, ports=ports, **options)) as cluster:
+        member = cluster.members[place]
         first, second = (each for each in cluster.members if each is not member)
         first.start()
         second.start()

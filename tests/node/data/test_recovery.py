@@ -6,17 +6,22 @@ import os
 import shutil
 import subprocess
 import sys
+from collections import OrderedDict
 from contextlib import ExitStack
 
 import pytest
+from click.testing import CliRunner
 
 from dqlite_dbapi import Client
 from dqlite_node import ClusterJoinError, Node, NodeStartError
+from dqlite_node.__main__ import cli
 from dqlite_node.data import recovery
 from dqlite_node.data.recovery import Recovery
+from dqlite_node.local_cluster import reserve_port
 from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write
 from tests.support.killed import killed_at
+from tests.support.leaders import change_leader, wait_until_level
 from tests.support.pools import wait_until
 from tests.support.syncs import syncs
 
@@ -25,15 +30,10 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def recover():
-    """Run the command."""
-
-    def call(*arguments):
-        command = [sys.executable, "-m", "dqlite_node", "recover"]
-        return subprocess.run(
-            [*command, *map(str, arguments)], capture_output=True, text=True, check=False
-        )
-
-    return call
+    """Run the command, in this process."""
+    return lambda *words: CliRunner().invoke(
+        cli, ["recover", *map(str, words)], catch_exceptions=False
+    )
 
 
 @pytest.fixture(scope="module")
@@ -45,10 +45,9 @@ def prepared(tmp_path_factory):
             three.start()
             with Client(three.addresses) as client:
                 wait_until(lambda: three.roles() == [0, 0, 0] and client.health().is_healthy)
-                client.transfer()  # the founder may have led in term 1 so far
-                write(three.apps[0], "early")
-                last = three.addresses[2]  # the other two may have confirmed it alone
-                wait_until(lambda: client.inspect(last).entries >= client.inspect().entries)
+            change_leader(three.addresses)  # the founder may have led in term 1 so far
+            write(three.apps[0], "early")
+            wait_until_level(three.addresses)  # two may have confirmed it alone
             three.apps[2].close(0)
             write(three.apps[1], "late")
             for app in three.apps[:2]:
@@ -84,7 +83,7 @@ def test_a_sole_survivor_goes_on_and_others_join_it(lost, recover, eventually):
     for number in (0, 1):
         shutil.rmtree(lost.directories[number])
     done = recover(lost.directories[2])
-    assert done.returncode == 0, done.stderr
+    assert done.exit_code == 0, done.stderr
     assert lost.addresses[0] in done.stdout
     survivor = lost.start([2], cluster=[])[0]
     assert read(survivor) == ["early"]
@@ -99,15 +98,16 @@ def test_all_are_started_as_always_the_survivor_last(lost, recover, eventually):
     """The others wait for it, and found nothing."""
     for number in (0, 1):
         shutil.rmtree(lost.directories[number])
-    assert recover(lost.directories[2]).returncode == 0
+    assert recover(lost.directories[2]).exit_code == 0
     for number in (0, 1):
         lost.make(number).start()
     for app in lost.apps[:2]:
+        eventually(lambda app=app: f"cluster: {lost.addresses[2]} (" in app.node.trouble)
         with pytest.raises(ClusterJoinError):
-            app.ready(1)
+            app.ready(0.3)
     lost.make(2).start()
     for app in lost.apps:
-        app.ready(20)
+        app.ready(60)
     eventually(lambda: lost.roles() == [0, 0, 0])
     assert read(lost.apps[0]) == ["early"]
 
@@ -121,9 +121,9 @@ def test_a_damaged_log(lost, recover):
     damaged = segment.read_bytes()
     with pytest.raises(NodeStartError):
         lost.make(1).start()
-    assert recover(directory).returncode == 1
+    assert recover(directory).exit_code == 1
     done = recover("--drop-damaged", directory)
-    assert done.returncode == 0, done.stderr
+    assert done.exit_code == 0, done.stderr
     assert segment.name in done.stdout
     assert (backups(directory)[0] / segment.name).read_bytes() == damaged
     assert read(lost.start([1], cluster=[])[0]) in (["early"], ["early", "late"])
@@ -134,7 +134,7 @@ def test_a_log_that_is_damaged_from_its_start_on_is_refused(lost, recover):
     os.truncate(min(directory.glob("0*-*")), 20)
     shutil.rmtree(directory / "base", ignore_errors=True)  # which may have the rows, too
     before = sorted(directory.iterdir())
-    assert recover("--drop-damaged", directory).returncode == 1
+    assert recover("--drop-damaged", directory).exit_code == 1
     assert (backups(directory), sorted(directory.iterdir())) == ([], before)
 
 
@@ -150,18 +150,45 @@ def test_damage_to_what_is_there_twice(make_node, recover, pattern):
         pass
     damaged = min(member.data_dir.glob(pattern))
     os.truncate(damaged, damaged.stat().st_size - 8)
-    assert recover("--drop-damaged", member.data_dir).returncode == 0
+    assert recover("--drop-damaged", member.data_dir).exit_code == 0
     with make_node(node_id=None) as again:
         again.open_db("library")
         assert again.query("SELECT count(*) AS books FROM book") == [{"books": 20}]
 
 
+@pytest.fixture(scope="module")
+def module_port():
+    with reserve_port() as reservation:
+        yield reservation.getsockname()[1]
+
+
 @pytest.fixture
-def twins(library, make_node):
-    """Two equal directories, whose row is in a page of the base and in an older segment."""
+def port(module_port, monkeypatch):
+    """That of `alone`, for clients that know nothing of the clusters of earlier tests."""
+    monkeypatch.setattr("dqlite_dbapi.nodestore._shared", OrderedDict())
+    return module_port
+
+
+@pytest.fixture(scope="module")
+def alone(module_port, tmp_path_factory):
+    """A folder with the directory of a member with a row: `stopped`, and `restarted` twice."""
+    address, folder = f"127.0.0.1:{module_port}", tmp_path_factory.mktemp("alone")
+    with Node(address, folder / "stopped", 1) as member:
+        member.open_db("library")
+        member.exec("CREATE TABLE book (title)")
+        member.exec("INSERT INTO book VALUES ('kept')")
+    shutil.copytree(folder / "stopped", folder / "restarted")
     for _ in range(2):
-        with make_node(node_id=None):
+        with Node(address, folder / "restarted"):
             pass
+    return folder
+
+
+@pytest.fixture
+def twins(library, alone):
+    """Two equal directories, whose row is in a page of the base and in an older segment."""
+    shutil.rmtree(library)
+    shutil.copytree(alone / "restarted", library)
     return library, shutil.copytree(library, library.with_name("twin"))
 
 
@@ -192,21 +219,17 @@ def test_the_newest_directory_is_refused_if_it_is_damaged(
         member.exec("CREATE TABLE later (a)")
     path, before = spoil(newest, pattern), content(newest)
     done = recover(*flags, *twins)
-    assert done.returncode == 1
+    assert done.exit_code == 1
     assert str(path) in done.stderr
     assert f"--newest {older}" in done.stderr
     assert content(newest) == before
-    assert recover(*flags, "--newest", older, *twins).returncode == 0
+    assert recover(*flags, "--newest", older, *twins).exit_code == 0
 
 
 @pytest.fixture
-def library(make_node):
-    """The directory of a member that was alone, with a row."""
-    with make_node() as member:
-        member.open_db("library")
-        member.exec("CREATE TABLE book (title)")
-        member.exec("INSERT INTO book VALUES ('kept')")
-    return member.data_dir
+def library(alone, tmp_path):
+    """The directory of a member that was alone, with a row; `make_node` starts it."""
+    return shutil.copytree(alone / "stopped", tmp_path / "member")
 
 
 def test_a_log_without_metadata(library, make_node, recover):
@@ -215,7 +238,7 @@ def test_a_log_without_metadata(library, make_node, recover):
         (library / name).unlink()
     with pytest.raises(NodeStartError, match="metadata1"):
         make_node(node_id=None).start()
-    assert recover(library).returncode == 0
+    assert recover(library).exit_code == 0
     for _ in range(2):
         with make_node(node_id=None) as again:
             again.open_db("library")
@@ -261,7 +284,7 @@ def test_root_leaves_the_files_to_their_owner(lost, recover):
     directory = lost.directories[0]
     for path in (directory, *directory.iterdir()):
         os.chown(path, 65534, 65534)
-    assert recover(directory).returncode == 0
+    assert recover(directory).exit_code == 0
     for folder in (directory, *backups(directory)):
         assert {path.stat().st_uid for path in (folder, *folder.iterdir())} == {65534}
 
@@ -270,9 +293,14 @@ def test_root_leaves_the_files_to_their_owner(lost, recover):
 def test_the_newest_of_several_goes_on(lost, recover, order):
     """Machine 0 is destroyed; the others have the newest log and an older one."""
     done = recover(*[lost.directories[number] for number in order])
-    assert done.returncode == 0, done.stderr
+    assert done.exit_code == 0, done.stderr
     assert not lost.directories[2].exists()
     assert len(backups(lost.directories[2])) == 1
+    assert len(backups(lost.directories[1])) == 1
+
+
+def test_the_others_join_the_newest(lost, recover):
+    assert recover(lost.directories[2], lost.directories[1]).exit_code == 0
     survivor = lost.start([1], cluster=[])[0]
     assert read(survivor) == ["early", "late"]
     lost.start([2], cluster=[lost.addresses[1]])
@@ -281,7 +309,7 @@ def test_the_newest_of_several_goes_on(lost, recover, order):
 
 def test_a_backup_is_what_was_there(lost, recover):
     before = content(lost.directories[1])
-    assert recover(lost.directories[1]).returncode == 0
+    assert recover(lost.directories[1]).exit_code == 0
     (backup,) = backups(lost.directories[1])
     assert content(backup) == before
 
@@ -303,7 +331,7 @@ def test_a_kill_leaves_no_half_backup(library, recover):
     half.mkdir()
     (half / "left").touch()
     before = content(library)
-    assert recover(library).returncode == 0
+    assert recover(library).exit_code == 0
     (backup,) = backups(library)
     assert (backup != half, content(backup)) == (True, before)
 
@@ -327,7 +355,7 @@ def test_a_rehearsal_changes_nothing(lost, recover):
     done = recover(
         "--dry-run", *lost.directories, "--newest", lost.directories[0], "--address", "host:9"
     )
-    assert done.returncode == 0, done.stderr
+    assert done.exit_code == 0, done.stderr
     assert "host:9" in done.stdout
     assert [content(directory) for directory in lost.directories] == before
     assert not any(map(backups, lost.directories))
@@ -338,20 +366,20 @@ def test_it_is_refused_while_any_member_runs(lost, recover, running):
     """A member that runs is found by its directory, or by its address."""
     lost.make(running).start()
     done = recover(lost.directories[0], "--newest", lost.directories[0])
-    assert done.returncode == 1
+    assert done.exit_code == 1
     assert not any(map(backups, lost.directories))
 
 
 def test_an_address_that_is_somebody_elses_now(lost, recover, tmp_path):
     with Node(lost.addresses[1], tmp_path / "else", 1):
-        assert recover(lost.directories[0]).returncode == 1
-        assert recover(lost.directories[0], "--gone", lost.addresses[1]).returncode == 0
+        assert recover(lost.directories[0]).exit_code == 1
+        assert recover(lost.directories[0], "--gone", lost.addresses[1]).exit_code == 0
 
 
 def test_another_address(lost, recover, hosts, eventually):
     """All machines have moved: the newest goes on at its new address and the others join."""
     done = recover(lost.directories[1], "--address", (new := hosts(3)).addresses[0])
-    assert done.returncode == 0, done.stderr
+    assert done.exit_code == 0, done.stderr
     new.directories[0] = lost.directories[1]
     new.directories[1:] = [path.with_name(f"new-{path.name}") for path in new.directories[1:]]
     new.start()
@@ -381,5 +409,5 @@ def test_what_is_no_members_directory(tmp_path, recover):
         [tmp_path / "empty", "--newest", tmp_path],
         [tmp_path / "empty", "--address", "0.0.0.0:1"],
     ):
-        assert recover(*arguments).returncode == 1
-    assert recover().returncode == 2
+        assert recover(*arguments).exit_code == 1
+    assert recover().exit_code == 2

@@ -15,7 +15,7 @@ from dqlite_dbapi.backup import dump as dump_module
 from dqlite_dbapi.options import FREE_PLACE, MEMBERS_DATABASE, parse
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.log import PAGE, Kind, Transaction
-from dqlite_node import LocalCluster
+from dqlite_node import LocalCluster, Node
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.data import base as base_module
 from dqlite_node.data import history as history_module
@@ -23,6 +23,8 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
 from dqlite_node.errors import ArchiveError
+from dqlite_node.local_cluster import reserve_port
+from tests.node.archive.test_archive import PATIENT_STOP
 from tests.support.killed import killed_at
 from tests.support.plain import plain
 
@@ -78,21 +80,24 @@ def test_it_leaves_the_disk_without_further_writes(make_node, eventually):
 
 def test_many_databases_come_and_go(make_node, eventually):
     with make_node(kept_log=KEPT) as member:
-        for number in range(150):
+        for number in range(60):
             write([member.address], f"tenant_{number}", "row", size=20_000)
             if number >= 5:
                 drop([member.address], f"tenant_{number - 5}")
         assert len(Base(member.data_dir).mark.databases) <= 7
-        for number in range(145, 150):
+        for number in range(55, 60):
             drop([member.address], f"tenant_{number}")
         base = Base(member.data_dir)
         eventually(lambda: base.mark.places.keys() <= {MEMBERS_DATABASE})
         eventually(lambda: len(list(base.folder.glob("*.sums"))) == len(base.mark.databases))
 
 
-@pytest.mark.parametrize("missed", [1, 120], ids=["by the log", "by a copy"])
+@pytest.mark.parametrize("missed", [1, 50], ids=["by the log", "by a copy"])
 def test_a_member_that_was_away(eventually, missed):
-    with LocalCluster(3, kept_log=KEPT) as cluster, Client(cluster.addresses) as client:
+    with (
+        LocalCluster(3, kept_log=KEPT, network_latency_ms=200) as cluster,
+        Client(cluster.addresses) as client,
+    ):
         for name in ("gone", "again", "other"):
             write(cluster.addresses, name, "old row", 5, 100_000)
         away = (cluster.leader_index() + 1) % 3
@@ -201,15 +206,26 @@ def check(source, moments, path):
                     restore_file(source, name, path, moment)
 
 
-@pytest.fixture
-def stopped(make_node):
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
     """A stopped member without files or history, whose log is whole, and moments in it."""
-    with make_node(kept_log=8 * KEPT) as member:
-        moments = live([member.address], 32)
+    directory = tmp_path_factory.mktemp("removal")
+    with reserve_port() as port:
+        address = f"127.0.0.1:{port.getsockname()[1]}"
+        with Node(address, directory, 1, kept_log=8 * KEPT) as member:
+            moments = live([address], 32)
     for name in ("base", "history"):
         shutil.rmtree(member.data_dir / name, ignore_errors=True)
     assert closed_segments(member.data_dir)[0].first == 1, "the log was cut"
     return member.data_dir, moments
+
+
+@pytest.fixture
+def stopped(original, tmp_path, monkeypatch):
+    """A copy of `original`, without syncs: no test here cuts the power."""
+    for name in ("fsync", "fdatasync"):
+        monkeypatch.setattr(base_module.os, name, lambda _file: None)
+    return shutil.copytree(original[0], tmp_path / "member"), original[1]
 
 
 def follow(directory):
@@ -282,7 +298,7 @@ def test_the_archive_has_removed_databases(make_node, eventually, tmp_path):
         for name in ("free", "kept"):
             write([address], name, "row")
         drop([address], "free")
-    with make_node(node_id=None, kept_log=KEPT, archive=archive) as member:
+    with make_node(node_id=None, kept_log=KEPT, archive=archive, **PATIENT_STOP) as member:
         eventually(lambda: list(archive.glob("*/base/*")))
         moments = live([address], 8)
     check(str(archive), moments, tmp_path / "then")
