@@ -29,7 +29,9 @@ STDERR = pytest.StashKey[int]()  # not captured
 ports.use_for_members()
 
 # How long an example takes depends on the machine's load, so it must not fail a test.
-settings.register_profile("dqlite", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# Each run tries the same examples; `--hypothesis-profile random` looks for new ones.
+settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("dqlite", settings.get_profile("random"), derandomize=True)
 settings.load_profile("dqlite")
 
 
@@ -80,6 +82,12 @@ def _reserve_tmp_path(item: pytest.Item) -> None:
 
 
 @pytest.fixture(scope="session")
+def dqlite_options() -> dict[str, int]:
+    """The session's members keep their leader when the machine stalls for up to three seconds."""
+    return {"network_latency_ms": 200}
+
+
+@pytest.fixture(scope="session")
 def cluster(dqlite_session_cluster: LocalCluster) -> LocalCluster:
     """Three voters; a test that hurts members takes `victims` instead."""
     return dqlite_session_cluster
@@ -88,7 +96,7 @@ def cluster(dqlite_session_cluster: LocalCluster) -> LocalCluster:
 @pytest.fixture(scope="module")
 def module_victims() -> Iterator[LocalCluster]:
     """The members of `victims`. Idle ones take some time too, so they end with the module."""
-    with LocalCluster(3) as cluster:
+    with LocalCluster(3, network_latency_ms=60) as cluster:
         yield cluster
 
 
@@ -96,10 +104,16 @@ def module_victims() -> Iterator[LocalCluster]:
 def victims(module_victims: LocalCluster) -> Iterator[LocalCluster]:
     """Three voters that a test may kill, stop, pause and demote; repaired after the test.
 
-    They elect a new leader several times faster than those of `cluster`.
+    They elect a new leader after 0.9 to 1.8 s, several times faster than those of `cluster`.
     """
     yield module_victims
-    module_victims.heal()
+    module_victims.heal(60)
+
+
+@pytest.fixture
+def dqlite_cluster(victims: LocalCluster) -> LocalCluster:
+    """The plugin's members that a test may hurt, also of `dqlite_url`: not those of the session."""
+    return victims
 
 
 @pytest.fixture(scope="module")

@@ -29,7 +29,7 @@ def run(runs):
         Lifecycle,
         settings=settings(
             max_examples=runs, stateful_step_count=STEPS, deadline=None, database=None,
-            suppress_health_check=list(HealthCheck),
+            suppress_health_check=list(HealthCheck), derandomize=False,
         ),
     )  # fmt: skip
 
