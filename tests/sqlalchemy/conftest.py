@@ -1,4 +1,4 @@
-"""Engines on a fresh database of the session's cluster, of the blocking and the asyncio dialect."""
+"""Engines on a fresh database of the session's members, of the blocking and the asyncio dialect."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util.concurrency import greenlet_spawn
 
 from dqlite_node.pytest_plugin import url_of
+from tests.support.swallow import SwallowingProxy
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -55,8 +56,21 @@ def kill_leader(victims):
 
 
 @pytest.fixture
-def url(cluster, url_for):
-    return url_for(cluster.addresses)
+def members(single):
+    """Who has the test's database. Tests that read copies of it override this with `cluster`."""
+    return single
+
+
+@pytest.fixture
+def proxy(single):
+    """In front of a single member; it loses requests, answers and connections when told to."""
+    with SwallowingProxy(single.addresses[0]) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def url(members, url_for):
+    return url_for(members.addresses)
 
 
 @pytest.fixture
@@ -77,11 +91,12 @@ def create(scheme):
 
 
 @pytest.fixture
-def make_engine(cluster, url_for, scheme, create):
-    """Make engines for the test's database."""
+def make_engine(members, url_for, scheme, create):
+    """Make engines for the test's database; `suffix` has options, each behind an "&"."""
 
     def make(suffix="", **options):
-        return create(url_for(cluster.addresses, scheme) + suffix, **options)
+        url = url_for(members.addresses, scheme) + suffix
+        return create(url if "?" in url else url.replace("&", "?", 1), **options)
 
     return make
 

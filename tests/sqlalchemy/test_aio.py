@@ -33,11 +33,7 @@ class Book(Base):
     author_id: Mapped[int] = mapped_column(sa.ForeignKey("authors.id"))
 
 
-#: Keeps the member busy for a moment, and so it must not be one of several, which would elect anew.
-SLOW = sa.text(
-    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500000)"
-    " SELECT max(i) FROM n"
-)
+ENDLESS = sa.text("WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n")
 
 
 @pytest.fixture(params=["dqlite+aio", "sqlite+aiodqlite"])
@@ -111,7 +107,7 @@ def test_a_cancelled_task_gives_up_its_connection(run):
         async def work():
             async with engine.begin() as connection:
                 await connection.execute(sa.insert(Author), {"name": "never"})
-                await connection.execute(SLOW)
+                await connection.execute(ENDLESS)
 
         for _ in range(3):
             task = asyncio.ensure_future(work())
@@ -131,7 +127,7 @@ def test_a_timeout_gives_up_the_connection(run):
     async def test(engine):
         async with engine.connect() as connection:
             with pytest.raises(asyncio.TimeoutError):
-                await asyncio.wait_for(connection.execute(SLOW), 0.05)
+                await asyncio.wait_for(connection.execute(ENDLESS), 0.05)
         async with engine.connect() as connection:
             assert await connection.scalar(sa.text("SELECT 1")) == 1
 

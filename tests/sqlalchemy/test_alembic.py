@@ -55,8 +55,8 @@ def scheme(request):
 
 
 @pytest.fixture
-def migrations(tmp_path, cluster, url_for, scheme):
-    return Migrations(tmp_path, url_for(cluster.addresses, scheme))
+def migrations(tmp_path, members, url_for, scheme):
+    return Migrations(tmp_path, url_for(members.addresses, scheme))
 
 
 def columns(db, table):
@@ -130,8 +130,8 @@ def test_an_offline_script(migrations, make_engine):
         assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1
 
 
-def test_the_asyncio_template(tmp_path, cluster, url_for, db):
-    url = url_for(cluster.addresses, "dqlite+aio")
+def test_the_asyncio_template(tmp_path, members, url_for, db):
+    url = url_for(members.addresses, "dqlite+aio")
     migrations = Migrations(tmp_path, url, "async")
     migrations.add(TABLES, NO_TABLES)
     migrations.add(BATCH, NO_BATCH)

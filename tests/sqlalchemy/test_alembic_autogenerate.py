@@ -66,8 +66,8 @@ def scheme(request):
 
 
 @pytest.fixture
-def migrations(tmp_path, cluster, url_for, scheme):
-    return Migrations(tmp_path, url_for(cluster.addresses, scheme))
+def migrations(tmp_path, members, url_for, scheme):
+    return Migrations(tmp_path, url_for(members.addresses, scheme))
 
 
 def models(kinds=KINDS):
@@ -212,8 +212,8 @@ def test_a_key_that_is_also_a_foreign_key_grows(migrations):
         change(migrations)
 
 
-def test_own_tables_are_nobodys_models(migrations, cluster, database):
-    connection = dqlite_dbapi.connect(cluster.addresses, database)
+def test_own_tables_are_nobodys_models(migrations, members, database):
+    connection = dqlite_dbapi.connect(members.addresses, database)
     dqlite_dbapi.run_transaction(connection, lambda db: db.execute("CREATE TABLE mine (n)"))
     connection.execute("CREATE TABLE dqlite_load (id INTEGER PRIMARY KEY)")
     connection.execute("CREATE TABLE dqlite_migration_lock (id INTEGER PRIMARY KEY)")

@@ -128,16 +128,12 @@ HISTORY = [
     ),
 ]
 KILL = 'op.get_context().config.attributes["kill"]()'
+KEYS = "&foreign_keys=true"
 
 
-@pytest.fixture(params=["dqlite", "sqlite+dqlite"])
-def scheme(request):
-    return request.param
-
-
-@pytest.fixture(params=["", "&foreign_keys=true"])
-def url(request, victims, url_for, scheme):
-    return url_for(victims.addresses, scheme) + request.param
+@pytest.fixture
+def url(victims, url_for, scheme, suffix):
+    return url_for(victims.addresses, scheme) + suffix
 
 
 @pytest.fixture
@@ -191,6 +187,7 @@ def check_bottom(db):
     assert sa.inspect(db).get_table_names() == ["alembic_version"]
 
 
+@pytest.mark.parametrize(("scheme", "suffix"), [("dqlite", ""), ("sqlite+dqlite", KEYS)])
 def test_up_down_and_up(tmp_path, url, db):
     migrations = history(tmp_path, url)
     command.upgrade(migrations.config, "head")
@@ -202,8 +199,15 @@ def test_up_down_and_up(tmp_path, url, db):
     check_top(db)
 
 
-@pytest.mark.parametrize("each", [False, True], ids=["one transaction", "one for each"])
-@pytest.mark.parametrize(("scheme", "kill_in"), [("dqlite", 2), ("sqlite+dqlite", 5)])
+@pytest.mark.parametrize(
+    ("scheme", "kill_in", "suffix", "each"),  # every pair of values occurs
+    [
+        ("dqlite", 2, "", False),
+        ("dqlite", 2, KEYS, True),
+        ("sqlite+dqlite", 5, "", True),
+        ("sqlite+dqlite", 5, KEYS, False),
+    ],
+)
 def test_a_lost_leader(tmp_path, url, db, kill_leader, kill_in, each):
     migrations = history(tmp_path, url, kill_in)
     if each:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import subprocess
 import sys
-from functools import partial
 
 import pytest
 import sqlalchemy as sa
@@ -14,7 +13,7 @@ from alembic.operations import Operations
 from alembic.util import CommandError
 
 import dqlite_dbapi
-from tests.support.migrations import run_revisions
+from tests.support.migrations import Migrations, run_revisions
 from tests.support.recipes import begin_by_oneself, enforce_foreign_keys
 
 pytestmark = pytest.mark.slow
@@ -230,19 +229,15 @@ def test_with_sqlalchemys_recipes_for_sqlite(make_engine, each):
         assert are_on(connection)
 
 
+@pytest.mark.parametrize("scheme", ["dqlite"])
 def test_the_warning_is_heard_with_the_files_of_alembic_init(make_engine, url, tmp_path):
     """Their env.py switches off all loggers that alembic.ini does not name."""
     fill(make_engine())
-    alembic = [sys.executable, "-m", "alembic"]
-    run_in_folder = partial(subprocess.run, cwd=tmp_path, check=True, capture_output=True)
-    run_in_folder([*alembic, "init", "migrations"])
+    Migrations(tmp_path, url).add('op.execute("INSERT INTO children0 VALUES (9, 9)")')
     ini = tmp_path / "alembic.ini"
     ini.write_text(ini.read_text().replace("driver://user:pass@localhost/dbname", url))
-    run_in_folder([*alembic, "revision", "-m", "one"])
-    (revision,) = (tmp_path / "migrations" / "versions").glob("*.py")
-    change = 'op.execute("INSERT INTO children0 VALUES (9, 9)")'
-    revision.write_text(revision.read_text().replace("pass", change, 1))
-    done = run_in_folder([*alembic, "upgrade", "head"], text=True)
+    line = [sys.executable, "-m", "alembic", "upgrade", "head"]
+    done = subprocess.run(line, cwd=tmp_path, check=True, capture_output=True, text=True)
     assert "rows break foreign keys" in done.stderr
 
 

@@ -294,12 +294,12 @@ def test_members_of_another_program(url_for, scheme):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-def test_a_revision_cannot_go_on_with_a_new_connection(victims, url_for, scheme, kill_leader):
-    db = sa.create_engine(url_for(victims.addresses, scheme), poolclass=sa.NullPool)
+def test_a_revision_cannot_go_on_with_a_new_connection(proxy, url_for, scheme):
+    db = sa.create_engine(url_for([proxy.address], scheme), poolclass=sa.NullPool)
 
     def stubborn(op):
         op.execute("COMMIT")
-        kill_leader()
+        proxy.cut()
         with pytest.raises(sa.exc.OperationalError, match="up to 'upgrade  -> 1' are stored"):
             op.execute("CREATE TABLE late (n)")
         op.get_bind().rollback()
@@ -364,9 +364,11 @@ def test_a_wrong_lock_timeout(db, timeout):
 def test_writers_are_waited_for(db, make_engine):
     writer = make_engine().connect()
     writer.exec_driver_sql("CREATE TABLE theirs (n)")
-    threading.Timer(0.5, lambda: (writer.commit(), writer.close())).start()
+    commit = threading.Timer(0.5, lambda: (writer.commit(), writer.close()))
+    commit.start()
     with db.connect() as connection:
         run_revisions(connection, [create("a")])
+    commit.join()
     assert tables(db) == {"a", "theirs", "alembic_version"}
 
 

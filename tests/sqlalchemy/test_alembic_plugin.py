@@ -44,14 +44,14 @@ def test_the_package_has_its_names_and_modules():
 
 
 @pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite"])
-def test_a_connection_that_is_made_before_alembic_is_imported(cluster, url_for, scheme):
-    connect = f"connection = sa.create_engine({url_for(cluster.addresses, scheme)!r}).connect()"
+def test_a_connection_that_is_made_before_alembic_is_imported(members, url_for, scheme):
+    connect = f"connection = sa.create_engine({url_for(members.addresses, scheme)!r}).connect()"
     found = output(connect, IMPL.format("connection"), SQLITE, "connection.invalidate()")
     assert found == ["DqliteImpl", "SQLiteImpl"]
 
 
-def test_an_alembic_that_loads_no_plugins(cluster, url_for):
-    create = f"engine = sa.create_engine({url_for(cluster.addresses, 'sqlite+dqlite')!r})"
+def test_an_alembic_that_loads_no_plugins(members, url_for):
+    create = f"engine = sa.create_engine({url_for(members.addresses, 'sqlite+dqlite')!r})"
     connect = "import alembic; connection = engine.connect()"
     found = output(
         create, NO_PLUGINS, connect, IMPL.format("connection"), "connection.invalidate()"

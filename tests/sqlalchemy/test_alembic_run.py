@@ -47,8 +47,8 @@ def stored(db):
 
 
 @pytest.fixture
-def migrations(tmp_path, cluster, url_for):
-    return Migrations(tmp_path, url_for(cluster.addresses))
+def migrations(tmp_path, members, url_for):
+    return Migrations(tmp_path, url_for(members.addresses))
 
 
 def edit_env(migrations, old, new):
@@ -411,9 +411,9 @@ def test_a_transaction_begun_after_configure_is_the_callers(db, options, has_blo
 
 
 @blocking
-def test_a_dry_run_with_run_sync(db, cluster, url_for):
+def test_a_dry_run_with_run_sync(db, members, url_for):
     async def dry_run():
-        engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+        engine = create_async_engine(url_for(members.addresses, "dqlite+aio"))
         async with engine.connect() as connection:
             context = await connection.run_sync(configure, [table("a")])
             trial = await connection.begin()
@@ -465,9 +465,9 @@ def test_the_caller_may_roll_a_run_back(db, own_log):
 
 @blocking
 @pytest.mark.parametrize("template", ["generic", "async"])
-def test_env_py_that_never_commits_fails(tmp_path, cluster, url_for, db, template):
+def test_env_py_that_never_commits_fails(tmp_path, members, url_for, db, template):
     scheme = "dqlite+aio" if template == "async" else "dqlite"
-    migrations = Migrations(tmp_path, url_for(cluster.addresses, scheme), template)
+    migrations = Migrations(tmp_path, url_for(members.addresses, scheme), template)
     migrations.add('op.execute("CREATE TABLE a (n)")')
     first = 'connection.exec_driver_sql("PRAGMA cache_size = 99"); '
     edit_env(migrations, "context.configure(", first + "context.configure(")

@@ -21,7 +21,6 @@ from sqlalchemy.util.concurrency import await_only
 from dqlite_dbapi import Busy
 from dqlite_node.pytest_plugin import url_of
 from sqlalchemy_dqlite import run_transaction
-from tests.support.swallow import SwallowingProxy
 
 #: SQLAlchemy warns when a session rolls back a connection that has committed.
 ENDED_ALREADY = pytest.mark.filterwarnings("ignore:transaction already deassociated")
@@ -39,12 +38,6 @@ class Order(Base):
 class Entry(Base):
     __tablename__ = "entries"
     id: Mapped[int] = mapped_column(primary_key=True)
-
-
-@pytest.fixture
-def proxy(single):
-    with SwallowingProxy(single.addresses[0]) as proxy:
-        yield proxy
 
 
 @pytest.fixture

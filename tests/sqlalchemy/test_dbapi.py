@@ -20,6 +20,12 @@ def scheme(request):
 
 
 @pytest.fixture
+def members(cluster):
+    """Reads may go to the copies of followers."""
+    return cluster
+
+
+@pytest.fixture
 def items(make_engine):
     """An engine with one connection, and a table with one row."""
     engine = make_engine(pool_size=1, max_overflow=0)

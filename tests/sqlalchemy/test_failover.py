@@ -1,4 +1,4 @@
-"""What SQLAlchemy's pool and transactions do when the leader dies."""
+"""What SQLAlchemy's pool and transactions do when the leader dies, or their connection."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, registry, sessionmaker
 
 from sqlalchemy_dqlite import run_transaction
+from tests.support.pools import wait_until
 
 ITEMS = sa.Table("items", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True))
 
@@ -31,6 +32,14 @@ def make_items(victims, url_for, scheme, create):
         return engine
 
     return make
+
+
+@pytest.fixture
+def proxied(proxy, url_for, scheme, create):
+    """An engine that loses its connections by `proxy.cut()`."""
+    engine = create(url_for([proxy.address], scheme))
+    ITEMS.metadata.create_all(engine)
+    return engine
 
 
 def leader_of(connection):
@@ -89,14 +98,13 @@ def test_every_pooled_connection_recovers(make_items, kill_leader):
     assert all(failure.is_retryable for failure in failures)
 
 
-def test_savepoints_are_lost_with_their_transaction(make_items, kill_leader):
-    engine = make_items()
-    with engine.connect() as connection:
+def test_savepoints_are_lost_with_their_transaction(proxied, proxy):
+    with proxied.connect() as connection:
         connection.execute(ITEMS.insert(), {"id": 1})
         outer = connection.begin_nested()
         connection.execute(ITEMS.insert(), {"id": 2})
         inner = connection.begin_nested()
-        kill_leader()
+        proxy.cut()
         with pytest.raises(DBAPIError):
             connection.execute(ITEMS.insert(), {"id": 3})
         inner.rollback()
@@ -105,18 +113,16 @@ def test_savepoints_are_lost_with_their_transaction(make_items, kill_leader):
         with connection.begin_nested():
             connection.execute(ITEMS.insert(), {"id": 4})
         connection.commit()
-    assert stored(engine) == [4]
+    assert stored(proxied) == [4]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_a_savepoint_cannot_outlive_its_transaction(make_items, kill_leader, end):
-    engine = make_items()
-    with engine.connect() as connection:
+def test_a_savepoint_cannot_outlive_its_transaction(proxied, proxy, end):
+    with proxied.connect() as connection:
         connection.execute(ITEMS.insert(), {"id": 1})
         lost = connection.begin_nested()
         connection.execute(ITEMS.insert(), {"id": 2})
-        kill_leader()
+        proxy.cut()
         if end == "commit":
             with pytest.raises(DBAPIError) as caught:
                 lost.commit()
@@ -134,22 +140,21 @@ def test_a_savepoint_cannot_outlive_its_transaction(make_items, kill_leader, end
             connection.execute(ITEMS.insert(), {"id": 5})
         kept.commit()
         connection.commit()
-    assert stored(engine) == [3, 5]
+    assert stored(proxied) == [3, 5]
 
 
-def test_a_session_starts_again(make_items, kill_leader):
-    engine = make_items()
-    with Session(engine) as session:
+def test_a_session_starts_again(proxied, proxy):
+    with Session(proxied) as session:
         session.add(Item(id=1))
         session.flush()
-        kill_leader()
+        proxy.cut()
         session.add(Item(id=2))
         with pytest.raises(DBAPIError):
             session.commit()
         session.rollback()
         session.add(Item(id=3))
         session.commit()
-    assert stored(engine) == [3]
+    assert stored(proxied) == [3]
 
 
 def test_run_transaction_under_load(victims, url_for, kill_leader):
@@ -169,7 +174,7 @@ def test_run_transaction_under_load(victims, url_for, kill_leader):
     threads = [threading.Thread(target=work, args=(first,)) for first in range(1, 5)]
     for thread in threads:
         thread.start()
-    time.sleep(0.2)
+    wait_until(lambda: done)
     kill_leader()
     before = len(done)
     while len(done) < before + 20 and any(thread.is_alive() for thread in threads):

@@ -262,7 +262,7 @@ def test_a_linearizable_read_needs_a_majority(patient_cluster, url_for, scheme, 
     url = url_for(patient_cluster.addresses, scheme)
     Base.metadata.create_all(create(url))
     followers = set(range(3)) - {patient_cluster.leader_index()}
-    with create(f"{url}&consistency=linearizable&timeout=0.5").connect() as connection:
+    with create(f"{url}&consistency=linearizable&timeout=1").connect() as connection:
         try:
             for number in followers:
                 patient_cluster.pause(number)

@@ -97,8 +97,8 @@ def test_a_session_does_not_go_on_after_its_commit_has_ended_the_lock(db):
         assert not session.dispatch.after_begin
 
 
-def test_a_forgotten_connection_keeps_its_lock_and_leaves_the_pool(cluster, url_for):
-    url = url_for(cluster.addresses)
+def test_a_forgotten_connection_keeps_its_lock_and_leaves_the_pool(members, url_for):
+    url = url_for(members.addresses)
     engine = sa.create_engine(url)
     acquire_lock(engine.connect(), "job")
 
@@ -118,8 +118,8 @@ def test_a_forgotten_connection_keeps_its_lock_and_leaves_the_pool(cluster, url_
     engine.dispose()
 
 
-def test_a_forgotten_block_keeps_its_lock(cluster, url_for):
-    url = url_for(cluster.addresses)
+def test_a_forgotten_block_keeps_its_lock(members, url_for):
+    url = url_for(members.addresses)
     engine = sa.create_engine(url)
     connection = ExitStack().enter_context(lock(engine, "job"))
     gc.collect()
@@ -202,9 +202,9 @@ def test_run_transaction_on_a_connection_survives_a_failover_unless_it_has_a_loc
     assert sa.inspect(engine).has_table("t")
 
 
-def test_run_transaction_takes_an_async_connection(cluster, url_for):
+def test_run_transaction_takes_an_async_connection(members, url_for):
     async def main():
-        engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+        engine = create_async_engine(url_for(members.addresses, "dqlite+aio"))
         with pytest.raises(sa.exc.InvalidRequestError, match="uncommitted writes"):  # noqa: PT012
             async with lock(engine, "job") as connection:
                 await run_transaction(connection, lambda c: c.exec_driver_sql("CREATE TABLE t (a)"))
@@ -216,8 +216,8 @@ def test_run_transaction_takes_an_async_connection(cluster, url_for):
     asyncio.run(main())
 
 
-def test_a_connection_that_is_forgotten_in_a_transaction_releases_its_lock(cluster, url_for):
-    engine = sa.create_engine(url_for(cluster.addresses))
+def test_a_connection_that_is_forgotten_in_a_transaction_releases_its_lock(members, url_for):
+    engine = sa.create_engine(url_for(members.addresses))
     forgotten = engine.connect()
     acquire_lock(forgotten, "job")
     forgotten.exec_driver_sql("CREATE TABLE t (a)")
@@ -231,10 +231,10 @@ def test_a_connection_that_is_forgotten_in_a_transaction_releases_its_lock(clust
     engine.dispose()
 
 
-def test_a_reconnect_does_not_hide_a_lost_lock(create, url_for, victims, scheme, kill_leader):
-    with create(url_for(victims.addresses, scheme)).connect() as connection:
+def test_a_reconnect_does_not_hide_a_lost_lock(create, url_for, proxy, scheme):
+    with create(url_for([proxy.address], scheme)).connect() as connection:
         acquire_lock(connection, "job")
-        kill_leader()
+        proxy.cut()
         for _ in range(3):
             with raises(LockLost):
                 connection.execute(SELECT)
@@ -247,10 +247,10 @@ def test_a_reconnect_does_not_hide_a_lost_lock(create, url_for, victims, scheme,
             assert connection.scalar(SELECT) == 1
 
 
-def test_the_end_of_the_block_reports_a_loss(create, url_for, victims, scheme, kill_leader):
-    engine = create(url_for(victims.addresses, scheme))
+def test_the_end_of_the_block_reports_a_loss(create, url_for, proxy, scheme):
+    engine = create(url_for([proxy.address], scheme))
     with raises(LockLost), lock(engine, "job"):
-        kill_leader()
+        proxy.cut()
     assert is_free(engine)
 
 
@@ -271,8 +271,8 @@ def test_what_cannot_hold_a_lock_is_refused(db):
         lock(sa.create_engine("sqlite://"), "job")
 
 
-def test_tasks_take_turns(cluster, url_for):
-    engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+def test_tasks_take_turns(members, url_for):
+    engine = create_async_engine(url_for(members.addresses, "dqlite+aio"))
 
     async def count():
         async with lock(engine, "job") as connection, AsyncSession(connection) as session:
@@ -299,8 +299,8 @@ def test_tasks_take_turns(cluster, url_for):
     asyncio.run(main())
 
 
-def test_a_cancelled_task_releases_its_lock(cluster, url_for):
-    engine = create_async_engine(url_for(cluster.addresses, "dqlite+aio"))
+def test_a_cancelled_task_releases_its_lock(members, url_for):
+    engine = create_async_engine(url_for(members.addresses, "dqlite+aio"))
 
     async def hold(has_lock):
         async with lock(engine, "job"):

@@ -34,8 +34,8 @@ def test_a_second_connection_causes_one_warning(db, own_log):
     assert "second connection" in message
 
 
-def test_another_database_is_not_affected(db, url_for, cluster, scheme, database, create, own_log):
-    other = create(url_for(cluster.addresses, scheme).replace(database, database + "_other"))
+def test_another_database_is_not_affected(db, url_for, members, scheme, database, create, own_log):
+    other = create(url_for(members.addresses, scheme).replace(database, database + "_other"))
 
     def revision(_):
         assert sa.inspect(other).get_table_names() == []

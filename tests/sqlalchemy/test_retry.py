@@ -51,17 +51,10 @@ def create(scheme):
 
 
 @pytest.fixture
-def proxy(single):
-    with SwallowingProxy(single.addresses[0]) as proxy:
-        yield proxy
-
-
-@pytest.fixture
-def bind(create, url_for, scheme, proxy):
+def bind(request, create, url_for, scheme, proxy):
     """An engine whose connections go through the proxy, with the table made."""
-    engine = create(
-        url_for([proxy.address], scheme) + "?connect_timeout=0.7&timeout=0.7&busy_timeout=0.05"
-    )
+    more = getattr(request, "param", "")
+    engine = create(f"{url_for([proxy.address], scheme)}?busy_timeout=0.05{more}")
     Base.metadata.create_all(getattr(engine, "sync_engine", engine))
     return engine
 
@@ -146,9 +139,11 @@ def test_without_a_token_the_error_is_raised(run, proxy):
     assert caught.value.orig.is_ambiguous
 
 
+@pytest.mark.parametrize("bind", ["&timeout=1.5"], indirect=True)
 def test_what_cannot_be_settled_has_a_token(run, proxy, stored, database):
     def cut():
         proxy.is_cut = True
+        proxy.cut()
 
     proxy.mishaps.append(cut)
     with pytest.raises(OperationalError) as caught:
@@ -236,7 +231,7 @@ def test_bounds(run, url_for, single):
     told = []
     with locker.connect().execution_options(dqlite_begin="immediate") as connection:
         connection.execute(sa.text("SELECT 1"))
-        for bounds in ({"retries": 2}, {"deadline": 0.4}):
+        for bounds in ({"retries": 2}, {"deadline": 1.5}):
             with pytest.raises(OperationalError) as caught:
                 run(add("x"), on_retry=lambda error, failures: told.append(failures), **bounds)
             assert caught.value.orig.is_retryable

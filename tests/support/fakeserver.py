@@ -60,6 +60,15 @@ class FakeServer:
         host, port = self._listener.getsockname()
         return f"{host}:{port}"
 
+    def cut(self) -> None:
+        """Close all connections that are open now."""
+        connections, self._connections = self._connections, []
+        for connection in connections:
+            try:
+                connection.shutdown(socket.SHUT_RDWR)
+            except OSError:
+                continue
+
     def __enter__(self) -> FakeServer:
         self._start(self._accept)
         return self
@@ -74,11 +83,7 @@ class FakeServer:
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
         self._threads[0].join()  # it may have accepted one more
-        for connection in self._connections:
-            try:
-                connection.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                continue
+        self.cut()
         for thread in self._threads:
             thread.join()
 

@@ -80,15 +80,6 @@ class TLSProxy(FakeServer):
         self._target = (host, int(port))
         self._context = context
 
-    def cut(self) -> None:
-        """Close all connections that are open now."""
-        connections, self._connections = self._connections, []
-        for connection in connections:
-            try:
-                connection.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                continue
-
     def _relay(self, accepted: socket.socket) -> None:
         accepted.settimeout(_PATIENCE)
         with (

@@ -15,8 +15,8 @@ ON_OTHER = "CREATE TRIGGER it AFTER INSERT ON other"
 
 
 @pytest.fixture
-def connection(cluster, database):
-    with dqlite_dbapi.connect(cluster.addresses, database) as connection:
+def connection(members, database):
+    with dqlite_dbapi.connect(members.addresses, database) as connection:
         connection.executescript(TABLES)
         yield connection
     connection.close()

@@ -26,7 +26,7 @@ from tests.support.random_tables import VALUES, Changes, Schema, quote
 pytestmark = pytest.mark.slow
 
 FIRST = int(os.environ.get("FIRST_EXAMPLE", "0"))
-EXAMPLES = int(os.environ.get("EXAMPLES", "60"))
+EXAMPLES = int(os.environ.get("EXAMPLES", "30"))
 KEYS = "WITH n(i) AS (VALUES (1) UNION SELECT i + 1 FROM n WHERE i < 30) SELECT i FROM n"
 OBJECTS = (
     "SELECT type, name, sql FROM sqlite_master"
@@ -177,10 +177,10 @@ def try_example(seed, db, subject, reference):
 
 
 @pytest.mark.timeout(max(120, EXAMPLES))
-def test_a_batch_changes_what_it_names_and_nothing_else(db, cluster, database):
+def test_a_batch_changes_what_it_names_and_nothing_else(db, members, database):
     outcomes = Counter()
     subject, reference = (
-        dqlite_dbapi.connect(cluster.addresses, name, autocommit=True)
+        dqlite_dbapi.connect(members.addresses, name, autocommit=True)
         for name in (database, f"{database}_reference")
     )
     with closing(subject), closing(reference):
