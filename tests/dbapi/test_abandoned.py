@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 
 import pytest
@@ -41,10 +42,11 @@ def time_out_in_transaction(addresses, database):
 
 
 def cancel(addresses, database):
-    with closing(connect(addresses, database)) as connection:
-        threading.Timer(0.3, connection.cancel).start()
-        with pytest.raises(Interrupted):
-            connection.execute(LONG)
+    with closing(connect(addresses, database)) as connection, ThreadPoolExecutor() as threads:
+        running = threads.submit(connection.execute, LONG)
+        while not wait([running], 0.3).done:  # a cancel before the call has no effect
+            connection.cancel()
+        assert isinstance(running.exception(), Interrupted)
 
 
 def cancel_a_task(addresses, database):
@@ -119,4 +121,4 @@ def test_rows_on_their_way_do_not_hold_up_the_next_statement(single, database):
         began = time.monotonic()
         cursor.close()
         assert connection.execute("SELECT 2").fetchone() == (2,)
-        assert time.monotonic() - began < 6
+        assert time.monotonic() - began < 10

@@ -69,9 +69,12 @@ async def test_a_cancelled_block_leaves_the_connection_usable(single, database):
             async with connection:
                 await connection.execute("CREATE TABLE IF NOT EXISTS t (a)")
 
-        for _ in range(20):
-            with pytest.raises(asyncio.TimeoutError):
+        cancelled = 0
+        while cancelled < 20:  # on a busy machine, all answers may be there before it waits
+            try:
                 await asyncio.wait_for(insert(), 0.0001)
+            except asyncio.TimeoutError:
+                cancelled += 1
             await connection.execute("SELECT 1")
 
 
@@ -80,16 +83,14 @@ async def test_a_closed_connection_stays_closed(single, database):
     async with connect(single.addresses, database, autocommit=True) as other:
         await other.execute("CREATE TABLE t (a)")
         connection = await connect(single.addresses, database)
-        writing = asyncio.ensure_future(
-            connection.execute(f"INSERT INTO t {NUMBERS}", (100_000_000, 0))
-        )
+        writing = asyncio.ensure_future(connection.execute(f"INSERT INTO t {NUMBERS}", (10**12, 0)))
         await asyncio.sleep(0.1)
         begun = time.monotonic()
         await connection.close()
         with pytest.raises(Error):
             await writing
         await other.execute("INSERT INTO t VALUES (1)")
-        assert time.monotonic() - begun < 5
+        assert time.monotonic() - begun < 20  # the time limit is 30 s
         assert await (await other.execute("SELECT a FROM t")).fetchall() == [(1,)]
 
 

@@ -58,7 +58,7 @@ def test_work_is_seen_by_others_after_commit(connect, connection, table):
 
 def test_connecting_does_not_wait_for_a_writer(connect, connection, table):
     connection.execute("INSERT INTO t VALUES (4, 'four')")
-    other = connect(connect_timeout=2)
+    other = connect(busy_timeout=1000)
     assert ids(other) == [1, 2, 3]
 
 
@@ -239,7 +239,7 @@ def test_the_wait_for_another_writer_can_be_shortened_later(connect, connection,
     waiting = connect(autocommit=True, busy_timeout=60, timeout=90)
     connection.execute("DELETE FROM t WHERE id = 1")
     begun = time.monotonic()
-    waiting.timeout = 2
+    waiting.timeout = 4
     with pytest.raises(Busy):
         waiting.execute("DELETE FROM t")
     waiting.timeout = 90
@@ -261,10 +261,10 @@ def test_no_time_limit_is_exceeded_for_another_writer(connect, connection, table
 
 
 def test_a_script_waits_for_another_writer_after_a_transaction_s_time(connect, connection, table):
-    other = connect(autocommit=True, transaction_timeout=0.5)
+    other = connect(autocommit=True, transaction_timeout=60)
     other.execute("SELECT 1")
     connection.execute("DELETE FROM t")
-    time.sleep(0.6)
+    other.executor.transaction.deadline -= 60  # as if that time had passed
     commit = threading.Timer(0.3, connection.commit)
     commit.start()
     other.executescript("INSERT INTO t VALUES (4, 'four')")

@@ -151,7 +151,7 @@ def test_an_open_transaction_is_lost(client, tenant, database):
 def test_a_writer_is_waited_for_or_disconnected(cluster, client, new_client, tenant, database):  # noqa: F811
     tenant.execute("INSERT INTO t VALUES (1)")
     with pytest.raises(Busy, match="was not removed") as caught:
-        new_client(cluster.addresses, timeout=2).drop_database(database)
+        new_client(cluster.addresses, timeout=4).drop_database(database)
     assert "force=True" in caught.value.hint
     assert client.drop_database(database, force=True)
     with pytest.raises(OperationalError) as caught:

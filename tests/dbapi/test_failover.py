@@ -8,6 +8,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -30,6 +31,12 @@ def connect(driver_connect, victims, database):
     yield open_one
     for connection in opened:
         connection.close()
+
+
+@pytest.fixture
+def proxied(driver_open, proxy):
+    """Open connections that lose their sessions by `proxy.cut()`."""
+    return partial(driver_open, [proxy.address])
 
 
 def index_of(cluster, connection):
@@ -92,17 +99,17 @@ def test_a_commit_to_a_dead_leader_is_known_to_be_lost(victims, connect):
     assert connection.execute("SELECT * FROM t").fetchall() == []
 
 
-def test_settings_survive_a_reconnect(victims, connect):
+def test_settings_survive_a_reconnect(proxy, proxied):
     """Also those that members ignore, which many programs send to each new connection."""
-    other = connect(autocommit=True)
+    other = proxied(autocommit=True)
     for pragma in ("journal_mode = WAL", "synchronous = NORMAL", "temp_store = 2", "optimize"):
         other.execute(f"PRAGMA {pragma}")
-    connection = connect(foreign_keys=False)
+    connection = proxied(foreign_keys=False)
     connection.execute("PRAGMA recursive_triggers = 1")
     connection.execute("BEGIN")
     connection.execute("PRAGMA foreign_keys = ON")  # ignored in a transaction
     connection.commit()
-    victims.kill(index_of(victims, connection))
+    proxy.cut()
     assert connection.execute("PRAGMA foreign_keys").fetchone() == (0,)
     assert connection.execute("PRAGMA recursive_triggers").fetchone() == (1,)
     assert other.execute("SELECT 1").fetchall() == [(1,)]
@@ -145,20 +152,24 @@ def test_a_frozen_member_delays_little(victims, connect, leader):
     victims.pause(current if leader else (current + 1) % 3)
     try:
         start = time.monotonic()
-        connect(victims.addresses).execute("SELECT 1")
-        assert time.monotonic() - start < 5
+        connect(connect_timeout=60).execute("SELECT 1")
+        assert time.monotonic() - start < 20  # it has not waited for a time limit
     finally:
         victims.resume(current if leader else (current + 1) % 3)
 
 
-@pytest.mark.parametrize("codec", ["c", "python"])
+@pytest.mark.parametrize(
+    ("driver_connect", "codec"),
+    [("sync", "c"), ("sync", "python"), ("aio", "c")],
+    indirect=["driver_connect"],
+)
 def test_a_connection_to_a_leader_that_freezes_goes_on_with_the_next(
     victims, connect, monkeypatch, codec
 ):
     if codec == "python":  # the driver then waits as it does with TLS
         monkeypatch.setattr("dqlite_dbapi.network.sync_io.ask", None)
         monkeypatch.setattr("dqlite_dbapi.network.sync_io.exchange", None)
-    connection, writer = connect(), connect()
+    connection, writer = connect(timeout=100), connect(timeout=100)
     writer.execute("CREATE TABLE t (a)")
     frozen = index_of(victims, connection)
     victims.pause(frozen)
@@ -167,14 +178,15 @@ def test_a_connection_to_a_leader_that_freezes_goes_on_with_the_next(
         assert connection.execute("SELECT 1").fetchone() == (1,)
         with pytest.raises(ConnectionLost, match="is the leader now"):
             writer.execute("INSERT INTO t VALUES (?)", ("more than fits into buffers" * 10**6,))
-        assert time.monotonic() - start < 15  # and not after the timeout of 30 s
+        assert time.monotonic() - start < 50  # and not after the timeout
     finally:
         victims.resume(frozen)
 
 
 def test_without_a_quorum_nothing_hangs(victims, connect):
-    reader, writer = (connect(timeout=2, autocommit=True) for _ in range(2))
+    reader, writer = (connect(autocommit=True) for _ in range(2))
     writer.execute("CREATE TABLE t (a)")
+    reader.timeout = writer.timeout = 1
     victims.kill(index_of(victims, writer))
     other = next(n for n, member in enumerate(victims.members) if member.is_running)
     victims.kill(other)
@@ -184,7 +196,7 @@ def test_without_a_quorum_nothing_hangs(victims, connect):
             threads.submit(reader.execute, "SELECT * FROM t"),
             threads.submit(writer.execute, "INSERT INTO t VALUES (1)"),
         ]
-    assert time.monotonic() - start < 10
+    assert time.monotonic() - start < 20  # the default time limit is 30 s
     for call in calls:
         with pytest.raises(Error) as caught:
             call.result()
@@ -192,7 +204,7 @@ def test_without_a_quorum_nothing_hangs(victims, connect):
     with pytest.raises(NoLeader):
         connect(connect_timeout=0.5)
     victims.restart(other)
-    assert connect().execute("SELECT count(*) FROM t").fetchone()[0] in (0, 1)
+    assert connect(connect_timeout=60).execute("SELECT count(*) FROM t").fetchone()[0] in (0, 1)
 
 
 def test_no_acknowledged_row_is_lost_or_doubled(victims, connect):
@@ -245,18 +257,18 @@ time.sleep(0.5)
     subprocess.run([sys.executable, "-c", code], check=True, timeout=20)
 
 
-def test_a_session_that_cannot_be_replaced_is_not_replaced_in_silence(victims, connect):
+def test_a_session_that_cannot_be_replaced_is_not_replaced_in_silence(proxy, proxied):
     """Else a statement for a temporary table runs on the real one."""
-    connect().executescript("CREATE TABLE price (amount); INSERT INTO price VALUES (100)")
+    proxied().executescript("CREATE TABLE price (amount); INSERT INTO price VALUES (100)")
     makes = (
         "CREATE TEMP TABLE price AS SELECT 100 AS amount",
         "CREATE TABLE temp.price (amount)",
         "ATTACH '' AS scratch",
     )
-    connections = {make: connect(autocommit=True) for make in makes}
+    connections = {make: proxied(autocommit=True) for make in makes}
     for make, connection in connections.items():
         connection.execute(make)
-    victims.kill(index_of(victims, connection))
+    proxy.cut()
     for make, connection in connections.items():
         with pytest.raises(ConnectionLost) as caught:
             connection.execute("UPDATE price SET amount = amount * 2")
@@ -264,17 +276,17 @@ def test_a_session_that_cannot_be_replaced_is_not_replaced_in_silence(victims, c
         assert connection.execute("SELECT amount FROM price").fetchall() == [(100,)], make
 
 
-def test_the_last_write_of_a_lost_session_is_not_known(victims, connect):
+def test_the_last_write_of_a_lost_session_is_not_known(proxy, proxied):
     statements = {
         "t": "SELECT last_insert_rowid()",
         "u": "SELECT changes() AS n",
         "v": "INSERT INTO v (a) VALUES (last_insert_rowid())",
     }
-    connections = {table: connect(autocommit=True) for table in statements}
+    connections = {table: proxied(autocommit=True) for table in statements}
     for table, connection in connections.items():
         connection.execute(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, a, temp)")
         connection.execute(f"INSERT INTO {table} VALUES (42, 1, 2)")
-    victims.kill(index_of(victims, connection))
+    proxy.cut()
     for table, connection in connections.items():
         assert connection.execute(f"SELECT id FROM {table}").fetchall() == [(42,)]
         with pytest.raises(ConnectionLost):

@@ -28,6 +28,7 @@ from dqlite_dbapi import (
 from tests.support.allocations import allocates_less_than
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, about, failure, message, text
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -35,6 +36,7 @@ DONE, PART = b"\xff" * 8, b"\xee" * 8
 RESULT = message(6, bytes(16))
 MEMORY = 32 << 20
 ENOUGH = 1000
+SHORT = 0.25  #: seconds, as the time limit of what must run into it
 
 
 def rows(marker, count=1):
@@ -80,7 +82,7 @@ def peer(transport, driver_connect, database):
         def open_one(answer, greet=greet, **options):
             seen = Peer(answer, greet)
             server = stack.enter_context(FakeServer(seen, transport.context))
-            options = {"timeout": 0.25, "autocommit": True, **transport.options, **options}
+            options = {"autocommit": True, **transport.options, **options}
             connection = driver_connect(server.address, database, **options)
             stack.callback(connection.close)
             return connection, seen
@@ -167,7 +169,7 @@ ANSWERS = {
 @pytest.mark.parametrize(("answer", "kind"), ANSWERS.values(), ids=list(ANSWERS))
 @pytest.mark.parametrize("sql", ["SELECT 1", "DELETE FROM t"])
 def test_bad_answers(answer, kind, sql, peer):
-    connection, seen = peer(answer)
+    connection, seen = peer(answer, timeout=SHORT if kind is LATE else 30)
     with little(), pytest.raises(Error) as caught:
         connection.execute(sql)
     assert caught.value.is_disconnect
@@ -175,7 +177,7 @@ def test_bad_answers(answer, kind, sql, peer):
         assert caught.value.is_ambiguous
         kind = (CommitUnknown, ProtocolViolation)
     assert isinstance(caught.value, kind)
-    assert connection.closed or seen.is_over.wait(5)
+    assert connection.closed or seen.is_over.wait(30)
 
 
 def test_a_setting_that_is_refused_is_an_error_of_connecting(peer):
@@ -195,12 +197,13 @@ def test_a_member_that_another_program_hosts(peer, is_old):
         greeting = ScriptedCluster({"h:1": "h:1"}).answers("h:1", connection.recv(65536))
         unknown = failure(1, "no such function: dqlite_session")
         connection.sendall(greeting.removesuffix(about()) + unknown)
-        assert b"read_uncommitted" in connection.recv(65536)
+        request = connection.recv(65536)  # none, if the driver has found the greeting too slow
+        assert b"read_uncommitted" in request or not request
         connection.sendall((RESULT if is_old else failure(23, "not authorized")) + RESULT)
 
     if is_old:
         with pytest.raises(NoLeader) as caught:
-            peer(end, hello, connect_timeout=0.3)
+            peer(end, hello)
         assert "1.18.6" in str(caught.value)
     else:
         connection, _ = peer(send(RESULT), hello)
@@ -231,7 +234,7 @@ def test_bad_rows(body, peer):
     with little(), pytest.raises(ProtocolViolation) as caught:
         connection.execute("SELECT 1")
     assert caught.value.is_disconnect
-    assert seen.is_over.wait(5)
+    assert seen.is_over.wait(30)
 
 
 def test_text_that_is_not_utf8_is_an_error_of_that_statement(peer):
@@ -279,14 +282,14 @@ SECOND_PARTS = {
 
 @pytest.mark.parametrize(("answer", "kind"), SECOND_PARTS.values(), ids=list(SECOND_PARTS))
 def test_bad_second_parts(answer, kind, peer):
-    connection, seen = peer(answer)
+    connection, seen = peer(answer, timeout=1.5 if kind is LATE else 30)
     cursor = connection.execute("SELECT 1")
     with little():
         assert cursor.fetchone() == (5,)
         with pytest.raises(kind) as caught:
             cursor.fetchone()
     assert caught.value.is_disconnect
-    assert seen.is_over.wait(5)
+    assert seen.is_over.wait(30)
 
 
 @pytest.mark.parametrize("leave", ["close", "another statement"])
@@ -296,6 +299,7 @@ def test_rows_without_end_can_be_left(leave, peer):
     with little(30.0):
         cursor = connection.execute("SELECT 1")
         assert len(cursor.fetchmany(ENOUGH)) == ENOUGH
+        connection.timeout = SHORT
         cursor.close()
         del cursor
         if leave == "close":
@@ -303,7 +307,7 @@ def test_rows_without_end_can_be_left(leave, peer):
         else:
             with pytest.raises(Error):
                 connection.execute("DELETE FROM t")
-    assert leave != "close" or seen.is_over.wait(5)
+    assert leave != "close" or seen.is_over.wait(30)
 
 
 def test_parts_with_other_columns(peer):
@@ -319,15 +323,20 @@ def test_an_answer_that_nobody_has_asked_for(sql, peer):
 
     def twice(connection):
         connection.sendall(rows(DONE))
-        time.sleep(0.02)
-        connection.sendall(rows(DONE, 9))
+        if not was_sent.is_set():
+            was_read.wait(30)
+            connection.sendall(rows(DONE, 9))
+            was_sent.set()
 
+    was_read, was_sent = threading.Event(), threading.Event()
     connection, seen = peer(twice, autocommit=False)
     assert connection.execute("SELECT 1").fetchall() == [(5,)]
-    time.sleep(0.1)
+    was_read.set()
+    was_sent.wait()
+    time.sleep(0.1)  # for the event loop to receive it
     with suppress(Error):
         assert connection.execute(sql).fetchall() == [(5,)]
-    assert seen.opened > 1
+    wait_until(lambda: seen.opened > 1)
 
 
 def test_a_list_of_thousands_of_members(peer):
@@ -362,11 +371,12 @@ def test_an_answer_that_comes_too_late_is_nobodys(peer):
     finally:
         is_late.set()
     was_sent.wait()
+    connection.timeout = 30
     assert connection.execute("SELECT 1").fetchall() == [(5,)]
 
 
 def test_a_member_that_does_not_answer_a_write_leaves_it_unknown(peer):
-    connection, _ = peer(lambda _: None)
+    connection, _ = peer(lambda _: None, timeout=SHORT)
     with pytest.raises(CommitUnknown):
         connection.execute("DELETE FROM t")
     with pytest.raises((Timeout, NoLeader)):
@@ -388,7 +398,7 @@ def test_garbage_in_tls(raw, peer):
     with little(), pytest.raises(CommitUnknown) as caught:
         connection.execute("DELETE FROM t")
     assert caught.value.is_disconnect
-    assert seen.is_over.wait(5)
+    assert seen.is_over.wait(30)
 
 
 @pytest.mark.parametrize("transport", ["tls"], indirect=True)

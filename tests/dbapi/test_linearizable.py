@@ -74,7 +74,7 @@ def test_pragmas_know_a_table_that_another_connection_has_made(open_on, cluster,
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
 def test_no_answer_without_a_majority(driver_connect, patient_cluster, options, call, first):
-    reader = driver_connect(patient_cluster.addresses, "majority", timeout=0.5, **options)
+    reader = driver_connect(patient_cluster.addresses, "majority", timeout=1, **options)
     followers = set(range(3)) - {patient_cluster.leader_index()}
     try:
         reader.execute(first, consistency="leader")

@@ -64,7 +64,7 @@ def patience():
 @pytest.fixture(scope="module")
 def secured():
     """Three members with a secret, and the user `odd` of all databases."""
-    with LocalCluster(3, secret=SECRET) as cluster:
+    with LocalCluster(3, secret=SECRET, network_latency_ms=60) as cluster:
         with Client(cluster.addresses, secret=SECRET) as client:
             client.add_user("odd", ODD)
         yield cluster
@@ -161,8 +161,8 @@ def test_alembic(url, tmp_path):
     (tmp_path / "alembic.ini").write_text(
         text.replace(line, f"sqlalchemy.url = {url.replace('%', '%%')}")
     )
-    for words in (["revision", "--rev-id", "first"], ["upgrade", "head"]):
-        subprocess.run([sys.executable, "-m", "alembic", *words], cwd=tmp_path, check=True)
+    command.revision(config.Config(tmp_path / "alembic.ini"), rev_id="first")
+    subprocess.run([sys.executable, "-m", "alembic", "upgrade", "head"], cwd=tmp_path, check=True)
     with closing(dqlite_dbapi.connect(url)) as db:
         assert db.execute("SELECT * FROM alembic_version").fetchall() == [("first",)]
 
@@ -289,7 +289,7 @@ def test_a_proxy_that_ends_tls_gets_no_password_and_no_request(driver_connect, s
 
 def test_an_open_member_gets_no_login_and_no_user(single):
     with pytest.raises(NoLeader, match="TLS"):
-        dqlite_dbapi.connect(single.addresses, user="odd", password=ODD, connect_timeout=1)
+        dqlite_dbapi.connect(single.addresses, user="odd", password=ODD, connect_timeout=3)
     with Client(single.addresses) as client:
         with pytest.raises(NotSupportedError, match="no secret"):
             client.add_user("ann")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime
 import math
 import threading
-import time
 from functools import partial
 
 import pytest
@@ -65,16 +64,22 @@ def test_a_session_sees_its_own_writes(reader):
     reader.rollback()
 
 
-def test_what_only_this_connection_has(reader):
+def wait_until_ages_are_known(cluster):
+    """A new cluster needs a second before it promises the age of copies."""
+    with Client(cluster.addresses) as client:
+        wait_until(lambda: None not in [client.inspect(each).age for each in cluster.addresses])
+
+
+def test_what_only_this_connection_has(cluster, reader):
+    wait_until_ages_are_known(cluster)
     reader.execute("INSERT INTO t (a) VALUES (1000)")
     found = reader.execute("SELECT changes(), last_insert_rowid(), total_changes() > 200")
     assert found.fetchone() == (1, 201, 1)
     reader.execute("CREATE TEMP TABLE t (a)")
-    for _ in range(10):  # a new cluster needs a second before it promises the age of copies
+    for _ in range(10):
         for consistency in ("session", "stale"):
             found = reader.execute("SELECT count(*) FROM t", consistency=consistency)
             assert found.fetchone() == (0,)
-        time.sleep(0.1)
 
 
 def test_long_statements_and_large_results(reader):
@@ -92,8 +97,8 @@ def test_a_long_read_runs_at_a_follower(cluster, reader):
         "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)"
         " SELECT count(concat(i, a)) FROM n, t WHERE a = 0"
     )
-    with Client(cluster.addresses) as client:  # a new cluster needs a second
-        wait_until(lambda: None not in [client.inspect(each).age for each in cluster.addresses])
+    wait_until_ages_are_known(cluster)
+    reader.staleness = 3600
     few = "SELECT count(*) FROM t"
     wait_until(lambda: reader.execute(few, consistency="stale").fetchone() == (200,))
     read = partial(reader.execute, count, consistency="stale")
@@ -154,7 +159,7 @@ def test_a_frozen_member_costs_a_second(driver_connect, victims, database):
 
 def test_members_are_lost(driver_connect, victims, database):
     """Reads go on with another member; and without a majority for as long as they may be old."""
-    connection = driver_connect(victims.addresses, database, timeout=1, autocommit=True)
+    connection = driver_connect(victims.addresses, database, autocommit=True)
     connection.execute("CREATE TABLE t (a)")
 
     def count():
@@ -164,12 +169,14 @@ def test_members_are_lost(driver_connect, victims, database):
     for index in range(3):
         victims.kill(index)
         assert count() == (0,)
-        victims.heal()
+        victims.heal(60)
     for index in (0, 1):
         victims.kill(index)
     connection.staleness = math.inf
     assert count() == (0,)
-    connection.staleness = 0.1
+    with Client(victims.addresses) as client:  # the last member may lead for a moment
+        wait_until(lambda: client.health(5.0).leader is None)
+    connection.staleness, connection.timeout = 0.1, 0.5
     with pytest.raises(NoLeader):
         count()
     connection.close()

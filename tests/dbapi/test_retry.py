@@ -100,11 +100,11 @@ def test_settling_does_not_depend_on_the_connections_settings(
 def test_without_a_leader_the_token_says_it_later(
     driver, connection, connect, proxy, mishap, was_applied
 ):
-    spoiled = connect([proxy.address], timeout=0.3)
+    spoiled = connect([proxy.address])
 
     def cut(db):
         insert(db)
-        proxy.is_cut = True
+        spoiled.timeout, proxy.is_cut = 1, True
 
     proxy.mishaps[:] = [mishap]
     with pytest.raises(CommitUnknown) as caught:

@@ -152,7 +152,7 @@ with closing(connect(sys.argv[1], sys.argv[2])) as connection:
         with suppress(Alarm):
             signal.setitimer(signal.ITIMER_REAL, 5e-6 * number)
             connection.execute({COUNT!r}, (10**12,))
-        assert time.monotonic() - begun < 5
+        assert time.monotonic() - begun < 20  # the time limit is 30 s
 """
 
 
@@ -161,16 +161,22 @@ def test_a_signal_just_before_the_call_waits(single, database):
     run_program(JUST_BEFORE, single, database, may_print_errors=True)
 
 
-@pytest.mark.parametrize("sql", ["SELECT 1", "CREATE TABLE t (a)", "SELECT ?"])
-def test_signals_do_not_prolong_the_time_limit(database, sql):
+@pytest.fixture(scope="module")
+def member():
     with LocalCluster(1) as member:
-        connection = connect(member.addresses, database, autocommit=True, timeout=1)
+        yield member
+
+
+@pytest.mark.parametrize("sql", ["SELECT 1", "CREATE TABLE t (a)", "SELECT ?"])
+def test_signals_do_not_prolong_the_time_limit(member, database, sql):
+    with closing(connect(member.addresses, database, autocommit=True, timeout=1.5)) as connection:
         connection.execute("SELECT 1").fetchall()
         member.pause(0)
         begun = time.monotonic()
-        with alarms(lambda *_: None, 0.2, 0.2), pytest.raises(OperationalError) as caught:
-            connection.execute(sql, ("x" * 10_000_000,) if "?" in sql else ())
+        try:
+            with alarms(lambda *_: None, 0.2, 0.2), pytest.raises(OperationalError) as caught:
+                connection.execute(sql, ("x" * 10_000_000,) if "?" in sql else ())
+        finally:
+            member.resume(0)
         assert time.monotonic() - begun < 15  # a limit that each signal renews would never end
         assert isinstance(caught.value, Timeout) or caught.value.is_ambiguous
-        member.resume(0)
-        connection.close()

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import logging
 import sqlite3
-import threading
-import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -19,10 +18,11 @@ from dqlite_dbapi import (
     ProgrammingError,
     Timeout,
 )
+from tests.support.statements import wait_until_running
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < {}) "
 SERIES = NUMBERS + "SELECT i FROM n"
-LONG = NUMBERS.format(4_000_000) + "SELECT count(*) FROM n"
+LONG = NUMBERS.format(10**12) + "SELECT count(*) FROM n"
 
 
 def count(connection):
@@ -164,13 +164,12 @@ def test_a_call_s_timeout(connection):
 
 
 def test_a_transaction_s_timeout(connect, table):
-    connection = connect(transaction_timeout=0.7)
+    connection = connect(transaction_timeout=60)
     connection.execute("DELETE FROM t WHERE id = 1")
-    time.sleep(0.8)
+    connection.executor.transaction.deadline -= 60  # as if that time had passed
     with pytest.raises(Timeout):
         connection.execute("DELETE FROM t WHERE id = 2")
     connection.rollback()
-    time.sleep(0.8)
     connection.execute("DELETE FROM t WHERE id = 3")
     connection.commit()
     assert count(connection) == 2
@@ -180,11 +179,12 @@ def test_a_transaction_s_timeout(connect, table):
 def test_cancel(connection, table, inside):
     if inside:
         connection.execute("DELETE FROM t")
-    timer = threading.Timer(0.2, connection.cancel)
-    timer.start()
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(connection.execute, LONG)
+        wait_until_running(connection)
+        connection.cancel()
     with pytest.raises(Interrupted) as caught:
-        connection.execute(LONG)
-    timer.join()
+        running.result()
     assert isinstance(caught.value, OperationalError)
     assert not caught.value.is_disconnect
     assert caught.value.name == "SQLITE_INTERRUPT"

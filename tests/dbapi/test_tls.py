@@ -18,6 +18,7 @@ import dqlite_dbapi
 from dqlite_dbapi import NoLeader
 from tests.support.fakeserver import FakeServer, hang_up
 from tests.support.flows import ScriptedCluster, refusals
+from tests.support.pools import wait_until
 from tests.support.tlsproxy import Authority, TLSProxy
 
 pytestmark = pytest.mark.slow
@@ -52,7 +53,7 @@ def connect(driver_connect, database, ca):
     with ExitStack() as stack:
 
         def open_one(*addresses, **options):
-            options = {"tls_ca": ca, "connect_timeout": 5.0, **options}
+            options = {"tls_ca": ca, "connect_timeout": 30.0, **options}
             connection = driver_connect(list(addresses), database, **options)
             stack.callback(connection.close)
             return connection
@@ -152,7 +153,7 @@ def test_a_member_that_does_not_answer_is_cancelled(connect, authority, serve):
     asked = threading.Event()
     proxy = serve(TLSProxy(serve(FakeServer(answer)).address, authority.server("127.0.0.1")))
     connection = connect(proxy.address)
-    cancelling = threading.Thread(target=lambda: asked.wait(10) and connection.cancel())
+    cancelling = threading.Thread(target=lambda: asked.wait(30) and connection.cancel())
     cancelling.start()
     start = time.monotonic()
     with pytest.raises(dqlite_dbapi.Interrupted):
@@ -189,7 +190,7 @@ def test_a_redirect_to_a_plain_address_is_not_followed_plainly(connect, cluster,
     leader = cluster.leader_index()
     follower = proxies[(leader + 1) % 3]
     with pytest.raises(NoLeader) as caught:
-        connect(follower.address, connect_timeout=1.0)
+        connect(follower.address, connect_timeout=2.0)
     assert cluster.addresses[leader] in str(caught.value)
     assert connect(*(proxy.address for proxy in proxies)).server.address == proxies[leader].address
 
@@ -351,7 +352,9 @@ def test_garbage_in_the_handshake_and_nothing_is_sent_plainly(script, connect, s
         script(peer)
 
     fails(connect, serve(FakeServer(answer)).address, patience=0.5)
-    records = {(first[:1], b"SELECT" in first) for first in sent}
+    wait_until(lambda: any(sent))
+    # The last attempt may have had no time to send anything.
+    records = {(first[:1], b"SELECT" in first) for first in sent if first}
     assert records == {(b"\x16", False)}
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
 from contextlib import ExitStack
 
@@ -12,13 +11,15 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi import Client
 from dqlite_dbapi.cli import exit_status
-from dqlite_dbapi.cli.status import DEGRADED, DOWN, HEALTHY, UNKNOWN
-from dqlite_node import LocalCluster, Node
+from dqlite_dbapi.cli.status import DEGRADED, DOWN, HEALTHY, UNKNOWN, StatusDisplay
+from dqlite_node import Node
 from dqlite_node.local_cluster import reserve_port
 from tests.support.netns import Network
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
+
+WATCH = ("--watch", "--count", 3, "--interval", 0.05, "--timeout", 10)
 
 
 @pytest.fixture
@@ -69,18 +70,17 @@ def test_status_in_a_narrow_terminal_has_whole_addresses(run, url, dqlite_cluste
     assert all(address in done.stdout for address in dqlite_cluster.addresses)
 
 
-def test_addresses_as_they_are_typed(run):
-    with LocalCluster(1) as cluster:
-        (address,) = cluster.addresses
-        port = address.rpartition(":")[2]
-        done = run("cluster", "ready", f"localhost:{port}")
-        assert done.exit_code == exit_status.FAILED
-        assert f"which are {address}" in done.stdout
-        done = run("cluster", "transfer", address, f" {address}\n")
-        assert done.stdout == f"{address} is the leader\n", done.stderr
+def test_addresses_as_they_are_typed(run, single):
+    (address,) = single.addresses
+    port = address.rpartition(":")[2]
+    done = run("cluster", "ready", f"localhost:{port}", "--timeout", 10)
+    assert done.exit_code == exit_status.FAILED
+    assert f"which are {address}" in done.stdout
+    done = run("cluster", "transfer", address, f" {address}\n")
+    assert done.stdout == f"{address} is the leader\n", done.stderr
 
 
-def test_status_while_members_die_and_return(run, url, dqlite_cluster):
+def test_status_while_members_die_and_return(run, work, url, dqlite_cluster):
     leader = dqlite_cluster.leader_index()
     first, second = (number for number in range(3) if number != leader)
     dqlite_cluster.kill(first)
@@ -89,9 +89,8 @@ def test_status_while_members_die_and_return(run, url, dqlite_cluster):
     assert f"{killed} is not ready: cannot connect" in run("cluster", "ready", url).stdout
     dqlite_cluster.kill(second)
     assert run("cluster", "status", url, "--timeout", 3).exit_code == DOWN
-    dqlite_cluster.heal()
-    dqlite_cluster.wait_leader()
-    assert run("cluster", "status", url, "--timeout", 10).exit_code == HEALTHY
+    dqlite_cluster.heal(60)
+    work("cluster", "status", url, "--timeout", 10, within=30)  # they have to catch up
 
 
 def test_through_a_port_forward_the_state_is_unknown(run, tmp_path):
@@ -110,21 +109,22 @@ def test_through_a_port_forward_the_state_is_unknown(run, tmp_path):
 
 
 @pytest.mark.root
-def test_a_voter_that_has_lost_its_peers_answers_but_takes_no_part(run, tmp_path):
+def test_a_voter_that_has_lost_its_peers_answers_but_takes_no_part(run, work, tmp_path):
     with ExitStack() as stack:
         network = stack.enter_context(Network(3))
         stack.enter_context(network.inside())
         addresses = [f"{network.host(number)}:9001" for number in (1, 2, 3)]
         for number, address in enumerate(addresses, start=1):
             options = {"cluster": addresses, "launcher": network.launcher(number)}
-            stack.enter_context(Node(address, tmp_path / str(number), **options))
+            node = Node(address, tmp_path / str(number), network_latency_ms=60, **options)
+            stack.enter_context(node)
         with Client(addresses) as client:
-            wait_until(lambda: client.health().survives == 1)
+            wait_until(lambda: client.health().survives == 1, pause=0.1)
             lost = next(each.address for each in client.cluster() if not each.is_leader)
-        assert run("cluster", "ready", lost).exit_code == exit_status.DONE
+        work("cluster", "ready", lost, within=30)
         network.cut(addresses.index(lost) + 1)
         # It follows the leader for one election timeout.
-        wait_until(lambda: run("cluster", "ready", lost).exit_code == exit_status.FAILED)
+        wait_until(lambda: run("cluster", "ready", lost).exit_code == exit_status.FAILED, pause=0.2)
         done = run("cluster", "status", ",".join(addresses), "--json", "--timeout", 3)
         (state,) = states(done)
         assert done.exit_code == DEGRADED
@@ -137,15 +137,21 @@ def test_a_voter_that_has_lost_its_peers_answers_but_takes_no_part(run, tmp_path
 
 @pytest.mark.parametrize("flags", [(), ("--json",)])
 def test_watch_ends_with_the_last_state(run, url, flags):
-    done = run("cluster", "status", url, "--watch", "--count", 3, "--interval", 0.05, *flags)
+    done = run("cluster", "status", url, *WATCH, *flags)
     assert done.exit_code == HEALTHY
     assert done.stdout.count('"voters":' if flags else "round trip") == 3
 
 
-def test_watch_tells_changes(run, url, dqlite_cluster):
-    follower = (dqlite_cluster.leader_index() + 1) % 3
-    threading.Timer(1.0, dqlite_cluster.kill, [follower]).start()
-    done = run("cluster", "status", url, "--watch", "--count", 6, "--interval", 0.5)
+def test_watch_tells_changes(run, url, dqlite_cluster, monkeypatch):
+    show, followers = StatusDisplay.show, [(dqlite_cluster.leader_index() + 1) % 3]
+
+    def show_and_kill(display, health):
+        show(display, health)
+        while followers:
+            dqlite_cluster.kill(followers.pop())
+
+    monkeypatch.setattr(StatusDisplay, "show", show_and_kill)
+    done = run("cluster", "status", url, *WATCH)
     assert done.exit_code == DEGRADED
     assert "unreachable" in done.stdout
 

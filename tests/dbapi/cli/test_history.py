@@ -14,6 +14,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
+from dqlite_node.cli import history
 from dqlite_node.cli.moment import read_moment, show_moment
 
 pytestmark = pytest.mark.slow
@@ -153,10 +154,16 @@ def test_a_query_shows_any_text(run, orders):
     assert "\\udcffA" in run("restore", orders, "--at", "now", "--sql", sql).stdout
 
 
-def test_an_endless_query_can_be_interrupted(run, orders):
+def test_an_endless_query_can_be_interrupted(run, orders, monkeypatch):
     endless = "WITH n (i) AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n"
-    timer = threading.Timer(2, _thread.interrupt_main)
-    timer.start()
+    timer, opened = threading.Timer(0.2, _thread.interrupt_main), history._opened
+
+    def open_and_count_down(path):
+        database = opened(path)
+        timer.start()
+        return database
+
+    monkeypatch.setattr(history, "_opened", open_and_count_down)
     done = run("restore", orders, "--at", "now", "--sql", endless)
     timer.join()
     assert done.exit_code == exit_status.INTERRUPTED

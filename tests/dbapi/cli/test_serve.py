@@ -144,8 +144,8 @@ def hasty():
 def test_silent_clients_do_not_keep_others_out(hasty):
     with ExitStack() as stack:
         for _ in range(40):
-            stack.enter_context(socket.create_connection(hasty.server_address, timeout=10))
-        limit = time.monotonic() + 10
+            stack.enter_context(socket.create_connection(hasty.server_address, timeout=30))
+        limit = time.monotonic() + 30
         while True:
             with suppress(OSError):
                 assert ask(hasty.url, "/")[2] == "here"
@@ -155,7 +155,7 @@ def test_silent_clients_do_not_keep_others_out(hasty):
 
 
 def test_a_client_that_drips_is_cut_off(hasty):
-    limit = time.monotonic() + 5
+    limit = time.monotonic() + 30
     with socket.create_connection(hasty.server_address) as client, suppress(OSError):
         while True:
             client.sendall(b"G")

@@ -27,8 +27,8 @@ def test_a_sole_member_is_not_called_equal(run, single):
 
 
 def test_a_member_that_is_down_is_no_success(run):
-    with LocalCluster(3) as cluster:
-        cluster.kill(2)
+    with LocalCluster(3, network_latency_ms=60) as cluster:
+        cluster.kill(follower := (cluster.leader_index() + 1) % 3)
         done = run("cluster", "verify", ",".join(cluster.addresses))
     assert done.exit_code == 3
-    assert f"{cluster.addresses[2]} was not compared" in done.stdout
+    assert f"{cluster.addresses[follower]} was not compared" in done.stdout

@@ -215,9 +215,9 @@ def test_waiters_keep_their_order_for_longer_than_their_timeout(connect, connect
     with connection.lock("job"):
         waiting = []
         for number in range(5):
-            waiting.append(threads.submit(work, number, connect(timeout=1 + number / 10)))
+            waiting.append(threads.submit(work, number, connect(timeout=3 + number / 10)))
             wait_for_waiters(connection, number + 1)
-        wait_until(lambda: claims(connection)[-1]["ms"] > 1500)
+        wait_until(lambda: claims(connection)[-1]["ms"] > 3500, pause=0.1)
     assert [each.result() for each in waiting] == [None] * 5
     assert order == [0, 1, 2, 3, 4]
 
@@ -406,8 +406,9 @@ def test_a_transaction_is_lost_with_the_lock(driver_open, victims):
 
 
 def test_a_statement_that_times_out_costs_the_lock(connect, connection):
-    holder = connect(timeout=0.5)
+    holder = connect()
     holder.acquire_lock("job")
+    holder.timeout = 0.2
     with pytest.raises(Timeout):
         holder.execute(ENDLESS)
     with pytest.raises(LockLost):
@@ -454,7 +455,7 @@ def test_a_waiter_goes_on_at_the_next_leader(driver_open, victims, threads, faul
 
 def test_a_waiter_notices_a_frozen_leader_without_a_successor(driver_open, threads):
     with LocalCluster(1) as cluster:
-        holder, waiter = driver_open(cluster.addresses), driver_open(cluster.addresses, timeout=1)
+        holder, waiter = driver_open(cluster.addresses), driver_open(cluster.addresses, timeout=2)
         holder.acquire_lock("job")
         waiting = threads.submit(waiter.acquire_lock, "job")
         wait_for_waiters(holder, 1)

@@ -57,29 +57,45 @@ class Leader(FakeServer):
             peer.sendall(message(7, struct.pack("<Q", 1) + text("a") + row + b"\xff" * 8))
 
 
+@pytest.fixture(autouse=True)
+def patient_looks(monkeypatch):
+    """A stall of the machine must not end a look at the progress."""
+    for name in ("_SHORTEST_LOOK", "_LONGEST_LOOK"):
+        monkeypatch.setattr(f"dqlite_dbapi.core.progress.{name}", 30)
+
+
+def commit_within_the_limit(db):
+    """Only the commit has the short limit, since the statement before it must succeed."""
+    db.execute("DELETE FROM t")
+    db.timeout = LIMIT
+    db.commit()
+
+
 def sending(steps):
     return ([[OURS, "a", step, 10**9]] for step in steps)
 
 
 @pytest.mark.parametrize("autocommit", [False, True])
 def test_a_commit_is_awaited_while_it_goes_on(driver_connect, autocommit):
-    heard = []
+    heard, options = [], {"autocommit": True, "timeout": LIMIT} if autocommit else {}
     with (
         Leader(sending(range(2))) as leader,
-        closing(driver_connect(leader.address, "a", timeout=LIMIT, autocommit=autocommit)) as db,
+        closing(driver_connect(leader.address, "a", **options)) as db,
     ):
         db.executor.on_progress = heard.append
-        db.execute("DELETE FROM alone" if autocommit else "DELETE FROM t")
-        db.commit()
+        if autocommit:
+            db.execute("DELETE FROM alone")
+        else:
+            commit_within_the_limit(db)
+        db.timeout = 30
         assert heard == [LargeCommit(OURS, "a", step, 10**9) for step in range(2)]
         assert db.execute("DELETE FROM t").rowcount == 1
 
 
 def test_a_commit_waits_for_its_turn(driver_connect):
     lists = ([[OTHER, "b", step, 9], [OURS, "a", 0, 9]] for step in range(2))
-    with Leader(lists) as leader, closing(driver_connect(leader.address, "a", timeout=LIMIT)) as db:
-        db.execute("DELETE FROM t")
-        db.commit()
+    with Leader(lists) as leader, closing(driver_connect(leader.address, "a")) as db:
+        commit_within_the_limit(db)
         assert leader.looks == 3
 
 
@@ -91,26 +107,22 @@ def test_a_commit_waits_for_its_turn(driver_connect):
     ],
 )
 def test_a_commit_without_progress_is_given_up(driver_connect, transport, lists, looks):
-    options = dict(transport.options, timeout=LIMIT)
     with (
         Leader(lists(), transport.context) as leader,
-        closing(driver_connect(leader.address, "a", **options)) as db,
+        closing(driver_connect(leader.address, "a", **transport.options)) as db,
     ):
-        db.execute("DELETE FROM t")
         with pytest.raises(CommitUnknown, match=f"no answer within {LIMIT} s"):
-            db.commit()
+            commit_within_the_limit(db)
         assert leader.looks <= looks
 
 
 def test_the_limit_of_a_transaction_holds_for_its_commit(driver_connect):
-    options = {"timeout": LIMIT, "transaction_timeout": 3 * LIMIT}
     with (
         Leader(sending(count())) as leader,
-        closing(driver_connect(leader.address, "a", **options)) as db,
+        closing(driver_connect(leader.address, "a", transaction_timeout=2)) as db,
+        pytest.raises(CommitUnknown),
     ):
-        db.execute("DELETE FROM t")
-        with pytest.raises(CommitUnknown):
-            db.commit()
+        commit_within_the_limit(db)
 
 
 @pytest.fixture

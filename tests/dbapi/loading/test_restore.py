@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import sqlite3
 import tempfile
-import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
+from itertools import count
 
 import pytest
 
@@ -376,29 +378,25 @@ def test_another_load_into_the_same_database(copies, target, big):
 
 def test_the_leader_is_killed_and_moved_while_loading(copies, victims, database, big):
     target = parse(victims.addresses, database)
-    stop = threading.Event()
+    pending, batches = [], count(1)
 
-    def disturb():
-        with dqlite_dbapi.Client(victims.addresses) as client:
-            while not stop.wait(0.15):
-                with suppress(OperationalError):  # while a follower is behind
-                    client.transfer()
-        index = victims.leader_index()
-        victims.kill(index)
-
-    disturber = threading.Thread(target=disturb)
-    disturber.start()
+    def transfer():
+        with suppress(OperationalError):  # while a follower is behind
+            client.transfer()
 
     def progress(done, total):
-        time.sleep(0.01)
-        if done >= 2500:
-            stop.set()
+        """The next batches meet what another thread does."""
+        number = next(batches)
+        if number in (10, 20, 30, 40):
+            pending.append(disturber.submit(transfer))
+        elif number == 50:
+            pending.append(disturber.submit(lambda: victims.kill(victims.leader_index())))
+        elif number == 70:
+            wait(pending)
 
-    try:
+    with dqlite_dbapi.Client(victims.addresses) as client, ThreadPoolExecutor(1) as disturber:
         loaded = copies.restore(target, big, batch=50, check=True, progress=progress)
-    finally:
-        stop.set()
-        disturber.join()
+    assert [each.result() for each in pending] == [None] * 5
     assert loaded.rows == 4000
     with closing(dqlite_dbapi.connect(target)) as connection:
         found = connection.execute("SELECT count(*), count(DISTINCT a) FROM u").fetchone()
@@ -421,13 +419,15 @@ def test_a_cancelled_load_goes_on(target, big):
     assert loaded.rows == 4000
 
 
-def test_the_event_loop_runs_on_while_values_are_compared(target, source):
+def test_the_event_loop_runs_on_while_values_are_compared(target, source, request):
+    gc.disable()  # a collection may take longer than any round
+    request.addfinalizer(gc.enable)
     source.execute("CREATE TABLE t (a)")
     source.executemany("INSERT INTO t VALUES (?)", [(number,) for number in range(30_000)])
     source.commit()
     rounds = []  # seconds of computing between two turns of another task
 
-    async def count():
+    async def count_rounds():
         begun = time.thread_time()
         while True:
             await asyncio.sleep(0)
@@ -435,7 +435,7 @@ def test_the_event_loop_runs_on_while_values_are_compared(target, source):
             begun += rounds[-1]
 
     async def main():
-        counting = asyncio.ensure_future(count())
+        counting = asyncio.ensure_future(count_rounds())
         await dqlite_dbapi.aio.snapshot.restore(target, source, check=True)
         counting.cancel()
 

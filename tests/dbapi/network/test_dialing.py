@@ -92,7 +92,7 @@ def test_the_attempts_that_lose_are_closed(server, full, listener):
     server.answer = [full, "127.0.0.1:1", listener]
     before = sockets()
     assert dialled(server) == listener
-    assert sockets() <= before
+    wait_until(lambda: sockets() <= before)
 
 
 def test_a_slow_address_goes_on_while_the_next_one_is_tried(server):

@@ -7,7 +7,6 @@ import multiprocessing
 import os
 import signal
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -21,6 +20,7 @@ from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol.effects import Open
 from tests.support.fakeserver import FakeServer
 from tests.support.programs import run_program
+from tests.support.statements import wait_until_running
 
 pytestmark = [
     pytest.mark.slow,
@@ -64,7 +64,7 @@ def test_another_thread_was_in_a_call(connection, table):
     slow = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n"
     with ThreadPoolExecutor() as pool:
         call = pool.submit(connection.execute, slow)
-        time.sleep(0.1)
+        wait_until_running(connection)
         assert in_child(lambda: connection.execute("SELECT count(*) FROM t").fetchone()) == (3,)
         connection.cancel()
         assert isinstance(call.exception(), Error)

@@ -19,10 +19,11 @@ from dqlite_dbapi.protocol.effects import Open, Race, Sleep
 from dqlite_dbapi.wire.constants import LARGE_REQUEST
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, text
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
-SOON = 5.0  # seconds; what is cancelled would last longer
+SOON = 20.0  # seconds; what is cancelled would last longer
 
 
 @pytest.fixture
@@ -92,7 +93,7 @@ def test_cancel_while_a_request_is_sent(silent, database):
 
     def answer(peer):
         peer.sendall(ScriptedCluster({"m:1": "m:1"}).answers("m:1", peer.recv(65536)))
-        stop.wait(10)
+        stop.wait(60)
 
     with FakeServer(answer) as server:
         connection = dqlite_dbapi.connect(server.address, database)
@@ -223,10 +224,7 @@ def test_no_descriptor_is_left_open(silent, full, runner):
     for flow in (lambda: opening(full), lambda: opening("127.0.0.1:1"), lambda: racing(sleeping)):
         with later(runner.close, 0.3), pytest.raises(Error):
             runner.run(flow())
-    deadline = time.monotonic() + SOON
-    while count() > before and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert count() == before
+    wait_until(lambda: count() <= before)  # the collector may close what earlier tests have left
 
 
 @pytest.mark.parametrize("address", ["a..b:1", f"{'x' * 70}.example:1", "nobody.invalid:1"])
@@ -247,7 +245,7 @@ def test_no_leader_in_a_race_names_every_reason(database, full):
     start = time.monotonic()
     with pytest.raises(NoLeader) as caught:
         dqlite_dbapi.connect([full, "127.0.0.1:1"], database, connect_timeout=1.0)
-    assert time.monotonic() - start < SOON
+    assert time.monotonic() - start < 9  # the default is 10 s
     assert full in str(caught.value)
 
 

@@ -70,34 +70,28 @@ def test_a_pool_that_is_dropped_open_says_so(single, database):
     wait_until(lambda: set(threading.enumerate()) <= before)
 
 
-def use_for_long(pool):
-    with pool.connection(timeout=20) as connection:
-        connection.execute("CREATE TABLE t (a)")
-        time.sleep(20)
+def test_ctrl_c_in_the_block_returns_the_lease(single, database):
+    with ConnectionPool(single.addresses, database, min_size=1) as pool:
+        with pytest.raises(KeyboardInterrupt), pool.connection() as connection:  # noqa: PT012
+            connection.execute("CREATE TABLE t (a)")
+            signal.raise_signal(signal.SIGINT)
+        with pool.connection() as connection:
+            assert connection.execute("SELECT * FROM sqlite_master").fetchall() == []
 
 
-@pytest.mark.parametrize("where", ["in the block", "while waiting"])
-def test_ctrl_c_returns_the_lease(single, database, where):
-    def interrupt(*_):
-        raise KeyboardInterrupt
+def test_ctrl_c_while_waiting_keeps_no_lease(single, database):
+    def interrupt():
+        wait_until(lambda: pool.get_stats()["requests_waiting"])
+        time.sleep(0.05)  # from its place in the queue to the wait itself
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
 
-    before = signal.signal(signal.SIGUSR1, interrupt)
-    send = (threading.main_thread().ident, signal.SIGUSR1)
-    timer = threading.Timer(0.05, signal.pthread_kill, send)
-    try:
-        with ConnectionPool(single.addresses, database, min_size=1) as pool:
-            pool.wait(10)
-            lent = pool.getconn() if where == "while waiting" else None
-            timer.start()
-            with pytest.raises(KeyboardInterrupt):
-                use_for_long(pool)
-            if lent is not None:
-                pool.putconn(lent)
-            with pool.connection(timeout=5) as connection:
-                assert connection.execute("SELECT * FROM sqlite_master").fetchall() == []
-    finally:
-        timer.join()
-        signal.signal(signal.SIGUSR1, before)
+    with ConnectionPool(single.addresses, database, min_size=1) as pool:
+        with pool.connection(), ThreadPoolExecutor() as threads:
+            threads.submit(interrupt)
+            with pytest.raises(KeyboardInterrupt), pool.connection():
+                pass
+        with pool.connection() as connection:
+            assert connection.execute("SELECT 1").fetchall() == [(1,)]
 
 
 HANDLING = """
@@ -205,10 +199,12 @@ def test_cancelled_tasks_keep_no_lease(single, database):
             async def use():
                 async with pool.connection() as connection:
                     await connection.execute("SELECT 1")
-                    await asyncio.sleep(20)
+                    has_lease.set()
+                    await asyncio.sleep(60)
 
+            has_lease = asyncio.Event()
             tasks = [asyncio.create_task(use()) for _ in range(3)]
-            await asyncio.sleep(0.02)
+            await has_lease.wait()
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -300,8 +296,7 @@ def test_an_asyncio_pool_that_is_dropped_open_closes_its_sockets(single, databas
         await pools[0].wait(10)
         with pytest.warns(ResourceWarning):
             drop(pools)
-        await asyncio.sleep(0.05)
-        assert sockets() <= before
+        await asyncio.to_thread(wait_until, lambda: sockets() <= before)
 
     asyncio.run(main())
 

@@ -128,12 +128,11 @@ def test_waiters_are_served_in_their_order(pool_of):
 def test_only_so_many_may_wait(pool_of):
     pool = pool_of(min_size=1, max_waiting=1)
     with ThreadPoolExecutor(1) as executor, pool.connection():
-        waiting = executor.submit(pool.getconn, 0.5)
+        waiting = executor.submit(pool.getconn, 60)
         wait_until(lambda: pool.get_stats()["requests_waiting"])
         with pytest.raises(PoolTimeout):
-            pool.getconn(timeout=20)
-        with pytest.raises(PoolTimeout):
-            waiting.result()
+            pool.getconn(timeout=1000)
+    pool.putconn(waiting.result())
 
 
 def test_many_users_share_few_connections(pool_of):

@@ -13,7 +13,6 @@ from dqlite_dbapi import Error, InterfaceError
 from dqlite_dbapi.aio.pool import AsyncConnectionPool
 from dqlite_dbapi.errors import PoolClosed, PoolTimeout
 from dqlite_dbapi.pool import ConnectionPool
-from dqlite_node import LocalCluster
 from tests.support.pools import sockets, wait_until
 
 pytestmark = pytest.mark.slow
@@ -77,7 +76,7 @@ def test_the_timeout_of_a_request_holds_for_its_checks(pool_of, capabilities):
     pool = pool_of(min_size=3, check=lambda connection: connection.execute(endless))
     pool.wait()
     with pytest.raises(PoolTimeout, match="failed its check: no answer within 0"):
-        pool.getconn(0.1)
+        pool.getconn(0.9)
     assert pool.get_stats()["connections_lost"] == 1
 
 
@@ -201,7 +200,7 @@ def test_a_pool_that_opens_later_and_twice(pool_of):
 def test_a_pool_without_a_cluster(new_pool):
     pool = new_pool("127.0.0.1:1", min_size=1, open=False, connect_timeout=0.1)
     with pytest.raises(PoolTimeout) as caught:
-        pool.open(wait=True, timeout=0.3)
+        pool.open(wait=True, timeout=2)
     assert isinstance(caught.value.__cause__, dqlite_dbapi.NoLeader)
     assert pool.closed
     pool.open()
@@ -209,17 +208,15 @@ def test_a_pool_without_a_cluster(new_pool):
         pool.getconn(timeout=0.05)
 
 
-def test_a_pool_that_is_opened_again_after_long_failures(new_pool):
-    with LocalCluster(1) as member:
-        member.kill(0)
-        settings = {"min_size": 1, "reconnect_timeout": 0, "connect_timeout": 0.1}
-        pool = new_pool(member.addresses, open=False, **settings)
-        with pytest.raises(PoolTimeout):
-            pool.open(wait=True, timeout=0.5)
-        member.restart(0)
-        member.wait_leader()
-        pool.open(wait=True, timeout=20)
-        assert pool.get_stats()["pool_available"] == 1
+def test_a_pool_that_is_opened_again_after_long_failures(new_pool, proxy):
+    proxy.is_cut = True
+    pool = new_pool([proxy.address], min_size=1, reconnect_timeout=0, connect_timeout=2)
+    pool.open()
+    wait_until(lambda: pool.get_stats()["connections_errors"], pause=0.05)
+    pool.close()
+    proxy.is_cut = False
+    pool.open(wait=True, timeout=20)
+    assert pool.get_stats()["pool_available"] == 1
 
 
 def test_times_without_end(pool_of):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import signal
 import socket
 import struct
@@ -27,7 +28,7 @@ def rows(marker, *values):
 
 
 @contextmanager
-def pair(timeout=5.0):
+def pair(timeout=30.0):
     """Ours, a blocking socket with a timeout of the system's, and the peer's."""
     ours, peer = socket.socketpair()
     with ours, peer:
@@ -93,7 +94,7 @@ def test_a_long_silence_can_be_ended():
         limit(ours, 30)
         with pytest.raises(Woken):
             _rows.ask(ours.fileno(), b"question", look)
-    assert 1 <= time.monotonic() - start < 10
+    assert 1 <= time.monotonic() - start < 20
 
 
 def test_a_closed_peer_is_an_error_and_no_signal(function):
@@ -147,12 +148,13 @@ def test_a_signal_is_handled_while_an_answer_is_awaited(function, raises):
             raise Woken
 
     def interrupt():
+        asked.append(peer.recv(99))
         time.sleep(0.05)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
         time.sleep(0.05)
         peer.sendall(b"answer")
 
-    seen = []
+    seen, asked = [], []
     before = signal.signal(signal.SIGUSR1, handle)
     try:
         with pair() as (ours, peer), doing(interrupt):
@@ -161,10 +163,10 @@ def test_a_signal_is_handled_while_an_answer_is_awaited(function, raises):
                     function(ours.fileno(), b"question")
             else:
                 assert function(ours.fileno(), b"question") == b"answer"
-                assert peer.recv(99) == b"question"
+                assert not select.select([peer], [], [], 0)[0]  # it has not asked again
     finally:
         signal.signal(signal.SIGUSR1, before)
-    assert seen
+    assert (seen, asked) == ([True], [b"question"])
 
 
 # -- results
@@ -253,7 +255,7 @@ def test_an_answer_that_nobody_has_asked_for():
 @pytest.mark.slow
 def test_nothing_leaks():
     def everything():
-        with pair(timeout=0.1) as (ours, peer):
+        with pair() as (ours, peer):
             for answer in (rows(DONE, 1, 2**40), rows(PART, 1), b"x" * 40, rows(DONE, 1)[:-1]):
                 with answering(peer, answer):
                     _rows.ask(ours.fileno(), b"?")
@@ -262,7 +264,7 @@ def test_nothing_leaks():
                 peer.sendall(answer)
                 _rows.take(ours.fileno())
                 _rows.take(ours.fileno())
-            with pytest.raises(BlockingIOError):
-                _rows.ask(ours.fileno(), b"?")
+        with pair(timeout=0.001) as (ours, _), pytest.raises(BlockingIOError):
+            _rows.ask(ours.fileno(), b"?")
 
     assert growth(everything, first=5, then=30) < 10_000

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import logging
 import os
 import re
 import sqlite3
@@ -11,9 +12,11 @@ import subprocess
 import sys
 import time
 from contextlib import closing
+from unittest.mock import patch
 
 import pexpect
 import pytest
+from litecli.packages.special.main import COMMANDS
 
 from dqlite_dbapi import Client, parse_options
 from dqlite_dbapi.cli import exit_status
@@ -91,7 +94,7 @@ def test_a_session_with_a_failover(terminal, dqlite_cluster, tmp_path):
     terminal.ask("BEGIN;")
     terminal.see(r"\*>")
     terminal.ask("INSERT INTO books VALUES (2, 'Krabat');")
-    dqlite_cluster.heal()
+    dqlite_cluster.heal(60)
     dqlite_cluster.kill(dqlite_cluster.leader_index())
     terminal.enter("SELECT 1;")
     terminal.see("ROLLBACK")
@@ -199,43 +202,39 @@ def test_an_empty_or_relative_config_home_is_ignored(books, tmp_path, config_hom
 
 
 @pytest.fixture
-def pipe(books, tmp_path):
-    """Run a script; gives what `subprocess.run` does."""
-
-    def run(script):
-        return subprocess.run(
-            [sys.executable, "-m", "dqlite_dbapi", "shell", books],
-            input=script,
-            env={**os.environ, "XDG_CONFIG_HOME": str(tmp_path)},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-
-    return run
+def pipe(run, books, tmp_path, monkeypatch):
+    """Run a script in this process, and undo what litecli sets up for all of it."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    logger = logging.getLogger("litecli")
+    monkeypatch.setattr(logger, "handlers", [])
+    with patch.dict(COMMANDS):
+        yield lambda script: run("shell", books, text=script)
+    logging.captureWarnings(False)
+    for handler in logger.handlers:
+        handler.close()
 
 
 def test_statements_and_commands_from_a_pipe(pipe, tmp_path):
     done = pipe("SELECT title\nFROM book\nWHERE id = 1;\n.tables\nSELECT 'a;b' AS c; SELECT 7")
-    assert done.returncode == exit_status.DONE, done.stderr
+    assert done.exit_code == exit_status.DONE, done.stderr
     assert [word for word in ("Momo", "book", "a;b", "7") if word not in done.stdout] == []
     done = pipe("DELETE FROM book;\nBEGIN; SELECT nothing; SELECT 8;")
-    assert done.returncode == exit_status.FAILED
+    assert done.exit_code == exit_status.FAILED
     assert "in line 2: SELECT nothing (the first 1 statements committed)" in done.stderr
     assert "8" not in done.stdout
-    assert pipe("BEGIN; DROP TABLE book;").returncode == exit_status.FAILED
+    assert pipe("BEGIN; DROP TABLE book;").exit_code == exit_status.FAILED
     done = pipe("-- It's\n# it's\n.bail on\n.headers on\nSELECT 7;\n.quit\nSELECT 8;")
-    assert (done.returncode, "7" in done.stdout, "8" in done.stdout) == (0, True, False)
+    assert (done.exit_code, "7" in done.stdout, "8" in done.stdout) == (0, True, False)
     for command, cause in ((".read none.sql", "none.sql"), (".recover", "there is no .recover")):
         done = pipe(f"{command}\nSELECT 8;")
-        assert (done.returncode, done.stdout) == (exit_status.FAILED, "")
+        assert (done.exit_code, done.stdout) == (exit_status.FAILED, "")
         assert cause in done.stderr
     script = tmp_path / "other.sql"
     script.write_text("SELECT 'Köln';\n.tables\nSELECT nothing;", encoding="utf-16")
     done = pipe(f".read {script}")
     assert "Köln" in done.stdout
     assert "in line 3 of" in done.stderr
-    assert pipe("SELECT count(*) FROM book;").returncode == exit_status.DONE
+    assert pipe("SELECT count(*) FROM book;").exit_code == exit_status.DONE
 
 
 def test_commands_in_capitals_and_after_a_statement(books, pipe):
@@ -259,7 +258,7 @@ def test_rows_for_other_programs(pipe, tmp_path):
     file = tmp_path / "my books.csv"
     query = "SELECT title || char(13, 10) || char(31) AS title FROM book WHERE id = 1;"
     done = pipe(f".mode csv\n.output '{file}'\n{query}\n.output\n.mode json\n{query}")
-    assert done.returncode == exit_status.DONE, done.stderr
+    assert done.exit_code == exit_status.DONE, done.stderr
     with file.open(encoding="utf-8", newline="") as rows:
         assert list(csv.reader(rows)) == [["title"], ["Momo\r\n\x1f"]]
     assert json.loads(done.stdout) == [{"title": "Momo\r\n\x1f"}]
@@ -279,7 +278,7 @@ def test_rows_for_other_programs(pipe, tmp_path):
 )
 def test_commands_that_a_script_cannot_have(pipe, command, cause):
     done = pipe(command)
-    assert (done.returncode, len(done.stderr.splitlines())) == (exit_status.FAILED, 1)
+    assert (done.exit_code, len(done.stderr.splitlines())) == (exit_status.FAILED, 1)
     assert cause in done.stderr
 
 
