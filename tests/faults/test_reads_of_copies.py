@@ -106,7 +106,7 @@ def lose_members(cluster):
 
 
 def test_reads_of_copies_are_right():
-    with LocalCluster(3, snapshot_params=(100, 200)) as cluster:  # members restore snapshots, too
+    with LocalCluster(3) as cluster:
         target = Target(cluster.addresses, DATABASE, {"timeout": 60})
         workload = Harder(target, seed=random.getrandbits(32), clients=COMPARER + 1)
         workload.setup()

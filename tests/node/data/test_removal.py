@@ -26,7 +26,7 @@ from dqlite_node.errors import ArchiveError
 from dqlite_node.local_cluster import reserve_port
 from tests.node.archive.test_archive import PATIENT_STOP
 from tests.support.killed import killed_at
-from tests.support.plain import plain
+from tests.support.plain import plain_with_short_log
 
 pytestmark = pytest.mark.slow
 
@@ -124,7 +124,14 @@ def test_a_snapshot_of_another_program(machines_with_plain_leader, eventually):
         eventually(lambda: "gone" in client.databases(member.address))
         client.assign(member.id, 2)  # a spare gets no log
         client.drop_database("gone")
-        write([leader.address], "other", "row", 400)
+        lacked = client.inspect(member.address).entries + 1
+
+        def is_cut():
+            write([leader.address], "other", "row", 40)
+            segments = closed_segments(leader.data_dir)
+            return segments and segments[0].first > lacked
+
+        eventually(is_cut)
         client.assign(member.id, 1)
         eventually(lambda: list(client.databases(member.address)) == ["other"])
 
@@ -133,9 +140,8 @@ def test_a_snapshot_of_another_program(machines_with_plain_leader, eventually):
 def machines_with_plain_leader(make_node, addresses, tmp_path):
     """A leader that another program hosts, and a standby of ours."""
     first, second, _ = addresses
-    options = {"launcher": plain(), "snapshot_params": (100, 100)}
     with (
-        make_node(first, tmp_path / "leader", 1, **options) as leader,
+        make_node(first, tmp_path / "leader", 1, launcher=plain_with_short_log(20)) as leader,
         make_node(second, tmp_path / "member", 2) as member,
         Client(first) as client,
     ):
