@@ -102,7 +102,7 @@ class LocalCluster:
         """
         try:
             self._all(Node.start)
-            self._add(self.members[1:])
+            self._add(self.members[1:], TIMEOUT)
             self._wait_agreement(TIMEOUT)
         except BaseException:
             self.close()
@@ -148,13 +148,13 @@ class LocalCluster:
         """Undo kill, stop, pause and changes of role, until all are voters with one leader.
 
         Raises like `start`, but closes nothing; ClusterError if the members do not agree after
-        `timeout` seconds.
+        `timeout` seconds. It waits as long for a leader before that, and at least 10 seconds.
         """
         for member in self.members:
             if member.is_running:
                 member.resume()
         self._all(lambda member: None if member.is_running else member.start())
-        self._add(self.members)
+        self._add(self.members, max(timeout, TIMEOUT))
         self._wait_agreement(timeout)
 
     def _wait_agreement(self, timeout: float) -> None:
@@ -176,8 +176,8 @@ class LocalCluster:
         views = {(each.follows, each.knows_voters) for each in health.members}
         return health.is_complete and views == {(health.leader, len(self.members))}
 
-    def _add(self, members: Sequence[Node]) -> None:
-        with Client(self.addresses, **self.client_options) as client:
+    def _add(self, members: Sequence[Node], timeout: float) -> None:
+        with Client(self.addresses, timeout=timeout, **self.client_options) as client:
             for member in members:
                 client.add(member.id, member.address)
 

@@ -101,8 +101,8 @@ def stack():
 
 
 @pytest.fixture
-def reader(cluster: LocalCluster, dqlite_url: str, tmp_path: Path) -> Reader:
-    made = Reader(cluster.addresses, tmp_path)
+def reader(dqlite_cluster: LocalCluster, dqlite_url: str, tmp_path: Path) -> Reader:
+    made = Reader(dqlite_cluster.addresses, tmp_path)
     made.environment["DQLITE_URL"] = dqlite_url
     return made
 

@@ -10,14 +10,12 @@ import pytest
 from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import Node
-from tests.support.leaders import wait_for_tokens
+from tests.support.leaders import STEADY, wait_for_tokens
 from tests.support.netns import Network
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
 pytestmark = pytest.mark.slow
-
-LATENCY = {"network_latency_ms": 100}
 
 
 @pytest.mark.root
@@ -27,9 +25,9 @@ def test_a_member_votes_before_it_hears_of_its_promotion(tmp_path, caplog, resta
         network = stack.enter_context(Network(2))
         stack.enter_context(network.inside())
         addresses = [f"{network.host(number)}:9001" for number in (1, 2)]
-        first = Node(addresses[0], tmp_path / "1", launcher=network.launcher(1), **LATENCY)
+        first = Node(addresses[0], tmp_path / "1", launcher=network.launcher(1), **STEADY)
         options = {"cluster": addresses, "join_role": Role.STANDBY, "launcher": network.launcher(2)}
-        second = Node(addresses[1], tmp_path / "2", **options, **LATENCY)
+        second = Node(addresses[1], tmp_path / "2", **options, **STEADY)
         for member in first, second:
             stack.enter_context(member).wait_ready(60)
         client = stack.enter_context(Client(addresses))

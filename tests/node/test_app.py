@@ -23,16 +23,16 @@ from dqlite_node import (
     NodeStartError,
 )
 from tests.support.hosts import Hosts, read, write
+from tests.support.leaders import STEADY
 
 pytestmark = pytest.mark.slow
 
 VOTER, STANDBY, SPARE = Role
-PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
 @pytest.fixture
 def hosts(hosts):
-    return partial(hosts, **PATIENT)
+    return partial(hosts, **STEADY)
 
 
 def test_one_after_the_other(hosts, eventually):
@@ -176,16 +176,16 @@ def test_votes_are_spread_over_failure_domains(hosts, eventually):
 
 def test_close_hands_over_lead_and_vote(hosts, eventually):
     """Otherwise the member would keep its vote for ten minutes."""
-    four = hosts(4, adjust_interval=600)
+    four = hosts(4, adjust_interval=600, standbys=0)  # or it might become one before it has ended
     apps = four.start()
-    eventually(lambda: sorted(four.roles()) == [VOTER] * 3 + [STANDBY])
+    eventually(lambda: sorted(four.roles()) == [VOTER] * 3 + [SPARE])
     leader = four.leader()
     rest = (leader + 1) % 4
     apps[leader].close()
     with apps[rest].client() as client:
         assert client.health(10).leader not in (None, four.addresses[leader])  # without an election
-    others = [number != leader for number in range(4)]
-    eventually(lambda: [role == VOTER for role in four.roles(rest)] == others)
+    roles = [SPARE if number == leader else VOTER for number in range(4)]
+    eventually(lambda: four.roles(rest) == roles)
 
 
 def test_a_removed_member_stays_out(hosts):
@@ -309,14 +309,16 @@ def test_a_signal_handler_may_close(hosts, eventually, call, delay):
         signal.signal(signal.SIGALRM, before)
 
 
-# --- one cluster for several tests; they come last, since idle members take time, too -------------
+# --- one cluster for several tests ----------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
 def module_three(tmp_path_factory):
     with ExitStack() as stack:
-        three = Hosts(3, tmp_path_factory.mktemp("three"), stack, **PATIENT)
+        three = Hosts(3, tmp_path_factory.mktemp("three"), stack, **STEADY)
         write(three.start()[1], "kept")
+        # Here, since tests replace the founder, which has this id in go-dqlite.
+        assert 0x2DC171858C3155BE not in {app.id for app in three.apps}
         yield three
 
 
@@ -350,7 +352,6 @@ def test_the_files_are_those_of_go_dqlite(three, eventually):
         assert not (app.data_dir / "join").exists()
         files = [app.data_dir / name for name in ("cluster.yaml", "info.yaml")]
         assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
-    assert 0x2DC171858C3155BE not in {app.id for app in three.apps}
 
 
 @pytest.mark.parametrize("lost", [0, 2])

@@ -25,10 +25,10 @@ from dqlite_node.exceptions import (
     NodeStopError,
     NoLeaderError,
 )
+from tests.support.leaders import STEADY
 from tests.support.machines import Machines
 
 pytestmark = pytest.mark.slow
-PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +109,7 @@ def test_a_lost_directory_founds_no_second_cluster(machines, database):
 
     If they have no leader, and the only one left is frozen, it waits.
     """
-    here = machines(3, **PATIENT)
+    here = machines(3, **STEADY)
     nodes = here.up()
     nodes[0].open_db(database)
     nodes[0].exec("CREATE TABLE t (a INTEGER)")
@@ -234,7 +234,7 @@ def test_the_client(three):
 
 def test_members_by_hand(machines):
     """Without a list: number the nodes, and add them to the first one's cluster."""
-    here = machines(3, **PATIENT)
+    here = machines(3, **STEADY)
     nodes = [here.node(number, number + 1) for number in range(3)]
     for node in nodes:
         node.start()

@@ -15,15 +15,15 @@ from dqlite_node.exceptions import (
     NoLeaderError,
 )
 from dqlite_node.settings import layout_warnings
+from tests.support.leaders import STEADY
 from tests.support.ports import reserve_port
 
 pytestmark = pytest.mark.slow
-PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
 @pytest.mark.parametrize(("count", "quorum"), [(2, 2), (3, 2), (5, 3)])
 def test_a_lost_quorum_is_told_in_time(machines, database, eventually, count, quorum):
-    here = machines(count, **PATIENT)
+    here = machines(count, **STEADY)
     here.node(0, sql_timeout=1.5).start()
     for number in range(1, count):
         here.node(number, sql_timeout=60).start()
@@ -55,7 +55,7 @@ def test_a_lost_quorum_is_told_in_time(machines, database, eventually, count, qu
 
 
 def test_a_loop_that_catches_no_leader_survives_a_failover(machines, database, eventually):
-    here = machines(3, **PATIENT)
+    here = machines(3, **STEADY)
     nodes = here.up()
     with Client(here.addresses) as client:
         leader = here.addresses.index(client.leader())

@@ -10,7 +10,7 @@ from tests.support.lifecycle import Lifecycle
 pytestmark = pytest.mark.slow
 
 SHORT = settings(
-    max_examples=3, stateful_step_count=12, derandomize=True,
+    max_examples=3, stateful_step_count=12,
     suppress_health_check=list(HealthCheck), database=None,
 )  # fmt: skip
 

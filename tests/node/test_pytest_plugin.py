@@ -97,8 +97,8 @@ def test_a_session_without_it_loads_nothing(outside):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_members_are_healed(dqlite_session_cluster):
-    cluster = dqlite_session_cluster
+def test_members_are_healed(dqlite_cluster):
+    cluster = dqlite_cluster
     cluster.pause((cluster.leader_index() + 1) % 3)
     cluster.kill(cluster.leader_index())
     cluster.heal(60)

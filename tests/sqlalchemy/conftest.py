@@ -56,9 +56,9 @@ def kill_leader(victims):
 
 
 @pytest.fixture
-def members(single):
+def members(request):
     """Who has the test's database. Tests that read copies of it override this with `cluster`."""
-    return single
+    return request.getfixturevalue(getattr(request, "param", "single"))
 
 
 @pytest.fixture

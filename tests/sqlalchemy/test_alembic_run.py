@@ -141,6 +141,7 @@ def test_the_last_revision_may_commit(db, options):
     ],
     ids=lambda setting: "recipe" if "recipe" in setting else str(setting),
 )
+@pytest.mark.parametrize("members", ["cluster"], indirect=True)  # for the stale reads
 def test_however_the_engine_begins_transactions(make_engine, setting, options):
     setting = dict(setting)
     recipe = setting.pop("recipe", id)

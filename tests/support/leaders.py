@@ -12,6 +12,8 @@ from tests.support.pools import wait_until
 
 #: Options for members whose leader has to stay: they elect another after 4.5 to 9 s of silence.
 PATIENT: dict[str, Any] = {"network_latency_ms": 300}
+#: For members that also have to elect: after 1.5 to 3 s, so that a busy machine causes no election.
+STEADY: dict[str, Any] = {"network_latency_ms": 100}
 
 
 def change_leader(addresses: Sequence[str]) -> None:

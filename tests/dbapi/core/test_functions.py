@@ -139,7 +139,7 @@ def test_a_collation_gives_the_programs_order_or_an_error(single, database, orde
     compare = ORDERS[order]
     sql = "SELECT (?1 > ?2 COLLATE NOCASE) - (?1 < ?2 COLLATE NOCASE)"
 
-    @settings(max_examples=150, derandomize=True, database=None)
+    @settings(max_examples=150, database=None)
     @given(WORDS, WORDS)
     def check(one, other):
         try:
@@ -178,7 +178,7 @@ def test_regexp_finds_what_python_finds(single, database):
     texts += ["e\u0301", "\u203f", "😀", "\\Z", "]", "²", "\b", "a{,}"]
     sql = "SELECT " + ", ".join(f"?{number + 2} REGEXP ?1" for number in range(len(texts)))
 
-    @settings(max_examples=400, derandomize=True, database=None)
+    @settings(max_examples=400, database=None)
     @given(PATTERNS)
     def check(pattern):
         found = connection.execute(sql, (pattern, *texts)).fetchone()

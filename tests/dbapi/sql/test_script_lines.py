@@ -24,7 +24,7 @@ PARTS = [
 ]
 
 
-@settings(derandomize=True, max_examples=500)
+@settings(max_examples=500)
 @given(st.lists(st.sampled_from(PARTS), max_size=30))
 def test_lines_give_the_statements_of_the_whole(parts):
     script = " ".join(parts)

@@ -12,7 +12,7 @@ from contextlib import closing
 from pathlib import Path, PurePosixPath, PureWindowsPath
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 import dqlite_dbapi
@@ -24,7 +24,6 @@ from tests.test_architecture import ROOT
 pytestmark = pytest.mark.slow
 
 
-@settings(derandomize=True)
 @given(st.text(st.characters(exclude_categories=())))
 def test_a_terminal_gets_no_controls_and_all_else(text):
     shown = printable(text)

@@ -19,18 +19,18 @@ from dqlite_node.cli.moment import NEWEST
 from dqlite_node.cluster.peer_client import PollingClient
 from dqlite_node.cluster.user_copy import USERS_FILE
 from dqlite_node.data.file_client import FileClient
+from tests.support.leaders import STEADY
 from tests.support.logins import NEW, OLD, replace_secrets
 from tests.support.netns import Network
 
 pytestmark = pytest.mark.slow
-PATIENT = {"network_latency_ms": 100}
 
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
     """Three voters with an archive; tests leave them running."""
     archive = tmp_path_factory.mktemp("archive")
-    with LocalCluster(3, secret=OLD, archive=archive, archive_interval=0.1, **PATIENT) as cluster:
+    with LocalCluster(3, secret=OLD, archive=archive, archive_interval=0.1, **STEADY) as cluster:
         cluster.archive = archive
         yield cluster
 
@@ -265,12 +265,12 @@ def test_a_member_with_another_secret_says_so(secured, make_node, eventually):
 
 def test_a_wiped_member_copies_from_the_others(hosts, database, eventually):
     machines = hosts(3)
-    first, *_ = machines.start(secret=OLD, **PATIENT)
+    first, *_ = machines.start(secret=OLD, **STEADY)
     with closing(first.connect(database, autocommit=True)) as connection:
         connection.execute("CREATE TABLE t AS SELECT randomblob(100000)")
     machines.apps[2].close()
     shutil.rmtree(machines.directories[2])
-    machines.start([2], secret=OLD, **PATIENT)
+    machines.start([2], secret=OLD, **STEADY)
     with first.client() as client:
         eventually(lambda: database in client.databases(machines.addresses[2]), 60)
 

@@ -16,15 +16,15 @@ from dqlite_dbapi import Role, tls_context
 from dqlite_node import Client, LocalCluster, Node, NodeNotRunningError, NodeStartError
 from dqlite_node.local_cluster import reserve_port
 from tests.node.gate.test_request_filter import HELLO, connect, header, message
+from tests.support.leaders import STEADY
 
 pytestmark = pytest.mark.slow
-PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 
 @pytest.fixture(scope="module")
 def secured(certificates):
     """Three voters over TLS."""
-    with LocalCluster(3, tls=certificates.member(), **PATIENT) as cluster:
+    with LocalCluster(3, tls=certificates.member(), **STEADY) as cluster:
         yield cluster
 
 
@@ -201,7 +201,7 @@ def test_members_with_a_list_find_each_other(certificates, tmp_path):
     """In any start order, names as hosts, and over TLS only."""
     reservations = [reserve_port() for _ in range(3)]
     addresses = [f"localhost:{each.getsockname()[1]}" for each in reservations]
-    options = {"cluster": addresses, "tls": certificates.member(), "sql_timeout": 30, **PATIENT}
+    options = {"cluster": addresses, "tls": certificates.member(), "sql_timeout": 30, **STEADY}
     nodes = [
         Node(address, tmp_path / str(number), **options) for number, address in enumerate(addresses)
     ]

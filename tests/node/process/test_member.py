@@ -28,9 +28,9 @@ from dqlite_node.data.directory import (
     disk_space,
 )
 from tests.support.disks import Disks
+from tests.support.leaders import STEADY
 
 pytestmark = pytest.mark.slow
-PATIENT = {"network_latency_ms": 100}  # so that a busy machine causes no election
 
 # --- options --------------------------------------------------------------------------------------
 
@@ -113,11 +113,11 @@ def test_a_bootstrap_id_does_not_found_while_others_are_there(make_node, caplog)
 @pytest.mark.parametrize("node_id", [None, 2])
 def test_a_lost_log_is_never_a_voter_again(make_node, node_id):
     """With the old vote and an empty log it could vote rows away, so it is removed first."""
-    with LocalCluster(1, **PATIENT) as cluster, Client(cluster.addresses, timeout=30) as client:
+    with LocalCluster(1, **STEADY) as cluster, Client(cluster.addresses, timeout=30) as client:
 
         def join():
             listed = [*cluster.addresses, make_node().address]
-            member = make_node(node_id=node_id, cluster=listed, **PATIENT)
+            member = make_node(node_id=node_id, cluster=listed, **STEADY)
             member.start()
             member.wait_ready()
             assert sorted(each.id for each in client.cluster()) == sorted([1, member.id])
@@ -204,7 +204,7 @@ def disk(tmp_path):
 
 @pytest.mark.root
 def test_a_member_leaves_a_full_disk_and_returns(disk, tmp_path, eventually):
-    with LocalCluster(3, directory=tmp_path, **PATIENT) as cluster:
+    with LocalCluster(3, directory=tmp_path, **STEADY) as cluster:
         short, *rest = cluster.members
         others = cluster.addresses[1:]
         with Client(others, timeout=30) as client:
@@ -302,7 +302,7 @@ def test_too_many_crashes_are_not_answered(make_node, eventually):
 @pytest.mark.crashes
 def test_a_member_whose_disk_was_away_goes_on(eventually, caplog):
     """Also with `restart=0`, since that is no crash. It does not begin anew while it is away."""
-    with LocalCluster(3, **PATIENT) as cluster:
+    with LocalCluster(3, **STEADY) as cluster:
         number = cluster.leader_index()
         member, other = cluster.members[number], cluster.members[number - 1]
         other.open_db("app")
