@@ -159,11 +159,16 @@ def _run_on(rig: Rig, result: Result) -> None:
         moments = [began for began, _ in fault.bands]
         result.gaps, result.hits = workload.history.gaps(moments), workload.hits(moments)
     workload.target = target._replace(pasts=rig.pasts)
-    result.verdict = workload.check()
-    if not result.different and not result.missing:
-        with rig.client(30.0) as client:
-            addresses = [host.address for host in rig.members]
-            result.different = different_copies(addresses, DATABASE, client)
+    is_whole = not result.different and not result.missing
+    try:
+        # This first: a member that lags may yet copy another one's data, which ends its history.
+        if is_whole:
+            with rig.client(30.0) as client:
+                addresses = [host.address for host in rig.members]
+                result.different = different_copies(addresses, DATABASE, client)
+    finally:
+        result.verdict = workload.check()
+    if is_whole:
         with _recovering(rig, result):
             rig.wait_well()
 
