@@ -16,6 +16,7 @@ import yaml
 from dqlite_dbapi import Client, ConnectionLost, NoLeader, connect, parse_options, run_transaction
 from dqlite_node import LocalCluster, Node
 from tests.support.hosts import Hosts
+from tests.support.leaders import wait_until_level
 from tests.support.pools import wait_until
 from tests.support.reader import CLUSTER, Reader, blocks
 
@@ -84,10 +85,9 @@ class Machines:
         """Wait for three voters, write a row, and wait until all of them have it."""
         addresses = self.hosts.addresses
         self.wait_for_three_voters()
-        with closing(connect(addresses, "books")) as db, Client(addresses) as client:
+        with closing(connect(addresses, "books")) as db:
             run_transaction(db, lambda tx: [tx.execute(each) for each in BOOK.split(";")])
-            end = client.inspect().entries
-            wait_until(lambda: all(client.inspect(each).entries >= end for each in addresses), 120)
+        wait_until_level(addresses, 120)
 
     def wait_for_three_voters(self) -> None:
         with Client(self.hosts.addresses) as client:

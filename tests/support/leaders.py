@@ -30,14 +30,14 @@ def change_leader(addresses: Sequence[str]) -> None:
         wait_until(has_changed, 60)
 
 
-def wait_until_level(addresses: Sequence[str]) -> None:
+def wait_until_level(addresses: Sequence[str], seconds: float = 60) -> None:
     """Wait until each of these members has the entries that their leader has now."""
     with Client(addresses, timeout=60) as client:
         last = client.inspect().entries
-        wait_until(lambda: all(client.inspect(each).entries >= last for each in addresses), 60)
+        wait_until(lambda: all(client.inspect(each).entries >= last for each in addresses), seconds)
 
 
-def wait_for_tokens(addresses: Sequence[str], **options: object) -> None:
+def wait_for_tokens(addresses: Sequence[str]) -> None:
     """Wait until each of these voters of a new cluster has written its token.
 
     Members do so soon after they have joined, and then write nothing of their own for an hour.
@@ -47,7 +47,7 @@ def wait_for_tokens(addresses: Sequence[str], **options: object) -> None:
     def count() -> int:
         with (
             suppress(Error),  # also before the table is there
-            closing(connect(addresses, MEMBERS_DATABASE, **options)) as connection,
+            closing(connect(addresses, MEMBERS_DATABASE)) as connection,
         ):
             return connection.execute("SELECT count(*) FROM token").fetchone()[0]
         return 0
