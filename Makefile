@@ -45,7 +45,7 @@ hosted := tests/apps/test_servers.py tests/apps/test_scripts.py tests/faults/tes
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults stale-reads life damage outages beyond-memory hosting matrix slice shapes upgrade hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-servers ready-outages ready-network
+.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults stale-reads life damage outages beyond-memory hosting matrix slice shapes upgrade compatibility compatibility-all hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-servers ready-outages ready-network
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
@@ -81,8 +81,8 @@ docs: ready-site ## build the documentation in build/site; a warning is an error
 doctest: ready-test ## run the code in README.md and docs/
 	@$(run) -m pytest tests/docs
 
-api: ready-site ## compare the public API with the newest tag or the last commit (BASE=REF: with that)
-	@$(run) .ci/api.py $(or $(BASE),$(shell git describe --tags --abbrev=0 2>/dev/null || echo HEAD))
+api: ready-test-core ## compare the public API with the last release (BASE=REF: with that commit)
+	@$(run) -m tests.releases.api $(BASE)
 
 wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)
 	@sh .ci/wheel.sh $(ARGS)
@@ -107,6 +107,12 @@ programs: ready-test ready-network ## the tests of installs, services, whole pro
 
 upgrade: ready-test-core ## replace the members that another program hosts by ours, one by one
 	@$(run) -m pytest tests/faults -m upgrade -s $(ARGS)
+
+compatibility: ready-test-core ## build the last release from git: its API, its data, and a rolling upgrade
+	@$(run) -m pytest tests/releases -m "not release" $(ARGS)
+
+compatibility-all: ready-test-core ## the same for the release of each file format
+	@$(run) -m pytest tests/releases $(ARGS)
 
 newest: ready-test-core ## the main tests on the newest Python, with the newest libraries; a warning is an error
 	@sh .ci/versions.sh newest
