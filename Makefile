@@ -17,39 +17,22 @@ run := $(VENV)/bin/python
 # Three tests at a time, since many wait. A worker that has run its share takes tests from others.
 WORKERS ?= 3
 spread := --numprocesses $(WORKERS) --dist worksteal $(if $(TEST_SEED),--randomly-seed $(TEST_SEED))
-# The marks of the tests that `make test` leaves out; pyproject.toml describes them.
-rest := slow or root or programs
+# The marks of the second level; that of the third is `release`. pyproject.toml describes them.
+second := slow or root or programs
 # Not empty if ARGS names files or folders of tests.
 named := $(filter tests,$(ARGS))$(findstring tests/,$(ARGS))
-# The main tests of the driver, the dialects, the module sqlite3 and TLS, for `newest` and `oldest`.
-main := $(addprefix tests/dbapi/,compliance drop_in core/test_functions.py test_connection.py \
-	test_module.py test_options.py test_rowfactory.py test_sqlite3_habits.py test_types.py) \
-	$(addprefix tests/sqlalchemy/test_,aio.py alembic.py alembic_autogenerate.py base.py dbapi.py \
-	ddl.py orm.py reflection.py url.py) tests/apps/test_django.py \
-	tests/dbapi/test_tls.py tests/node/gate/test_gate.py \
-	--deselect tests/dbapi/drop_in/test_objects.py::test_type_checkers_see_sqlite3
-# One test file for each of the other dependencies.
-extras := $(addprefix tests/dbapi/cli/test_,main.py run.py serve.py) tests/node/cli/test_certificates.py \
-	tests/node/archive/test_bucket.py::test_a_large_content_on_a_slow_line \
-	$(addprefix tests/ecosystem/test_,instrumentor.py litecli.py)
-# The main tests of the driver, the dialects and the commands, for `windows`; those that are left out use Linux's tools.
-clients := tests/windows $(addprefix tests/sqlalchemy/test_,aio.py alembic.py base.py) \
-	$(addprefix tests/dbapi/test_,connection.py cursor.py failover.py snapshot.py tls.py types.py) \
-	$(addprefix tests/dbapi/cli/test_,backup.py sql.py) \
-	$(addprefix --deselect=tests/dbapi/,test_connection.py::test_systems_without_what_only_linux_has \
-	test_cursor.py::test_a_slow_result_that_is_left_hardly \
-	$(addprefix cli/test_backup.py::test_,there_and_back only_files a_script_from_a_pipe interrupted_it_goes_on))
-# The tests of members that several processes share.
-hosted := tests/apps/test_servers.py tests/apps/test_scripts.py tests/faults/test_workers.py
+# $(call files_with,MARK|MARK): the files that use a mark. pytest then need not import the others,
+# which takes long, and fails on Windows.
+files_with = $(sort $(shell grep -rlwE --include='test_*.py' 'pytest\.mark\.($(1))' tests))
 # With --local, the matrix makes no network namespaces.
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-slow programs newest oldest windows browser faults stale-reads life damage outages beyond-memory hosting matrix slice shapes upgrade compatibility compatibility-all hazards suites lint types sanitize fuzz soak audit bench figures docs doctest api wheel pin installs check clean ready-environment ready-demo ready-test-core ready-test ready-dev ready-site ready-browser ready-fuzz ready-servers ready-outages ready-network
+.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
-		/^[a-z-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' Makefile
+		/^[a-z-]+:.*## / { printf "  %-18s %s\n", $$1, $$2 }' Makefile
 
 ##@ Everyday work
 
@@ -57,9 +40,9 @@ demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running
 	@$(run) -m dqlite_node demo $(if $(KEEP),--keep)
 
 test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
-	@$(run) -m pytest -m "not ($(if $(named),programs,$(rest)))" $(or $(ARGS),$(spread))
+	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(or $(ARGS),$(spread))
 
-test-all: ready-test ready-network ## run the quick and the slow tests (half an hour; some are skipped without root)
+test-all: ready-test ready-network ## run the tests of all levels, without the long trials (half an hour; some need root)
 	@$(run) -m pytest $(or $(ARGS),$(spread))
 	@$(if $(ARGS),,$(MAKE) --no-print-directory upgrade)
 
@@ -84,20 +67,34 @@ doctest: ready-test ## run the code in README.md and docs/
 api: ready-test-core ## compare the public API with the last release (BASE=REF: with that commit)
 	@$(run) -m tests.releases.api $(BASE)
 
-wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)
-	@sh .ci/wheel.sh $(ARGS)
-
-pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian's newest; ARGS="sqlite 3.54.0")
-	@$(run) .ci/pin.py $(ARGS)
-
 clean: ## remove what the other targets made
 	rm -rf .engines .pythons .venv* build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
 	find dqlite_dbapi native -name "*.so" -delete
 
+##@ Releases
+
+release-check: ready-environment ## run all that a release needs, or what has not passed yet (many hours; ARGS=--list)
+	@$(run) .ci/release_check.py $(ARGS)
+
+wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)
+	@sh .ci/wheel.sh $(ARGS)
+
+installs: ready-environment ## the last commit, installed in each way there is, each time with a demo
+	@$(run) .ci/installs.py
+
+audit: ready-dev ## known vulnerabilities in what is installed here (asks the network)
+	@$(run) -m pip freeze --exclude-editable | $(run) -m pip_audit --strict --disable-pip --no-deps -r /dev/stdin
+
+pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian's newest; ARGS="sqlite 3.54.0")
+	@$(run) .ci/pin.py $(ARGS)
+
 ##@ Parts of test-all, and other environments
 
-test-slow: ready-test ready-network ## the tests that `make test` leaves out: marks slow, root and programs
-	@$(run) -m pytest -m "$(rest)" $(or $(ARGS),$(spread))
+test-slow: ready-test ready-network ## the tests that CI adds to `make test`: marks slow, root and programs
+	@$(run) -m pytest -m "($(second)) and not release" $(or $(ARGS),$(spread))
+
+test-release: ready-test ready-network ## the tests that CI leaves out: mark release; one at a time, since some measure time
+	@$(run) -m pytest -m release $(ARGS)
 
 hazards: ready-test-core ready-network ## the tests of the C code in members
 	@$(run) -m pytest $(if $(named),,tests/member) -m hazards $(or $(ARGS),$(spread))
@@ -116,23 +113,31 @@ compatibility-all: ready-test-core ## the same for the release of each file form
 
 newest: ready-test-core ## the main tests on the newest Python, with the newest libraries; a warning is an error
 	@sh .ci/versions.sh newest
-	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(main) $(spread))
+	@PYTHONWARNINGS=error .venv-newest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions) -m 'versions and not release' $(spread))
 
 oldest: ready-test-core ## the main tests on the oldest Python, with each dependency at its lower bound
 	@sh .ci/versions.sh oldest
-	@.venv-oldest/bin/python -m pytest $(or $(ARGS),$(main) $(extras) $(spread))
+	@.venv-oldest/bin/python -m pytest $(or $(ARGS),$(call files_with,versions|oldest) -m '(versions or oldest) and not release' $(spread))
 
 windows: ready-test-core ## the main tests of clients with a Python for Windows, under Wine, against members on Linux
-	@sh .ci/windows.sh $(or $(ARGS),$(clients))
+	@sh .ci/windows.sh $(or $(ARGS),$(call files_with,windows) -m 'windows and not linux')
 
 browser: docs ready-browser ## the status page and the documentation in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 
-installs: ready-environment ## the last commit, installed in each way there is, each time with a demo
-	@$(run) .ci/installs.py
+##@ Short trials, which CI runs
 
-audit: ready-dev ## known vulnerabilities in what is installed here (asks the network)
-	@$(run) -m pip freeze --exclude-editable | $(run) -m pip_audit --strict --disable-pip --no-deps -r /dev/stdin
+slice: ready-test-core $(network) ## short version of `make matrix`: each fault once, each workload several times
+	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
+
+faults-short: ready-test-core ready-network ## a few rounds of the tests in tests/faults that have the mark slow
+	@ROUNDS=3 SEED=1 DQLITE_STALE_FAULTS=12 $(run) -m pytest $(if $(named),,tests/faults) -m "not release" -p no:randomly $(ARGS)
+
+suites-short: ready-test-core ## the suites that SQLAlchemy and Alembic have for dialects
+	@$(run) tests/suites/run.py suite alembic
+
+sanitize-short: ready-test-core ## the tests with the mark sanitizer, under those for addresses and undefined behaviour
+	@SANITIZER=address sh .ci/sanitize.sh $(call files_with,sanitizer) -m "sanitizer and not release" $(ARGS)
 
 ##@ Long trials
 
@@ -144,9 +149,6 @@ stale-reads: ready-test-core ready-network ## FAULTS=200 freezes, partitions, tr
 
 matrix: ready-test-core $(network) ## each workload under each fault, judged (ARGS="--seconds 10 --lanes 2")
 	@$(run) -m tests.faults.matrix $(ARGS)
-
-slice: ready-test-core $(network) ## short version of `make matrix`: each fault once, each workload several times
-	@$(run) -m tests.faults.matrix --slice --lanes 2 $(ARGS)
 
 shapes: ready-test-core $(network) ## KILLS=100 under writers in each shape: standby, five, founding, resizing
 	@$(run) -m tests.faults.matrix --kills $(or $(KILLS),100) --lanes 2 $(ARGS)
@@ -170,7 +172,7 @@ beyond-memory: ready-test-core ## 6 GB on members with 512 MB of memory each (AR
 	@$(run) -m tests.faults.beyond_memory $(ARGS)
 
 hosting: ready-servers ## shared members under 23 ways to run a service, SCRIPTS=200 scripts, and gunicorn on three machines
-	@ALL_WAYS=1 SCRIPTS=$(or $(SCRIPTS),200) $(run) -m pytest -v $(if $(named),,$(hosted)) $(ARGS)
+	@ALL_WAYS=1 SCRIPTS=$(or $(SCRIPTS),200) $(run) -m pytest -v $(if $(named),,$(call files_with,hosting) -m hosting) $(ARGS)
 
 suites: ready-test ## test suites that others wrote, on a live member and beside SQLite (an hour)
 	@$(run) tests/suites/run.py $(ARGS)

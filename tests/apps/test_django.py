@@ -12,7 +12,7 @@ import pytest
 from dqlite_node import LocalCluster
 from tests.support.components import need
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.programs, pytest.mark.versions]
 
 GROUPS = 8
 #: No election for three seconds but the test's own: Django repeats no transaction.

@@ -25,7 +25,7 @@ SEED = int(os.environ.get("SEED", random.getrandbits(32) if "SCRIPTS" in os.envi
 MOST_AT_ONCE = 6
 LONGEST_PAUSE = 8.0  #: seconds; longer than a member waits for its next process
 
-pytestmark = [pytest.mark.programs, pytest.mark.timeout(120 + 10 * SCRIPTS)]
+pytestmark = [pytest.mark.programs, pytest.mark.timeout(120 + 10 * SCRIPTS), pytest.mark.hosting]
 
 
 class Script(NamedTuple):

@@ -27,6 +27,8 @@ from dqlite_dbapi import (
 )
 from dqlite_node.local_cluster import reserve_port
 
+pytestmark = [pytest.mark.versions, pytest.mark.windows]
+
 #: A program on a system without sockets of the machine itself, `poll` and `fork`.
 ELSEWHERE = """
 import os, select, socket, sys
@@ -134,6 +136,7 @@ def test_nobody_listens_at_the_address(driver_connect):
         assert time.monotonic() - begun < 30  # it has not waited for the time limit
 
 
+@pytest.mark.linux
 def test_systems_without_what_only_linux_has(single, database):
     """Such as Windows; asyncio there: test_loops.py."""
     done = subprocess.run(

@@ -16,7 +16,7 @@ import dqlite_dbapi
 from dqlite_dbapi import CommitUnknown, ConnectionLost, Error, NoLeader
 from tests.support.pools import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.windows]
 
 
 @pytest.fixture

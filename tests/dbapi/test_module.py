@@ -10,6 +10,8 @@ import pytest
 
 import dqlite_dbapi
 
+pytestmark = pytest.mark.versions
+
 
 def test_globals():
     assert dqlite_dbapi.apilevel == "2.0"

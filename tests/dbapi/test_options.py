@@ -11,6 +11,8 @@ import pytest
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import Options, parse
 
+pytestmark = pytest.mark.versions
+
 
 @pytest.fixture(autouse=True)
 def no_environment(monkeypatch):

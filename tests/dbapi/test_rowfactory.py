@@ -24,6 +24,8 @@ from dqlite_dbapi.rowfactory import (
     tuple_row,
 )
 
+pytestmark = pytest.mark.versions
+
 MADE_BY_MAKER = "maker"
 TEXT = "Österreich"
 

@@ -20,6 +20,8 @@ from dqlite_dbapi import (
 )
 from tests.support.statements import wait_until_running
 
+pytestmark = pytest.mark.versions
+
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < {}) "
 SERIES = NUMBERS + "SELECT i FROM n"
 LONG = NUMBERS.format(10**12) + "SELECT count(*) FROM n"

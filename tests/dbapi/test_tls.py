@@ -21,7 +21,7 @@ from tests.support.flows import ScriptedCluster, refusals
 from tests.support.pools import wait_until
 from tests.support.tlsproxy import Authority, TLSProxy
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions, pytest.mark.windows]
 
 
 @pytest.fixture(scope="module")

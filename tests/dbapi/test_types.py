@@ -21,6 +21,8 @@ from dqlite_dbapi.types import (
 )
 from dqlite_dbapi.wire.constants import ValueType
 
+pytestmark = [pytest.mark.versions, pytest.mark.windows]
+
 UTC = dt.timezone.utc
 DAY = dt.date(2026, 11, 24)
 NOON = dt.datetime(2026, 11, 24, 12, 30, 15, 250)

@@ -18,7 +18,7 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 from tests.support.components import need
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 INSTALL = "'dqlite-python[otel]'"
 FAILOVER = {"dqlite.leader_change", "dqlite.reconnect"}

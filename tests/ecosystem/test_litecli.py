@@ -7,6 +7,8 @@ import pytest
 from dqlite_dbapi import OperationalError
 from tests.support.components import need
 
+pytestmark = pytest.mark.oldest
+
 INSTALL = "'litecli>=1.17'"
 
 

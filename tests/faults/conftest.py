@@ -9,6 +9,12 @@ import pytest
 from tests.support.crashes import GAVE_UP, crashes
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Leave the tests of this folder to a release, unless the mark `slow` gives them to CI."""
+    if not item.get_closest_marker("slow"):
+        item.add_marker(pytest.mark.release)
+
+
 @pytest.fixture(autouse=True)
 def no_member_crashes(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail a test in which a member crashed, even if a new start has repaired it."""

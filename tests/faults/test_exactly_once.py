@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 
 import pytest
@@ -13,8 +14,8 @@ from tests.faults.matrix.workloads.writers import Writers
 
 pytestmark = pytest.mark.timeout(900)
 
-KILLS = 20
-FREEZES = 10
+KILLS = int(os.environ.get("ROUNDS", "20"))
+FREEZES = (KILLS + 1) // 2
 
 
 @pytest.fixture
@@ -33,6 +34,7 @@ def strike(fault, writers):
     return began
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["sync", "aio"])
 @pytest.mark.parametrize(
     ("name", "count", "options"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from tests.support.locks import claims
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
-ROUNDS = 60
+ROUNDS = int(os.environ.get("ROUNDS", "60"))
 #: Counts without any protection but the lock: each read is outside of the transaction that writes.
 WORKER = """
 import itertools, os, sys, dqlite_dbapi
@@ -60,6 +61,7 @@ def hurt_leader(cluster, fault, observer):
     cluster.heal()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_holders_never_overlap(database, capsys):
     chance = random.Random(1)

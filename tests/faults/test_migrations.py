@@ -32,6 +32,8 @@ from sqlalchemy_dqlite.migration_run import lock
 from tests.support.migrations import Migrations
 from tests.support.plain import plain
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = int(os.environ.get("ROUNDS", "5"))
 SEED = int(os.environ.get("SEED", "0")) or random.randrange(10**9)
 INSTANCES = 5

@@ -138,6 +138,7 @@ def test_members_restart_beside_one_of_another_program(database):
         assert max(writers.history.gaps(stops)) < 2
 
 
+@pytest.mark.slow
 @pytest.mark.upgrade
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("driver", ["sync", "aio"])

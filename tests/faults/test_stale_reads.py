@@ -31,6 +31,8 @@ from tests.support.netns import Network
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = int(os.environ.get("DQLITE_STALE_FAULTS", "200"))
 DATABASE = "stale"
 READ = "SELECT v FROM t"

@@ -27,6 +27,8 @@ from tests.faults.replicas import replicas_agree
 from tests.support.deployments import PATIENCE, Deployment
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.hosting
+
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 SEED = int(os.environ.get("SEED", str(random.SystemRandom().getrandbits(32))))
 WORKERS = 4

@@ -11,7 +11,7 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import HEADER
 from tests.support.raw import RawClient, Refused
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 
 
 @pytest.mark.parametrize("body", [bytes(8), bytes(32), b"\xff" * 32], ids=["short", "zero", "ones"])

@@ -14,6 +14,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, selectinload
 
 import dqlite_dbapi.aio
 
+pytestmark = [pytest.mark.versions, pytest.mark.windows]
+
 
 class Base(DeclarativeBase):
     pass

@@ -16,6 +16,8 @@ from alembic.operations import Operations
 
 from tests.support.migrations import Migrations
 
+pytestmark = [pytest.mark.versions, pytest.mark.windows]
+
 TABLES = """
     op.create_table(
         "parents",

@@ -16,6 +16,8 @@ import dqlite_dbapi
 from dqlite_node import LocalCluster
 from tests.support.migrations import Migrations
 
+pytestmark = pytest.mark.versions
+
 
 class Colour(enum.Enum):
     RED = "red"

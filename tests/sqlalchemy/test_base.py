@@ -8,6 +8,8 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError
 
 from sqlalchemy_dqlite import insert
 
+pytestmark = [pytest.mark.versions, pytest.mark.windows]
+
 METADATA = sa.MetaData()
 ITEMS = sa.Table(
     "items",

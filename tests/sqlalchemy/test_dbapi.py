@@ -6,6 +6,8 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, OperationalError
 
+pytestmark = pytest.mark.versions
+
 ITEMS = sa.Table(
     "items",
     sa.MetaData(),

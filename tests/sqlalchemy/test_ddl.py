@@ -11,6 +11,8 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.schema import CreateIndex, CreateTable
 
+pytestmark = pytest.mark.versions
+
 VALUES = {
     "flag": (sa.Boolean, True),
     "day": (sa.Date, date(2024, 2, 29)),

@@ -8,6 +8,8 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
 
+pytestmark = pytest.mark.versions
+
 
 class Base(DeclarativeBase):
     pass

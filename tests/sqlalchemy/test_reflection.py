@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 import sqlalchemy as sa
 
+pytestmark = pytest.mark.versions
+
 
 @pytest.fixture
 def metadata():

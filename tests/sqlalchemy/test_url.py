@@ -7,6 +7,8 @@ from sqlalchemy import create_engine, make_url, text
 from sqlalchemy.exc import ArgumentError
 from sqlalchemy.pool import AsyncAdaptedQueuePool, QueuePool
 
+pytestmark = pytest.mark.versions
+
 A, B, C = "h1:9001", "h2:9002", "h3:9003"
 AB = [A, B]
 SCHEMES = {

@@ -34,5 +34,21 @@ def test_users_see_these_types(reported, name):
     assert [line for line in reported if f"{name}:" in line] == []
 
 
+@pytest.mark.programs
+def test_type_checkers_see_sqlite3(tmp_path):
+    program = tmp_path / "program.py"
+    program.write_text(
+        "import dqlite_dbapi.sqlite3 as sqlite3\n"
+        "connection: sqlite3.Connection = sqlite3.connect('app.db', timeout=3)\n"
+        "reveal_type(connection.execute('SELECT 1'))\n"
+        "sqlite3.install()\n"
+    )
+    options = ["--strict", "--follow-imports=silent", "--cache-dir", str(tmp_path)]
+    command = [sys.executable, "-m", "mypy", *options, str(program)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "sqlite3.Cursor" in done.stdout
+    assert done.returncode == 0, done.stdout
+
+
 def test_there_are_snippets():
     assert {"connections.py", "factories.py", "types.py"} <= set(SNIPPETS)

@@ -14,6 +14,8 @@ import dqlite_dbapi
 from dqlite_dbapi.cli.exit_status import FAILED
 from dqlite_dbapi.drop_in.links import find_database, read_link, write_link
 
+pytestmark = pytest.mark.windows
+
 
 def run(*words, status=0):
     done = subprocess.run([*map(str, words)], capture_output=True, input=b"", check=False)

@@ -20,6 +20,8 @@ import dqlite_dbapi
 from dqlite_dbapi.backup.snapshot import FileSink
 from dqlite_dbapi.cli import backup, exit_status
 
+pytestmark = pytest.mark.windows
+
 ROWS = 30_000
 
 
@@ -33,6 +35,7 @@ def count(url, table="book"):
         return connection.execute(f"SELECT count(*) FROM {table}").fetchone()[0]
 
 
+@pytest.mark.linux
 def test_there_and_back(run, books, other, tmp_path):
     path = tmp_path / "books.db"
     assert run("dump", books, path, "--check").exit_code == exit_status.DONE
@@ -57,6 +60,7 @@ def test_a_full_disk_is_named(run, books, tmp_path, monkeypatch):
     assert "copy.db: No space left" in run("dump", books, tmp_path / "copy.db").stderr
 
 
+@pytest.mark.linux
 def test_only_files_are_replaced(run, books, tmp_path):
     """A rename would put a file in the place of a pipe, of /dev/null or of a link."""
     pipe, link, file = tmp_path / "pipe", tmp_path / "newest.db", tmp_path / "monday.db"
@@ -103,6 +107,7 @@ def test_a_full_database_is_kept_unless_told(run, books, tmp_path):
     assert count(books, "word") == 2
 
 
+@pytest.mark.linux
 def test_a_script_from_a_pipe(run, other, tmp_path):
     pipe = tmp_path / "words\x1b[31m.sql"
     os.mkfifo(pipe)
@@ -129,6 +134,7 @@ def test_an_unknown_database_is_an_error(run, url, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.linux
 def test_interrupted_it_goes_on(run, other, tmp_path):
     path = tmp_path / "many.db"
     with closing(sqlite3.connect(path)) as database:

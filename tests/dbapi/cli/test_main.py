@@ -14,7 +14,7 @@ from dqlite_dbapi.cli.arguments import UrlCommand
 from dqlite_dbapi.cli.main import cli
 from tests.support import commandpage
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from dqlite_dbapi.cli.exit_status import DONE, FAILED, USAGE
 from dqlite_dbapi.drop_in.links import read_link
 from dqlite_dbapi.snapshot import restore
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 
 def make(file):

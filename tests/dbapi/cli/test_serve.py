@@ -18,7 +18,7 @@ from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 from tests.support.status_site import ask, served, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,8 @@ from markdown_it import MarkdownIt
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 
+pytestmark = pytest.mark.windows
+
 ALL = "SELECT id, title, cover FROM book ORDER BY id"
 
 

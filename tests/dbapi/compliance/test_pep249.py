@@ -12,6 +12,8 @@ import pytest
 import dqlite_dbapi
 from tests.support.components import need
 
+pytestmark = pytest.mark.versions
+
 BEERS = ["Altbier", "Bock", "Dubbel", "Gose", "Kölsch", "Porter"]
 TRICKY = "50%s :not a ?parameter %(nor)s this"
 ERRORS = [

@@ -15,6 +15,8 @@ from dqlite_dbapi import (
     OperationalError,
 )
 
+pytestmark = pytest.mark.versions
+
 # -- connection
 
 

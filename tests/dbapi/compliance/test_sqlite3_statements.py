@@ -12,6 +12,8 @@ from dqlite_dbapi import (
     ProgrammingError,
 )
 
+pytestmark = pytest.mark.versions
+
 # -- one statement
 
 

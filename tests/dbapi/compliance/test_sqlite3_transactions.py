@@ -13,6 +13,8 @@ from dqlite_dbapi import (
     OperationalError,
 )
 
+pytestmark = pytest.mark.versions
+
 INSERT = "INSERT INTO t VALUES (1)"
 
 

@@ -19,6 +19,8 @@ from dqlite_dbapi import (
     ProgrammingError,
 )
 
+pytestmark = pytest.mark.versions
+
 DAY = datetime.date(2004, 2, 14)
 MOMENT = datetime.datetime(2004, 2, 14, 7, 15)
 

@@ -16,6 +16,8 @@ from hypothesis import strategies as st
 import dqlite_dbapi
 from dqlite_dbapi import NotSupportedError
 
+pytestmark = pytest.mark.versions
+
 
 def aggregate(finish):
     """Return the class of an aggregate that is `finish(values, *second_argument)`."""

@@ -15,6 +15,8 @@ from dqlite_dbapi.drop_in.cluster import ClusterConnection
 from dqlite_node import LocalCluster
 from tests.support.components import need
 
+pytestmark = pytest.mark.versions
+
 ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n"
 
 

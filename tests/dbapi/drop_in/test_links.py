@@ -12,6 +12,8 @@ import pytest
 
 from dqlite_dbapi.drop_in.links import VARIABLE, copy_of, find_database, read_link, write_link
 
+pytestmark = pytest.mark.versions
+
 URL = "dqlite://127.0.0.1:9001/shop?host=127.0.0.1:9002"
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from dqlite_dbapi import sqlite3
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions]
 
 
 @pytest.fixture
@@ -67,22 +67,6 @@ def test_install_replaces_later_imports():
         "assert sqlite3 is dbapi2 is ours"
     )
     subprocess.run([sys.executable, "-c", code], check=True)
-
-
-@pytest.mark.programs
-def test_type_checkers_see_sqlite3(tmp_path):
-    program = tmp_path / "program.py"
-    program.write_text(
-        "import dqlite_dbapi.sqlite3 as sqlite3\n"
-        "connection: sqlite3.Connection = sqlite3.connect('app.db', timeout=3)\n"
-        "reveal_type(connection.execute('SELECT 1'))\n"
-        "sqlite3.install()\n"
-    )
-    options = ["--strict", "--follow-imports=silent", "--cache-dir", str(tmp_path)]
-    command = [sys.executable, "-m", "mypy", *options, str(program)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert "sqlite3.Cursor" in done.stdout
-    assert done.returncode == 0, done.stdout
 
 
 def test_only_connections_to_a_cluster_have_named_locks(linked):

@@ -13,7 +13,7 @@ import pytest
 
 import dqlite_dbapi
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.versions]
 
 WRITE = """
 import sqlite3

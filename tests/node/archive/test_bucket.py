@@ -112,6 +112,7 @@ class _Slow(BaseHTTPRequestHandler):
             time.sleep(5 / 32)
 
 
+@pytest.mark.oldest
 def test_a_large_content_on_a_slow_line(monkeypatch):
     """It may take longer than other requests, as long as something arrives."""
     monkeypatch.setattr(bucket_module, "TIMEOUT", 4)

@@ -14,7 +14,7 @@ from dqlite_node.cli.certificates import certs as command
 from dqlite_node.cli.certificates import issue, make_authority, pair_in
 from dqlite_node.gate.tls import Certificate, TLSFiles, load
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 
 def files(directory, name):
