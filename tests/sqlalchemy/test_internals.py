@@ -128,6 +128,13 @@ def test_a_renamed_name_is_reported_with_the_tested_versions(monkeypatch, tmp_pa
     assert f"{module} has no {shown}. It was tested with {title} {tested}" in str(caught.value)
 
 
+@pytest.mark.parametrize("library", internals.VERSIONS)
+def test_pip_installs_the_supported_versions(library):
+    project = (Path(__file__).parents[2] / "pyproject.toml").read_text(encoding="utf-8")
+    bounds = re.findall(rf'"{library}(?:\[\w+\])?([<>=~!][^"]*)"', project, re.I)
+    assert set(bounds) == {internals.VERSIONS[library][1]}
+
+
 def test_alembic_is_checked_when_a_context_is_made(monkeypatch, tmp_path):
     rename(monkeypatch, tmp_path, "alembic.command", "(dont_mutate)")
     internals.check_alembic.cache_clear()
