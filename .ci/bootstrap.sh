@@ -168,7 +168,7 @@ if [ "$extra" = environment ]; then
     exit 0
 fi
 
-# Two things at a time: the libraries are downloaded and compiled while the environment is made and
+# Two things at a time: the C parts are downloaded and compiled while the environment is made and
 # pip installs the rest. Jobs in the background do not hear Ctrl-C.
 engine='' packages=''
 trap 'kill $engine $packages 2>/dev/null || :; exit 130' INT TERM
@@ -186,13 +186,23 @@ say "pip install --editable .[$extra]"
 DQLITE_NATIVE=off "$venv/bin/python" $pip --editable ".[$extra]" "SQLAlchemy${SQLALCHEMY:-}" &
 packages=$!
 wait $engine
+engine=
 if ! is_built; then
-    PYTHONPATH=native "$venv/bin/python" -c 'import native_build; native_build.build_in_place()'
-    touch "$venv/.built"
+    PYTHONPATH=native "$venv/bin/python" -c 'import native_build; native_build.build_in_place()' &
+    engine=$!
 fi
 wait $packages
+packages=
 # pip would compile on one processor. Like pip, ignore the files of a package that do not compile.
-"$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" 2>/dev/null || :
+if [ "$extra" = demo ]; then # it uses few of the modules
+    "$venv/bin/python" -c 'import dqlite_node.quickstart.show' 2>/dev/null || :
+else
+    "$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" 2>/dev/null || :
+fi
+if [ -n "$engine" ]; then
+    wait $engine
+    touch "$venv/.built"
+fi
 echo "${SQLALCHEMY:-}" >"$venv/.sqlalchemy"
 # An extra also makes those ready that it contains.
 case $extra in

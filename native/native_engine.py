@@ -1,6 +1,6 @@
 """Compiles libdqlite and the libraries that members need, and keeps the results.
 
-`python native/native_engine.py` does only that; native_build.py links them.
+native_build.py links them. `python native/native_engine.py` begins the work, and needs no packages.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-from native_pins import DQLITE, PINS
+from native_pins import DQLITE, PINS, SQLITE
 from native_source import ENGINES, Source, find_source, wants_pinned
 from native_tools import (
     HELP,
     BuildError,
     check_tools,
     compiler,
+    compiler_pool,
     is_sanitized,
     preprocess,
     processors,
@@ -80,6 +81,7 @@ class Compiled(NamedTuple):
 
 
 class _Job(NamedTuple):
+    library: str
     command: list[str]
     source: Path
     target: Path
@@ -99,11 +101,24 @@ def find_engine() -> Engine:
         return Engine(list(pool.map(find_source, PINS)))
 
 
+def prepare() -> None:
+    """Get all sources, and meanwhile compile the libraries that do not need SQLite's.
+
+    SQLite is the largest download, and one processor then generates its parser and headers.
+    """
+    with ThreadPoolExecutor(len(PINS)) as pool:
+        late = pool.map(find_source, (DQLITE, SQLITE))
+        early = pool.map(find_source, [pin for pin in PINS if pin not in (DQLITE, SQLITE)])
+        _compile_all([job for source in early for job in _jobs(source, source.includes)])
+        list(late)  # raises their errors
+
+
 def compile_engine(engine: Engine) -> Compiled:
     """Compile what is not there yet: a file is compiled once per source, compiler and flags."""
-    dqlite = [] if engine.own_dqlite else _jobs(engine, engine.sources[0])
-    others = [job for source in engine.sources[1:] for job in _jobs(engine, source)]
-    _compile_all([job for job in (*dqlite, *others) if not job.target.exists()])
+    first, *rest = engine.sources
+    dqlite = [] if engine.own_dqlite else _jobs(first, [ADDITIONS, *map(Path, engine.include_dirs)])
+    others = [job for source in rest for job in _jobs(source, source.includes)]
+    _compile_all([*dqlite, *others])
     return Compiled(
         engine.own_dqlite or [job.target for job in dqlite],
         [
@@ -130,11 +145,10 @@ def _prebuilt_arguments(engine: Engine) -> list[str]:
     ]
 
 
-def _jobs(engine: Engine, source: Source) -> list[_Job]:
+def _jobs(source: Source, includes: list[Path]) -> list[_Job]:
     is_dqlite = source.pin is DQLITE
     # Sanitizers are for our code and the libdqlite that it changes.
     chosen = os.environ.get("CFLAGS", "") if is_dqlite or not is_sanitized() else ""
-    includes = [ADDITIONS, *engine.include_dirs] if is_dqlite else source.includes
     flags = [
         *(*FLAGS, *MACHINE_FLAGS.get(target_machine(), []), *shlex.split(chosen)),
         *(*source.pin.flags.split(), *(f"-I{each}" for each in includes)),
@@ -149,7 +163,7 @@ def _jobs(engine: Engine, source: Source) -> list[_Job]:
         path.relative_to(source.folder).as_posix() for path in source.folder.rglob("*.c")
     )
     return [
-        _Job(command, source.folder / name, folder / f"{name[:-2].replace('/', '-')}.o")
+        _Job(source.pin.name, command, source.folder / name, folder / f"{name[:-2].replace('/', '-')}.o")
         for name in names
         if re.fullmatch(source.pin.compiled, name)
     ]
@@ -167,20 +181,19 @@ def _key(flags: list[str], headers: list[str]) -> str:
 
 def _compile_all(jobs: list[_Job]) -> None:
     """The largest files come first, so that all processors are busy until the end."""
+    jobs = [job for job in jobs if not job.target.exists()]
     if not jobs:
         return
     jobs = sorted(jobs, key=lambda job: -job.source.stat().st_size)
     sizes = [job.source.stat().st_size for job in jobs]
-    say(
-        f"compiling {len(jobs)} files of the libraries, {processors()} at a time; this is done once"
-    )
+    names = ", ".join(sorted({job.library for job in jobs}))
+    say(f"compiling {len(jobs)} files of {names}, {processors()} at a time; this is done once")
     done = shown = 0
-    with ThreadPoolExecutor(processors()) as pool:
-        for size, _ in zip(sizes, pool.map(_compile, jobs), strict=True):
-            done += size
-            if (tenths := 10 * done // max(sum(sizes), 1)) > shown:
-                shown = tenths
-                say(f"compiling the libraries: {10 * tenths} %")
+    for size, _ in zip(sizes, compiler_pool().map(_compile, jobs), strict=True):
+        done += size
+        if (fifths := 5 * done // max(sum(sizes), 1)) > shown:
+            shown = fifths
+            say(f"compiling {names}: {20 * fifths} %")
 
 
 def _compile(job: _Job) -> None:
@@ -196,4 +209,5 @@ def _compile(job: _Job) -> None:
 if __name__ == "__main__":
     with reported():
         check_tools()
-        compile_engine(find_engine())
+        if not os.environ.get("DQLITE_ENGINE"):  # that folder has these libraries
+            prepare()

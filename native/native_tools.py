@@ -13,7 +13,9 @@ import subprocess
 import sys
 import sysconfig
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -88,6 +90,12 @@ def check_tools() -> None:
 def processors() -> int:
     """Return how many compilers should run at a time."""
     return len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
+
+
+@cache
+def compiler_pool() -> ThreadPoolExecutor:
+    """Return the queue for all files to compile, ours and the libraries', one per processor."""
+    return ThreadPoolExecutor(processors())
 
 
 def target_machine() -> str:
