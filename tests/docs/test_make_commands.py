@@ -24,3 +24,10 @@ def test_make_accepts_the_commands_of_a_page(page: str) -> None:
         subprocess.run(["make", "--dry-run", *each], cwd=ROOT, check=True, capture_output=True)
     paths = re.findall(r"(?:tests|\.ci)/[\w/.]+", " ".join(lines))
     assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_help_opens_with_at_most_ten_targets() -> None:
+    printed = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
+    everyday = re.findall(r"(?m)^  (\S+)", printed.partition("\n\n")[0])
+    assert {"demo", "test"} <= set(everyday)
+    assert len(everyday) <= 10
