@@ -76,6 +76,9 @@ def compare(
     unexplained = [test for test in found if test not in explained | refused]
     for test in unexplained:
         print(f"    {test}: {found[test].reason}", flush=True)
+    if not counts["passed"]:  # a suite that cannot start fails in the same way on SQLite
+        print("    no test has passed: see the logs in build/suites", flush=True)
+        return len(unexplained) + 1
     return len(unexplained)
 
 

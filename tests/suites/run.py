@@ -56,6 +56,7 @@ PARTS = {
     "engine": Part("sqlalchemy", ("test/engine",), options=("--backend-only",)),
     "sql": Part("sqlalchemy", ("test/sql",), options=("--backend-only",)),
     "orm": Part("sqlalchemy", ("test/orm",), options=("--backend-only",)),
+    "alembic-suite": Part("alembic", ("tests/test_suite.py", "tests/test_batch.py")),
     "alembic": Part("alembic", ("tests",)),
 }
 #: Names for several parts.
