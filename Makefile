@@ -24,6 +24,9 @@ named := $(filter tests,$(ARGS))$(findstring tests/,$(ARGS))
 # $(call files_with,MARK|MARK): the files that use a mark. pytest then need not import the others,
 # which takes long, and fails on Windows.
 files_with = $(sort $(shell grep -rlwE --include='test_*.py' 'pytest\.mark\.($(1))' tests))
+# For the same reason, `make test` ignores the files whose `pytestmark` names another level.
+other_levels = $(addprefix --ignore=,$(shell grep -rlwE --include='test_*.py' \
+	'^pytestmark = .*mark\.(slow|root|programs|release)' tests))
 # With --local, the matrix makes no network namespaces.
 network := $(if $(findstring --local,$(ARGS)),,ready-network)
 
@@ -40,7 +43,7 @@ demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running
 	@$(run) -m dqlite_node demo $(if $(KEEP),--keep)
 
 test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
-	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(or $(ARGS),$(spread))
+	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(if $(named),,$(other_levels)) $(or $(ARGS),$(spread))
 
 test-all: ready-test ready-network ## run the tests of all levels, without the long trials (half an hour; some need root)
 	@$(run) -m pytest $(or $(ARGS),$(spread))
@@ -134,7 +137,7 @@ faults-short: ready-test-core ready-network ## a few rounds of the tests in test
 	@ROUNDS=3 SEED=1 DQLITE_STALE_FAULTS=12 $(run) -m pytest $(if $(named),,tests/faults) -m "not release" -p no:randomly $(ARGS)
 
 suites-short: ready-test-core ## the suites that SQLAlchemy and Alembic have for dialects
-	@$(run) tests/suites/run.py suite alembic
+	@$(run) tests/suites/run.py suite alembic-suite
 
 sanitize-short: ready-test-core ## the tests with the mark sanitizer, under those for addresses and undefined behaviour
 	@SANITIZER=address sh .ci/sanitize.sh $(call files_with,sanitizer) -m "sanitizer and not release" $(ARGS)

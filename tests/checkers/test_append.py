@@ -135,6 +135,7 @@ def test_the_order_of_time_is_kept():
     assert not check_append(together(*steps), {1: [1]})
 
 
+@pytest.mark.release
 def test_the_history_of_a_minute_takes_seconds():
     chance, everything, final = random.Random(1), [], {}
     for part in range(150):

@@ -172,6 +172,7 @@ def test_what_would_take_too_long_is_not_passed(monkeypatch):
     assert check_registers([*together, read(20, 99)]).anomalies
 
 
+@pytest.mark.release
 def test_the_history_of_a_minute_takes_seconds():
     chance = random.Random(1)
     history = []

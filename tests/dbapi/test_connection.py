@@ -237,6 +237,7 @@ def test_a_second_writer_waits_for_the_busy_timeout(connect, connection, table):
     assert ids(connection) == [3]
 
 
+@pytest.mark.slow
 def test_the_wait_for_another_writer_can_be_shortened_later(connect, connection, table):
     """The member waits as well. It must answer in time, or the outcome of a write is unknown."""
     waiting = connect(autocommit=True, busy_timeout=60, timeout=90)
@@ -252,6 +253,7 @@ def test_the_wait_for_another_writer_can_be_shortened_later(connect, connection,
     assert time.monotonic() - begun < 30  # neither has waited for the first busy_timeout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["timeout", "transaction_timeout"])
 def test_no_time_limit_is_exceeded_for_another_writer(connect, connection, table, limit):
     other = connect(**{"busy_timeout": 60, "timeout": 90, limit: 1})

@@ -110,6 +110,7 @@ def test_a_result_without_end_that_is_left_delays_no_transaction(connection, tab
     assert connection.execute("SELECT id FROM t").fetchall() == [(3,)]
 
 
+@pytest.mark.release
 @pytest.mark.linux
 def test_a_slow_result_that_is_left_hardly_delays_the_next_statement(connection, single):
     # Each row takes the member a while, and is a part of the result by itself.

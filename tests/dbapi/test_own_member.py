@@ -83,12 +83,14 @@ def test_a_path_is_made_absolute_each_time_it_is_parsed(tmp_path, monkeypatch):
     assert parse_options(dir=tmp_path) == parse_options(url_in(tmp_path, "main"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", [{"voters": 2}, {"colour": 1}, {"address": "h:1"}])
 def test_a_wrong_option_of_the_member_is_refused(data_dir, wrong):
     with pytest.raises(dqlite_dbapi.Error, match=next(iter(wrong))):
         dqlite_dbapi.connect(url_in(data_dir), member_options=wrong)
 
 
+@pytest.mark.slow
 def test_other_systems_are_told_what_to_do(data_dir, monkeypatch):
     monkeypatch.setattr(sys, "platform", "darwin")
     with pytest.raises(NotSupportedError, match=r"only on Linux.*dqlite://host:port"):
@@ -109,6 +111,7 @@ def test_only_who_may_create_a_database_makes_a_directory(data_dir, tmp_path):
     assert not data_dir.exists()
 
 
+@pytest.mark.slow
 def test_a_member_that_cannot_start_is_an_error_of_the_driver(driver_connect, data_dir):
     data_dir.write_text("a file")
     with pytest.raises(OperationalError, match=str(data_dir)) as raised:
@@ -131,6 +134,7 @@ def test_the_last_close_stops_the_member_and_a_copy_has_the_rows(driver_connect,
         assert rows(connection) == [1]
 
 
+@pytest.mark.slow
 def test_two_directories_have_their_own_members_and_locks(data_dir, monkeypatch):
     monkeypatch.setattr(locks, "_forgotten", forgotten := {})
     urls = [url_in(data_dir / name) for name in "ab"]
@@ -170,6 +174,7 @@ def test_members_of_freed_connections_stay_up_to_a_limit(data_dir, monkeypatch):
     assert [member_pid(folder) is not None for folder in folders] == [False, True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [ConnectionPool, AsyncConnectionPool])
 def test_a_pool_keeps_its_member_until_it_is_closed(kind, data_dir, loop_thread):
     pool = loop_thread.call(kind, url_in(data_dir), min_size=0, max_size=1)
@@ -184,6 +189,7 @@ def test_a_pool_keeps_its_member_until_it_is_closed(kind, data_dir, loop_thread)
     assert member_pid(data_dir) is None
 
 
+@pytest.mark.slow
 def test_the_event_loop_runs_while_the_member_starts_and_stops(data_dir, monkeypatch):
     threads = []
     for name in ("start", "close"):
@@ -210,6 +216,7 @@ def test_the_event_loop_runs_while_the_member_starts_and_stops(data_dir, monkeyp
     assert member_pid(data_dir) is None
 
 
+@pytest.mark.slow
 def test_threads_that_connect_at_once_all_find_the_member(data_dir):
     def find(_):
         hold = own_member.MemberHold(connection.options)
@@ -247,11 +254,13 @@ def test_a_forked_child_shares_the_member_and_does_not_stop_it(data_dir):
         assert (child.exitcode, rows(connection), member_pid(data_dir)) == (0, ["child"], pid)
 
 
+@pytest.mark.slow
 def test_a_pool_has_its_member_before_the_program_can_fork(data_dir):
     with closing(ConnectionPool(url_in(data_dir), min_size=0, max_size=1)):
         assert member_pid(data_dir) is not None
 
 
+@pytest.mark.slow
 def test_a_second_process_loads_little_beside_a_running_member(data_dir):
     code = (
         "import sys, dqlite_dbapi; dqlite_dbapi.connect(sys.argv[1]).close(); print(*sys.modules)"

@@ -45,6 +45,7 @@ def test_nothing_heavy_is_loaded():
     assert UNWANTED & set(run(MODULES)) == set()
 
 
+@pytest.mark.release
 def test_time_and_memory():
     costs = [[float(word) for word in run(COST)] for _ in range(ROUNDS)]
     milliseconds, kibibytes = (statistics.median(column) for column in zip(*costs, strict=True))

@@ -165,6 +165,7 @@ def test_a_commit_that_changes_nothing_needs_a_majority(scene):
     write.result()
 
 
+@pytest.mark.slow
 def test_was_applied_does_not_believe_the_token_of_a_commit_that_gets_lost(scene):
     writer, asking = scene.open(autocommit=False), scene.open()
     token = begin_transaction(writer)
@@ -188,6 +189,7 @@ def by_hand(connection, function):
         connection.rollback()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [run_transaction, by_hand])
 def test_a_program_cannot_act_on_a_row_that_gets_lost(scene, run):
     writer, program, counts = scene.open(), scene.open(), []
@@ -201,6 +203,7 @@ def test_a_program_cannot_act_on_a_row_that_gets_lost(scene, run):
     assert not any(counts)
 
 
+@pytest.mark.slow
 def test_a_leader_stops_while_answers_and_a_part_of_a_result_wait(scene):
     reader, *writers = (scene.open() for _ in range(4))
     scene.freeze()

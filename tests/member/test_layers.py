@@ -54,16 +54,19 @@ def uses(tmp_path_factory):
     ]
 
 
+@pytest.mark.slow
 def test_no_file_uses_a_higher_layer(uses):
     assert (MEMBER / "statements/threads.c", "take_commit") in [each[:2] for each in uses]
     upward = [(shown(a), name, shown(b)) for a, name, b in uses if rank(a) < rank(b)]
     assert upward == []
 
 
+@pytest.mark.slow
 def test_no_file_needs_a_workaround(uses):
     assert [name for _, name, home in uses if home.parent.name == "workarounds"] == []
 
 
+@pytest.mark.slow
 def test_only_the_startup_and_their_own_layer_use_callbacks(uses):
     users = {
         shown(user)

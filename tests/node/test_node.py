@@ -76,6 +76,7 @@ def test_the_table_of_calls_is_complete():
     assert set(TRANSITIONS) == {(call, state) for call in calls for state in NodeState}
 
 
+@pytest.mark.slow
 def test_any_order_of_calls_from_any_thread(make_node):
     node = make_node()
     calls = [node.start, node.stop, node.start, node.stop, node.kill, node.pause, node.resume]
@@ -133,6 +134,7 @@ def test_an_omitted_id_is_made_once_and_kept(make_node):
         assert again.id == first.id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [{"node_id": 7}, {"address": "localhost:9"}])
 def test_another_identity_is_refused(make_node, change):
     with make_node():
@@ -255,6 +257,7 @@ def test_a_member_tells_its_failure_domain(make_node):
         assert client.describe(node.address).failure_domain == 3
 
 
+@pytest.mark.slow
 @pytest.mark.crashes
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGABRT])
 def test_a_crash_is_told_and_survived(make_node, eventually, number):

@@ -174,6 +174,7 @@ for url in ("dqlite:///late", "sqlite+dqlite:///late"):
 """
 
 
+@pytest.mark.slow
 def test_an_alembic_without_plugins():
     subprocess.run([sys.executable, "-W", "error", "-c", WITHOUT_PLUGINS], check=True)
 
@@ -377,6 +378,7 @@ def test_autogenerate_settles_on_timestamps_of_earlier_releases(db):
         assert connection.scalar(sa.select(reflected.c.s)).year == 2026
 
 
+@pytest.mark.slow
 def test_it_may_be_imported_before_alembic():
     code = (
         "import sqlalchemy_dqlite.alembic\n"

@@ -94,6 +94,7 @@ def table_of(*kinds):
     return sa.Table("t", sa.MetaData(), *columns)
 
 
+@pytest.mark.slow
 def test_every_exported_type(connection):
     metadata = sa.MetaData()
     for number, (name, kind) in enumerate(EXPORTED.items()):

@@ -68,6 +68,7 @@ def test_an_open_transaction_is_lost_and_the_pool_emptied(make_items, kill_leade
     assert stored(engine) == [3]
 
 
+@pytest.mark.slow
 def test_pre_ping_hides_the_change(make_items, kill_leader):
     engine = make_items(pool_pre_ping=True)
     with engine.begin() as connection:
@@ -78,6 +79,7 @@ def test_pre_ping_hides_the_change(make_items, kill_leader):
     assert stored(engine) == [1, 2]
 
 
+@pytest.mark.slow
 def test_every_pooled_connection_recovers(make_items, kill_leader):
     engine = make_items()
     connections = [engine.connect() for _ in range(4)]

@@ -13,6 +13,8 @@ from sqlalchemy.pool import NullPool
 
 from tests.support.directories import member_pid, url_in
 
+pytestmark = pytest.mark.slow
+
 
 def test_an_engine_without_a_pool_keeps_its_member(data_dir, monkeypatch):
     monkeypatch.chdir(data_dir.parent)

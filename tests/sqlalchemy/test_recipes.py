@@ -32,6 +32,7 @@ class Child(Base):
     parent: Mapped[Parent] = relationship(back_populates="children")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "recipes",
     [(begin_by_oneself,), (enforce_foreign_keys,), (begin_by_oneself, enforce_foreign_keys)],

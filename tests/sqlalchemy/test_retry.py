@@ -139,6 +139,7 @@ def test_without_a_token_the_error_is_raised(run, proxy):
     assert caught.value.orig.is_ambiguous
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bind", ["&timeout=1.5"], indirect=True)
 def test_what_cannot_be_settled_has_a_token(run, proxy, stored, database):
     def cut():
@@ -226,6 +227,7 @@ def test_an_integrity_error_is_not_repeated(run, stored):
     assert (len(calls), stored()) == (1, ["x"])
 
 
+@pytest.mark.slow
 def test_bounds(run, url_for, single):
     locker = sa.create_engine(url_for(single.addresses))
     told = []

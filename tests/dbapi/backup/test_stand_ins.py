@@ -18,6 +18,8 @@ from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import dump, load, restore, snapshot
 from dqlite_node import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 ROWS = "INSERT INTO t (a, b) VALUES ('x y', 1), ('Z', 2), ('ä', 3), ('a10', 4), ('a9', 5)"
 PLAIN = f"CREATE TABLE t (a TEXT, b INT); {ROWS}"
 #: Each has a table `t` with the columns `a` and `b`.

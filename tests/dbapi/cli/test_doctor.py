@@ -44,6 +44,7 @@ def test_it_tells_no_secret(run, url):
     assert secret not in done.stdout + done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", ["one", "lost"])
 def test_quorum_advice(run, size, single, dqlite_cluster):
     if size == "one":

@@ -136,6 +136,7 @@ ORDERS = {
 WORDS = st.text("aAbsSzkK_.10 äÄßİ²東\u212a", max_size=3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 def test_a_collation_gives_the_programs_order_or_an_error(single, database, order):
     compare = ORDERS[order]
@@ -175,6 +176,7 @@ PATTERNS = st.builds(
 )
 
 
+@pytest.mark.slow
 def test_regexp_finds_what_python_finds(single, database):
     texts = ["", "a", "ab", "aab b", "É", "é", "ab\n", "a\nb", "\v", "\x1c", "\x85", "٣", "_", "-"]
     texts += ["e\u0301", "\u203f", "😀", "\\Z", "]", "²", "\b", "a{,}"]

@@ -107,6 +107,7 @@ def look_or_insert(database, token, keep, clocks, give_up):
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", [assume(False), assume(True), only_look, look_or_insert])
 def test_the_checker_finds_a_driver_without_a_sound_fence(monkeypatch, mutant):
     monkeypatch.setattr("dqlite_dbapi.core.retry.settle", mutant)

@@ -419,6 +419,7 @@ def test_a_cancelled_load_goes_on(target, big):
     assert loaded.rows == 4000
 
 
+@pytest.mark.release
 def test_the_event_loop_runs_on_while_values_are_compared(target, source, request):
     gc.disable()  # a collection may take longer than any round
     request.addfinalizer(gc.enable)

@@ -76,6 +76,7 @@ def test_scripts_that_do_not_run(copies, target, script):
         assert connection.execute("SELECT name FROM sqlite_master").fetchall() == []
 
 
+@pytest.mark.release
 def test_a_value_of_many_lines_that_end_like_statements(target):
     """Four times the lines take four times as long, not sixteen times."""
     seconds = []

@@ -13,6 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from dqlite_dbapi.core.pool_state import Limits, PoolState
 from dqlite_dbapi.errors import PoolClosed, PoolTimeout
 
+pytestmark = pytest.mark.slow
+
 MANY = 100
 
 

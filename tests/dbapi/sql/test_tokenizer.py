@@ -45,6 +45,7 @@ def test_lists_change_nothing(monkeypatch, seed):
         assert outcome(sql) == expected, sql
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("value", "slots"), [("?", 20_000), ("12", 0), ("'a''?'", 0), ("(?, 'a', 5)", 20_000)]
 )

@@ -84,6 +84,7 @@ ITEMS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(
     ITEMS,

@@ -20,6 +20,8 @@ from dqlite_node.errors import ArchiveError, FileDamaged, NodeStartError
 from tests.node.archive.made_up import Log, Pages, base_of, follow, member, restored
 from tests.support.logs import page
 
+pytestmark = pytest.mark.slow
+
 #: One file of each kind, by a pattern and its place among those that match.
 KINDS = {
     "mark": ("base/mark", 0),
@@ -149,7 +151,6 @@ def test_without_damage_each_moment_is_restored(killed):
     assert assert_right_or_named(killed, "no file", [*killed.states, NEWEST])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_flipped_bits_and_cuts(killed, kind):
     """`make damage` flips more bits, in the files of a real member."""

@@ -28,6 +28,8 @@ from tests.support.echo import EchoEngine
 from tests.support.fakeserver import hang_up
 from tests.support.logins import NEW, OLD, replace_secrets
 
+pytestmark = pytest.mark.slow
+
 PASSWORD, NEXT = "the first password", "the second password"
 SALT = bytes(range(16))
 

@@ -138,6 +138,7 @@ def alter(site, kind=None, column="c", **options):
     site.migrate(lambda op: op.alter_column("t", column, type_=kind, **options))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", TYPES)
 def test_each_pair_of_types_converts_rightly_or_changes_nothing(site, source):
     for value, results in VALUES[source]:

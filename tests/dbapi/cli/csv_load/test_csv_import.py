@@ -16,6 +16,8 @@ from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.csv_load.loader import import_csv
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def read(url, sql):
     with closing(dqlite_dbapi.connect(url)) as connection:
