@@ -1,7 +1,7 @@
 """What is loaded into other people's processes, with the oldest and a middle version of each host.
 
-The newest is the one that is installed, and that all other tests use; `.ci/run` repeats the
-dialect's with the last SQLAlchemy 2.0. Others are installed once, into `build/hosts`.
+The newest is the one that is installed, and that all other tests use; `make oldest` repeats the
+dialect's with SQLAlchemy 2.0. Others are installed once, into `build/hosts`.
 """
 
 from __future__ import annotations
