@@ -5,39 +5,41 @@ from __future__ import annotations
 import os
 import time
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import quote, urlencode
 
-from dqlite_dbapi import (
-    Client,
-    Connection,
-    Health,
-    NodeInfo,
-    Role,
-    connect,
-)
+from dqlite_dbapi import Client, Connection, Health, NodeInfo, connect
 from dqlite_dbapi.own_member import leave_unused
 from dqlite_node.cluster.member_list import prefer_cluster
-from dqlite_node.cluster.roles import Targets
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.credentials import SECRET_OPTIONS, unless_user
 from dqlite_node.data.directory import read_cluster
 from dqlite_node.earlier import EarlierApp
 from dqlite_node.errors import ClusterJoinError, NodeNotRunningError, NodeStartError
 from dqlite_node.gate.tls import TLSFiles
+from dqlite_node.keywords import with_roles
 from dqlite_node.node import POLL, Node, SharedNode
-from dqlite_node.settings import RoleOptions, check_cluster
+from dqlite_node.settings import APP_HANDOVER_TIMEOUT as _HANDOVER_TIMEOUT
+from dqlite_node.settings import RoleOptions, describe_options
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-#: Seconds. An object of its own, so that `is` tells it from a 10.0 that the caller has given.
-_HANDOVER_TIMEOUT = float("10")
+_Method = TypeVar("_Method", bound=Callable[..., None])
 #: Those whose `url` was asked for, until they are closed: a text cannot keep an object.
 _in_use_by_url: set[App] = set()
+
+
+def _signature_of(body: Callable[..., None]) -> Callable[[_Method], _Method]:
+    """Give `body` the name, signature and docstring of the decorated method, and run it instead.
+
+    The signature shows the defaults, while `body` gets only the arguments that were given.
+    """
+    return lambda declared: cast("_Method", wraps(declared)(body))
 
 
 class App(EarlierApp):
@@ -52,26 +54,38 @@ class App(EarlierApp):
     All processes that use the same directory, by `App` or by a URL with `dir`, share one member. It
     stops when the last of them calls `close`, or a few seconds after the last has ended.
 
-    data_dir, address, and node_options: as for `Node`. Programs in Go that use go-dqlite's
+    data_dir, address, and other options: as for `Node`. Programs in Go that use go-dqlite's
         `app` package can share the directory and the cluster. Without an address the member is
         private: only the directory's owner and root can connect, on this machine.
     cluster: addresses of all members, the same on every machine. At the first start they bootstrap
         the cluster together, once all are up. Later starts do not need the list. Without it the
         member starts a cluster of its own.
-    voters, standbys: target numbers, voters odd and at least 3; the same on every machine.
-    failure_domain: number of the rack or zone; voters are spread across them. weight: members
-        with a lower weight are preferred as voters and standbys.
-    adjust_interval: in seconds. A member that has not answered the leader for this long loses its
-        vote to another.
-    bootstrap: True: start a new cluster without waiting for the others; False: only join one.
     tls: certificate for peers and clients, and for the connections that the application makes.
     secret_file, secret: as for `Node`. The application's connections use it, unless they get a
         `user`.
     client_options: further options for every connection that the application makes.
     """
 
+    __doc__ = f"{__doc__}{describe_options(RoleOptions)}"
     _node_class: type[Node] = SharedNode
 
+    def _initialize(
+        self,
+        data_dir: str | os.PathLike[str],
+        address: str | None = None,
+        cluster: Iterable[str] = (),
+        **given: Any,
+    ) -> None:
+        self._given_options = dict(given.pop("client_options", None) or {})
+        seconds = given.get("handover_timeout")
+        self._handover_timeout: float = _HANDOVER_TIMEOUT if seconds is None else seconds
+        self._node = self._node_class(address or "", data_dir, cluster=cluster, **with_roles(given))
+        self._cluster = self._node._settings.cluster
+        self._is_private = not address
+        self._has_started = self._is_closed = False
+        self._lock = CallLock()
+
+    @_signature_of(_initialize)
     def __init__(  # noqa: PLR0913
         self,
         data_dir: str | os.PathLike[str],
@@ -89,19 +103,6 @@ class App(EarlierApp):
         **node_options: Any,
     ) -> None:
         """Check the arguments, NodeError if one is wrong; `start` does the rest."""
-        self._cluster = check_cluster(cluster)
-        Targets(voters, standbys)  # checks them
-        roles = RoleOptions(voters, standbys, weight, adjust_interval)
-        self._given_options = dict(client_options or {})
-        self._handover_timeout = node_options.get("handover_timeout", _HANDOVER_TIMEOUT)
-        options = {"join_role": int(Role.SPARE), "bootstrap": bootstrap, "tls": tls, **node_options}
-        options["roles"] = roles
-        self._node = self._node_class(
-            address or "", data_dir, cluster=self._cluster, failure_domain=failure_domain, **options
-        )
-        self._is_private = not address
-        self._has_started = self._is_closed = False
-        self._lock = CallLock()
 
     @property
     def address(self) -> str:
@@ -170,6 +171,17 @@ class App(EarlierApp):
                 )
             time.sleep(POLL)
 
+    def _close(self, handover_timeout: float | None = None) -> None:
+        seconds = self._handover_timeout if handover_timeout is None else handover_timeout
+        if self._lock.postpone(lambda: self.close(seconds)):
+            return
+        with self._lock:
+            self._is_closed = True
+            _in_use_by_url.discard(self)
+            leave_unused(self.data_dir)  # what a URL with `dir` has kept for later connections
+            self._node.close(handover=seconds > 0, handover_timeout=seconds)
+
+    @_signature_of(_close)
     def close(self, handover_timeout: float = _HANDOVER_TIMEOUT) -> None:
         """Hand over leadership and role to other members, if they can take them, and stop.
 
@@ -179,15 +191,6 @@ class App(EarlierApp):
 
         A signal handler may call it. If it interrupts `start`, this happens when `start` ends.
         """
-        if self._lock.postpone(lambda: self.close(handover_timeout)):
-            return
-        if handover_timeout is _HANDOVER_TIMEOUT:
-            handover_timeout = self._handover_timeout
-        with self._lock:
-            self._is_closed = True
-            _in_use_by_url.discard(self)
-            leave_unused(self.data_dir)  # what a URL with `dir` has kept for later connections
-            self._node.close(handover=handover_timeout > 0, handover_timeout=handover_timeout)
 
     def connect(self, database: str, **options: Any) -> Connection[Any]:
         """Connect to the leader of this cluster; options as for `dqlite_dbapi.connect`."""

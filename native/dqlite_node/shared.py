@@ -7,18 +7,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from dataclasses import asdict
 from typing import Any
 
 from dqlite_dbapi import Error
 from dqlite_node.channel import Message, is_replaced
 from dqlite_node.control.supervisor import Supervisor
-from dqlite_node.credentials import with_secret
-from dqlite_node.errors import NodeError
-from dqlite_node.paths import absolute_paths
-
-_OF_SUPERVISOR = ("restart", "start_timeout", "stop_timeout", "launcher")
-_OF_ROLES = ("voters", "standbys", "weight", "adjust_interval")
+from dqlite_node.keywords import SupervisorOptions, member_options, with_roles
+from dqlite_node.option import declared
 
 
 class SharedMember(Supervisor):
@@ -36,23 +31,11 @@ class SharedMember(Supervisor):
         cluster: Iterable[str] = (),
         **options: Any,
     ) -> None:
-        """Only keep the arguments; `start` reports wrong ones."""
-        if isinstance(cluster, str):
-            raise NodeError(f"cluster must be a list of addresses, not {cluster!r}")
-        options = with_secret(options, address)
-        own = {name: options.pop(name) for name in _OF_SUPERVISOR if name in options}
-        super().__init__(address or "", data_dir, **own)
-        roles = {n.removeprefix("adjust_"): options.pop(n) for n in _OF_ROLES if n in options}
-        self._options: Message = {
-            **options,
-            **absolute_paths(options),
-            "address": self._address,
-            "bind_address": options.get("bind_address") or self._address,
-            "data_dir": str(self.data_dir),
-            "cluster": list(dict.fromkeys(cluster)),
-            "roles": roles,
-            "tls": options.get("tls") and asdict(options["tls"]),
-        }
+        """Keep the arguments; `start` reports wrong options of the member's process."""
+        own = {name: options.pop(name) for name in declared(SupervisorOptions) if name in options}
+        super().__init__(address or "", data_dir, **vars(SupervisorOptions(**own)))
+        keywords = with_roles(options)
+        self._options = member_options(self._address, str(self.data_dir), cluster, keywords)
 
     @property
     def addresses(self) -> list[str]:

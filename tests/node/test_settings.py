@@ -5,13 +5,15 @@ from __future__ import annotations
 import inspect
 import re
 import socket
-from dataclasses import astuple
-from typing import get_type_hints
 
 import pytest
 
 from dqlite_node import App, Node, NodeError
-from dqlite_node.settings import NodeOptions, RoleOptions, Settings, layout_warnings
+from dqlite_node.control.supervisor import Supervisor
+from dqlite_node.process.agreement import read_options
+from dqlite_node.settings import Settings, layout_warnings
+from dqlite_node.shared import SharedMember
+from tests.support.optionpage import OPTIONS, PAGES, updated
 
 pytestmark = pytest.mark.slow
 
@@ -40,23 +42,53 @@ def test_a_wrong_size(name, size):
         Node("127.0.0.1:9001", "unused", **{name: size})
 
 
-def test_each_option_is_a_setting_of_the_same_type():
-    own = {"fresh_id", *inspect.signature(Node).parameters}
-    settings = {name: kind for name, kind in get_type_hints(Settings).items() if name not in own}
-    assert get_type_hints(NodeOptions) == settings
+@pytest.mark.parametrize("name", [name for name in OPTIONS if OPTIONS[name].minimum is not None])
+def test_a_wrong_number_is_named_by_app_and_url(name):
+    for value in (OPTIONS[name].minimum - 1, "5", float("nan")):
+        message = f"{name} must be .*, not {value!r}"
+        with pytest.raises(NodeError, match=message):
+            App("unused", **{name: value})
+        with pytest.raises(NodeError, match=message):
+            read_options(SharedMember("unused", **{name: value})._wanted_options())
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("auto_recovery", "no"), ("bootstrap", "no"), ("join_role", 3), ("launcher", "nice")],
+)
+def test_a_wrong_value(name, value):
+    with pytest.raises(NodeError, match=f"{name} must be"):
+        App("unused", **{name: value})
+
+
+@pytest.mark.parametrize(
+    "given", [{}, {"adjust_interval": 2, "archive": "a", "extensions": ["./e.so"], "min_free": 1e9}]
+)
+def test_app_and_url_ask_for_the_same_member(given):
+    of_app = read_options(App("unused", **given).node._wanted_options())
+    of_url = read_options(SharedMember("unused", **given)._wanted_options())
+    assert of_app | {"fresh_id": 0} == of_url
+    assert (of_url["join_role"], of_url["handover_timeout"]) == (2, 5)
+
+
+def test_a_node_joins_as_a_voter():
+    options = read_options(Node("127.0.0.1:9001", "unused")._wanted_options())
+    assert (options["join_role"], options["roles"]) == (0, None)
 
 
 def test_each_option_is_explained():
-    words = set(re.findall(r"\w+", Node.__doc__))
-    assert NodeOptions.__annotations__.keys() - words == {"roles"}  # `App` sets it
+    pages = "".join(page.read_text() for page in PAGES)
+    assert pages == updated(pages), "run python -m tests.support.optionpage"
+    assert [name for name in OPTIONS if f"`{name}`" not in pages] == ["dialer"]
+    assert [name for name in OPTIONS if f" {name}: " not in Node.__doc__ + App.__doc__] == []
 
 
-def test_an_app_has_the_defaults_of_the_settings():
-    defaults = {name: each.default for name, each in inspect.signature(App).parameters.items()}
-    roles = tuple(defaults[name] for name in ("voters", "standbys", "weight", "adjust_interval"))
-    assert roles == astuple(RoleOptions())
-    for name in defaults.keys() & NodeOptions.__annotations__.keys():
-        assert defaults[name] == getattr(Settings, name), name
+@pytest.mark.parametrize("owner", [App, Node, Supervisor])
+def test_signatures_show_the_declared_defaults(owner):
+    parameters = inspect.signature(owner).parameters
+    shown = {name: parameters[name].default for name in parameters.keys() & OPTIONS}
+    assert shown
+    assert shown == {name: OPTIONS[name].default for name in shown}
 
 
 @pytest.mark.parametrize("name", ["archive", "archive_key"])

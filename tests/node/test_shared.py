@@ -180,6 +180,13 @@ def test_other_options_are_told_and_applied_after_the_old_users(start, caplog, e
     assert names(new) == ["tea"]
 
 
+def test_an_option_with_its_default_value_is_applied(start, caplog, eventually):
+    old, new = start(voters=5), start(voters=3)
+    assert "runs with roles={'voters': 5}, not {'voters': 3}" in caplog.text
+    old.close()
+    eventually(lambda: new.node.known_cluster.options["roles"]["voters"] == 3)
+
+
 def test_another_release_is_told(start, caplog, monkeypatch):
     start()
     monkeypatch.setattr("dqlite_node.control.supervisor.__version__", "99.0")
@@ -370,11 +377,14 @@ def test_asyncio(data):
     assert asyncio.run(main()) == "closed"
 
 
-@pytest.mark.parametrize(("options", "seconds"), [({}, 10), ({"handover_timeout": 1}, 1)])
-def test_close_uses_the_option_for_the_handover(start, monkeypatch, options, seconds):
+@pytest.mark.parametrize(
+    ("options", "arguments", "seconds"),
+    [({}, (), 10), ({"handover_timeout": 1}, (), 1), ({"handover_timeout": 1}, (10.0,), 10)],
+)
+def test_close_uses_the_option_for_the_handover(start, monkeypatch, options, arguments, seconds):
     app, stop, given = start(**options), MemberProcess.stop, []
     monkeypatch.setattr(MemberProcess, "stop", lambda *a: (given.append(a[2]), stop(*a)))
-    app.close()
+    app.close(*arguments)
     assert given == [seconds]
 
 

@@ -23,7 +23,7 @@ from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_dbapi.util.escaping import get_logger, printable
 from dqlite_node.app import App
 from dqlite_node.channel import SERVING
-from dqlite_node.cli.flags import app_flag, member_flags, node_flag
+from dqlite_node.cli.flags import member_flags
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.errors import NodeError, NodeNotRunningError
 from dqlite_node.gate.rights import ROLES
@@ -90,7 +90,6 @@ def _addresses(_context: object, _parameter: object, values: tuple[str, ...]) ->
     help="Addresses of all members, separated by commas. Give all members the same list. Can be"
     " repeated.",
 )
-@member_flags("bootstrap", before="failure_domain")
 @option(
     "--node-id",
     metavar="ID",
@@ -106,35 +105,7 @@ def _addresses(_context: object, _parameter: object, values: tuple[str, ...]) ->
     show_default="same as --address",
     help="Address to listen on, such as 0.0.0.0:9001.",
 )
-@app_flag("voters", "N", "Target number of voters; odd, and at least 3.")
-@app_flag("standbys", "N", "Target number of standbys, which have a copy of the data but no vote.")
-@member_flags("failure_domain", before="network_latency_ms")
-@app_flag("weight", "N", "Members with a lower weight become voters first.")
-@app_flag(
-    "adjust_interval",
-    "SECONDS",
-    "A member that has not answered for this long loses its vote to another.",
-)
-@member_flags("network_latency_ms", before="connect_timeout")
-@node_flag("restart", "N", "Restart a crashed member at most this many times a minute; 0: never.")
-@member_flags("connect_timeout", before="handover_timeout")
-@option(
-    "--start-timeout",
-    metavar="SECONDS",
-    type=float,
-    show_default="no limit",
-    help="Time limit for the member to load its data.",
-)
-@node_flag("stop_timeout", "SECONDS", "Time limit for the member to stop; then it is killed.")
-@member_flags("handover_timeout", before="extensions")
-@click.option(
-    "--launcher",
-    metavar="WORD",
-    multiple=True,
-    help="Command to put in front of the Python interpreter of the member's process, such as"
-    " another loader. Repeat the option for each of its arguments.",
-)
-@member_flags("extensions")
+@member_flags
 @click.option(
     "--tls-ca",
     metavar="FILE",

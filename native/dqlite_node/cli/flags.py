@@ -2,82 +2,48 @@
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import NoneType, UnionType
-from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 import click
 
 from dqlite_dbapi.cli.help_text import Command, option
-from dqlite_node.node import Node
-from dqlite_node.settings import Flag, NodeOptions, RoleOptions, Settings
-
-#: Name of an option -> its type and its flag, in the order of the help.
-_OPTIONS = {
-    name: get_args(hint)
-    for name, hint in get_type_hints(NodeOptions, include_extras=True).items()
-    if get_origin(hint) is Annotated
-}
+from dqlite_node.keywords import SupervisorOptions
+from dqlite_node.option import Option, declared
+from dqlite_node.settings import NodeOptions, RoleOptions
 
 
-def member_flags(first: str, *, before: str | None = None) -> Callable[[Command], Command]:
-    """Return a decorator that adds the flags of `NodeOptions` from `first` on.
-
-    before: the first option that is left out; None for all the rest.
-    """
-    names = list(_OPTIONS)
-    wanted = names[names.index(first) : names.index(before) if before else None]
-
-    def add(command: Command) -> Command:
-        for name in reversed(wanted):
-            hint, flag = _OPTIONS[name]
-            command = _option(name, hint, flag)(command)
-        return command
-
-    return add
+def member_flags(command: Command) -> Command:
+    """Add a flag for each option of a member to a command."""
+    for owner in (NodeOptions, SupervisorOptions, RoleOptions):  # the help has the last one first
+        hints = get_type_hints(owner)
+        for name, each in reversed(declared(owner).items()):
+            if each.flag is not None:
+                command = _flag(each, hints[name])(command)
+    return command
 
 
-def app_flag(name: str, metavar: str, text: str) -> Callable[[Command], Command]:
-    """Return a decorator that adds the flag for an argument of `App`; `text` is its help."""
-    return _number(name, getattr(RoleOptions, name.removeprefix("adjust_")), metavar, text)
-
-
-def node_flag(name: str, metavar: str, text: str) -> Callable[[Command], Command]:
-    """Return a decorator that adds the flag for an argument of `Node`; `text` is its help."""
-    return _number(name, inspect.signature(Node).parameters[name].default, metavar, text)
-
-
-def _number(name: str, default: float, metavar: str, text: str) -> Callable[[Command], Command]:
-    return click.option(
-        _spelled(name), default=default, show_default=True, metavar=metavar, help=text
-    )
-
-
-def _spelled(name: str) -> str:
-    return f"--{name.replace('_', '-')}"
-
-
-def _option(name: str, hint: Any, flag: Flag) -> Callable[[Command], Command]:
+def _flag(of: Option, hint: Any) -> Callable[[Command], Command]:
     """A flag that describes its default passes none, so that `App` or the member chooses it."""
     kinds = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
-    kind, spelling = kinds[0], flag.name or _spelled(name)
-    parts = get_args(kind)  # of a tuple
+    kind, spelling, text = kinds[0], of.flag or f"--{of.name.replace('_', '-')}", of.description
+    parts = get_args(kind)  # of a tuple or a sequence
     form: dict[str, Any]
-    if flag.choices:
-        form = {"type": click.Choice(flag.choices)}
-    elif kind is bool and NoneType in kinds:
+    if kind is bool and NoneType in kinds:
         spelling, form = f"{spelling}/--no-{spelling[2:]}", {"default": None}
     elif kind is bool:
         form = {"is_flag": True}
-    elif ... in parts:
-        form = {"type": parts[0], "multiple": True}
+    elif of.choices:
+        form = {"type": click.Choice([str(each) for each in of.choices])}
+    elif get_origin(kind) is Sequence:
+        text, form = f"{text} Repeat the flag for each one.", {"type": parts[0], "multiple": True}
     elif parts:
         form = {"type": parts[0], "nargs": len(parts)}
     else:
         form = {"type": kind}
-    if flag.default:
-        form["show_default"] = flag.default
+    if of.default_text:
+        form["show_default"] = of.default_text
     elif hint in (int, float):
-        form |= {"default": getattr(Settings, name), "show_default": True}
-    return option(spelling, name, metavar=flag.metavar, help=flag.help, **form)
+        form |= {"default": of.default, "show_default": True}
+    return option(spelling, of.name, metavar=of.metavar, help=text, **form)

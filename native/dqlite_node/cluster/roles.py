@@ -14,9 +14,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from dqlite_dbapi import Role
-from dqlite_node.errors import NodeError
-
-MIN_VOTERS = 3
+from dqlite_node.settings import MIN_VOTERS, RoleOptions
 
 
 class Assignment(NamedTuple):
@@ -46,16 +44,10 @@ class MemberState:
 
 @dataclass(frozen=True)
 class Targets:
-    """Target numbers of online voters (odd, at least 3) and standbys; NodeError for others."""
+    """Target numbers of online voters and standbys, which `RoleOptions` has checked."""
 
-    voters: int = 3
-    standbys: int = 3
-
-    def __post_init__(self) -> None:
-        if self.voters < MIN_VOTERS or self.voters % 2 == 0:
-            raise NodeError(f"voters must be odd and at least {MIN_VOTERS}, not {self.voters}")
-        if self.standbys < 0:
-            raise NodeError(f"standbys must not be negative, but is {self.standbys}")
+    voters: int = RoleOptions.voters
+    standbys: int = RoleOptions.standbys
 
     def voters_of(self, size: int) -> int:
         """Return the target for a cluster of `size` members: 1 below 3 members, else odd."""

@@ -8,12 +8,11 @@ from dataclasses import asdict, fields
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from dqlite_dbapi import Role, __version__
+from dqlite_dbapi import __version__
 from dqlite_node.channel import Message
-from dqlite_node.cluster.roles import Targets
 from dqlite_node.cluster.shared_settings import without_credentials
 from dqlite_node.errors import NodeError, NodeStartError
-from dqlite_node.settings import Settings, check_cluster
+from dqlite_node.settings import Settings
 
 Options = dict[str, Any]
 
@@ -23,10 +22,6 @@ _STRICT = ("address", "bind_address", "tls", "secret", "secret_file", "node_id")
 _NETWORK = (*_STRICT, "cluster")
 #: They do not tell how a member runs.
 _IGNORED = ("data_dir", "fresh_id", "bootstrap")
-_OF_APP: Options = {
-    **{"address": "", "bind_address": "", "node_id": None, "fresh_id": 0},
-    **{"join_role": int(Role.SPARE), "roles": {}},
-}
 _REPLACE = "see 'Change options, or upgrade' in docs/how-to/app.md"
 
 
@@ -56,33 +51,41 @@ class Verdict(NamedTuple):
 
 
 def read_options(given: Options, release: str = __version__) -> Options:
-    """Check a user's options, and add the defaults of `App`; NodeError.
+    """Check a user's options, and add the defaults; NodeError.
 
     If the user is of another `release`, those that this one does not know are left out.
     """
     known = {each.name for each in fields(Settings)}
     if release == __version__ and (unknown := given.keys() - known):
         raise NodeError(f"a member has no option {', '.join(sorted(unknown))}")
-    values = {name: value for name, value in {**_OF_APP, **given}.items() if name in known}
+    values = {name: value for name, value in given.items() if name in known}
     try:
         settings = Settings.from_json(values)
-        if settings.roles:
-            Targets(settings.roles.voters, settings.roles.standbys)  # checks them
     except TypeError as error:
         raise NodeError(f"an option of the member has the wrong type: {error}") from error
-    if settings.address:
-        check_cluster((settings.address, *settings.cluster))
     options: Options = json.loads(json.dumps(asdict(settings)))
     return options
 
 
-def completed(options: Options, running: Options | None) -> Options:
-    """Return `options`, with those of a running member for what they leave out."""
+def completed(sent: Options, running: Options | None, release: str = __version__) -> Options:
+    """Do as `read_options`, with the options of a running member for what a user leaves out.
+
+    A user without an address takes those for the network, and all if it has given none.
+    """
+    options = read_options(sent, release)
     if running is None or options["address"]:
         return options
-    is_bare = not _differences(options, read_options({"data_dir": options["data_dir"]}))
-    names = (running.keys() & options.keys()) - set(_IGNORED) if is_bare else _NETWORK
+    names = _NETWORK if _given(sent, options) else options.keys() - set(_IGNORED)
     return {**options, **{name: running[name] for name in names if name in running}}
+
+
+def _given(sent: Options, options: Options) -> Collection[str]:
+    """Return which `options` a user without an address has given, apart from the network's."""
+    if "tls" in sent:
+        # Up to 0.2.0 users also send options that were not given, and this one always.
+        place = {name: sent[name] for name in ("address", "bind_address", "data_dir")}
+        return _differences(options, read_options({**place, "roles": {}}))
+    return {*sent, *sent.get("roles", ())} - {*_NETWORK, *_IGNORED, "roles"}
 
 
 def compare(hello: Message, running: Options, *, is_needed: bool) -> Verdict:
@@ -91,7 +94,7 @@ def compare(hello: Message, running: Options, *, is_needed: bool) -> Verdict:
     is_needed: the member must keep what the user leaves out, for other users or its address.
     """
     asked = read_options(hello["options"], hello["release"])
-    wanted = completed(asked, running) if is_needed else asked
+    wanted = completed(hello["options"], running, hello["release"]) if is_needed else asked
     names = _differences(wanted, running)
     if asked["bootstrap"] and not running["bootstrap"]:  # the member may wait for its cluster
         names.append("bootstrap")

@@ -166,7 +166,7 @@ def main(descriptor: int) -> int:
     if hello.get("debug"):
         _log.setLevel(logging.DEBUG)
     try:
-        options = read_options(completed(read_options(hello["options"]), hello["inherited"]))
+        options = read_options(completed(hello["options"], hello["inherited"]))
     except NodeError as error:
         starter.sendall(channel.encode({"event": "failed", **channel.describe(error)}))
         return 1

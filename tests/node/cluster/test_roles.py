@@ -21,6 +21,7 @@ from dqlite_node.cluster.roles import (
     possible_leaders,
     successors,
 )
+from dqlite_node.settings import RoleOptions
 
 VOTER, STANDBY, SPARE = Role
 LETTERS = {"V": VOTER, "S": STANDBY, "-": SPARE, "L": VOTER}
@@ -200,4 +201,4 @@ def test_who_may_succeed():
 @pytest.mark.parametrize("wanted", [(1, 3), (4, 3), (3, -1)])
 def test_impossible_targets(wanted):
     with pytest.raises(NodeError):
-        Targets(*wanted)
+        RoleOptions(*wanted)

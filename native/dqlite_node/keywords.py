@@ -1,0 +1,94 @@
+"""Turns the keywords of `Node`, `App` and a URL with `dir` into options for the member's process.
+
+Only the options that were given are sent; `Settings` checks them and adds the defaults. The first
+connection with `dir` waits for the import of this module, so it must need little.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, is_dataclass
+from typing import Any
+
+from dqlite_node.credentials import SECRET_OPTIONS, with_secret
+from dqlite_node.errors import NodeError
+from dqlite_node.option import check_values, option
+
+PATH_OPTIONS = ("archive", "archive_key", "secret_file")
+_ROLE_KEYWORDS = ("voters", "standbys", "weight", "adjust_interval")
+
+
+@dataclass(frozen=True)
+class SupervisorOptions:
+    """The options that stay in the program that hosts the member; NodeError for a wrong one."""
+
+    restart: int = option(
+        3, "Restart a crashed member at most this many times a minute; 0: never.", "N", minimum=0
+    )
+    start_timeout: float | None = option(
+        None, "Time limit for the member to load its data.",
+        "SECONDS", minimum=0, default_text="no limit",
+    )  # fmt: skip
+    stop_timeout: float = option(
+        10.0, "Time limit for the member to stop; then it is killed.", "SECONDS", minimum=0
+    )
+    launcher: Sequence[str] = option(
+        (), "Words of a command to put in front of the Python interpreter of the member's process,"
+        " such as another loader.", "WORD",
+    )  # fmt: skip
+
+    def __post_init__(self) -> None:
+        check_values(self)
+
+
+def with_roles(keywords: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keywords of `App` as those of a `Node` that manages its cluster's roles."""
+    rest = dict(keywords)
+    given = [name for name in _ROLE_KEYWORDS if name in rest]
+    roles = {name.removeprefix("adjust_"): rest.pop(name) for name in given}
+    return {**rest, "roles": roles}
+
+
+def member_options(
+    address: str, data_dir: str, cluster: Iterable[str] | None, keywords: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the options for the member's process, as JSON can hold them; NodeError.
+
+    Paths become absolute, since that process has no working directory.
+    """
+    if isinstance(cluster, str):
+        raise NodeError(f"cluster must be a list of addresses, not {cluster!r}")
+    options = {
+        name: _plain(name, value)
+        for name, value in with_secret(keywords, address).items()
+        # Members before 0.2.0 refuse the names of the secret. For `tls`, see `agreement._given`.
+        if value is not None or name not in ("tls", *SECRET_OPTIONS)
+    }
+    return options | {
+        "address": address,
+        "bind_address": options.get("bind_address") or address,
+        "data_dir": data_dir,
+        "cluster": list(dict.fromkeys(cluster or ())),
+    }
+
+
+def _plain(name: str, value: Any) -> Any:
+    if name in PATH_OPTIONS:
+        return _absolute(value)
+    if name in ("extensions", "functions") and not isinstance(value, str | None):
+        return [_located(each) if name == "extensions" else each for each in value]
+    return asdict(value) if is_dataclass(value) and not isinstance(value, type) else value
+
+
+def _located(extension: str) -> str:
+    """Return the absolute path; a bare name is left to the system's search for libraries."""
+    name = os.fspath(extension)
+    return os.path.abspath(name) if os.sep in name else name
+
+
+def _absolute(location: str | os.PathLike[str] | None) -> str | None:
+    """Return the absolute path of a folder or file; the address of a bucket stays as it is."""
+    text = None if location is None else os.fspath(location)
+    # `Settings` refuses an empty one.
+    return text if not text or "://" in text else os.path.abspath(text)
