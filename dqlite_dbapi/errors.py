@@ -8,7 +8,7 @@ The top of the tree is that of PEP 249. Each of its classes is also the class of
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     import sqlite3 as standard
@@ -52,7 +52,7 @@ class Error(standard.Error):
 
     is_disconnect: bool = False  #: The connection is lost, and so is its transaction.
     is_retryable: bool = False  #: Nothing was applied, and another attempt may succeed.
-    is_ambiguous: ClassVar[bool] = False  #: The work may or may not have been applied.
+    is_ambiguous: bool = False  #: The work may or may not have been applied.
 
     def __init__(
         self,
@@ -258,7 +258,8 @@ class Deadlock(OperationalError):
 class CommitUnknown(OperationalError):
     """It is unknown whether a COMMIT or an autocommit write was applied.
 
-    The driver does not repeat it. See `run_transaction` for a way to find out.
+    It may still be applied later, so missing rows prove nothing. Repeat it only with an idempotency
+    key, or use `run_transaction`, which finds out.
     """
 
     is_disconnect = True
@@ -426,6 +427,25 @@ _NOT_OPEN = 12
 def details_of(error: BaseException) -> str:
     """Return the `details` of an error of this distribution, and the text of any other."""
     return error.details if isinstance(error, Error) else str(error)
+
+
+def commit_unknown(
+    reason: str, cause: Error | None = None, advice: str | None = None
+) -> CommitUnknown:
+    """Return the error for a write with an unknown outcome; it has the code and member of `cause`.
+
+    `advice` follows the hint. It must not send the user to look for rows, which may yet arrive.
+    """
+    hint = (
+        "the write may still be applied later, so repeat it only with an idempotency key, or use"
+        " run_transaction from the start"
+    )
+    return CommitUnknown(
+        f"it is unknown whether the write was applied: {reason}",
+        code=cause.code if cause and not isinstance(cause, Interrupted) else None,
+        address=cause.address if cause else None,
+        hint=f"{hint}; {advice}" if advice else hint,
+    )
 
 
 def lock_lost(names: Collection[str], reason: str = "", address: str | None = None) -> LockLost:

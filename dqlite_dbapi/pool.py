@@ -238,6 +238,8 @@ class ConnectionPool(BasePool[Connection[R]], Generic[R]):
                 with executor.until(max(give_up, now + LAST_CHANCE)):
                     check(connection)
                 connection._run(executor.limit_transaction())
+            if not is_quiet(connection):  # with begin=immediate, even a SELECT takes the lock
+                connection.rollback()
             keep = True
         except Exception as error:
             log.warning("%s: a connection failed its check: %s", self._name, details_of(error))

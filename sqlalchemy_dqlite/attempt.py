@@ -18,8 +18,8 @@ from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.orm import Session, SessionTransaction
 
-from dqlite_dbapi import CommitUnknown
 from dqlite_dbapi import Error as DriverError
+from dqlite_dbapi.errors import commit_unknown
 from dqlite_dbapi.sql import Kind, classify
 
 from . import internals
@@ -75,10 +75,11 @@ class Attempt:
             )
             error.add_detail(
                 f"the databases {names} commit one after the other, and only some may have"
-                " committed; the function was not run again, so look at each before you repeat it"
+                " committed; the function was not run again, and is safe to repeat only with an"
+                " idempotency key in each database"
             )
             if isinstance(error.orig, DriverError) and error.orig.is_retryable:
-                error.orig = CommitUnknown(error.orig.message, address=error.orig.address)
+                error.orig = commit_unknown(error.orig.message, error.orig)
 
     def end(self) -> None:
         """Note what was committed, and close the connections that the attempt has opened."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, MutableMapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
@@ -14,8 +14,8 @@ from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContex
 from sqlalchemy.engine import reflection
 from sqlalchemy.exc import InvalidRequestError
 
-from dqlite_dbapi import Busy, ProgrammingError
 from dqlite_dbapi import Error as DriverError
+from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.core.transaction import BEGIN_BY_MODE, DEFAULT_BEGIN
 from dqlite_dbapi.options import FROM_COPIES
 from dqlite_dbapi.sql import split
@@ -32,6 +32,7 @@ from .member_holds import MemberHolds
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
 from .open_runs import note_second_connection, run_on_database_of
+from .pool_return import close_if_in_transaction, complete_rollback, needs_rollback
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import connect_arguments, timezone_option
@@ -135,7 +136,9 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
-        """Keep the pool from lending a connection with named locks, and a member from stopping."""
+        """Keep the pool from lending transactions or named locks, and a member from stopping."""
+        event.listen(engine.pool, "reset", complete_rollback)
+        event.listen(engine.pool, "checkin", close_if_in_transaction)
         event.listen(engine.pool, "checkin", close_if_locked)
         event.listen(engine.pool, "connect", MemberHolds(engine).on_connect)
         # For an Alembic that is imported later, and does not load our plugin.
@@ -179,6 +182,14 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         """Set the driver's autocommit; nothing is sent."""
         dbapi_connection.autocommit = level == "AUTOCOMMIT"
         self.transaction_settings(dbapi_connection).read_uncommitted = level == "READ UNCOMMITTED"
+
+    def reset_isolation_level(self, dbapi_conn: Any) -> None:
+        """Restore the engine's level for the pool, unless AUTOCOMMIT could commit abandoned work.
+
+        The pool closes such a connection next.
+        """
+        if not needs_rollback(dbapi_conn):
+            super().reset_isolation_level(dbapi_conn)  # type: ignore[no-untyped-call]
 
     def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
         """Return whether the connection autocommits now."""
@@ -227,7 +238,8 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit. If the answer is lost and the transaction has a token, find out what happened.
 
-        Raises `ConnectionLost` if certainly nothing was applied.
+        Raises `ConnectionLost` if certainly nothing was applied. A commit that is refused, as for a
+        deferred foreign key, is rolled back: SQLAlchemy considers its transaction ended.
         """
         driver = driver_connection(dbapi_connection)
         settings = self._settings.get(driver)
@@ -237,8 +249,10 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
             else:
                 deadline, keep = settings.settle_timeout or 0, settings.keep_tokens
                 self._call_driver("commit_transaction", driver, deadline=deadline, keep_tokens=keep)
-        except Busy:  # of a concurrent transaction; SQLAlchemy sends no rollback after a commit
-            driver.rollback()
+        except DriverError as error:
+            if not error.is_disconnect:
+                with suppress(DriverError):  # the first error is the one to show
+                    driver.rollback()
             raise
 
     def _call_driver(self, function: str, driver: Any, **options: Any) -> None:

@@ -241,6 +241,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 with executor.until(max(give_up, now + LAST_CHANCE)):
                     await check(connection)
                 await connection._run(executor.limit_transaction())
+            if not is_quiet(connection):  # with begin=immediate, even a SELECT takes the lock
+                await connection.rollback()
             keep = True
         except Exception as error:
             log.warning("%s: a connection failed its check: %s", self._name, details_of(error))

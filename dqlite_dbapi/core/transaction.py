@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from dqlite_dbapi.errors import (
     AMBIGUOUS_CODES,
-    CommitUnknown,
+    Busy,
     ConnectionLost,
     Error,
     IntegrityError,
@@ -22,6 +22,7 @@ from dqlite_dbapi.errors import (
     ProgrammingError,
     ProtocolViolation,
     Timeout,
+    commit_unknown,
 )
 from dqlite_dbapi.options import BEGIN_MODES
 from dqlite_dbapi.sql import BEGIN_CONCURRENT, Kind, Statement
@@ -100,7 +101,7 @@ class TransactionState(Enum):
 
     IDLE = "idle"
     OPEN = "open"
-    LOST = "lost"  # the connection broke, and the program has not called rollback() yet
+    LOST = "lost"  # the server has rolled it back, and the program has not called rollback() yet
 
 
 class Transaction:
@@ -110,6 +111,7 @@ class Transaction:
         *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
         *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new", "is_concurrent"),
+        "aborted_by",
     )
 
     def __init__(self) -> None:
@@ -129,8 +131,10 @@ class Transaction:
         self.token: TransactionToken | None = None  #: by which a lost COMMIT is settled
         self.commits_sent = 0  #: number of statements that may have made work durable
         self.is_committing = False  #: whether its COMMIT, or the like, was sent and not answered
-        #: The error of a COMMIT that broke the connection, until a rollback or a new session.
+        #: The error of a COMMIT that lost the transaction, until a rollback, a write or a new
+        #: session.
         self.lost_commit: Error | None = None
+        self.aborted_by: Error | None = None  #: why it is LOST, if its connection is not
         self.is_drivers = False  #: whether the program does not know of it
         self.is_implicit = False  #: whether the driver sent its BEGIN, for a statement
         #: None is open, but the program may think so: the driver has left it out, or ended it. The
@@ -142,6 +146,11 @@ class Transaction:
     def is_open(self) -> bool:
         """True while the server holds a transaction."""
         return self.state is TransactionState.OPEN
+
+    @property
+    def needs_rollback(self) -> bool:
+        """True if the connection's next user would meet this transaction, or its failure."""
+        return self.state is not TransactionState.IDLE or bool(self.lost_commit or self.blocks)
 
     @property
     def is_empty(self) -> bool:
@@ -174,6 +183,7 @@ class Transaction:
     def sending(self, statement: Statement) -> None:
         """Record that `statement`, which is not a plain read, is about to be sent."""
         self.writes += 1
+        self.lost_commit = None
         self.commits_sent += self.commits(statement)
         if may_change_data(statement):
             self.may_have_written = self.has_work = True
@@ -184,7 +194,7 @@ class Transaction:
         if kind is Kind.BEGIN:
             self.state, self.opening = TransactionState.OPEN, statement
             self.may_have_written = self.has_work = self.is_committing = False
-            self.is_assumed = False
+            self.is_assumed, self.lost_commit = False, None
             self.has_write_lock = _LOCKS.search(statement.encoded) is not None
             self.is_concurrent = statement.text == BEGIN_CONCURRENT
         elif kind is Kind.WRITE:
@@ -216,6 +226,7 @@ class Transaction:
         self.may_have_written = self.has_work = self.is_drivers = False
         self.is_implicit = self.is_assumed = self.is_concurrent = False
         self.token, self.has_write_lock, self.lost_commit = None, False, None
+        self.aborted_by = None
         self.serial += 1
 
     def lost(self) -> None:
@@ -224,6 +235,23 @@ class Transaction:
             self.ended()
         if self.is_open:
             self.state = TransactionState.LOST
+
+    def is_aborted_by(self, statement: Statement, error: Error) -> bool:
+        """True if no later COMMIT may store the transaction, now that `statement` has failed.
+
+        In a concurrent transaction, COMMIT, RELEASE and ROLLBACK TO wait for the write lock. If
+        they do not get it, the member keeps work that the program believes to be undone.
+        """
+        ends_work = statement.kind in (Kind.COMMIT, Kind.RELEASE, Kind.ROLLBACK_TO)
+        return self.is_concurrent and ends_work and isinstance(error, (Busy, Interrupted))
+
+    def aborted(self, statement: Statement, error: Error) -> None:
+        """Record that the driver has rolled back, since `statement` has failed with `error`."""
+        if statement.kind is Kind.COMMIT:
+            self.ended()
+            self.lost_commit = error
+        else:  # further statements would be stored without the earlier ones
+            self.state, self.aborted_by = TransactionState.LOST, error
 
     def call_interrupted(self) -> None:
         """Record that Ctrl-C or a cancellation has ended a call.
@@ -249,25 +277,24 @@ class Transaction:
         return isinstance(error, IntegrityError) or error.code & 0xFF in _MAY_ROLL_BACK
 
     def require_no_lost_commit(self) -> None:
-        """Raise an error if the last call was a COMMIT that broke the connection."""
+        """Raise an error if the last call was a COMMIT that lost its transaction."""
         error = self.lost_commit
         if error is None:
             return
         if error.is_ambiguous:
-            raise CommitUnknown(
-                "it is unknown whether the last commit was applied, and it cannot be sent again",
-                hint="check whether the write is there before you repeat it",
-            ) from error
+            raise commit_unknown("the last commit got no answer, and cannot be repeated") from error
+        hint = "run the whole transaction again, not only commit()"
+        if not error.is_disconnect:
+            raise _rolled_back("the last commit", error, hint) from error
         raise ConnectionLost(
-            "the last commit failed with its connection, and nothing of it was applied",
-            hint="run the whole transaction again, not only commit()",
+            "the last commit failed with its connection, and nothing of it was applied", hint=hint
         ) from error
 
     def require_usable(self) -> None:
         """Raise an error if the transaction was lost and rollback() was not called yet.
 
         `CommitUnknown` if a COMMIT was interrupted, else `ConnectionLost`. `OperationalError` in a
-        `transaction()` block whose transaction has ended.
+        `transaction()` block whose transaction has ended, and after `aborted`.
         """
         if self.blocks and self.state is TransactionState.IDLE:
             raise OperationalError(
@@ -276,17 +303,25 @@ class Transaction:
             )
         if self.state is TransactionState.LOST:
             if self.is_committing:
-                raise CommitUnknown(
-                    "a commit was interrupted, and it is unknown whether it was applied",
-                    hint="call rollback(), and check whether the write is there before you repeat"
-                    " it",
-                )
+                advice = "call rollback() to use this connection again"
+                raise commit_unknown("the commit was interrupted", advice=advice)
+            hint = _LEAVE_BLOCK if self.blocks else "call rollback() and run the transaction again"
+            if cause := self.aborted_by:
+                raise _rolled_back("the end of a savepoint", cause, hint) from cause
             raise ConnectionLost(
                 "the connection broke during the transaction, and nothing of it was applied",
-                hint=_LEAVE_BLOCK
-                if self.blocks
-                else "call rollback() and run the transaction again",
+                hint=hint,
             )
+
+
+def _rolled_back(what: str, cause: Error, hint: str) -> OperationalError:
+    """Return the error for the use of an aborted transaction.
+
+    It has neither class nor text of `cause`: programs repeat a call while the database is locked.
+    """
+    error = OperationalError(f"{what} failed, so the whole transaction was rolled back", hint=hint)
+    error.is_retryable = cause.is_retryable
+    return error
 
 
 def _last(savepoints: Sequence[str], name: str) -> int:
@@ -313,10 +348,4 @@ def outcome(error: Error, *, commits: bool) -> Error:
         unknown = isinstance(error, (ConnectionLost, Timeout, Interrupted, ProtocolViolation))
     if not unknown:
         return error
-    check = "check whether the write is there before you repeat it"
-    return CommitUnknown(
-        f"it is unknown whether the write was applied: {error.message}",
-        code=None if _is_cut_off(error) else error.code,
-        address=error.address,
-        hint=f"{check}; {error.hint}" if isinstance(error, Timeout) and error.hint else check,
-    )
+    return commit_unknown(error.message, error, error.hint if isinstance(error, Timeout) else None)

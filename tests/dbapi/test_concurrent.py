@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, suppress
 
 import pytest
@@ -267,3 +268,55 @@ def test_rights_hold_for_concurrent_transactions():
             assert numbers(reader) == [7]
             with pytest.raises(dqlite_dbapi.PermissionDenied):
                 reader.execute(INSERT)
+
+
+def fail_for_the_lock(db, other, sql):
+    db.execute(INSERT)
+    db.execute("SAVEPOINT s")
+    db.execute(ADD)
+    other.execute("BEGIN IMMEDIATE")
+    with pytest.raises(dqlite_dbapi.Busy):
+        db.execute(sql)
+    other.execute("ROLLBACK")
+
+
+@pytest.mark.parametrize("rolls_back", [False, True])
+def test_a_commit_without_the_lock_is_not_stored_later(connect, other, rolls_back):
+    db = connect(begin="concurrent", busy_timeout=0.05)
+    fail_for_the_lock(db, other, "COMMIT")
+    for again in (db.commit, lambda: db.execute("COMMIT")):
+        with pytest.raises(dqlite_dbapi.OperationalError, match="not only commit"):
+            again()
+    if rolls_back:
+        db.execute("ROLLBACK")
+    db.execute(INSERT)
+    db.commit()
+    assert numbers(other) == [0, 7]
+
+
+@pytest.mark.parametrize("sql", ["RELEASE s", "ROLLBACK TO s"])
+def test_a_savepoint_without_the_lock_fails_its_transaction(connect, other, sql):
+    db = connect(begin="concurrent", busy_timeout=0.05)
+    with db.lock("job"):
+        fail_for_the_lock(db, other, sql)
+        for call in (db.commit, lambda: db.execute(READ), lambda: db.execute(INSERT)):
+            with pytest.raises(dqlite_dbapi.OperationalError, match="was rolled back") as caught:
+                call()
+            assert caught.value.is_retryable
+        db.rollback()
+        assert (numbers(db), db.locks) == ([0], {"job"})
+
+
+def test_a_commit_that_is_cancelled_while_it_waits_is_not_stored_later(other):
+    with closing(dqlite_dbapi.connect(other.options, begin="concurrent")) as db:
+        db.execute(INSERT)
+        other.execute("BEGIN IMMEDIATE")
+        with ThreadPoolExecutor(1) as threads:
+            commit = threads.submit(db.commit)
+            while wait([commit], 0.05).not_done:
+                db.cancel()
+        assert isinstance(commit.exception(), dqlite_dbapi.OperationalError)
+        assert not db.in_transaction
+        other.execute("ROLLBACK")
+        with pytest.raises(dqlite_dbapi.OperationalError):
+            db.commit()

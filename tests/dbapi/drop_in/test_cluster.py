@@ -12,8 +12,10 @@ import sqlite_vec
 
 from dqlite_dbapi import sqlite3
 from dqlite_dbapi.drop_in.cluster import ClusterConnection
+from dqlite_dbapi.drop_in.links import write_link
 from dqlite_node import LocalCluster
 from tests.support.components import need
+from tests.support.swallow import SwallowingProxy
 
 pytestmark = pytest.mark.versions
 
@@ -307,3 +309,19 @@ def test_read_only(linked):
         assert connection.execute("SELECT 1").fetchone() == (1,)
         with pytest.raises(standard.OperationalError, match="readonly"):
             connection.execute("CREATE TABLE t (a)")
+
+
+def test_an_unknown_commit_keeps_its_attributes_and_advice(single, database, tmp_path):
+    with SwallowingProxy(single.addresses[0]) as proxy:
+        write_link(tmp_path / "app.db", f"dqlite://{proxy.address}/{database}")
+        with closing(sqlite3.connect(tmp_path / "app.db")) as db:
+            db.execute("CREATE TABLE t (a)")
+            db.execute("INSERT INTO t VALUES (1)")
+            proxy.mishaps.append("answer")
+            for _ in range(2):
+                with pytest.raises(standard.OperationalError, match="idempotency key") as caught:
+                    db.commit()
+                error = caught.value
+                assert (type(error).__name__, error.token) == ("OperationalError", None)
+                assert (error.is_ambiguous, error.is_disconnect) == (True, True)
+                assert not error.is_retryable

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from dqlite_dbapi import InterfaceError
+from dqlite_dbapi import IntegrityError, InterfaceError
 from tests.support.pools import count_rows
 
 INSERT = "INSERT INTO t VALUES (1)"
@@ -80,3 +80,21 @@ def test_a_short_result_keeps_its_rows(pool):
     with pool.connection() as db:
         cursor = db.execute(f"{LONG} LIMIT 100")
     assert len(cursor.fetchall()) == 100
+
+
+def test_a_check_leaves_no_transaction(pool, pool_of, hook):
+    checked = pool_of(min_size=1, begin="immediate", check=hook("SELECT * FROM t"))
+    checked.wait()
+    checked.check()
+    with pool.connection() as connection:
+        assert connection.execute(INSERT).rowcount == 1
+
+
+def test_a_refused_commit_leaves_no_transaction(pool_of):
+    pool = pool_of(min_size=1, max_size=1, foreign_keys=True)
+    with pool.connection() as db:
+        db.execute("CREATE TABLE t (a PRIMARY KEY, b REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+    with pytest.raises(IntegrityError), pool.connection() as db:
+        db.execute("INSERT INTO t VALUES (1, 2)")
+    with pool.connection() as db:
+        assert (db.in_transaction, db.execute("SELECT * FROM t").fetchall()) == (False, [])
