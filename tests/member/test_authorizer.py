@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.raw import Refused
 
+pytestmark = pytest.mark.sanitizer
+
 NOT_AUTHORIZED, ERROR = 23, 1
 
 REFUSED = [

@@ -8,7 +8,7 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support.raw import RawClient, Refused
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 
 TOO_BIG = 18
 ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 12)"

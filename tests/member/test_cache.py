@@ -15,7 +15,7 @@ from dqlite_node.data.base import Base
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 
 MIB = 1 << 20
 ROWS = 6000  #: of 1 kB

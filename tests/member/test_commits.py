@@ -127,6 +127,7 @@ def scene(patient_cluster, database):
         yield Scene(patient_cluster, database, stack)
 
 
+@pytest.mark.sanitizer
 @pytest.mark.slow
 def test_readers_neither_see_nor_wait_for_commits_under_way(scene):
     first, second, reader = scene.open(), scene.open(), scene.open(staleness=60)
@@ -143,6 +144,7 @@ def test_readers_neither_see_nor_wait_for_commits_under_way(scene):
     assert one(second, "SELECT v FROM t WHERE id = 2", consistency="session") == 1
 
 
+@pytest.mark.sanitizer
 def test_commits_that_wait_share_an_entry(scene):
     """They take two entries. But members that have just started write up to eight by themselves."""
     reader, *writers = (scene.open() for _ in range(16))

@@ -12,6 +12,8 @@ from tests.support.parking import ADD, BEGIN, BUSY, CONFLICT, COUNT, ENDED, Writ
 from tests.support.pools import wait_until
 from tests.support.raw import Refused
 
+pytestmark = pytest.mark.sanitizer
+
 ALL, COUNTER = "SELECT * FROM t ORDER BY id", "SELECT n FROM counter"
 OFTEN = 12  # statements run in the event loop after five uses
 

@@ -10,6 +10,8 @@ import pytest
 from dqlite_dbapi.wire.constants import Request
 from tests.support.parking import ADD, BEGIN, Writers, code_of
 
+pytestmark = pytest.mark.sanitizer
+
 KEYED = "id INTEGER PRIMARY KEY, v"
 
 

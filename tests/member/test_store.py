@@ -10,6 +10,8 @@ import pytest
 
 from tests.fuzz.store import game
 
+pytestmark = pytest.mark.sanitizer
+
 FILL = (
     "INSERT INTO t (k, b)"
     " WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 600)"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+pytestmark = pytest.mark.sanitizer
+
 
 @pytest.mark.parametrize("declared", ["BOOLEAN", "DATE", "DATETIME", "timestamp", "TEXT"])
 @pytest.mark.parametrize("value", [None, "true", "", "2020-01-01", 1.5, float("inf"), b"\1", 1])

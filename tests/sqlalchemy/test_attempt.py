@@ -22,6 +22,8 @@ from dqlite_dbapi import Busy
 from dqlite_node.pytest_plugin import url_of
 from sqlalchemy_dqlite import run_transaction
 
+pytestmark = pytest.mark.oldest
+
 #: SQLAlchemy warns when a session rolls back a connection that has committed.
 ENDED_ALREADY = pytest.mark.filterwarnings("ignore:transaction already deassociated")
 

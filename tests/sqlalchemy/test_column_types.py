@@ -16,6 +16,8 @@ from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 
 from sqlalchemy_dqlite import insert
 
+pytestmark = pytest.mark.oldest
+
 PLAIN = UUID("9b2f6c1e-7a44-4d0b-8f31-5c2e9d7a1b60")
 NUMBERS = [UUID("40718265-3390-4e17-8254-601938274415"), UUID(int=0), UUID("1" * 32)]
 MOMENT = datetime(2026, 1, 5, 13, tzinfo=timezone(timedelta(hours=-8)))

@@ -18,6 +18,8 @@ from sqlalchemy_dqlite import run_transaction
 from tests.support.locks import write_lock_error
 from tests.support.migrations import run_revisions
 
+pytestmark = pytest.mark.oldest
+
 CONCURRENT = "?begin=concurrent"
 ADD = "UPDATE items SET n = n + 1 WHERE id = 1"
 

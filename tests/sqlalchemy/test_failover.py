@@ -14,6 +14,8 @@ from sqlalchemy.orm import Session, registry, sessionmaker
 from sqlalchemy_dqlite import run_transaction
 from tests.support.pools import wait_until
 
+pytestmark = pytest.mark.oldest
+
 ITEMS = sa.Table("items", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True))
 
 

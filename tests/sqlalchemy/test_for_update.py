@@ -22,7 +22,7 @@ import dqlite_dbapi
 from dqlite_dbapi import Busy, BusySnapshot
 from tests.support.plain import beside_plain
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 #: A statement that waited for the lock would outlast its test.
 PATIENT = "?busy_timeout=1000&timeout=2000"

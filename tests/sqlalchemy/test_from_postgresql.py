@@ -11,6 +11,8 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 
+pytestmark = pytest.mark.oldest
+
 TOKEN = UUID("9b2f6c1e-7a44-4d0b-8f31-5c2e9d7a1b60")
 
 

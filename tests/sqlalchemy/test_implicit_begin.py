@@ -6,6 +6,8 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.schema import CreateTable, DropTable
 
+pytestmark = pytest.mark.oldest
+
 METADATA = sa.MetaData()
 VISITS = sa.Table("visits", METADATA, sa.Column("page", sa.Integer))
 MISSING = sa.Table("missing", sa.MetaData())

@@ -16,6 +16,8 @@ from alembic.util import CommandError
 
 from sqlalchemy_dqlite import internals
 
+pytestmark = pytest.mark.oldest
+
 FOLDER = Path(internals.__file__).parent
 FILES = sorted(set(FOLDER.rglob("*.py")) - {Path(internals.__file__)})
 ENTRIES = [(module, name) for module, names in internals.NAMES.items() for name in names.split()]

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from dqlite_dbapi import LockLost, LockTimeout, ProgrammingError
 from sqlalchemy_dqlite import acquire_lock, lock, release_lock, run_transaction, try_lock
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 SELECT = sa.text("SELECT 1")
 

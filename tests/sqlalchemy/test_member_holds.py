@@ -13,7 +13,7 @@ from sqlalchemy.pool import NullPool
 
 from tests.support.directories import member_pid, url_in
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.oldest]
 
 
 def test_an_engine_without_a_pool_keeps_its_member(data_dir, monkeypatch):

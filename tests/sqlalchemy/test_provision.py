@@ -10,6 +10,8 @@ from sqlalchemy.testing import exclusions, provision
 from sqlalchemy_dqlite.provision import empty
 from sqlalchemy_dqlite.requirements import Requirements
 
+pytestmark = pytest.mark.oldest
+
 TABLE = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True))
 
 

@@ -11,6 +11,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, rela
 from sqlalchemy_dqlite import run_transaction
 from tests.support.recipes import begin_by_oneself, enforce_foreign_keys
 
+pytestmark = pytest.mark.oldest
+
 THREADS, TRANSACTIONS = 4, 15
 
 

@@ -24,6 +24,8 @@ import dqlite_dbapi
 from sqlalchemy_dqlite import run_transaction
 from tests.support.swallow import SwallowingProxy
 
+pytestmark = pytest.mark.oldest
+
 
 class Base(DeclarativeBase):
     pass

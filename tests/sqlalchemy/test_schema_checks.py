@@ -9,6 +9,8 @@ import sqlalchemy as sa
 
 from tests.support.migrations import run_revisions
 
+pytestmark = pytest.mark.oldest
+
 KEYS = "sqlalchemy_dqlite.foreign_keys"
 
 

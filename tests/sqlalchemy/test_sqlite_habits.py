@@ -9,6 +9,8 @@ import time
 import pytest
 import sqlalchemy as sa
 
+pytestmark = pytest.mark.oldest
+
 
 @pytest.fixture(params=["sqlite+dqlite", "sqlite+aiodqlite"])
 def scheme(request):

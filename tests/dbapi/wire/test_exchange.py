@@ -18,6 +18,8 @@ from dqlite_dbapi import _rows
 from dqlite_dbapi.network.sockets import limit
 from tests.support.allocations import growth
 
+pytestmark = pytest.mark.sanitizer
+
 DONE, PART = b"\xff" * 8, b"\xee" * 8
 
 

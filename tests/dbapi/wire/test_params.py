@@ -15,6 +15,8 @@ from hypothesis import strategies as st
 from dqlite_dbapi.errors import DataError, ProgrammingError
 from dqlite_dbapi.wire.params import encode_params
 
+pytestmark = pytest.mark.sanitizer
+
 
 def test_no_values_need_no_bytes():
     assert encode_params(()) == b""

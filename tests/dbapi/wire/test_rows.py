@@ -14,6 +14,8 @@ from dqlite_dbapi import _rows
 from dqlite_dbapi.wire import pyrows
 from dqlite_dbapi.wire.constants import ROWS_DONE, ROWS_PART
 
+pytestmark = pytest.mark.sanitizer
+
 DONE, PART = struct.pack("<Q", ROWS_DONE), struct.pack("<Q", ROWS_PART)
 DECODERS = {"c": _rows.decode, "python": pyrows.decode}
 DAMAGE = (ValueError, IndexError, struct.error)

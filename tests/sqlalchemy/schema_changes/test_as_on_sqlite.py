@@ -10,9 +10,12 @@ import sqlalchemy as sa
 from alembic.ddl.base import AddColumn, visit_add_column
 from sqlalchemy.ext.compiler import compiles
 
-pytestmark = pytest.mark.filterwarnings(
-    "ignore:Unnamed CHECK constraint", "ignore:Skipped unsupported reflection"
-)
+pytestmark = [
+    pytest.mark.filterwarnings(
+        "ignore:Unnamed CHECK constraint", "ignore:Skipped unsupported reflection"
+    ),
+    pytest.mark.oldest,
+]
 PARENT = "CREATE TABLE p (id INTEGER PRIMARY KEY);"
 STATES = "CREATE TABLE t (a VARCHAR(4), b INTEGER, CHECK (a IN ('open', 'done')))"
 WIDER = "a IN ('open', 'done', 'parked')"

@@ -6,6 +6,8 @@ import pytest
 import sqlalchemy as sa
 from alembic.util import CommandError
 
+pytestmark = pytest.mark.oldest
+
 SEARCH = """
 CREATE TABLE t (a TEXT, b INTEGER);
 CREATE VIRTUAL TABLE words USING fts5 (a, content = t);
