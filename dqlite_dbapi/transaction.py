@@ -20,6 +20,7 @@ from dqlite_dbapi.errors import BusySnapshot, Error, ProgrammingError, Rollback
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.util.defaults import plain_defaults
 
 if TYPE_CHECKING:
     from dqlite_dbapi.connection import Connection
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 class Transaction:
     """One block of a connection's `transaction()`. `Rollback` takes it as its target."""
 
+    @plain_defaults
     def __init__(
         self,
         connection: Connection[Any],

@@ -163,7 +163,12 @@ def _jobs(source: Source, includes: list[Path]) -> list[_Job]:
         path.relative_to(source.folder).as_posix() for path in source.folder.rglob("*.c")
     )
     return [
-        _Job(source.pin.name, command, source.folder / name, folder / f"{name[:-2].replace('/', '-')}.o")
+        _Job(
+            source.pin.name,
+            command,
+            source.folder / name,
+            folder / f"{name[:-2].replace('/', '-')}.o",
+        )
         for name in names
         if re.fullmatch(source.pin.compiled, name)
     ]

@@ -35,7 +35,7 @@ from .open_runs import note_second_connection, run_on_database_of
 from .pool_return import close_if_in_transaction, complete_rollback, needs_rollback
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
-from .url import connect_arguments, timezone_option
+from .url import read_url
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL, Connection, Engine
@@ -129,10 +129,10 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         register_with_alembic()
 
     def create_connect_args(self, url: URL) -> ConnectArgsType:
-        """Turn a URL into the driver's addresses, database and options; see `connect_arguments`."""
-        self.timezone = timezone_option(url)
-        self._watches_keys = "foreign_keys" not in url.query
-        return [], {"foreign_keys": False, **connect_arguments(url)}
+        """Turn a URL into the driver's addresses, database and options; see `read_url`."""
+        options, self.timezone = read_url(url)
+        self._watches_keys = "foreign_keys" not in options
+        return [], {"foreign_keys": False, **options}
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:

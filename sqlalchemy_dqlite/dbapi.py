@@ -35,6 +35,13 @@ class DqliteDialect(DqliteDialectBase):
         """Return QueuePool, which hands each connection to one thread at a time."""
         return QueuePool
 
+    @classmethod
+    def get_async_dialect_cls(cls, url: URL) -> type[DqliteDialectBase]:
+        """Return the dialect that `create_async_engine` uses for the same URL."""
+        from .aio import AsyncDqliteDialect
+
+        return AsyncDqliteDialect
+
     def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
         getattr(dqlite_dbapi, function)(driver, **options)
 
@@ -45,3 +52,10 @@ class SqliteDqliteDialect(SqliteHabits, DqliteDialect):
     name = "sqlite"
     driver = "dqlite"
     supports_statement_cache = True
+
+    @classmethod
+    def get_async_dialect_cls(cls, url: URL) -> type[DqliteDialectBase]:
+        """Return the dialect that `create_async_engine` uses for the same URL."""
+        from .aio import SqliteAioDqliteDialect
+
+        return SqliteAioDqliteDialect

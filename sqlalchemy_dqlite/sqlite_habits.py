@@ -13,16 +13,21 @@ if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ConnectArgsType
 
 
+class _UrlTimeout(float):
+    """The `timeout` of a URL, which SQLAlchemy merges with `connect_args`."""
+
+
 class SqliteHabits(DqliteDialectBase):
     """Gives `connect_args` their meaning in `sqlite3`."""
 
     supports_statement_cache = True
-    _url_timeout: object = None
+    _url_timeout: float | None = None
 
     def create_connect_args(self, url: URL) -> ConnectArgsType:
-        """Turn a URL into the driver's options; see `connect_arguments`."""
+        """Turn a URL into the driver's options; see `read_url`."""
         positional, options = super().create_connect_args(url)
-        self._url_timeout = options.get("timeout")
+        if "timeout" in options:
+            self._url_timeout = options["timeout"] = _UrlTimeout(options["timeout"])
         return positional, options
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
@@ -31,9 +36,11 @@ class SqliteHabits(DqliteDialectBase):
         In a URL it limits a whole call, as for the driver. That limit is never below the wait.
         """
         wait = options.get("timeout")
-        if wait is not None and wait is not self._url_timeout:
-            limit = self._url_timeout or Options.timeout
-            # The member may wait for half of a call.
-            options["timeout"] = max(float(limit), 2 * float(wait))  # type: ignore[arg-type]
-            options.setdefault("busy_timeout", wait)
-        return super().connect(*arguments, **options)
+        if wait is None or isinstance(wait, _UrlTimeout):
+            return super().connect(*arguments, **options)
+        # The member may wait for half of a call.
+        options["timeout"] = max(self._url_timeout or Options.timeout, 2 * float(wait))
+        options.setdefault("busy_timeout", wait)
+        connection = super().connect(*arguments, **options)
+        connection.executor.is_timeout_given = self._url_timeout is not None
+        return connection

@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 from dqlite_dbapi.backup import stand_ins
 from dqlite_dbapi.backup.dump import Fetch, Origin, Sink
 from dqlite_dbapi.backup.integrity import check_integrity
-from dqlite_dbapi.errors import DataError, Error
+from dqlite_dbapi.errors import DataError, Error, NoLeader
 from dqlite_dbapi.options import Options, check_database
+from dqlite_dbapi.options.local_files import unreachable_hint
 from dqlite_dbapi.own_member import MemberHold, store_of
 from dqlite_dbapi.protocol.backoff import draw
 from dqlite_dbapi.protocol.effects import Call, Flow
@@ -434,7 +435,11 @@ class Copying(NamedTuple):
             self.progress,
             needs_content,
         )
-        origin = yield from fetch.at(self.address) if self.address else fetch.complete()
+        try:
+            origin = yield from fetch.at(self.address) if self.address else fetch.complete()
+        except NoLeader as error:
+            error.hint = unreachable_hint(self.options) or error.hint
+            raise
         if origin.may_lack_writes:
             text = "there is no leader: the copy of %r from %s may lack the newest writes"
             _log.warning(text, self.database, origin.address)

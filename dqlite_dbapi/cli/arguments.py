@@ -8,11 +8,12 @@ import click
 
 from dqlite_dbapi import Error, Options, parse_options
 from dqlite_dbapi.cli.help_text import argument
+from dqlite_dbapi.options import is_url
 from dqlite_dbapi.own_member import hold_for
 
 
 def read_url(text: str) -> Options:
-    """Parse a `dqlite://` URL or a list of addresses; `-` uses the variable DQLITE_URL.
+    """Parse a URL or a list of addresses; `-` uses the variable DQLITE_URL.
 
     Raises `BadParameter` with the parser's message, or if the variable is not set.
     """
@@ -37,9 +38,12 @@ class UrlCommand(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.BadParameter as error:
-            is_url = error.param is not None and error.param.name == "url"
-            lacks_url = is_url or isinstance(error, click.MissingParameter)
+            is_bad = error.param is not None and error.param.name == "url"
+            lacks_url = is_bad or isinstance(error, click.MissingParameter)
             if not lacks_url or "-" in given or not os.environ.get("DQLITE_URL"):
+                raise
+            # A URL that was refused must not become a statement or a file for another database.
+            if is_url(str(self.make_parser(ctx).parse_args(list(given))[0].get("url"))):
                 raise
             first = error
         try:

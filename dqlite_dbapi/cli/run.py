@@ -20,13 +20,13 @@ from dqlite_dbapi.cli.arguments import read_url
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.drop_in.links import (
-    SCHEME,
     VARIABLE,
     read_link,
     told_links,
     with_absolute_dir,
     write_link,
 )
+from dqlite_dbapi.options import is_url
 from dqlite_dbapi.snapshot import restore
 from dqlite_dbapi.util.escaping import shell_words
 from dqlite_dbapi.util.redaction import shown_url
@@ -36,7 +36,7 @@ _STARTUP = Path(dqlite_dbapi.__file__).with_name("startup")
 
 def _split_link(text: str) -> tuple[Path, str]:
     name, _, url = text.partition("=")
-    if not name or not url.startswith(SCHEME):
+    if not name or not is_url(url):
         raise click.BadParameter(f"{shown_url(text)!r} is not FILE=dqlite://host:port/database")
     read_url(url)
     return Path(os.path.abspath(name)), with_absolute_dir(url, os.curdir)
@@ -224,8 +224,8 @@ def link(file: Path, url: str) -> None:
     """
     url = (os.environ.get("DQLITE_URL") or url) if url == "-" else url
     read_url(url)
-    if not url.startswith(SCHEME):
-        raise click.BadParameter(f"{shown_url(url)!r} does not begin with {SCHEME}")
+    if not is_url(url):
+        raise click.BadParameter(f"{shown_url(url)!r} does not begin with dqlite://")
     if file.is_symlink():  # programs may open the file under its own name, too
         file = file.resolve()
     done = ""

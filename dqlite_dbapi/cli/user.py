@@ -27,7 +27,7 @@ _json = click.option("--json", "as_json", is_flag=True, help="Print the result a
 def user() -> None:
     """Add, list, change and remove users.
 
-    These commands need the members' secret (?secret_file=FILE in the URL, or $DQLITE_SECRET_FILE),
+    These commands need the members' secret ($DQLITE_SECRET_FILE, or ?secret_file=FILE in the URL),
     or the login of an operator. They return once all reachable members have applied the change.
     """
 

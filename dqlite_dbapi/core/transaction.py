@@ -27,6 +27,7 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.options import BEGIN_MODES
 from dqlite_dbapi.sql import BEGIN_CONCURRENT, Kind, Statement
 from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.util.defaults import DefaultText, is_given
 
 if TYPE_CHECKING:
     from dqlite_dbapi.core.retry import TransactionToken
@@ -43,14 +44,13 @@ BEGIN_BY_MODE = {
     mode: lookup(BEGIN_CONCURRENT if mode == "concurrent" else f"BEGIN {mode}")
     for mode in BEGIN_MODES
 }
-#: The default of the argument `begin`. It is an object of its own, so that `begin_mode` can tell it
-#: from the same text that a program has passed.
-DEFAULT_BEGIN = "IMMEDIATE".lower()
+#: The default of the argument `begin`.
+DEFAULT_BEGIN = DefaultText("immediate")
 
 
 def begin_mode(argument: str, option: str) -> str:
     """Return the mode for an argument `begin`; its default gives way to the option `concurrent`."""
-    return option if argument is DEFAULT_BEGIN and option == "concurrent" else argument
+    return option if option == "concurrent" and not is_given(argument) else argument
 
 
 def is_already_open(error: Error) -> bool:

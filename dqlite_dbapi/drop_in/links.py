@@ -24,10 +24,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, quote, unquote, unquote_plus, urlsplit
 
+from dqlite_dbapi.options import is_url
+from dqlite_dbapi.options.declaration import PATH_OPTIONS
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_dbapi.util.redaction import shown_url
 
-SCHEME = "dqlite://"
 VARIABLE = "DQLITE_LINKS"
 #: Sizes of SQLite's files are multiples of this. So a link is never read if it may be a database:
 #: when a process closes a file, the system drops all locks that the process has on it.
@@ -35,7 +36,7 @@ _PAGE = 512
 _LONGEST = 4096
 _HEADER = "SQLite format 3\0"
 _SHORTEST = 100  #: bytes that programs expect a database to have at least
-_PATH = re.compile(r"(?:(?<=[?&]dir=)|(?<=[?&]password_file=)|(?<=[?&]secret_file=))[^&]+")
+_PATH = re.compile("|".join(f"(?<=[?&]{name}=)[^&]+" for name in PATH_OPTIONS))
 
 _log = get_logger("dqlite_dbapi.links")
 #: The URLs of the links that this process has read, by their paths.
@@ -45,7 +46,7 @@ _seen: dict[str, str] = {}
 def find_database(name: Any, uri: bool = False) -> str | None:
     """Return the URL of the database of a cluster that `name` stands for; None for any other.
 
-    `name`, `uri`: as for `sqlite3.connect`. A `dqlite://` URL stands for itself. A link that is
+    `name`, `uri`: as for `sqlite3.connect`. A dqlite URL stands for itself. A link that is
     missing or empty is written again, with a warning in the log.
     """
     text = os.fsdecode(name)
@@ -56,7 +57,7 @@ def find_database(name: Any, uri: bool = False) -> str | None:
         text = unquote(parts.path)
         if os.name == "nt" and text[2:3] == ":":  # file:///C:/folder
             text = text.removeprefix("/")
-    if text.startswith(SCHEME):
+    if is_url(text):
         return text
     if text in ("", ":memory:") or "\0" in text:
         return None
@@ -135,7 +136,7 @@ def read_link(file: Path) -> str | None:
         content = file.read_text(encoding="utf-8").removeprefix(_HEADER).strip()
     except (OSError, ValueError):
         return None
-    if not content.startswith(SCHEME) or len(content.splitlines()) != 1:
+    if not is_url(content) or len(content.splitlines()) != 1:
         return None
     return with_absolute_dir(content, os.path.dirname(os.path.realpath(file)))
 

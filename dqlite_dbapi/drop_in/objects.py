@@ -14,8 +14,10 @@ from typing import Any
 from dqlite_dbapi.drop_in.cluster import ClusterConnection
 from dqlite_dbapi.drop_in.links import find_database
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, check_isolation_level
+from dqlite_dbapi.util.defaults import DefaultSeconds, is_given, plain_defaults
 
 _LONGEST_WAIT = 1e6  #: seconds
+DEFAULT_WAIT = DefaultSeconds(5)  #: `busy_timeout` in a URL replaces it
 _LOCK_METHODS = ("lock", "acquire_lock", "release_lock")
 
 
@@ -78,10 +80,11 @@ class _Kind(type):
 class Connection(_Shell, metaclass=_Kind):
     """A connection as in `sqlite3`, to a file or to a database of a cluster."""
 
+    @plain_defaults
     def __init__(
         self,
         database: Any,
-        timeout: float = 5.0,
+        timeout: float = DEFAULT_WAIT,
         detect_types: int = 0,
         isolation_level: str | None = "",
         check_same_thread: bool = True,
@@ -113,7 +116,7 @@ class Connection(_Shell, metaclass=_Kind):
         check_isolation_level(isolation_level)
         options["autocommit"] = autocommit
         # `sqlite3` takes any number, and does not wait if it is negative.
-        wait = min(max(timeout, 0.0), _LONGEST_WAIT)
+        wait = min(max(timeout, 0.0), _LONGEST_WAIT) if is_given(timeout) else timeout
         self._real = ClusterConnection(url, busy_timeout=wait, **options)
         if uri and "mode=ro" in str(database):
             self._real.execute("PRAGMA query_only = ON")

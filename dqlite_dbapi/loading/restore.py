@@ -82,6 +82,7 @@ def loading_options(options: Options) -> Options:
     """Return the options for the connection that a load opens, from those of the program."""
     return parse(
         options,
+        create=options.create,  # so that the source is not reported as an unused SQLite file
         autocommit=True,
         foreign_keys=False,
         consistency="leader",

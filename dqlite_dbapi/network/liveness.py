@@ -85,13 +85,12 @@ def discard_unsent(connected: socket.socket) -> None:
 
 def client_limit(options: Options) -> float:
     """Return the seconds for which a member's machine may be silent; 0: as the system decides."""
-    is_chosen = options.tcp_user_timeout != Options.tcp_user_timeout
-    return options.tcp_user_timeout if is_chosen else options.peer_timeout
+    return options.tcp_user_timeout if "tcp_user_timeout" in options.given else options.peer_timeout
 
 
 def client_idle(options: Options) -> float | None:
     """Return the seconds before the first probe, if the program has chosen them."""
-    return None if options.keepalive == Options.keepalive else options.keepalive
+    return options.keepalive if "keepalive" in options.given else None
 
 
 def why_gone(

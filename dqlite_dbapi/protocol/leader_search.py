@@ -83,7 +83,10 @@ class MemberView(Protocol):
 
 
 class LeaderSearch:
-    """Searches for the leader of one cluster; `opening` greets a member in a new session."""
+    """Searches for the leader of one cluster; `opening` greets a member in a new session.
+
+    `hint`: advice for the case that no address can be reached.
+    """
 
     def __init__(
         self,
@@ -91,7 +94,9 @@ class LeaderSearch:
         opening: Callable[[Session], Flow[None]],
         clock: Callable[[], float],
         random: Callable[[], float],
+        hint: str | None = None,
     ) -> None:
+        self._hint = hint
         self._view = view
         self._opening = opening
         self._clock = clock
@@ -169,7 +174,7 @@ class LeaderSearch:
         hint = next(filter(None, hints), None)
         if not self._has_contact:
             usual = "check host and port, and that the member is running"
-            return NoLeader(reasons, hint=hint or usual)
+            return NoLeader(reasons, hint="; ".join(filter(None, (self._hint, hint))) or usual)
         usual = "check host, port and TLS; if they are right, check that most members are running"
         return NoLeader(f"no leader found: {reasons}", hint=hint or usual)
 

@@ -56,12 +56,12 @@ def lock(session: Session, database: str, patience: float, *, force: bool) -> Fl
         error.args = (error.message,)
         error.hint = "end that client's transaction" + (", or use force=True" if is_ours else "")
         raise
-    return (yield from _exists(session, database))
+    return (yield from exists(session, database))
 
 
 def require(session: Session, database: str) -> Flow[None]:
     """Raise `OperationalError` unless the database that the session has opened exists."""
-    if not (yield from _exists(session, database)):
+    if not (yield from exists(session, database)):
         hint = "check the name; without the option create=false, the first write creates it"
         raise missing(session, database, hint)
 
@@ -72,8 +72,11 @@ def missing(session: Session, database: str, hint: str | None = None) -> Operati
     return OperationalError(text, code=membership.NOT_FOUND, address=session.address, hint=hint)
 
 
-def _exists(session: Session, database: str) -> Flow[bool]:
-    """The session must have run a statement, before which a new leader applies its whole log."""
+def exists(session: Session, database: str) -> Flow[bool]:
+    """Return whether the database that the session has opened exists.
+
+    The session must have run a statement, before which a new leader applies its whole log.
+    """
     if _REMOVES in session.description:
         return bool((yield from membership.size(session, database)))
     return bool((yield from session.query(_HAS_CONTENT)).rows[0][0])

@@ -16,7 +16,6 @@ from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Busy, Error, IntegrityError
-from dqlite_dbapi.options import Options
 from dqlite_dbapi.sql import classify
 
 from .. import internals
@@ -288,12 +287,7 @@ def _lock_timeout(context: MigrationContext) -> float:
 
 def _statement_timeout(connection: Connection) -> float | None:
     """Return the time that a statement may take: any, unless the user has set `timeout`."""
-    # With the dialects named `sqlite`, the `timeout` of `connect_args` is the wait for a writer.
-    is_set = DriverConnection(connection).raw.timeout != Options.timeout
-    is_limited = "timeout" in connection.engine.url.query or (
-        is_set and connection.dialect.name != "sqlite"
-    )
-    return None if is_limited else _NO_LIMIT
+    return None if DriverConnection(connection).raw.executor.is_timeout_given else _NO_LIMIT
 
 
 def _hear_our_loggers() -> None:

@@ -82,7 +82,7 @@ def test_the_environment_gives_what_is_missing(monkeypatch):
         ("postgresql://ann:hush@h/db", "instead of"),
         ("dqlite://h/db&tls_key_password=hush", "not a plain database name"),
         ("h:1?tls_key_password=hush", "not an address"),
-        ("dqlite://h/db?timeout=5?password=hush", "takes seconds"),
+        ("dqlite://h/db?timeout=5?password=hush", "number of seconds"),
     ],
 )
 def test_errors_name_the_problem_and_not_the_password(url, problem):

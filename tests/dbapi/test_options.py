@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
+import pickle
 import re
 from pathlib import Path
 
 import pytest
 
+from dqlite_dbapi import Client
+from dqlite_dbapi.aio import AsyncClient
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import Options, parse
+from dqlite_dbapi.options.declaration import DECLARED
 
 pytestmark = pytest.mark.versions
 
@@ -39,6 +44,12 @@ def no_environment(monkeypatch):
         ("dqlite://h1:9/", ("h1:9",), "main"),
         ("dqlite://h1:9/app%0A", ("h1:9",), "app\n"),
         ("dqlite://h1:9/a/b%2F", ("h1:9",), "a/b/"),
+        ("dqlite://h1,h2:9/app", ("h1:9001", "h2:9"), "app"),
+        ("dqlite+aio://h1,h2:9/app", ("h1:9", "h2:9"), "app"),
+        ("dqlite://[h1:9]/app", ("h1:9",), "app"),
+        ("dqlite://[::1],[::2]:9/app", ("[::1]:9001", "[::2]:9"), "app"),
+        ("sqlite+dqlite://h1:9/app?timezone=utc&database=app", ("h1:9",), "app"),
+        ("dqlite://h1:9?database=main", ("h1:9",), "main"),
         ("::1", ("[::1]:9001",), "main"),
         ("@sock", ("@sock",), "main"),
     ],
@@ -149,7 +160,7 @@ def test_what_follows_a_url_is_not_taken_for_a_name(end):
     assert caught.value.hint
 
 
-@pytest.mark.parametrize("target", ["postgresql://h/d", "sqlite+dqlite://h/d", "dqlite://u@h/d"])
+@pytest.mark.parametrize("target", ["postgresql://h/d", "dqlite+other://h/d", "dqlite://u@h/d"])
 def test_bad_urls(target):
     with pytest.raises(InterfaceError):
         parse(target)
@@ -173,6 +184,74 @@ def test_the_page_lists_the_options_that_there_are():
     first_cells = re.findall(r"^\| (`.+?) \|", page.read_text(encoding="utf-8"), re.MULTILINE)
     listed = set(re.findall(r"`(\w+)`", " ".join(first_cells)))
     assert listed == {field.name for field in dataclasses.fields(Options)}
+
+
+def test_the_page_has_the_declared_defaults_and_help():
+    page = Path(__file__).parents[2] / "docs" / "reference" / "options.md"
+    text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", page.read_text(encoding="utf-8"))
+    rows = text.replace("`", "").splitlines()
+    for name, option in DECLARED.items():
+        default = "none" if option.default == () else str(option.default).lower() or '""'
+        assert f"| {name} | {default.removesuffix('.0')} | {option.help} |" in rows
+
+
+def test_an_option_is_given_even_with_its_default():
+    for name, option in DECLARED.items():
+        keyword = {name: option.default}
+        plain = parse("h")
+        assert plain.given == {"addresses"}
+        assert name in parse("h", **keyword).given
+        assert name in parse(plain, **keyword).given
+        assert Options(("h:9",), **keyword).given == {"addresses", name}
+        assert dataclasses.replace(plain, **keyword).given == {"addresses", name}
+
+
+@pytest.mark.parametrize(
+    "copied",
+    [
+        parse,
+        copy.copy,
+        copy.deepcopy,
+        dataclasses.replace,
+        lambda each: pickle.loads(pickle.dumps(each)),  # noqa: S301
+    ],
+)
+def test_copies_know_what_was_given(copied):
+    for url, given in [("dqlite://", set()), ("dqlite://h?timeout=30", {"addresses", "timeout"})]:
+        options = copied(parse(url))
+        assert (options, options.given) == (parse(url), given)
+
+
+@pytest.mark.parametrize("client", [Client, AsyncClient])
+def test_the_timeout_of_a_client(client):
+    assert client("dqlite://h").options.timeout == client(parse("h")).options.timeout == 10
+    assert client("dqlite://h?timeout=30").options.timeout == 30
+    assert client("dqlite://h?timeout=30", timeout=10.0).options.timeout == 10
+
+
+@pytest.mark.parametrize(("path", "used"), [("", "main"), ("/", "main"), ("/app", "app")])
+def test_another_database_in_the_query_string_is_refused(path, used):
+    url = f"dqlite://h{path}?database=shop"
+    with pytest.raises(InterfaceError, match=f"written with this URL is in '{used}'"):
+        parse(url)
+    assert parse(url, "shop").database == "shop"
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        ":memory:",
+        "./app.db",
+        Path("/srv/app.db"),
+        "file:app.db",
+        "sqlite:///app.db",
+        "dqlite:///:memory:",
+        "dqlite:///app?dir=:memory:",
+    ],
+)
+def test_names_for_sqlite_lead_to_the_option_dir(target):
+    with pytest.raises(InterfaceError, match=r"\?dir="):
+        parse(target)
 
 
 @pytest.mark.parametrize("name", ["events", "row_factory"])

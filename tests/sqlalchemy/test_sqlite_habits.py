@@ -28,6 +28,13 @@ def test_timeout_is_the_wait_for_another_writer(make_engine):
     assert (options.busy_timeout, options.timeout) == (5, 7)
 
 
+@pytest.mark.parametrize(("query", "is_limited"), [("", False), ("&timeout=30", True)])
+def test_the_wait_for_a_writer_is_no_limit_for_ddl(make_engine, query, is_limited):
+    with make_engine(query, connect_args={"timeout": 30.0}).connect() as connection:
+        driver = connection.connection.dbapi_connection
+        assert (driver.options.busy_timeout, driver.executor.is_timeout_given) == (30, is_limited)
+
+
 def test_dates_that_the_driver_converts(make_engine):
     """From "Compatibility with sqlite3 'native' date and datetime types" of SQLAlchemy's pages."""
     kinds = sa.Date, sa.TIMESTAMP, sa.DateTime

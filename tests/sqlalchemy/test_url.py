@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
+import re
+from urllib.parse import quote
+
 import pytest
 from sqlalchemy import create_engine, make_url, text
 from sqlalchemy.exc import ArgumentError
+from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.pool import AsyncAdaptedQueuePool, QueuePool
+
+from dqlite_dbapi import InterfaceError, parse_options
+from dqlite_dbapi.drop_in.links import find_database
+from sqlalchemy_dqlite.url import read_url
 
 pytestmark = pytest.mark.versions
 
@@ -50,6 +60,8 @@ def arguments(url):
         ("/db", {"database": "db"}),
         (f"{A}/db?check_same_thread=False&cached_statements=9", {"target": [A], "database": "db"}),
         ("", {}),
+        (f"{A}?database=db", {"target": [A], "database": "db"}),
+        (f"{A}/db?database=db", {"target": [A], "database": "db"}),
         (f"{A}?timeout=5&begin=immediate&autocommit=yes", {
             "target": [A], "timeout": 5.0, "begin": "immediate", "autocommit": True,
         }),
@@ -75,6 +87,9 @@ def test_forms(scheme, rest, expected):
         "h1/db?events=print",
         "h1/:memory:",
         "h1/db/",
+        "h1/db?database=other",
+        "h1/db?target=h2",
+        "h1:9001/db?host=@socket",
         "h1/db&timeout=1",
         "h1/db?host=h2:port",
     ],
@@ -122,3 +137,118 @@ def test_the_environment_names_the_cluster(scheme, create, cluster, database, mo
     monkeypatch.setenv("DQLITE_CLUSTER", ",".join(cluster.addresses))
     with create(f"{scheme}:///{database}").connect() as connection:
         assert connection.scalar(text("SELECT 42")) == 42
+
+
+@pytest.mark.parametrize("spelling", ["dqlite", "dqlite+dbapi", "sqlite+dqlite"])
+def test_one_url_makes_both_engines(spelling, single, url_for):
+    url = url_for(single.addresses, spelling)
+    blocking = create_engine(url)
+    with blocking.begin() as connection:
+        connection.execute(text("CREATE TABLE t AS SELECT 42"))
+    blocking.dispose()
+
+    async def read():
+        engine = create_async_engine(url)
+        async with engine.connect() as connection:
+            value = await connection.scalar(text("SELECT * FROM t"))
+        await engine.dispose()
+        return value, engine.name, type(engine.pool)
+
+    assert asyncio.run(read()) == (42, blocking.name, AsyncAdaptedQueuePool)
+
+
+# -- the driver and the dialects agree
+
+
+def readings(url):
+    """Return the options that the driver and a dialect make of a URL; None for a refusal."""
+    try:
+        driver = parse_options(url)
+    except InterfaceError:
+        driver = None
+    try:
+        split = make_url(url)
+    except ValueError:  # several ports
+        return driver, None
+    try:
+        return driver, parse_options(**read_url(split)[0])
+    except (ArgumentError, InterfaceError):
+        return driver, None
+
+
+def random_url(rng):
+    """Return the pieces of a valid URL, and the options that it stands for."""
+    addresses = rng.sample([A, B, C, "10.0.0.1:9", "[::1]:9004"], rng.randrange(4))
+    database = rng.choice(["", "main", "shop", "app.db", "a/b", "bücher", "a+b"])
+    odd = "".join(rng.choices("a:/?@&=%+#, é", k=6))
+    choices = {
+        "timeout": rng.choice([30, 2.5]), "keepalive": 15, "foreign_keys": rng.random() < 0.5,
+        "begin": "IMMEDIATE", "isolation_level": "none", "staleness": "inf", "create": "no",
+        "check_same_thread": False,
+    }  # fmt: skip
+    options = dict(rng.sample(list(choices.items()), rng.randrange(4)))
+    if not addresses:
+        options |= {"dir": odd, "address": A, "cluster": f"{A},{B}", "secret_file": odd}
+    query = [f"{name}={quote(str(value))}" for name, value in options.items()]
+    query += rng.sample(["timezone=utc", f"database={quote(database) or 'main'}"], rng.randrange(3))
+    login = ""
+    if addresses and rng.random() < 0.5:
+        options |= {"user": "ann@home", "password": odd}
+        login = f"ann%40home:{quote(odd, safe='')}@"
+    count = rng.randint(0, len(addresses))
+    hosts = ",".join(addresses[:count])
+    if count > 1 or (count and rng.random() < 0.3):
+        hosts = f"[{hosts}]"
+    query += [f"host={each}" for each in addresses[count:]]
+    path = f"/{database}" if database else rng.choice(["", "/"])
+    pieces = [f"{rng.choice(list(SCHEMES))}://", login, hosts, path, "?" + "&".join(query)]
+    return pieces, parse_options(addresses or None, database, **options)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_all_readers_find_what_a_url_was_made_of(seed):
+    rng = random.Random(seed)
+    for _ in range(500):
+        pieces, expected = random_url(rng)
+        url = "".join(pieces)
+        driver, dialect = readings(url)
+        assert driver == dialect == expected, url
+        assert driver.given == dialect.given, url
+        assert find_database(url) == url
+
+
+#: What may be added to each piece of a URL, by the number of the piece.
+MISTAKES = {
+    1: ["bob@", "bob:p/w@", "bob:p?w@", "bob:p@w@"],
+    2: [",h4", ",h4:9", ":9", ":x", ",", " "],
+    3: ["/", " ", "&timeout=1", "-wal", "#x"],
+    4: [
+        "&database=shop", "&database=other", "&database=", "&timeout=1", "&timeout=", "&dir=x",
+        "&timezone=mars", "&host=@socket", "&host=[h5,h6]", "&user=bob&password=a@b", "&cluster=h4",
+        "&functions=os", "&events=print", "&secret_file=", "&target=h", "&addresses=h",
+    ],
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_doubtful_url_has_one_meaning_or_is_refused(seed):
+    rng, agreed = random.Random(seed), 0
+    for _ in range(1000):
+        pieces, _ = random_url(rng)
+        for place in rng.sample(list(MISTAKES), rng.randint(1, 2)):
+            pieces[place] += rng.choice(MISTAKES[place])
+        if re.search(r"\][^:/]", pieces[2] + pieces[3]):
+            continue  # SQLAlchemy drops the rest of such a URL before a dialect sees it
+        driver, dialect = readings(url := "".join(pieces))
+        if driver and dialect:
+            assert driver == dialect, url
+            agreed += 1
+    assert 50 < agreed < 950
+
+
+@pytest.mark.parametrize("rest", ["", "/db?timeout=3", "/db?dir=data"])
+def test_the_driver_finds_the_cluster_of_an_engine_without_a_host(rest, monkeypatch):
+    monkeypatch.setenv("DQLITE_URL", f"dqlite+aio://ann:pw@{B}/app?timeout=9")
+    driver, dialect = readings(f"sqlite+dqlite://{rest}")
+    assert driver == dialect
+    assert driver.addresses == (() if "dir" in rest else (B,))

@@ -9,7 +9,6 @@ import sqlite3
 import stat
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import fields
 from importlib import metadata
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,6 +23,7 @@ from dqlite_dbapi.cli.formats import markdown_message, say
 from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_reach
 from dqlite_dbapi.options import parse, split_address
+from dqlite_dbapi.options.declaration import DECLARED
 from dqlite_dbapi.sql import quoted
 
 _PACKAGES = (
@@ -105,11 +105,7 @@ def engine() -> Iterator[Fact]:
 def options(url: Options) -> Iterator[Fact]:
     """The URL's addresses and the names of its options, without values: they may be secrets."""
     yield Fact("database", url.database)
-    given = [
-        item.name
-        for item in fields(Options)
-        if item.name not in ("addresses", "database") and getattr(url, item.name) != item.default
-    ]
+    given = [name for name in DECLARED if name in url.given]
     yield Fact("options given", ", ".join(given) or "none")
     for address in url.addresses:
         yield Fact(address, *_resolved(address))

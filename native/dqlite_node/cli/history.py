@@ -19,6 +19,7 @@ from dqlite_dbapi.backup.stand_ins import add_collations
 from dqlite_dbapi.cli.arguments import UrlCommand, read_url
 from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.help_text import argument, examples
+from dqlite_dbapi.options import is_url
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.cli.moment import NEWEST, read_moment, show_moment
 from dqlite_node.cli.table_text import table_text
@@ -32,7 +33,7 @@ _STEPS = 1 << 20  #: of SQLite's machine, after which Ctrl-C can end a query
 
 def read_source(text: str) -> Options | str:
     """Parse a URL as other commands do, or return the place of an archive or of a directory."""
-    if text.startswith("dqlite://") or text == "-":
+    if is_url(text) or text == "-":
         return read_url(text)
     is_place = "://" in text or "/" in text or Path(text).is_dir()
     return text if is_place else read_url(text)

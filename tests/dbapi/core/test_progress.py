@@ -10,7 +10,15 @@ from itertools import count, repeat
 
 import pytest
 
-from dqlite_dbapi import Client, CommitUnknown, Interrupted, LargeCommit, Options, Timeout
+from dqlite_dbapi import (
+    Client,
+    CommitUnknown,
+    ConnectionPool,
+    Interrupted,
+    LargeCommit,
+    Options,
+    Timeout,
+)
 from dqlite_dbapi.core.progress import RequestProgress
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, server, text
@@ -127,8 +135,16 @@ def test_the_limit_of_a_transaction_holds_for_its_commit(driver_connect):
 
 @pytest.fixture
 def short_default(monkeypatch):
-    monkeypatch.setattr(Options, "timeout", 0.4321)
-    return Options.timeout
+    """Shorten the default of `timeout`."""
+    construct = Options.__init__
+    seconds = 0.4321
+
+    def shortened(self, **options):
+        construct(self, **options)
+        vars(self)["timeout"] = options.get("timeout", seconds)
+
+    monkeypatch.setattr(Options, "__init__", shortened)
+    return seconds
 
 
 def test_a_change_of_the_schema_may_take_longer_than_the_default(
@@ -144,13 +160,22 @@ def test_a_change_of_the_schema_may_take_longer_than_the_default(
         return left
 
     monkeypatch.setattr(RequestProgress, "look", look_and_cancel)
-    connection = connect(timeout=short_default)
+    connection = connect()
     with pytest.raises(Interrupted):
         connection.execute(f"CREATE TABLE t AS {ENDLESS}")
 
 
 def test_other_limits_of_statements_hold(connect, table, short_default):
     with pytest.raises(Timeout):
-        connect(timeout=short_default).execute(f"INSERT INTO t (value) {ENDLESS}")
+        connect().execute(f"INSERT INTO t (value) {ENDLESS}")
     with pytest.raises(Timeout):  # as much as the default, but chosen
-        connect(timeout=str(short_default)).execute(f"CREATE TEMP TABLE u AS {ENDLESS}")
+        connect(timeout=short_default).execute(f"CREATE TEMP TABLE u AS {ENDLESS}")
+
+
+def test_a_pool_forgets_the_timeout_that_a_borrower_has_set(single, database):
+    with ConnectionPool(single.addresses, database, min_size=1, max_size=1) as pool:
+        for seconds in (30, 5, 30):
+            with pool.connection() as connection:
+                assert not connection.executor.is_timeout_given
+                connection.timeout = seconds
+                assert connection.executor.is_timeout_given

@@ -24,6 +24,8 @@ from dqlite_dbapi.options import parse
         ),
         ({"keepalive": 300}, (300, 100, 3)),
         ({"tcp_user_timeout": 120}, (30, 10, 9)),
+        ({"keepalive": 15}, (15, 5, 3)),
+        ({"tcp_user_timeout": 30}, (7, 2, 12)),
         ({"keepalive": 0}, None),
     ],
 )

@@ -1,0 +1,115 @@
+"""Addresses of members, and names of databases."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+
+from dqlite_dbapi.errors import InterfaceError
+from dqlite_dbapi.util.redaction import shown_url
+
+DEFAULT_PORT = 9001
+DEFAULT_DATABASE = "main"
+#: A database of every cluster, in which members check that their copies are up to date.
+MEMBERS_DATABASE = "dqlite-members"
+#: The database with the users of a cluster, and what members keep of their passwords.
+USERS_DATABASE = "dqlite-users"
+#: What stands in the place of a removed database in a member's list of files. No client can open
+#: this name, and members of older versions, which copy the files, can load it.
+FREE_PLACE = "file:dqlite-free-place"
+#: Hints for those who name a database as they would for SQLite.
+DIR_HINT = "for a database in a local directory, write dqlite:///app?dir=data"
+MEMORY_HINT = (
+    "databases are always on disk: write dqlite:///app?dir=PATH with a temporary directory"
+)
+_ADDRESS = re.compile(r"[^\s:]+:[0-9]{2,5}")
+MAX_NAME = 255
+_MAX_PORT = 65535
+#: Characters that no host name contains. They show, for example, a list where one host is expected.
+_NO_HOST = frozenset(" ,;/?#@[]\\\"'")
+_IPV6 = re.compile("[0-9a-fA-F:.]+(%.+)?")
+
+
+def split_list(text: str) -> list[str]:
+    """Split `h1:p,h2:p`, which may stand in brackets."""
+    if text.startswith("[") and text.endswith("]") and "," in text:
+        text = text[1:-1]
+    return [part.strip() for part in text.split(",") if part.strip()]
+
+
+@lru_cache(maxsize=1024)
+def parse_address(text: str) -> str:
+    """Check an address, and add the default port if it has none.
+
+    An address is `host:port`, `[IPv6]:port`, or `@name` for an abstract Unix socket.
+    `InterfaceError` for anything else.
+    """
+    if text.startswith("@"):
+        return text
+    host, port = split_address(text)
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether only this machine can connect to it: `localhost`, 127.x.y.z or ::1."""
+    import ipaddress
+
+    host, _ = split_address(address)
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
+
+
+@lru_cache(maxsize=1024)
+def split_address(text: str) -> tuple[str, int]:
+    """Return host, without brackets, and port of an address; `InterfaceError` if it is invalid."""
+    if text.startswith("["):
+        host, closed, rest = text[1:].partition("]")
+        port = rest[1:] if rest.startswith(":") else rest and "?"
+        valid = bool(closed)
+    elif text.count(":") > 1:  # IPv6 without brackets, so without a port
+        host, port, valid = text, "", _IPV6.fullmatch(text) is not None
+    else:
+        host, _, port = text.partition(":")
+        valid = True
+    port = port or str(DEFAULT_PORT)
+    valid = valid and _NO_HOST.isdisjoint(host) and host.isprintable()
+    # A port alone would be taken for a host: 9001 is the IP address 0.0.35.41.
+    if not (valid and host and _is_port(port) and not _is_port(host)):
+        raise InterfaceError(
+            f"{shown_url(text)!r} is not an address",
+            hint="write host:port, [IPv6]:port or @name for an abstract Unix socket",
+        )
+    return host, int(port)
+
+
+def _is_port(text: str) -> bool:
+    is_number = text.isascii() and text.isdigit() and len(text) <= len(str(_MAX_PORT))
+    return is_number and 0 < int(text) <= _MAX_PORT
+
+
+def check_database(name: str) -> str:
+    """Return `name`; `InterfaceError` if members would refuse it."""
+    if _ADDRESS.fullmatch(name):
+        raise InterfaceError(
+            f"{name!r} is an address, not the name of a database",
+            hint="the address is the first argument, the name the second",
+        )
+    encoded = name.encode("utf-8", "ignore")
+    bad = (
+        not 1 <= len(encoded) <= MAX_NAME
+        or encoded.decode() != name  # UTF-8 cannot encode lone surrogates
+        or "\0" in name
+        or name == ":memory:"
+        or name.startswith("file:")
+        or name.endswith(("-wal", "-journal"))
+    )
+    if bad:
+        raise InterfaceError(
+            f"{shown_url(name)[:60]!r} cannot be the name of a database",
+            hint=MEMORY_HINT
+            if name == ":memory:"
+            else "use 1 to 255 UTF-8 bytes, no NUL, 'file:...', '*-wal' or '*-journal'",
+        )
+    return name

@@ -1,0 +1,198 @@
+"""What a URL means, for the driver, the dialects, links and commands.
+
+`split_url` or SQLAlchemy cuts the text into `UrlParts`, and `interpret` gives them their meaning.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+from urllib.parse import parse_qs, quote, unquote
+
+from dqlite_dbapi.errors import InterfaceError
+from dqlite_dbapi.options.declaration import DECLARED
+from dqlite_dbapi.options.names import DEFAULT_DATABASE, DIR_HINT, parse_address, split_list
+from dqlite_dbapi.util.redaction import shown_url
+
+#: The names of the dialects. The driver accepts them all.
+SCHEMES = ("dqlite", "dqlite+dbapi", "dqlite+aio", "sqlite+dqlite", "sqlite+aiodqlite")
+#: The sets of SQL functions that come with this package: the only `functions` that a URL may name.
+BUILT_IN_FUNCTIONS = ("django", "peewee")
+#: Options that the driver refuses to find twice. Of others, it uses the last value.
+_ONLY_ONCE = ("dir", "address", "bind_address", "user", "password")
+_START = re.compile(r"\s*\ufeff?(\w+\+)?(aio)?dqlite(\+\w+)?://", re.IGNORECASE)
+#: Hosts, and the one port that SQLAlchemy allows after them.
+_IN_BRACKETS = re.compile(r"\[((?:[^\[\]]|\[[^\[\]]*\])+)\](?::([0-9]+))?")
+_WITH_ONE_PORT = re.compile(r"([^:]+):([0-9]+)")
+#: What a name has if something else follows a URL: a line end, a comment, an option, or what
+#: stands around it in a text, such as a quotation mark or an invisible blank of a web page.
+_NO_NAME = re.compile(r"[\x00-\x1f\x7f]|^\s|\s#|&\w+=|[\s/\"'`>,;\u200b\u2060\ufeff]$")
+
+
+class UrlParts(NamedTuple):
+    """The pieces of a URL, without percent-encoding."""
+
+    scheme: str
+    user: str | None
+    password: object
+    hosts: str  #: with commas between them
+    port: str | int | None  #: for the hosts that have none
+    path: str
+    query: Mapping[str, Sequence[str]]
+
+
+class Target(NamedTuple):
+    """What a URL asks for. `parse` checks the addresses and the values of the options."""
+
+    addresses: list[str]
+    database: str | None
+    options: dict[str, Any]
+    timezone: str | None = None  #: for SQLAlchemy's `DateTime` columns
+
+
+def is_url(text: str) -> bool:
+    """Return whether `text` is meant as a dqlite URL rather than a path; it may be invalid."""
+    return _START.match(text) is not None
+
+
+def split_url(text: str) -> UrlParts:
+    """Cut a URL into its pieces; `InterfaceError` if it is unclear where they end."""
+    scheme, _, rest = text.strip().removeprefix("\ufeff").partition("://")  # a byte order mark
+    if scheme.lower() not in SCHEMES:
+        raise InterfaceError(
+            f"the URL begins with '{shown_url(scheme)}://' instead of 'dqlite://'",
+            hint=f"for a cluster, write dqlite://host:port/database; {DIR_HINT}",
+        )
+    scheme = scheme.lower()
+    rest, _, query = rest.partition("?")
+    hosts, _, path = rest.partition("/")
+    login = ""
+    if not hosts.startswith("@"):  # an abstract socket
+        login, _, hosts = hosts.rpartition("@")
+    user, _, password = map(unquote, login.partition(":"))
+    hosts, port = _split_port(unquote(hosts), scheme)
+    items = parse_qs(query, keep_blank_values=True)
+    # Other errors would quote the pieces of a password that has a / or a ? in it.
+    if user or password:
+        is_cut = "@" in path or any("@" in key for key in items)
+    else:
+        is_cut = "@" in path + query and not all(map(_is_address, _addresses(hosts, port)))
+    if is_cut:
+        raise InterfaceError(
+            "the URL has no valid address before its database",
+            hint="in a password or a name, write / as %2F, ? as %3F, @ as %40 and % as %25",
+        )
+    check_url_name(path)
+    return UrlParts(scheme, user, password, hosts, port, unquote(path), items)
+
+
+def _split_port(hosts: str, scheme: str) -> tuple[str, str | None]:
+    """Separate hosts from a port that is meant for all of them.
+
+    For SQLAlchemy, and so in its own schemes, that of `h1,h2:9002` is one. In `dqlite://`, programs
+    rely on the driver to give `h1` the default port.
+    """
+    found = _IN_BRACKETS.fullmatch(hosts)
+    if found is None and scheme != "dqlite":
+        found = _WITH_ONE_PORT.fullmatch(hosts)
+    return (hosts, None) if found is None else (found[1], found[2])
+
+
+def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = False) -> Target:
+    """Return what a URL asks for; `InterfaceError` if it is ambiguous, or would load code.
+
+    `database` replaces that of the URL. `for_engine`: the URL is that of a SQLAlchemy engine, which
+    may name its database with `?database=`, and may not repeat an option.
+    """
+    query = dict(url.query)
+    addresses = _addresses(url.hosts, url.port)
+    for hosts in query.pop("host", ()):
+        addresses += split_list(hosts)
+    names = [name for name in query.pop("database", ()) if name]
+    for name, value in (("user", url.user), ("password", url.password)):
+        if value:
+            query[name] = [value, *query.get(name, ())]  # type: ignore[list-item]
+    options = {name: _value(name, values, for_engine) for name, values in query.items()}
+    timezone = options.pop("timezone", None)
+    if timezone is not None and timezone.lower() not in ("utc", "naive"):
+        raise InterfaceError(f"timezone must be utc or naive, not {shown_url(timezone)!r}")
+    database = database or _database(url.path, names, for_engine)
+    return Target(addresses, database, options, timezone and timezone.lower())
+
+
+def _addresses(hosts: str, port: str | int | None) -> list[str]:
+    suffix = f":{port}" if port else ""
+    addresses = []
+    for host in filter(None, map(str.strip, hosts.split(","))):
+        if host.startswith(("[", "@")) or host.count(":") == 1:
+            addresses.append(host)
+        elif ":" in host:  # IPv6; brackets around anything else would hide it from `parse`
+            addresses.append(f"[{host}]{suffix}" if _is_address(host) else host)
+        else:
+            addresses.append(host + suffix)
+    return addresses
+
+
+def _database(path: str, names: list[str], for_engine: bool) -> str | None:
+    """Return the database of a URL that has `path`, and these `names` as `?database=`.
+
+    Earlier drivers ignored the names, so following one would separate a program from its data.
+    """
+    if not names:
+        return path or None
+    used = path or (names[0] if for_engine else DEFAULT_DATABASE)
+    other = next((name for name in names if name != used), None)
+    if other is None:
+        return used
+    used, other = shown_url(used), shown_url(other)
+    where = f"what the driver and dqlite-py have written with this URL is in {used!r}"
+    if not path:
+        where += f", and what SQLAlchemy has written is in {other!r}"
+    remedy = f"remove database=, and write dqlite://host:port/{quote(used)} or .../{quote(other)}"
+    raise InterfaceError(
+        f"the URL is ambiguous: it has database={other}, but also means the database {used!r}",
+        hint=remedy if for_engine else f"{where}; {remedy}",
+    )
+
+
+def _value(name: str, values: Sequence[str], for_engine: bool) -> str:
+    """Return the one value of an option, from all that the URL has for it."""
+    option = DECLARED.get(name)
+    if option and option.type.is_code:
+        raise InterfaceError(f"option {name} cannot be given in a URL; pass it as a keyword")
+    if option and option.type.is_list:
+        values = [",".join(values)]
+    if len(values) > 1 and (for_engine or name in _ONLY_ONCE):
+        raise InterfaceError(f"option {name} is given twice in the URL", hint="remove one of them")
+    value = values[-1]
+    if name == "functions" and not set(split_list(value)).issubset(BUILT_IN_FUNCTIONS):
+        raise InterfaceError(
+            f"option functions is {shown_url(value)!r}, but a URL cannot load code: it may only"
+            f" name {' and '.join(BUILT_IN_FUNCTIONS)}",
+            hint="pass functions=[...] as a keyword, or in SQLAlchemy's connect_args",
+        )
+    return value
+
+
+def _is_address(text: str) -> bool:
+    try:
+        parse_address(text)
+    except InterfaceError:
+        return False
+    return True
+
+
+def check_url_name(name: str) -> None:
+    """Raise `InterfaceError` if the last part of a URL can hardly be the name that is meant.
+
+    Writing to it would make another database. Percent signs make any name possible.
+    """
+    found = _NO_NAME.search(name)
+    if found is not None:
+        raise InterfaceError(
+            f"the URL ends with {shown_url(name)[:60]!r}, which is not a plain database name",
+            hint="options follow a '?', as in dqlite://host:port/database?timeout=5"
+            if "&" in found[0]
+            else f"remove {found[0]!r}, or write it as {quote(found[0], safe='')}",
+        )

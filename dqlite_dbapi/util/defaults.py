@@ -1,0 +1,38 @@
+"""Lets a function know whether an argument was passed, although its default is a plain value."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class DefaultText(str):
+    """A default that gives way to an option of the connection."""
+
+    __slots__ = ()
+
+
+class DefaultSeconds(float):
+    """The same for a time."""
+
+
+def is_given(argument: object) -> bool:
+    """Return whether the caller has passed `argument`, even if it equals the default."""
+    return not isinstance(argument, DefaultText | DefaultSeconds)
+
+
+def plain_defaults(function: F) -> F:
+    """Make `inspect.signature` show such defaults as `str` and `float`, which tools expect."""
+    signature = inspect.signature(function)
+    plain: dict[type, type] = {DefaultText: str, DefaultSeconds: float}
+    parameters = [
+        each.replace(default=kind(each.default))
+        if (kind := plain.get(type(each.default)))
+        else each
+        for each in signature.parameters.values()
+    ]
+    vars(function)["__signature__"] = signature.replace(parameters=parameters)
+    return function
