@@ -19,6 +19,11 @@ SUITES = ("unstable", "testing", "stable")
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 #: As root, apt would download as another user, who cannot write to our folders.
 _OPTIONS = ("-qq", "-oAcquire::Retries=2", "-oAPT::Sandbox::User=root")
+#: Or apt would first read the lists of all packages, which takes a second where it has no cache.
+_WITHOUT_LISTS = (
+    *("-oDir::State::lists=/nonexistent", "-oDir::State::status=/dev/null"),
+    *("-oDir::Cache::pkgcache=", "-oDir::Cache::srcpkgcache="),
+)
 
 
 def mirror() -> str:
@@ -29,7 +34,7 @@ def mirror() -> str:
             system = platform.freedesktop_os_release()
             own |= {value for name, value in system.items() if name.endswith("_CODENAME")}
         ask = ("--no-release-info", "--format=$(RELEASE) $(REPO_URI)", "Component: main")
-        listed = (line.split() for line in run("apt-get", "indextargets", *ask).splitlines())
+        listed = map(str.split, run("apt-get", "indextargets", *_WITHOUT_LISTS, *ask).splitlines())
         found = [address for suite, address in listed if suite in own]
         if found:  # vendors use the names of Debian's suites too
             return min(found, key=lambda address: not address.endswith(("/debian/", "/ubuntu/")))
