@@ -1,0 +1,56 @@
+"""Usage: python -m tests.releases.api [REF]. Compares the public API with that of the last release.
+
+Each change that can break a program is a line; the exit status is 1 if there is one.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.releases.builds import LAST, PROGRAMS, ROOT, interpreter, missing_history, run
+
+MANUAL = ("docs/how-to", "docs/reference", ":!*code-map.md", ":!*glossary.md", ":!*contribute.md")
+
+
+def compare(before: set[str], now: set[str]) -> list[str]:
+    """Return the facts that no longer hold, and what an earlier call would now be missing."""
+    lost = [f"no longer true: {fact}" for fact in before - now if " requires " not in fact]
+    required = [
+        f"new: {fact}"
+        for fact in now - before
+        if f"{fact.partition(' requires ')[0]} can be called" in before
+    ]
+    return sorted([*lost, *required])
+
+
+def surfaces(commit: str, python: Path) -> tuple[set[str], set[str]]:
+    """Return the facts about a commit, which `python` has installed, and about this checkout."""
+    code = run("git", "grep", "-ohIE", "`[^`]+`", commit, "--", *MANUAL, cwd=ROOT)
+    words = " ".join(set(re.findall(r"\b[A-Za-z]\w*", code)))
+    with tempfile.TemporaryDirectory() as folder:
+        before = run(python, "-I", PROGRAMS / "surface.py", "public", input=words, cwd=folder)
+        now = run(sys.executable, PROGRAMS / "surface.py", "all", input=words, cwd=folder)
+    return set(before.splitlines()), set(now.splitlines())
+
+
+def main(ref: str | None = None) -> int:
+    """Print what differs; 1 if anything does."""
+    if not ref and (reason := missing_history(LAST.commit)):
+        print(f"skipped: {reason}")
+        return 0
+    commit = run("git", "rev-list", "-1", ref or LAST.commit, "--", cwd=ROOT).strip()
+    with tempfile.TemporaryDirectory() as folder:
+        python = interpreter(LAST._replace(commit=commit), Path(folder))
+        broken = compare(*surfaces(commit, python))
+    print(*broken, f"{len(broken)} breaking changes of the public API since {commit[:7]}", sep="\n")
+    return 1 if broken else 0
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(*sys.argv[1:]))
+    except RuntimeError as error:
+        sys.exit(str(error))

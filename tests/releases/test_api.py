@@ -1,0 +1,51 @@
+"""Programs that were written for a release keep working."""
+
+from __future__ import annotations
+
+import click
+import pytest
+
+from tests.releases.api import compare, surfaces
+from tests.releases.marks import each_release
+from tests.releases.programs.surface import of_call, of_command
+
+
+@each_release()
+def test_the_public_api_is_kept(release, python_of):
+    before, now = surfaces(release.commit, python_of(release))
+    assert before >= {  # each kind of fact is found
+        "dqlite_dbapi.run_transaction takes the keyword deadline",
+        "dqlite_dbapi.Cursor.fetchmany exists",
+        "dqlite_dbapi.connect takes the URL option timeout",
+        "create_engine takes the URL option begin=immediate",
+        "dqlite_node.Node takes the keyword network_latency_ms",
+        "dqlite-py sql takes --format csv",
+        "the entry point dqlite.aio of sqlalchemy.dialects loads",
+    }
+    broken = compare(before, now)
+    assert not broken, "\n".join(broken)
+
+
+@pytest.mark.parametrize(
+    ("changed", "found"),
+    [
+        (lambda a, b=1, d=3, *, c=2, e=4: 0, None),
+        (lambda a=0, b=1, c=2: 0, None),
+        (lambda a, b=1: 0, "no longer true: f takes the keyword c"),
+        (lambda a, *, b=1, c=2: 0, "no longer true: f takes b at position 2"),
+        (lambda a, b=5, *, c=2: 0, "no longer true: f has the default b=1"),
+        (lambda a, b=1, *, c=2, d: 0, "new: f requires d"),
+    ],
+)
+def test_changes_of_a_signature(changed, found):
+    broken = compare(set(of_call("f", lambda a, b=1, *, c=2: 0)), set(of_call("f", changed)))
+    assert found in broken if found else not broken
+
+
+def test_a_removed_flag_is_a_break_and_an_added_one_is_not():
+    one, both = (
+        set(of_command("run", click.Command("run", params=[click.Option(names)])))
+        for names in (["--dir"], ["--dir", "--data-dir"])
+    )
+    assert compare(one, both) == []
+    assert compare(both, one) == ["no longer true: run takes --data-dir"]

@@ -1,0 +1,35 @@
+"""The other tests really run a release, and are skipped only where there is no history."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.releases.builds import CACHE, LAST, missing_history, run
+from tests.releases.marks import BUILD_TIMEOUT
+
+
+@BUILD_TIMEOUT
+@pytest.mark.parametrize("module", ["dqlite_dbapi", "sqlalchemy_dqlite", "dqlite_node._ffi"])
+def test_the_interpreter_imports_the_release(last_python, module):
+    file = run(last_python, "-c", f"import {module} as m; print(m.__file__)")
+    assert Path(file).is_relative_to(CACHE / LAST.commit)
+
+
+def test_a_copy_without_history_says_so(tmp_path):
+    assert "has no .git" in missing_history(LAST.commit, tmp_path)
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
+def test_only_a_shallow_clone_may_lack_a_release(tmp_path):
+    run("git", "init")
+    author = ("-c", "user.name=Ada", "-c", "user.email=ada@example.org")
+    for subject in ("first", "second"):
+        run("git", *author, "commit", "--no-gpg-sign", "--allow-empty", "-m", subject)
+    second, first = run("git", "rev-list", "HEAD").split()
+    run("git", "clone", "--depth=1", tmp_path.as_uri(), "shallow")
+    assert "git fetch --unshallow" in missing_history(first, tmp_path / "shallow")
+    assert missing_history(second, tmp_path / "shallow") is None
+    assert missing_history(LAST.commit, tmp_path) is None
