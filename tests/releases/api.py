@@ -29,7 +29,7 @@ def compare(before: set[str], now: set[str]) -> list[str]:
 def surfaces(commit: str, python: Path) -> tuple[set[str], set[str]]:
     """Return the facts about a commit, which `python` has installed, and about this checkout."""
     code = run("git", "grep", "-ohIE", "`[^`]+`", commit, "--", *MANUAL, cwd=ROOT)
-    words = " ".join(set(re.findall(r"\b[A-Za-z]\w*", code)))
+    words = " ".join(set(re.findall(r"\b[A-Z]*[a-z]\w*", code)))  # without SQL and acronyms
     with tempfile.TemporaryDirectory() as folder:
         before = run(python, "-I", PROGRAMS / "surface.py", "public", input=words, cwd=folder)
         now = run(sys.executable, PROGRAMS / "surface.py", "all", input=words, cwd=folder)

@@ -87,8 +87,8 @@ def _packages(release: Release) -> Path:
 
 def _build(release: Release, work: Path) -> Path:
     source = _export(release, work)
-    variables = {**os.environ, "DQLITE_NATIVE": "require" if release.format else "off"}
-    if release.format and not (source / "native/native_pins.py").exists():
+    variables = {**os.environ, "DQLITE_NATIVE": "require"}
+    if not (source / "native/native_pins.py").exists():
         # These would download whichever libdqlite Debian has today, but need that of their time.
         engine = work / "engine"
         run(sys.executable, PROGRAMS / "libraries.py", engine, cwd=_export(FIRST_WITH_PINS, work))

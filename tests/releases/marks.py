@@ -10,7 +10,7 @@ from tests.releases.builds import LAST, RELEASES
 BUILD_TIMEOUT = pytest.mark.timeout(600)
 
 
-def each_release(since_format: int = 0) -> pytest.MarkDecorator:
+def each_release(since_format: int = 1) -> pytest.MarkDecorator:
     """Parametrize `release`. All but the last one have the mark `release`."""
     return pytest.mark.parametrize(
         "release",

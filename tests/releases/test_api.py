@@ -32,9 +32,10 @@ def test_the_public_api_is_kept(release, python_of):
         (lambda a, b=1, d=3, *, c=2, e=4: 0, None),
         (lambda a=0, b=1, c=2: 0, None),
         (lambda a, b=1: 0, "no longer true: f takes the keyword c"),
-        (lambda a, *, b=1, c=2: 0, "no longer true: f takes b at position 2"),
-        (lambda a, b=5, *, c=2: 0, "no longer true: f has the default b=1"),
-        (lambda a, b=1, *, c=2, d: 0, "new: f requires d"),
+        (lambda a, *, b=1, c=2: 0, "no longer true: f takes argument 2"),
+        (lambda a, c=2, b=1: 0, "no longer true: f takes argument 2 or the keyword b"),
+        (lambda a, b=5, *, c=2: 0, "no longer true: f has the default 1 for the keyword b"),
+        (lambda a, b=1, *, c=2, d: 0, "new: f requires the keyword d"),
     ],
 )
 def test_changes_of_a_signature(changed, found):

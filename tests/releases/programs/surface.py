@@ -59,19 +59,16 @@ def of_call(name: str, function: Any, skip: int = 0) -> Iterator[str]:
         yield f"{name} can be awaited"
         yield f"{name} requires await"
     for position, each in enumerate(parameters, 1):
-        label = f"argument {position}" if each.kind is each.POSITIONAL_ONLY else each.name
         if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
             yield f"{name} takes {each.kind.description} arguments"
-        elif label.startswith("_"):
-            continue
-        elif each.default is each.empty:
-            yield f"{name} requires {label}"
-        elif type(each.default) in PLAIN:
-            yield f"{name} has the default {label}={each.default!r}"
-        if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD):
-            yield f"{name} takes {label} at position {position}"
-        if each.kind in (each.KEYWORD_ONLY, each.POSITIONAL_OR_KEYWORD):
-            yield f"{name} takes the keyword {label}"
+        elif not each.name.startswith("_"):
+            labels = [] if each.kind is each.KEYWORD_ONLY else [f"argument {position}"]
+            labels += [] if each.kind is each.POSITIONAL_ONLY else [f"the keyword {each.name}"]
+            yield from (f"{name} takes {label}" for label in (*labels, " or ".join(labels)))
+            if each.default is each.empty:
+                yield f"{name} requires {labels[0]}"
+            elif type(each.default) in PLAIN:
+                yield from (f"{name} has the default {each.default!r} for {one}" for one in labels)
 
 
 def attributes(kind: type) -> Iterator[str]:
@@ -123,6 +120,8 @@ def of_module(path: str, words: set[str], is_all: bool) -> Iterator[str]:
     for each in {*names, *(vars(module) if is_all else ())}:
         name, found = f"{path}.{each}", getattr(module, each)
         yield f"{name} exists"
+        if path.endswith("pytest_plugin"):
+            continue  # pytest passes the arguments of fixtures
         if type(found) in PLAIN and "version" not in each and not each.startswith("_"):
             yield f"{name} is {found!r}"
         elif home(found) in PUBLIC and inspect.isclass(found):
@@ -136,6 +135,8 @@ def of_command(name: str, command: click.Command) -> Iterator[str]:
     yield f"{name} can be called"
     arguments = [each for each in command.params if isinstance(each, click.Argument)]
     for each in command.params:
+        if each.type is click.UNPROCESSED:
+            continue  # passed on to another parser
         place = [f"argument {arguments.index(each) + 1}"] if each in arguments else []
         labels = place or [*each.opts, *each.secondary_opts]
         if each.required:
@@ -201,6 +202,7 @@ def of_options(words: list[str]) -> Iterator[str]:
 
 def facts(words: set[str], is_all: bool) -> Iterator[str]:
     """Describe the packages that this interpreter has."""
+    import_module("alembic")  # early releases have an import cycle if their module comes first
     for package, modules in PUBLIC.items():
         for path in (package, *(f"{package}.{each}" for each in modules.split())):
             if util.find_spec(path):
