@@ -39,7 +39,11 @@ def _signature_of(body: Callable[..., None]) -> Callable[[_Method], _Method]:
 
     The signature shows the defaults, while `body` gets only the arguments that were given.
     """
-    return lambda declared: cast("_Method", wraps(declared)(body))
+
+    def decorate(declared: _Method) -> _Method:
+        return cast("_Method", wraps(declared)(body))
+
+    return decorate
 
 
 class App(EarlierApp):

@@ -29,6 +29,7 @@ class Option(NamedTuple):
     choices: tuple[object, ...] = ()
     name: str = ""  #: the keyword, if it differs from the field's name
     flag: str | None = ""  #: the service's flag, if it differs from the keyword; None: it has none
+    flag_default: str = ""  #: the service's default, if it differs from that of `Node`
     is_secret: bool = False
 
     @property

@@ -42,8 +42,8 @@ def _flag(of: Option, hint: Any) -> Callable[[Command], Command]:
         form = {"type": parts[0], "nargs": len(parts)}
     else:
         form = {"type": kind}
-    if of.default_text:
-        form["show_default"] = of.default_text
+    if default := of.flag_default or of.default_text:
+        form["show_default"] = default
     elif hint in (int, float):
         form |= {"default": of.default, "show_default": True}
     return option(spelling, of.name, metavar=of.metavar, help=text, **form)
