@@ -1,4 +1,4 @@
-"""Uses an installed wheel: its contents, then three members whose leaders fail.
+"""Uses an installed wheel: its contents, three members whose leaders fail, and a login.
 
 Usage: python wheel_check.py [WORD...]
 The words go before the members' Python interpreter, such as an emulator with its options. Needs
@@ -7,7 +7,9 @@ native/trial/members.py beside it.
 
 import os
 import platform
+import secrets
 import sys
+from contextlib import closing
 from importlib.metadata import files
 
 import members
@@ -27,6 +29,16 @@ def check_contents() -> None:
     assert licences == {"LICENSE", *(f"LICENSE.{name}" for name in LINKED | TEXTS)}, licences
 
 
+def check_login() -> None:
+    """A secret and passwords need no extra."""
+    secret = secrets.token_hex(32)
+    with dqlite_node.LocalCluster(1, secret=secret) as cluster:
+        with dqlite_dbapi.Client(cluster.addresses, secret=secret) as client:
+            password = client.add_user("web")
+        with closing(dqlite_dbapi.connect(cluster.addresses, user="web", password=password)) as db:
+            assert db.execute("SELECT 1").fetchall() == [(1,)]
+
+
 if __name__ == "__main__":
     check_contents()
     print(
@@ -34,3 +46,5 @@ if __name__ == "__main__":
         f" {os.confstr('CS_GNU_LIBC_VERSION')}, libdqlite {dqlite_node.engine_version()}"
     )
     members.main(sys.argv[1:])
+    if not sys.argv[1:]:  # wheel_unstable.sh unpacks the wheel without the packages for a login
+        check_login()
