@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 
 import dqlite_dbapi.sqlite3  # noqa: F401 - before its parts
 from dqlite_dbapi.drop_in import links, objects
+from dqlite_dbapi.options import is_url
 
 _count = itertools.count()
 #: Databases in memory that several connections share, by name.
@@ -20,13 +21,13 @@ _shared: dict[str, str] = {}
 
 
 def _new_url() -> str:
-    return f"{links.SCHEME}{os.environ['SUITES_MEMBER']}/of_test_{next(_count)}"
+    return f"dqlite://{os.environ['SUITES_MEMBER']}/of_test_{next(_count)}"
 
 
 def find_database(name: Any, uri: bool = False) -> str | None:
     """Return the URL of what `name` stands for; None for a file that has data."""
     text = os.fsdecode(name)
-    if text.startswith(links.SCHEME):
+    if is_url(text):
         return text
     if ":memory:" in text or "mode=memory" in text or not text:
         return _shared.setdefault(text, _new_url()) if "cache=shared" in text else _new_url()
