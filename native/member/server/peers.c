@@ -215,6 +215,11 @@ static size_t identify(struct peer *p)
 		snprintf(p->address, sizeof p->address, "[%s]:%u", host, ntohs(name.v6.sin6_port));
 	} else if (name.any.sa_family == AF_UNIX) {
 		sscanf(name.local.sun_path + 1, "dqlite-gate %8zu", &introduction);
+		struct ucred peer;
+		size = sizeof peer;
+		if (introduction == 0 && getsockopt(p->socket, SOL_SOCKET, SO_PEERCRED, &peer, &size) == 0 && peer.pid > 0) {
+			snprintf(p->address, sizeof p->address, "process %d", (int)peer.pid);
+		}
 	}
 	p->identity = is_named && introduction == 0 ? &unrestricted : NULL;
 	note_host(p);
