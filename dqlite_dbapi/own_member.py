@@ -10,6 +10,7 @@ process has left it twice already, since such a program connects for each piece 
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import threading
@@ -22,7 +23,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol
 
-from dqlite_dbapi.errors import Error, InterfaceError, NoLeader, NotSupportedError, OperationalError
+from dqlite_dbapi.errors import Error, InterfaceError, NotSupportedError, OperationalError
 from dqlite_dbapi.nodestore import MemoryNodeStore, shared_store
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol.effects import Call, Flow
@@ -43,10 +44,11 @@ class _Member(Protocol):
     address: str
     addresses: Sequence[str]
     client_options: Mapping[str, Any]
+    directory_id: str
     trouble: str
     error: Error | None
 
-    def start(self, timeout: float) -> None: ...
+    def start(self, timeout: float, known: str) -> None: ...
 
     def close(self) -> None: ...
 
@@ -91,6 +93,7 @@ class MemberHold:
         self._options = options
         self.key = _key(options)
         self.is_active = True  #: set it to False to end the hold without a wait
+        self._directory_id = ""  # from the first start, which alone may make a new directory
         notice_fork()
         with _lock:
             _holds.add(self)
@@ -113,6 +116,8 @@ class MemberHold:
                 code=NOT_FOUND,
                 hint="check the option dir",
             )
+        if self.key not in _members and len(_members) > _MOST_UNUSED:
+            gc.collect()  # only this frees a forgotten engine, and with it its hold
         member = _members.get(self.key) or _new_member(options)
         with _lock:
             member = _members.setdefault(self.key, member)
@@ -121,7 +126,8 @@ class MemberHold:
         for each in surplus:
             _leave(each)
         try:
-            member.start(max(deadline - time.monotonic(), 0.0))
+            member.start(max(deadline - time.monotonic(), 0.0), self._directory_id)
+            self._directory_id = member.directory_id
         except Error as error:
             raise _converted(error, OperationalError) from error
         _require_no_error(member)

@@ -133,6 +133,7 @@ nav:
       - Members:
           - reference/app.md
           - reference/node.md
+          - reference/directory.md
           - reference/rights.md
           - reference/certificates.md
           - reference/hazards.md

@@ -417,6 +417,9 @@ class Copying(NamedTuple):
         try:
             yield from hold.start(time.monotonic() + self.timeout)
             origin = yield from self._fetch(sink, needs_content)
+        except NoLeader as error:
+            hold.explain(error)
+            raise
         finally:
             hold.is_active = False
         yield Call(hold.close)

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlencode
 
 from dqlite_dbapi import Client, Connection, Health, NodeInfo, connect
 from dqlite_dbapi.own_member import leave_unused
+from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.credentials import SECRET_OPTIONS, unless_user
@@ -56,7 +57,7 @@ class App(EarlierApp):
     called from any thread, and in forked processes.
 
     All processes that use the same directory, by `App` or by a URL with `dir`, share one member. It
-    stops when the last of them calls `close`, or a few seconds after the last has ended.
+    stops when the last of them calls `close` or ends; with an address, a few seconds after its end.
 
     data_dir, address, and other options: as for `Node`. Programs in Go that use go-dqlite's
         `app` package can share the directory and the cluster. Without an address the member is
@@ -297,7 +298,7 @@ class App(EarlierApp):
         """Where to ask for the leader: at this member, and at the members last known."""
         if not self.address:
             raise self._not_running()
-        members = self.members or read_cluster(self.data_dir)
+        members = self.members or read_cluster(member_folder(self.data_dir))
         known = [member.address for member in members]
         addresses = [self.address, *known, *([] if self.members else self._cluster)]
         return prefer_cluster(members, addresses, self._options)

@@ -6,7 +6,7 @@ directory. Each side checks which account the other one runs under.
 
 Messages are lines of JSON. Releases talk to each other here, so add keys, and change none.
 
-    user:   {"options", "inherited", "returns", "is_shared", "release"}, once
+    user:   {"options", "inherited", "returns", "is_shared", "wants_subfolder", "release"}, once
     member: "accepted", to later users with the descriptor of its log; "refused"; or "ending"
     member: "state", at each change; it has `facts` once the member runs
     user:   {"stop": what to give away first, "seconds"}, or the end of file
@@ -18,15 +18,14 @@ from __future__ import annotations
 import json
 import os
 import socket
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.util.layout import LOCK_FILE, member_folder
 from dqlite_node import errors
 
-LOCK_FILE = "member.lock"
-#: An environment variable of a member's process and of its children: the data directory.
+#: An environment variable of a member's process and of its children: the member's folder.
 OWN_DIRECTORY = "_DQLITE_MEMBER_DIRECTORY"
 TOKEN_SIZE = 16  #: bytes in the lock file, so that nobody else can take the socket's name first
 PREDECESSOR = 5.0  #: seconds that a start waits for the users of the last member to go
@@ -56,19 +55,33 @@ def socket_name(lock: int) -> str:
     return f"\0dqlite_node {found.st_dev}:{found.st_ino} {os.pread(lock, TOKEN_SIZE, 0).hex()}"
 
 
-def is_replaced(directory: str | os.PathLike[str], lock: Sequence[int]) -> bool:
-    """Whether the directory no longer has the lock file with this device and inode."""
+def describe_lock(lock: int) -> Message:
+    """Return the part of a member's state by which `is_replaced` knows its lock file."""
+    found = os.fstat(lock)
+    token = found.st_mtime_ns, socket_name(lock)
+    return {"lock": (found.st_dev, found.st_ino), "token": token}
+
+
+def is_replaced(folder: str | os.PathLike[str], state: Message) -> bool:
+    """Whether the lock file of the member with this state is gone, or was copied over."""
+    path = os.path.join(folder, LOCK_FILE)
     try:
-        found = os.stat(os.path.join(directory, LOCK_FILE))
+        found = os.stat(path)
+        if [found.st_dev, found.st_ino] != list(state["lock"]):
+            return True
+        written, name = state.get("token", (found.st_mtime_ns, ""))  # 0.2.0 has none
+        if written == found.st_mtime_ns:
+            return False
+        with open(path, "rb", buffering=0) as lock:
+            return bool(socket_name(lock.fileno()) != name)
     except OSError as error:  # a member reports other faults of its disk
         return isinstance(error, FileNotFoundError | NotADirectoryError)
-    return [found.st_dev, found.st_ino] != list(lock)
 
 
 def connect(directory: str | os.PathLike[str]) -> socket.socket | None:
     """Return a channel to the member that runs in the directory; None if none listens."""
     try:
-        with open(os.path.join(directory, LOCK_FILE), "rb", buffering=0) as lock:
+        with open(member_folder(directory) / LOCK_FILE, "rb", buffering=0) as lock:
             name, owner = socket_name(lock.fileno()), os.fstat(lock.fileno()).st_uid
         connection = socket.socket(socket.AF_UNIX)
     except OSError:  # a start reports what is wrong with the directory
@@ -114,6 +127,8 @@ def in_use(directory: str | os.PathLike[str]) -> errors.NodeStartError:
     """Return the error for a directory whose member cannot be shared."""
     return errors.NodeStartError(
         f"data directory {directory} is in use by another member",
-        hint="give each member its own directory, or stop the other member first. Only `App` and"
-        " URLs with `dir` share a member, and only within one container",
+        hint="to share its databases, give that member an address and a secret, and connect to"
+        " dqlite://ADDRESS/DATABASE without `dir`; or stop it first. Only `App` and URLs with `dir`"
+        " share a directory, and only within one container. Another member of the cluster needs"
+        " its own directory",
     )

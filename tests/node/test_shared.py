@@ -18,6 +18,7 @@ import pytest
 from sqlalchemy import create_engine, text
 
 import dqlite_dbapi
+from dqlite_dbapi.util.layout import member_folder
 from dqlite_node import App, ClusterJoinError, Node, NodeError, NodeStartError, channel
 from dqlite_node.control.member_process import MemberProcess
 from dqlite_node.data.lineage import read_origin
@@ -31,7 +32,7 @@ NOBODY = 65534
 USER = """
 import sys
 from dqlite_node import App
-app = App(sys.argv[1])
+app = App(*sys.argv[1:])
 print(flush=True)
 sys.stdin.readline()
 app.start()
@@ -62,10 +63,10 @@ def other_user(data):
     """
     with ExitStack() as stack:
 
-        def make(before=lambda: None):
+        def make(*address, before=lambda: None):
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
             user = stack.enter_context(
-                subprocess.Popen([sys.executable, "-c", USER, data], **pipes)
+                subprocess.Popen([sys.executable, "-c", USER, data, *address], **pipes)
             )
             user.stdout.readline()
             before()
@@ -103,9 +104,11 @@ def test_the_last_close_stops_the_member(start):
     assert not is_process(pid)
 
 
-def test_a_member_outlives_its_starter_and_ends_after_a_killed_user(other_user, eventually):
-    starter, pid = other_user()
-    last, same = other_user(before=starter.communicate)
+def test_a_member_outlives_its_starter_and_ends_after_a_killed_user(
+    other_user, addresses, eventually
+):
+    starter, pid = other_user(addresses[0])
+    last, same = other_user(addresses[0], before=starter.communicate)
     assert same == pid
     last.kill()
     eventually(lambda: not is_process(pid))
@@ -240,10 +243,17 @@ def test_two_with_data_are_never_merged(start, addresses, tmp_path):
             assert names(alone) == rows
 
 
-def test_a_user_without_an_address_does_not_take_the_members_away(start, addresses):
-    start(addresses[0]).close()
-    with pytest.raises(NodeStartError, match=f"address={addresses[0]}"):
-        start()
+def test_an_only_member_turns_private_and_back(start, data, addresses):
+    with Node(addresses[0], data, node_id=1) as node:
+        node.wait_ready()
+    add(private := start(), "tea")
+    assert private.address.startswith("@")
+    private.close()
+    with (
+        Node(addresses[0], data, node_id=1),
+        closing(dqlite_dbapi.connect(addresses[0], "shop")) as db,
+    ):
+        assert db.execute("SELECT name FROM item").fetchall() == [("tea",)]
 
 
 def test_bootstrap_replaces_a_member_that_waits(start, addresses):
@@ -287,15 +297,6 @@ def test_a_recovered_member_keeps_its_origin_at_a_new_address(start, data, addre
     assert names(moved) == ["tea"]
     origin = read_origin(data, moved.id)
     assert (origin.founder, origin.ids) == (moved.id, (lost_id,))
-
-
-@pytest.mark.parametrize("folder", ["base", "history", "next"])
-def test_a_new_member_deletes_no_folder_of_the_user(start, data, folder):
-    (data / folder).mkdir(parents=True)
-    (data / folder / "models.py").touch()
-    with pytest.raises(NodeStartError, match=f"would replace .*{folder}.*directory of its own"):
-        start()
-    assert [path.name for path in data.rglob("*")] == [folder, "models.py"]
 
 
 @pytest.mark.crashes
@@ -445,5 +446,5 @@ except dqlite_dbapi.Error:
             assert run(script, app.address, str(NOBODY - 1), "1") == "refused\n"
         assert foreign.stat().st_uid == 0
         foreign.unlink()
-        assert (Path(folder) / channel.LOCK_FILE).exists()
+        assert (member_folder(folder) / channel.LOCK_FILE).is_file()
         assert {path.stat().st_uid for path in Path(folder).rglob("*")} == {NOBODY}

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
 
+import dqlite_dbapi
 from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.own_member import leave_unused
 from dqlite_node import channel
 
 
@@ -22,3 +26,46 @@ def member_pid(directory: Path) -> int | None:
         return None
     with closing(connection):
         return Peer.of(connection).pid
+
+
+def sql_in(directory: Path, *statements: str, **options: object) -> list:
+    """Run statements, and stop the member; the rows of the last one."""
+    try:
+        url = url_in(directory, connect_timeout=60, **options)
+        with closing(dqlite_dbapi.connect(url, autocommit=True)) as connection:
+            return [
+                it.fetchall() if it.description else []
+                for it in map(connection.execute, statements)
+            ][-1]
+    finally:
+        leave_unused(directory)
+
+
+#: The last lines of a script.
+ENDINGS = {"close": "db.close()", "exit": "", "kill": "os.kill(os.getpid(), 9)"}
+
+
+def script_in(directory: Path, *statements: str, ending: str = "") -> subprocess.CompletedProcess:
+    """Run a script that prints the rows of each statement, and then runs the code `ending`."""
+    code = f"""
+import os, dqlite_dbapi
+db = dqlite_dbapi.connect({url_in(directory, connect_timeout=60)!r}, autocommit=True)
+for cursor in map(db.execute, {statements!r}):
+    print(cursor.fetchall() if cursor.description else [], flush=True)
+{ending}
+"""
+    return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+
+
+def content_of(directory: Path) -> dict[str, bytes]:
+    """All files below a directory, by their relative paths."""
+    files = filter(Path.is_file, directory.rglob("*"))
+    return {str(path.relative_to(directory)): path.read_bytes() for path in files}
+
+
+def put_files(directory: Path, *names: str) -> dict[str, bytes]:
+    """Write files of a user; return them as `content_of` does."""
+    for name in names:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(b"mine")
+    return dict.fromkeys(names, b"mine")

@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from dqlite_dbapi import Health, Role
 from dqlite_dbapi.cli.status_server.history import CheckResult
+from dqlite_dbapi.util.layout import member_folder
 
 _ROLES = (*(role.name.lower() for role in Role), "unknown")
 _ROUND_TRIPS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
@@ -64,7 +65,7 @@ class HealthGauges(Collector):
             serves = self.health.has_quorum and self.health.leader is not None
             yield GaugeMetricFamily("dqlite_quorum_ok", quorum, value=float(serves))
         if self._directory is not None:
-            yield from _directory(self._directory)
+            yield from _directory(member_folder(self._directory))
 
     def _archive(self, health: Health) -> Iterator[Metric]:
         """A leader without an archive tells no age, so that is counted from here."""

@@ -23,9 +23,11 @@ from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.directory import Identity, generate_id, has_log
 from dqlite_node.data.file_client import FileClient
+from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
+from dqlite_node.data.manifest import check_not_mixed
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.recovery import make_alone
 from dqlite_node.data.restoring import restoring
@@ -77,8 +79,10 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
     encrypted archive.
     """
     if isinstance(source, str):
-        folder = Path(source)
+        folder = find_folder(Path(source))
         is_member = "://" not in source and (has_log(folder) or (folder / "info.yaml").exists())
+        if is_member:
+            check_not_mixed(folder)
         yield [MemberHistory(LocalFiles(folder)) if is_member else Archive(source, key_file)]
         return
     with FileClient(source) as client:
@@ -183,6 +187,7 @@ def restore_member(
         return _restore_all(history, directory, address, until, verify=verify)
 
     check_advertised(address)
+    directory = find_folder(directory)
     with restoring(directory), open_histories(source, key_file) as histories:
         return _first(histories, restore)
 

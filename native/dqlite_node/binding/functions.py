@@ -16,9 +16,11 @@ from dqlite_node.binding.libdqlite import Function
 from dqlite_node.errors import NodeError
 
 PAUSE = 1.0  #: seconds before the next start
+#: It imports this package by the member's module path, and the functions by that of the program.
 _SERVER = (
-    "import sys; sys.path[:] = sys.argv[3:];"
-    " from dqlite_node.binding.function_server import main; main()"
+    "import sys; end = sys.argv.index(''); sys.path[:] = sys.argv[3:end];"
+    " from dqlite_node.binding.function_server import main; sys.path[:] = sys.argv[end + 1 :];"
+    " main()"
 )
 
 _log = get_logger("dqlite_node")
@@ -44,11 +46,15 @@ def start_functions(names: tuple[str, ...]) -> tuple[tuple[Function, ...], int]:
 def _start(
     names: tuple[str, ...], channel: socket.socket
 ) -> tuple[subprocess.Popen[bytes], tuple[Function, ...]]:
-    words = [str(channel.fileno()), json.dumps(names), *map(os.path.abspath, sys.path)]
+    own = [*map(os.path.abspath, sys.path)]
+    # See `control.spawning`. A program of 0.2.0, which was upgraded while it ran, gives one path.
+    of_program = sys.argv[sys.argv.index("") + 1 :] if "" in sys.argv else own
+    words = [str(channel.fileno()), json.dumps(names), *own, "", *of_program]
     process = subprocess.Popen(
         [sys.executable, "-c", _SERVER, *words],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
+        cwd="/",
         pass_fds=[channel.fileno()],
     )
     assert process.stdout is not None  # noqa: S101 - stdout=PIPE

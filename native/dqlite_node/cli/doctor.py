@@ -25,6 +25,7 @@ from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_re
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.options.declaration import DECLARED
 from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.util.layout import member_folder
 
 _PACKAGES = (
     "cffi",
@@ -209,7 +210,10 @@ def directory(path: Path) -> Iterator[Fact]:
     """The state of a member's data directory; nothing in it is changed."""
     from dqlite_node import NodeError
     from dqlite_node.data.directory import UNLIMITED, check_damage, disk_space, read_identity
+    from dqlite_node.data.layout import find_folder
+    from dqlite_node.data.manifest import check_not_mixed
 
+    given, path = path, member_folder(path)
     if not path.is_dir():
         yield Fact("directory", "not there", f"there is no directory {path}")
         return
@@ -232,6 +236,7 @@ def directory(path: Path) -> Iterator[Fact]:
         yield Fact("older-copy", f"{sum(older) // _MIB} MiB", advice)
     try:
         identity = read_identity(path)
+        check_not_mixed(find_folder(given))
         check_damage(path)
         lineage = list(_lineage(path, identity.id)) if identity else []
     except NodeError as error:
@@ -241,7 +246,8 @@ def directory(path: Path) -> Iterator[Fact]:
         yield Fact("member", "none was started in this directory")
     else:
         yield Fact("member", f"{identity.id} at {identity.address}")
-        yield Fact("port", _listener(identity.address))
+        if not identity.address.startswith("@"):  # a private member has no port
+            yield Fact("port", _listener(identity.address))
         yield from lineage
 
 

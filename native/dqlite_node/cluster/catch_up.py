@@ -37,6 +37,7 @@ from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.data.ownership import check_not_foreign
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
@@ -247,6 +248,7 @@ class CatchUp:
         has_copies = role in (Role.VOTER, Role.STANDBY) and bool(self._members.addresses)
         if not has_copies or time.monotonic() < self._next_token:
             return
+        check_not_foreign(self._path)
         known = self._known()
         token = f"{_last_number(known) + 1}-{secrets.token_hex(16)}"
         # First where it is needed to know the directory again.

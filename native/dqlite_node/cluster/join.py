@@ -11,11 +11,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 from dqlite_dbapi import Error, NodeInfo, Role
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark, are_strangers
 from dqlite_dbapi.util.escaping import get_logger, shell_words
+from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
@@ -40,7 +40,7 @@ def choose_identity(settings: Settings) -> tuple[Identity, bool]:
 
     NodeStartError if the directory belongs to another member, or has data but no identity.
     """
-    directory = Path(settings.data_dir)
+    directory = member_folder(settings.data_dir)
     identity = read_identity(directory)
     if identity is not None:
         _check_identity(settings, identity)
@@ -83,7 +83,7 @@ def _check_identity(settings: Settings, identity: Identity) -> None:
 
 
 def _how_to_move(settings: Settings, identity: Identity) -> str:
-    directory = Path(settings.data_dir)
+    directory = member_folder(settings.data_dir).resolve()
     if has_data(directory) and all(each.id in (0, identity.id) for each in read_cluster(directory)):
         words = shell_words("--address", settings.address, directory)
         return f"`python -m dqlite_node recover {words}` keeps the data of this only member"

@@ -15,6 +15,7 @@ from pathlib import Path
 import yaml
 
 from dqlite_dbapi.nodestore import write_yaml
+from dqlite_node.data.ownership import is_foreign
 
 TAKERS_FILE = "parts.yaml"
 MOST_RECORDS = 200  #: those of members that are no longer listed go first
@@ -64,5 +65,6 @@ class Takers:
             for member in [each for each in self._records if each not in listed][:excess]:
                 del self._records[member]
         if (records := self.records) != self._stored:
-            write_yaml(self._path, records)
+            if not is_foreign(self._path):
+                write_yaml(self._path, records)
             self._stored = records

@@ -17,6 +17,7 @@ from dqlite_dbapi.options import USERS_DATABASE
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.data.ownership import is_foreign
 from dqlite_node.gate.accounts import Accounts, UserTable
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
@@ -26,6 +27,10 @@ INTERVAL = 0.5  #: seconds between two questions to the leader
 TIMEOUT = 2.0  #: seconds for one
 _REVISION = "SELECT number, decoy FROM revision"
 _ROWS = "SELECT name, role, databases, salt, iterations, keys, old_keys FROM user ORDER BY name"
+_FOREIGN = (
+    "%s is not the member's copy of its users, so after a restart they need a leader to log in:"
+    " move that file out of the data directory"
+)
 
 _log = get_logger("dqlite_node")
 
@@ -67,7 +72,10 @@ class UserCopy:
         self._accounts.confirm()
         if table != self._stored:
             with suppress(OSError):  # a full disk: the next step tries again
-                write_file(self._path, json.dumps(table).encode())
+                if is_foreign(self._path):
+                    _log.warning(_FOREIGN, self._path)
+                else:
+                    write_file(self._path, json.dumps(table).encode())
                 self._stored = table
         return INTERVAL
 

@@ -7,6 +7,8 @@ import os
 from collections import deque
 
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.layout import member_folder
+from dqlite_node.pinning import with_real_path
 
 LAST_LINES = 40  #: lines of standard error that a NodeCrashed holds
 LINE_LENGTH = 2000
@@ -17,10 +19,11 @@ _log = get_logger("dqlite_node")
 class MemberLog:
     """One reader of the file that is a member's standard error; the member empties it at times."""
 
-    def __init__(self, descriptor: int, offset: int = 0) -> None:
-        """Own `descriptor`, and begin at the byte `offset`."""
+    def __init__(self, descriptor: int, directory: str, offset: int = 0) -> None:
+        """Own `descriptor`, the log of the member in `directory`; begin at the byte `offset`."""
         self.last_lines: deque[str] = deque(maxlen=LAST_LINES)
         self._descriptor, self._offset = descriptor, offset
+        self._directory = directory
 
     def forward(self, name: str, *, is_last: bool = False) -> None:
         """Log the new lines as those of the member `name`. `is_last`: close the file then."""
@@ -41,6 +44,7 @@ class MemberLog:
             level = int(mark[1:])
         else:
             level, text = logging.INFO, line
+        text = with_real_path(text, str(member_folder(self._directory)))
         self.last_lines.append(text)
         is_named = text.startswith((member, "member @"))
         _log.log(level, "%s", text if is_named else f"{member}: {text}")

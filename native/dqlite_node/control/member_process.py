@@ -19,6 +19,7 @@ from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import Facts, Message
+from dqlite_node.control import exit_stop
 from dqlite_node.control.member_log import MemberLog
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 
@@ -87,6 +88,11 @@ class MemberProcess:
         return channel.member_name(self.address, self._directory)
 
     @property
+    def is_private(self) -> bool:
+        """Whether the member runs, and has no address."""
+        return self.facts is not None and not self.options["address"]
+
+    @property
     def is_child(self) -> bool:
         """Whether this user has started the process."""
         return self._child is not None
@@ -136,7 +142,8 @@ class MemberProcess:
         self.send_signal(signal.SIGCONT)  # it may be paused
         self._send({"stop": giving, "seconds": handover_timeout})
         if sys.is_finalizing():  # a destructor calls, and the thread that reads runs no more
-            self.leave()
+            if not self.is_private:  # else `exit_stop` waits for it
+                self.leave()
             return
         if not self._has_ended.wait(stop_timeout + handover_timeout):
             self.kill()
@@ -210,7 +217,7 @@ class MemberProcess:
         except OSError as error:
             message = f"cannot start the process of member {self.name}: {error}"
             raise NodeStartError(message, address=self.address) from error
-        self._child, self.pid, self._member_log = child, child.pid, MemberLog(log)
+        self._child, self.pid, self._member_log = child, child.pid, MemberLog(log, self._directory)
         threading.Thread(target=self._reap, args=[child], daemon=True).start()
 
     def _reap(self, child: Popen[bytes]) -> None:
@@ -248,7 +255,7 @@ class MemberProcess:
         if event == "accepted":
             self.options = message["options"]
             if self._given_log is not None:
-                self._member_log = MemberLog(self._given_log, message["log"])
+                self._member_log = MemberLog(self._given_log, self._directory, message["log"])
             if message.get("remark"):
                 _log.log(message["level"], "%s", message["remark"])
         elif event == "state":
@@ -256,7 +263,9 @@ class MemberProcess:
                 self._member_log.forward(self.name)
             self.state = message
             self._on_change(self)
-            if "facts" in message:
+            if "facts" in message and not self.is_decided.is_set():
+                if self.is_private:
+                    exit_stop.stop_at_exit(self._socket)
                 self.is_decided.set()
         else:
             self.answer = message
@@ -268,6 +277,7 @@ class MemberProcess:
             self._is_reaped.wait()
         elif not self._has_left:
             self._wait_until(_GONE)  # its port and its lock are free only then
+        exit_stop.forget(self._socket)
         self._socket.close()
         if self._member_log:
             self._member_log.forward(self.name, is_last=True)

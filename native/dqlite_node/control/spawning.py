@@ -12,10 +12,10 @@ import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack
 
-#: Runs the child with its owner's module path, whose folders follow the channel's descriptor.
+#: The arguments: the channel's descriptor, the child's module path, "", and the owner's path.
 #: Imports leave no garbage, and looking for it would take a sixth of their time.
 _CHILD = (
-    "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2:];"
+    "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2 : sys.argv.index('')];"
     " from dqlite_node.process.child import run; gc.freeze(); gc.enable(); run()"
 )
 
@@ -25,6 +25,11 @@ def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.sock
 
     The words of `launcher` go before the Python interpreter.
     """
+    if getattr(sys, "frozen", False) and not os.path.exists(__file__):
+        raise OSError(
+            "a frozen program, as from PyInstaller, cannot host a member; run `python -m"
+            " dqlite_node run`, and connect to its address"
+        )
     with ExitStack() as on_error:
         log = _new_log()
         on_error.callback(os.close, log)
@@ -42,6 +47,8 @@ def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.sock
                     "-c",
                     _CHILD,
                     str(given),
+                    *_member_path(),
+                    "",
                     *map(os.path.abspath, sys.path),
                 ],
                 stdin=subprocess.DEVNULL,
@@ -54,6 +61,23 @@ def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.sock
             os.close(given)
         on_error.pop_all()
     return process, connection, log
+
+
+def _member_path() -> list[str]:
+    """Return the module path so that the project's `secrets.py` or `yaml.py` hides no library.
+
+    First comes the standard library, then the folders with installed packages, then the others.
+    """
+    library = os.path.dirname(os.__file__)
+    packages = ("dqlite_dbapi", "dqlite_node", "cffi", "yaml")
+
+    def rank(folder: str) -> int:
+        if folder in (library, os.path.join(library, "lib-dynload")):
+            return 0
+        inits = (os.path.join(folder, name, "__init__.py") for name in packages)
+        return 1 if folder.endswith("-packages") or any(map(os.path.exists, inits)) else 2
+
+    return sorted(map(os.path.abspath, sys.path), key=rank)
 
 
 def interpreter() -> str:

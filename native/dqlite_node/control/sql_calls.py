@@ -10,6 +10,7 @@ from typing import Any
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, NoLeader
 from dqlite_dbapi.near import CopyReader
+from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.data.directory import read_cluster
 from dqlite_node.errors import ClusterQuorumLostError, NodeError, NodeNotRunningError
@@ -153,7 +154,9 @@ class SqlCalls:
         name = self._name()
         if name not in self._connections:
             self._connections[name] = dqlite_dbapi.connect(
-                prefer_cluster(read_cluster(self.data_dir), self._addresses, self.client_options),
+                prefer_cluster(
+                    read_cluster(member_folder(self.data_dir)), self._addresses, self.client_options
+                ),
                 name,
                 autocommit=True,
                 row_factory=dqlite_dbapi.dict_row,

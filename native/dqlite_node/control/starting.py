@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 
+from dqlite_dbapi.util.layout import member_folder
 from dqlite_node import channel
 from dqlite_node.channel import PREDECESSOR, Message
 from dqlite_node.control.member_process import MemberProcess
@@ -27,7 +28,7 @@ def start_or_attach(
     Raises the member's NodeError, NodeCrashed if it died, NodeStartError after `timeout` seconds.
     """
     own = os.environ.get(channel.OWN_DIRECTORY)
-    if own and own == os.path.realpath(hello["options"]["data_dir"]):
+    if own and own == os.path.realpath(member_folder(hello["options"]["data_dir"])):
         raise NodeStartError(
             f"the member in {own} would wait for itself: a module of its SQL functions starts it",
             hint="move the functions to a module that does not start or use the member on import",

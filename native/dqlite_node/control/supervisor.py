@@ -21,6 +21,7 @@ from typing import Any
 
 from dqlite_dbapi import NodeInfo, __version__
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, Facts, Message, member_name
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.member_process import MemberProcess
@@ -100,6 +101,7 @@ class KnownCluster:
     def __init__(self) -> None:
         self.address = ""
         self.options: Message = {}
+        self.state: Message = {}
         self.members: list[NodeInfo] = []  #: as last known; only with `Settings.roles`
         self.has_had_role = False  #: it had its role, a leader and the newest writes
 
@@ -107,7 +109,7 @@ class KnownCluster:
         """Take over the news of a process whose member has started."""
         state = process.state
         if facts := process.facts:
-            self.address, self.options = facts.address, process.options
+            self.address, self.options, self.state = facts.address, process.options, state
             if "members" in state:
                 self.members = [NodeInfo(*each) for each in state["members"]]
             self.has_had_role |= bool(state.get("has_role") and state.get("has_caught_up"))
@@ -123,6 +125,7 @@ class Supervisor:
     """Starts and stops a member, and starts it again when it has ended by itself; see `Node`."""
 
     _is_shared = False  # whether other processes may use the member, too
+    _wants_subfolder = False  # whether a new member takes one in an empty directory, too
 
     def __init__(
         self,
@@ -310,7 +313,7 @@ class Supervisor:
         """
         if self._user == os.getpid() or not self._is_shared:
             return
-        if not os.access(self._data_dir, os.X_OK):  # a worker that has given up root's rights
+        if not os.access(member_folder(self._data_dir), os.X_OK):  # it has given up root's rights
             return
         with self._lock:
             if self._user == os.getpid():
@@ -391,21 +394,25 @@ class Supervisor:
             _log.error("member %s is down, and will be started again: %s", self._label, error)
         self._failure = error
 
-    def _start(self, timeout: float | None) -> None:
+    def _start(self, timeout: float | None, *, returns: bool = False) -> None:
         is_forked = self._user != os.getpid()
         with self._transition("start") as before:
-            self._start_process(timeout, inherits=is_forked or before in DOWN)
+            self._start_process(timeout, inherits=is_forked or before in DOWN, returns=returns)
             self._crash = self._failure = None
 
     def _start_process(
         self, timeout: float | None, *, inherits: bool, returns: bool = False
     ) -> None:
-        """`inherits`: a user without an address keeps the options that the member has had."""
+        """`inherits`: a user without an address keeps the options that the member has had.
+
+        `returns`: the member has run before, so it must not begin in an empty directory.
+        """
         hello = {
             "options": self._wanted_options(),
             "inherited": (inherits and self.known_cluster.options) or None,
             "returns": returns,
             "is_shared": self._is_shared,
+            "wants_subfolder": self._wants_subfolder,
             "release": __version__,
             "debug": _log.isEnabledFor(logging.DEBUG),
         }

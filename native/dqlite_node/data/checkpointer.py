@@ -14,6 +14,7 @@ from dqlite_node.data.base import MOST_HELD, Base
 from dqlite_node.data.directory import disk_space
 from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
+from dqlite_node.data.manifest import note_change
 from dqlite_node.data.snapshots import remove_snapshots
 from dqlite_node.errors import NodeStartError
 from dqlite_node.periodic import PeriodicTask
@@ -103,6 +104,8 @@ class BaseKeeper:
         # What is applied now need not be at the next start, nor by a member that copies the files.
         is_urgent = self._hasten_parts()
         is_busy = self.base.follow(committed, lag=0 if is_quiet or is_urgent else None)
+        if is_busy:
+            note_change(self.directory)
         self._note_committed()
         libdqlite.keep_log(self.base.kept_log)
         self.base.drop_segments(self._held())

@@ -27,6 +27,7 @@ from dqlite_node.data.log import (
 )
 from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.data.log_repair import repair_log
+from dqlite_node.data.ownership import check_not_foreign, is_foreign, remove_own
 from dqlite_node.errors import NodeStartError
 
 _NEXT = "next"
@@ -51,6 +52,7 @@ def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = 
         path.unlink()
     (copy / _OLD_IS_THERE).touch()
     sync_tree(copy)
+    check_not_foreign(directory / _NEXT)
     copy.rename(directory / _NEXT)
     finish_exchange(directory)
     return True
@@ -110,7 +112,7 @@ def _term(directory: Path, index: int) -> int:
 
 def is_unfinished(directory: Path) -> bool:
     """Whether an exchange was interrupted."""
-    return (directory / _NEXT).exists()
+    return (directory / _NEXT).exists() and not is_foreign(directory / _NEXT)
 
 
 def finish_exchange(directory: Path) -> None:
@@ -124,7 +126,7 @@ def finish_exchange(directory: Path) -> None:
         terms = [entry.term for segment in segments[-1:] for entry in read_segment(segment)]
         _raise_term(directory, max([Base(new).mark.term, *terms]))
         for name in ("base", HISTORY):
-            shutil.rmtree(directory / name, ignore_errors=True)
+            remove_own(directory / name)
         for path in log_files(directory):
             path.unlink()
         sync(directory)

@@ -22,7 +22,7 @@ _SHARE = 10  #: the part of the disk that is the default on a small one
 BEFORE, LANDMARKS, LOG, SEGMENT = "before", "landmarks", "log", "segment"
 PARTS, REMOVED = "parts", "removed"
 _NAME = re.compile(
-    rf"(\d+)-(\d+)\.(?:\d+\.)?({BEFORE}|{LANDMARKS}|{LOG}|{SEGMENT}|{PARTS}|{REMOVED})"
+    rf"(\d{{16}})-(\d{{16}})\.(?:\d+\.)?({BEFORE}|{LANDMARKS}|{LOG}|{SEGMENT}|{PARTS}|{REMOVED})"
     r"(?:\.sums)?"
 )
 NO_ROOM = "the member's disk had too little room; the history takes at most half of what is free"

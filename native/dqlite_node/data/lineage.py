@@ -20,6 +20,7 @@ from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.util.durable import clear_flag
 from dqlite_node.addresses import same
 from dqlite_node.data.directory import Identity
+from dqlite_node.data.ownership import check_not_foreign, is_foreign
 from dqlite_node.errors import NodeStartError
 
 ORIGIN_FILE = "origin.yaml"
@@ -102,13 +103,14 @@ def read_successor(directory: Path, member_id: int) -> Successor | None:
 def write_lineage(directory: Path, member_id: int, content: Origin | Successor) -> None:
     """Store one of the two; it is on disk when this returns."""
     name = ORIGIN_FILE if isinstance(content, Origin) else REPLACED_FILE
+    check_not_foreign(directory / name)
     write_yaml(directory / name, {"member": member_id, **asdict(content)})
 
 
 def forget_lineage(directory: Path) -> None:
     """Remove both files, when the directory becomes that of a new member."""
     for name in (ORIGIN_FILE, REPLACED_FILE):
-        if (directory / name).exists():
+        if (directory / name).exists() and not is_foreign(directory / name):
             clear_flag(directory / name)
 
 

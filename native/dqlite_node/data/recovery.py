@@ -20,6 +20,7 @@ from pathlib import Path
 
 from dqlite_dbapi import NodeInfo, Role
 from dqlite_dbapi.util.durable import sync, sync_tree
+from dqlite_dbapi.util.layout import directory_of
 from dqlite_node.addresses import check_advertised, served
 from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.data.base import Base
@@ -28,6 +29,7 @@ from dqlite_node.data.directory import (
     LIBDQLITE_LOCK,
     DirectoryLock,
     Identity,
+    data_files,
     end_join,
     generate_id,
     has_data,
@@ -41,8 +43,11 @@ from dqlite_node.data.directory import (
 from dqlite_node.data.exchange import finish_exchange
 from dqlite_node.data.finding import Finding, write_finding
 from dqlite_node.data.history import History
+from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import RECOVERED, Origin, read_origin, write_lineage
 from dqlite_node.data.log import closed_segments, read_segment
+from dqlite_node.data.manifest import check_not_mixed, open_for_changes
+from dqlite_node.data.ownership import check_reserved_names, move_files, own_files
 from dqlite_node.data.replacement import forget_replacement, read_replacement
 from dqlite_node.data.salvage import drop_damaged, restore_metadata
 from dqlite_node.data.snapshots import drop_newest_snapshot
@@ -105,8 +110,8 @@ class Recovery:
         node_id: its new id, by default a random one. gone: addresses that other programs use by
         now. drop_damaged: go on without the damaged end of a log.
         """
-        self._directories = [path.absolute() for path in directories]
-        self._newest = newest.absolute() if newest else None
+        self._directories = [find_folder(path.absolute()) for path in directories]
+        self._newest = find_folder(newest.absolute()) if newest else None
         self._address = check_advertised(address) if address else None
         self._id = generate_id() if node_id is None else node_id
         self._gone = frozenset(gone)
@@ -166,6 +171,7 @@ class Recovery:
 
     def _recover(self, chosen: Survivor) -> Identity:
         """Begin a cluster with a new id, which keeps the members of the lost one away."""
+        open_for_changes(chosen.directory)
         finish_exchange(chosen.directory)
         # Without a limit: only the member knows its `kept_history`, and applies it when it runs.
         history = History(chosen.directory, sys.maxsize, None)
@@ -198,6 +204,8 @@ class Recovery:
     def _lock(self, directory: Path) -> None:
         if not directory.is_dir():
             raise RecoveryError(f"there is no directory {directory}")
+        if not (has_data(directory) or has_log(directory)):  # before a lock file is made there
+            raise RecoveryError(f"{directory} has no member's data")
         prepare_directory(directory)
         self._resources.callback(DirectoryLock(directory).release)
         keep_owner(directory)
@@ -237,10 +245,13 @@ class Recovery:
     def _survey(self, directory: Path) -> Survivor:
         """Find out which member the directory belongs to, how far its log goes, and its damage."""
         identity = read_identity(directory)
-        if identity is None or not (has_data(directory) or has_log(directory)):
+        if identity is None:
             raise RecoveryError(f"{directory} has no member's data")
+        check_reserved_names(directory)
+        check_not_mixed(directory)
         # libdqlite may change the files when it reads the log, so it gets a copy.
         with _copied(directory) as copy:
+            open_for_changes(copy)
             finish_exchange(copy)
 
             def about_original(text: str) -> str:
@@ -368,10 +379,12 @@ def keep_owner(directory: Path, model: Path | None = None) -> None:
     """
     if os.geteuid():
         return
-    give_to((model or directory).stat(), (*directory.rglob("*"), directory))
+    own = _member_files(directory)
+    inner = [each for path in own if not path.is_symlink() for each in path.rglob("*")]
+    _give_to((model or directory).stat(), (*inner, *own, directory))
 
 
-def give_to(owner: os.stat_result, paths: Iterable[Path]) -> None:
+def _give_to(owner: os.stat_result, paths: Iterable[Path]) -> None:
     """Give files to the owner of another one; only root may."""
     for path in paths:
         found = path.lstat()
@@ -417,8 +430,11 @@ def _copied(directory: Path) -> Iterator[Path]:
 
 
 def _copy(directory: Path, target: Path) -> None:
-    def left_out(_folder: str, names: list[str]) -> set[str]:
-        return set(filter(_is_foreign, names))
+    """Copy the member's files."""
+    wanted = {path.relative_to(directory).parts[0] for path in _member_files(directory)}
+
+    def left_out(folder: str, names: list[str]) -> set[str]:
+        return set(names) - wanted if Path(folder) == directory else set()
 
     try:
         target.mkdir(mode=0o700)
@@ -461,28 +477,24 @@ def _beside(directory: Path, suffix: str) -> Path:
 
     A container can seldom write beside its volume, and loses what it has written there.
     """
+    directory = directory_of(directory)
     if directory.is_mount() or not os.access(directory.parent, os.W_OK):
         return directory / suffix[1:]
     return directory.with_name(directory.name + suffix)
 
 
-def own_files(directory: Path) -> list[Path]:
-    """Return what a data directory has, except for what is no member's."""
-    return [path for path in directory.iterdir() if not _is_foreign(path.name)]
-
-
-def _is_foreign(name: str) -> bool:
-    """Whether a file of this name in a volume is no member's: an earlier backup, or ext4's."""
-    return name.startswith("backup-") or name == "lost+found"
+def _member_files(directory: Path) -> list[Path]:
+    """Return the member's files, also those of its log that damage has made look foreign."""
+    return list(dict.fromkeys((*own_files(directory), *data_files(directory))))
 
 
 def _move(directory: Path, target: Path) -> None:
-    if target.parent != directory:
+    """Move a member's files to a new folder; those of the user stay."""
+    own = _member_files(directory)
+    if target.parent != directory and set(own) == set(directory.iterdir()):
         directory.rename(target)
     else:
-        content = own_files(directory)
         target.mkdir(mode=0o700)
-        for path in content:
-            path.rename(target / path.name)
+        move_files(own, directory, target)
     sync(target)
     sync(target.parent)

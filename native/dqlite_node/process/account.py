@@ -10,22 +10,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from dqlite_node.channel import LOCK_FILE
-from dqlite_node.cluster import founding_wait
-from dqlite_node.cluster.catch_up import TOKENS_FILE
-from dqlite_node.cluster.takers import TAKERS_FILE
-from dqlite_node.cluster.user_copy import USERS_FILE
-from dqlite_node.data.comparison import DOUBTED
-from dqlite_node.data.directory import INFO_FILE, LIBDQLITE_LOCK, MEMBERS_FILE, data_files
-from dqlite_node.data.lineage import ORIGIN_FILE, REPLACED_FILE
-from dqlite_node.data.recovery import give_to
+from dqlite_node.data.directory import INFO_FILE
+from dqlite_node.data.recovery import keep_owner
 from dqlite_node.settings import Settings
-
-#: What a member reads or writes besides its `data_files`. The directory may have foreign files.
-_FILES = (
-    *(INFO_FILE, MEMBERS_FILE, LOCK_FILE, LIBDQLITE_LOCK, ORIGIN_FILE, REPLACED_FILE),
-    *(TOKENS_FILE, TAKERS_FILE, USERS_FILE, DOUBTED, founding_wait.FILE, "copy", "older-copy"),
-)
 
 
 class Account(NamedTuple):
@@ -42,10 +29,8 @@ class Account(NamedTuple):
     def give_files(self) -> None:
         """Give the member's files, which root has written, to the owner of the directory."""
         with suppress(OSError):  # a file was removed meanwhile, or the file system has no owners
-            if self.keeps_root and self.owner == (found := self.directory.stat()).st_uid:
-                own = [*data_files(self.directory), *map(self.directory.joinpath, _FILES)]
-                for path in (each for each in own if each.exists() and not each.is_symlink()):
-                    give_to(found, (path, *path.rglob("*")))
+            if self.keeps_root and self.owner == self.directory.stat().st_uid:
+                keep_owner(self.directory)
 
 
 @contextmanager

@@ -30,12 +30,14 @@ from dqlite_node.credentials import SECRET_VARIABLES
 from dqlite_node.data.damage import unreadable_hint
 from dqlite_node.data.directory import (
     DirectoryLock,
-    check_not_foreign,
     generate_id,
     prepare_directory,
 )
+from dqlite_node.data.layout import claim_folder
+from dqlite_node.data.manifest import directory_id
 from dqlite_node.data.restoring import check_restore_finished
 from dqlite_node.errors import NodeError, NodeStartError
+from dqlite_node.pinning import pin
 from dqlite_node.process.account import run_as_owner
 from dqlite_node.process.agreement import completed, read_options
 from dqlite_node.process.member import HostedMember, check_return, disk_problem, open_directory
@@ -78,11 +80,12 @@ def _lock(directory: Path) -> DirectoryLock | None:
     """Lock the directory; None if a member has come first whose channel the user can try."""
     prepare_directory(directory)
     check_restore_finished(directory)
-    check_not_foreign(directory)
     deadline = time.monotonic() + channel.PREDECESSOR
     while True:
         try:
             return DirectoryLock(directory, LOCK_STEP)
+        except IsADirectoryError:  # a rival has just chosen the subfolder
+            return None
         except NodeStartError:
             if (rival := channel.connect(directory)) is not None:
                 rival.close()
@@ -117,15 +120,21 @@ def _warn_of_exposure(settings: Settings, bound: str, *, is_open: bool) -> None:
 
 def _host(users: Users, settings: Settings, hello: Message) -> None:
     """Run the member until it is told to stop; NodeError, OSError."""
-    with run_as_owner(settings, is_shared=hello["is_shared"]) as account:
+    if hello["returns"]:
+        check_return(settings)
+    is_shared, wants_subfolder = hello["is_shared"], hello.get("wants_subfolder", False)
+    folder = str(claim_folder(settings, is_shared=is_shared, wants_subfolder=wants_subfolder))
+    settings = replace(settings, data_dir=folder)
+    os.environ[channel.OWN_DIRECTORY] = folder
+    with run_as_owner(settings, is_shared=is_shared) as account:
         if account.keeps_root and hello["inherited"]:
             _check_inherited(settings, hello)
-        if hello["returns"]:
-            check_return(settings)
         if (lock := _lock(Path(settings.data_dir))) is None:
             users.finish("ending")
             return
-        users.listen(lock.fileno(), account.owner)
+        if is_shared:  # it can outlive its users, who then take the directory to be at rest
+            settings = replace(settings, data_dir=pin(folder))
+        users.listen(folder, lock.fileno(), account.owner)
         for warning in () if hello["returns"] else layout_warnings(settings):
             _log.warning("%s", warning)
         open_directory(settings)
@@ -140,10 +149,11 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
         if not hello["returns"]:
             _warn_of_exposure(settings, facts.bind_address, is_open=member.is_open)
         account.give_files()
-        users.report(facts=facts)
+        users.report(facts=facts, directory_id=directory_id(Path(settings.data_dir)))
         while (order := take(users.orders, SIGNAL_CHECK)) in (None, RELOAD):
             if order:
                 member.reload_tls()
+            account.give_files()  # in case it is killed
         users.end(order)  # if a signal has given the order
         member.stop(order, users.handover_timeout)
     users.finish("stopped", wants_restart=users.wants_restart)
@@ -171,7 +181,6 @@ def main(descriptor: int) -> int:
         starter.sendall(channel.encode({"event": "failed", **channel.describe(error)}))
         return 1
     settings = replace(Settings.from_json(options), fresh_id=options["fresh_id"] or generate_id())
-    os.environ[channel.OWN_DIRECTORY] = os.path.realpath(settings.data_dir)
     for name in SECRET_VARIABLES:  # the options count, and SQL functions need no secret
         os.environ.pop(name, None)
     users = Users(starter, hello, options)

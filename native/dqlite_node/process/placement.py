@@ -8,12 +8,16 @@ import secrets
 from dataclasses import replace
 from pathlib import Path
 
+from dqlite_dbapi.util.durable import clear_flag
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.addresses import PRIVATE, bind_problem, numeric_address
+from dqlite_node.cluster import founding_wait
 from dqlite_node.data.directory import Identity, has_data, read_identity, write_identity
 from dqlite_node.data.moving import is_alone, is_moving, move
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.settings import Settings
+
+PRIVATE_LOG = 4 << 20  #: bytes, by default: a private member has no followers to keep it for
 
 _log = get_logger("dqlite_node")
 
@@ -26,7 +30,8 @@ def settle_address(settings: Settings, owner: int) -> Settings:
     directory = Path(settings.data_dir)
     identity = read_identity(directory)
     is_private = not settings.address
-    if is_private and identity and not identity.address.startswith(PRIVATE):
+    was_private = identity is None or identity.address.startswith(PRIVATE)
+    if is_private and identity and not was_private and not _may_move(directory, identity):
         raise NodeStartError(
             f"data directory {directory} belongs to the member {identity.address}, which is not"
             " running",
@@ -34,17 +39,25 @@ def settle_address(settings: Settings, owner: int) -> Settings:
         )
     if is_private:
         address = _private_address(directory, owner, identity)
-        settings = replace(settings, address=address, bind_address=address)
+        kept_log = settings.kept_log or PRIVATE_LOG
+        settings = replace(settings, address=address, bind_address=address, kept_log=kept_log)
     if identity is None or (identity.address == settings.address and not is_moving(directory)):
         return settings
-    if settings.roles is None or settings.node_id not in (None, identity.id, 1):
+    if (settings.roles is None and not was_private) or settings.node_id not in (
+        None,
+        identity.id,
+        1,
+    ):
         return settings  # a `Node` keeps its address, and `choose_identity` says so
-    if not has_data(directory) and identity.address.startswith(PRIVATE):
-        # Its first start was killed.
+    if not has_data(directory) and was_private:  # its first start was killed
         write_identity(directory, replace(identity, address=settings.address))
-    elif is_moving(directory) or is_alone(directory, identity):
+    elif _may_move(directory, identity):
         _move(settings, identity)
     return settings
+
+
+def _may_move(directory: Path, identity: Identity) -> bool:
+    return is_moving(directory) or is_alone(directory, identity)
 
 
 def _private_address(directory: Path, owner: int, identity: Identity | None) -> str:
@@ -69,9 +82,14 @@ def _move(settings: Settings, identity: Identity) -> None:
             address=settings.address,
             hint=error.hint,
         ) from error
-    # A new id, since ids tell clusters apart: the directory may be a copy.
-    is_kept = settings.node_id == identity.id
+    # A new id, since ids tell clusters apart: the directory may be a copy. One that turns private
+    # keeps it, since only an archive would see it, and a `node_id` may ask for it again.
+    turns_private = settings.address.startswith(PRIVATE) and not identity.address.startswith(
+        PRIVATE
+    )
+    is_kept = settings.node_id == identity.id or (turns_private and not settings.archive)
     new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
+    clear_flag(Path(settings.data_dir, founding_wait.FILE))  # it waited under its old address
     move(settings, replace(new, address=settings.address))
     _log.info(
         "member %s has kept its data from its old address %s", settings.address, identity.address

@@ -16,11 +16,14 @@ from typing import Any
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
-from dqlite_node.channel import ALL, LEADERSHIP, Message
+from dqlite_node.channel import ALL, LEADERSHIP, NOTHING, Message
 from dqlite_node.errors import NodeError, NodeStartError
+from dqlite_node.pinning import with_real_path
 from dqlite_node.process.agreement import Options, Standing, compare, is_unwanted
 
-LINGER = 4.0  #: seconds that a shared member waits for a new user, such as a reloaded program
+LINGER = (
+    4.0  #: seconds that a shared member waits for a new user, so that a reload costs no election
+)
 STOP_DEADLINE = 4.0  #: seconds that a member of one program may take to stop, when that is gone
 SHARED_DEADLINE = 30.0  #: the same for a shared member, after its hand-over
 TICK = 0.1  #: seconds
@@ -54,7 +57,8 @@ class User:
 
     def send(self, event: str, *descriptors: int, **details: Any) -> None:
         """Send a message, or keep it for `flush`. Only the first one may have descriptors."""
-        self._unsent += channel.encode({"event": event, **details})
+        texts = {key: with_real_path(it) for key, it in details.items() if isinstance(it, str)}
+        self._unsent += channel.encode({"event": event, **details, **texts})
         if descriptors:
             with suppress(OSError):
                 sent = socket.send_fds(self.socket, [self._unsent], descriptors)
@@ -88,15 +92,15 @@ class Users:
         self._last_used = time.monotonic()
         self._log_size, self._last_logged = 0, 0.0
 
-    def listen(self, lock: int, owner: int) -> None:
+    def listen(self, folder: str, lock: int, owner: int) -> None:
         """Accept the starter, and from now on processes of root and of the account `owner`.
 
-        `lock`: the descriptor of the directory's lock file, which this process has locked.
+        `lock`: the descriptor of the lock file in `folder`, which this process has locked.
         """
-        found, self._owner = os.fstat(lock), owner
-        self._state["lock"] = (found.st_dev, found.st_ino)
+        self._owner = owner
         with suppress(OSError):  # a full disk
             os.pwrite(lock, secrets.token_bytes(channel.TOKEN_SIZE), 0)
+        self._state |= {"folder": folder, **channel.describe_lock(lock)}
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.bind(channel.socket_name(lock))
         self._listener.listen(socket.SOMAXCONN)
@@ -166,6 +170,8 @@ class Users:
         messages = user.receive()
         if messages is None:
             self._drop(user)
+            if user.standing and not self._accepted:
+                self._end_if_private()
         for message in messages or ():
             if user not in self._users:
                 return
@@ -177,6 +183,18 @@ class Users:
             else:
                 self.handover_timeout = message["seconds"]
                 self.end(message["stop"])
+
+    def _end_if_private(self) -> None:
+        """End with a last user that was killed: its shell may be copying the directory already.
+
+        All commits are on disk, so nothing more is written, unless an archive needs the last ones,
+        or root has to give the files to their owner.
+        """
+        if self._options["address"] or self._is_ending or "facts" not in self._state:
+            return
+        if not self._options["archive"] and self._owner == os.geteuid():
+            os._exit(0)
+        self.end(NOTHING)
 
     def _drop(self, user: User) -> None:
         self._selector.unregister(user.socket)
@@ -265,10 +283,7 @@ class Users:
             os.ftruncate(LOG, 0)
 
     def _check_directory(self) -> None:
-        """End the process if the directory is gone: what it confirms from now on would be lost.
-
-        An orderly stop could write into another directory of the same name.
-        """
-        if channel.is_replaced(self._options["data_dir"], self._state["lock"]):
-            _log.error("it was deleted or moved while the member ran")
+        """End the process if the directory is gone: what it confirms from now on would be lost."""
+        if channel.is_replaced(self._state["folder"], self._state):
+            _log.info("it was deleted, moved or copied over while the member ran")
             os._exit(channel.DISK_FAILED)

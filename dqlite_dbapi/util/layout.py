@@ -1,0 +1,23 @@
+"""Where a data directory has its member's files: in itself, or in one subfolder."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+SUBFOLDER = "member.dqlite"
+#: A file beside the member's others. Beside the subfolder, a folder of this name is a marker that
+#: makes earlier releases refuse the directory: they cannot open it as their lock.
+LOCK_FILE = "member.lock"
+
+
+def member_folder(directory: str | os.PathLike[str]) -> Path:
+    """Return the folder with the member's files; the directory itself if it has no member yet."""
+    subfolder = Path(directory, SUBFOLDER)
+    is_nested = os.path.lexists(subfolder) or os.path.isdir(Path(directory, LOCK_FILE))
+    return subfolder if is_nested else Path(directory)
+
+
+def directory_of(folder: Path) -> Path:
+    """Return the data directory, as users name it, for a result of `member_folder`."""
+    return folder.parent if folder.name == SUBFOLDER else folder

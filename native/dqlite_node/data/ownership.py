@@ -1,0 +1,114 @@
+"""Tells a member's files from the user's, in a directory that has both.
+
+Most names prove that a member has made the file. Where users could choose the same name, such as
+`users.json` or `history`, the content decides. A damaged file still counts as the member's.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from dqlite_dbapi.util.layout import LOCK_FILE, SUBFOLDER
+from dqlite_node.errors import NodeStartError
+
+#: The time in the name is longer than the day in a date. See native/member/workarounds too.
+SNAPSHOT = re.compile(r"snapshot-\d+-\d+-\d{3,}(\.meta)?")
+_CLOSED = r"\d{16}-\d{16}"
+CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|open-\d+)")
+_BY_NAME = re.compile(
+    rf"((tmp-|merged-)?({_CLOSED}|{SNAPSHOT.pattern})|{CORRUPT.pattern}|first-voters)(\.new)?"
+    r"|dqlite-lock|member\.(files|state-[-0-9a-f]+)|\.\w+\.yaml\.[0-9a-f]{16}|\.probe(_fallocate)?"
+)
+#: Names of files, and what the first bytes of the member's have somewhere. Any may be empty.
+_BY_CONTENT = {
+    r"open-\d+|metadata[12]": rb"\A.{0,7}\0",
+    r"join|founding|moving|restoring|old-data": rb"\A\Z",
+    r"(info|cluster)\.yaml": rb"Role: \d|ID: \d+\s+Address|\A\[\]",
+    r"(origin|replaced)\.yaml": rb"member: \d|addresses:",
+    r"parts\.yaml": rb"\d{12}: \d|\A(\d+: \d+\n)+\Z|\A\{\}",
+    r"tokens\.yaml": rb"\A- '?(\d+-)?[0-9a-f]{8}|\d-[0-9a-f]{32}",
+    r"users\.json(\.new)?": rb'\A\[\d+, "[^"]*", \[',
+    re.escape(LOCK_FILE): rb"\A.{16}\Z",
+}
+_IN_HISTORY = re.compile(rf"{_CLOSED}\..+|(all)?\.(clock|limit)|\.(before|landmarks|log)")
+_OWN_FOLDERS = ("base", "base.new", "older-copy")
+#: Folders whose files are told apart one by one.
+_SHARED_FOLDERS = {"history": _IN_HISTORY, "copy": None, "next": None}
+#: A member cannot run beside a file of the user's that has one of these names.
+_RESERVED = re.compile(r"open-\d+|join|founding|moving|restoring|next|tokens\.yaml")
+_SAMPLE = 4096  #: bytes
+
+
+def is_own(path: Path) -> bool:
+    """Whether a member has made this entry of a data directory; for a folder, all that is in it."""
+    if path.is_dir():
+        return own_parts(path) == [path]
+    for name, signature in _BY_CONTENT.items():
+        if re.fullmatch(name, path.name):
+            return _has_signature(path, signature)
+    return bool(_BY_NAME.fullmatch(path.name))
+
+
+def _has_signature(path: Path, signature: bytes) -> bool:
+    try:
+        with path.open("rb") as file:
+            sample, size = file.read(_SAMPLE), os.fstat(file.fileno()).st_size
+    except OSError:  # the file's reader reports that
+        return True
+    is_allocated = path.name.startswith("open-") and size % _SAMPLE == 0
+    return is_allocated or not sample.strip(b"\0") or bool(re.search(signature, sample, re.S))
+
+
+def own_parts(path: Path) -> list[Path]:
+    """Return `[path]` if all of it is the member's; else those files in it that are."""
+    if not path.is_dir():
+        return [path] if path.exists() and is_own(path) else []
+    if path.name not in _SHARED_FOLDERS:
+        return [path] if path.name in _OWN_FOLDERS else []
+    names, content = _SHARED_FOLDERS[path.name], list(path.iterdir())
+    own = [each for each in content if (names.fullmatch(each.name) if names else is_own(each))]
+    return [path] if own == content else own
+
+
+def own_files(directory: Path) -> list[Path]:
+    """Return the member's files and folders in a data directory."""
+    return [part for path in directory.iterdir() for part in own_parts(path)]
+
+
+def is_foreign(path: Path) -> bool:
+    """Whether a file or folder is there that the member must not replace."""
+    return path.exists() and not is_own(path) and path.parent.resolve().name != SUBFOLDER
+
+
+def remove_own(path: Path) -> None:
+    """Remove what the member has made of a file or folder, as far as the disk allows."""
+    with suppress(OSError):
+        for part in own_parts(path):
+            shutil.rmtree(part, ignore_errors=True) if part.is_dir() else part.unlink()
+
+
+def move_files(paths: list[Path], directory: Path, target: Path) -> None:
+    """Give files of `directory`, or of a folder in it, the same places in `target`."""
+    for path in paths:
+        new = target / path.relative_to(directory)
+        new.parent.mkdir(mode=0o700, exist_ok=True)
+        path.rename(new)
+
+
+def check_not_foreign(path: Path) -> None:
+    """Raise NodeStartError if the user has a file or folder under a name that the member needs."""
+    if is_foreign(path):
+        raise NodeStartError(
+            f"{path} was not made by the member, which needs that name",
+            hint="rename it, or move it out of the data directory",
+        )
+
+
+def check_reserved_names(directory: Path) -> None:
+    """Raise NodeStartError for a file of the user's that a start would take for the member's."""
+    for name in filter(_RESERVED.fullmatch, os.listdir(directory)):
+        check_not_foreign(directory / name)
