@@ -23,7 +23,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol
 
-from dqlite_dbapi.errors import Error, InterfaceError, NotSupportedError, OperationalError
+from dqlite_dbapi.errors import Error, InterfaceError, NoLeader, NotSupportedError, OperationalError
 from dqlite_dbapi.nodestore import MemoryNodeStore, shared_store
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol.effects import Call, Flow

@@ -6,6 +6,7 @@ import fcntl
 import json
 import secrets
 import sqlite3
+import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -16,6 +17,7 @@ import dqlite_dbapi
 from dqlite_node import Node
 from tests.releases.builds import ARCHIVES, DIRECTORIES, PARTS, PROGRAMS, USERS, run
 from tests.releases.marks import each_release
+from tests.support.directories import content_of, url_in
 from tests.support.ports import reserve_port
 
 FIRST = """
@@ -120,6 +122,18 @@ def test_a_private_directory(release, python_of, data_dir):
     with (data_dir / "member.lock").open() as lock:  # a member that still ran would answer us
         fcntl.flock(lock, fcntl.LOCK_EX)
     assert contents(dqlite_dbapi.connect(url), TODAY) == after(FIRST, TODAY)
+
+
+@each_release(USERS)
+def test_a_release_starts_no_empty_database_beside_the_subfolder(release, python_of, data_dir):
+    contents(dqlite_dbapi.connect(url_in(data_dir)), FIRST)
+    before = content_of(data_dir)
+    sql = [python_of(release), "-m", "dqlite_dbapi", "sql"]
+    done = subprocess.run([*sql, url_in(data_dir), TODAY], capture_output=True, check=False)
+    assert b"member.lock" in done.stderr
+    assert content_of(data_dir) == before
+    run(*sql, url_in(data_dir / "member.dqlite"), TODAY)  # as the marker advises
+    assert contents(dqlite_dbapi.connect(url_in(data_dir))) == after(FIRST, TODAY)
 
 
 @each_release(ARCHIVES)

@@ -14,6 +14,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from dqlite_dbapi.util.layout import member_folder
 from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
 
@@ -137,7 +138,7 @@ class Deployment:
         print(self.read("log")[-8000:], end="")
 
     def _is_member(self, pid: int) -> bool:
-        lock = str(self.folder.resolve() / "data" / "dqlite-lock")
+        lock = str(member_folder(self.folder.resolve() / "data") / "dqlite-lock")
         with suppress(OSError):
             for number in os.listdir(f"/proc/{pid}/fd"):
                 with suppress(OSError):
