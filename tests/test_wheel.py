@@ -66,6 +66,7 @@ def build(sources, native, environment):
     return done, list((sources / "built").glob("*.whl"))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("native", "environment", "compiled"),
     [
@@ -93,6 +94,7 @@ def test_a_wheel_has_its_parts(sources, native, environment, compiled):
     assert {"dqlite_dbapi/py.typed", "dqlite_node/quickstart/alembic.ini"} <= names
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("environment", "command"),
     [
@@ -108,6 +110,7 @@ def test_require_fails_and_gives_the_command_that_helps(sources, environment, co
     assert command in done.stdout + done.stderr
 
 
+@pytest.mark.release
 def test_an_sdist_carries_the_sources_of_all_libraries(sources):
     def backend(code, folder, **variables):
         command = [sys.executable, "-c", f"import native_build as b; {code}"]
@@ -125,6 +128,7 @@ def test_an_sdist_carries_the_sources_of_all_libraries(sources):
     assert unpacked <= {each.name for each in ROOT.glob(".engines/source/*")}
 
 
+@pytest.mark.release
 def test_without_tools_make_names_the_command_of_each_package_manager(tmp_path):
     for name in ("id", "xargs", "echo"):
         (tmp_path / name).symlink_to(shutil.which(name))

@@ -142,6 +142,7 @@ def ended(process):
     return output
 
 
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("scheme", ["dqlite"], indirect=True)
 def test_nothing_but_the_cluster(run):

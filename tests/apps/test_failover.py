@@ -16,7 +16,7 @@ from dqlite_node.pytest_plugin import url_of
 from tests.support.components import need
 from tests.support.pools import wait_until
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.release, pytest.mark.programs]
 
 CLIENTS = 6
 KILLS = 2

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.components import need
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.release, pytest.mark.programs]
 
 PROGRAM = Path(__file__).parent / "programs" / "mail.py"
 COUNT = 20

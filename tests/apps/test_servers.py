@@ -19,7 +19,12 @@ from tests.support.deployments import PATIENCE, PROGRAMS, Deployment
 from tests.support.hosts import is_process
 from tests.support.pools import wait_until
 
-pytestmark = [pytest.mark.programs, pytest.mark.timeout(400), pytest.mark.hosting]
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.programs,
+    pytest.mark.timeout(400),
+    pytest.mark.hosting,
+]
 
 GUNICORN = "gunicorn --bind 127.0.0.1:PORT --timeout 90"
 UVICORN = "uvicorn fastapi_app:app --port PORT"

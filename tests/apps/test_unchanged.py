@@ -16,7 +16,7 @@ import pytest
 from dqlite_node import LocalCluster
 from tests.support.components import need
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.release, pytest.mark.programs]
 
 COUNT = 8
 PROGRAMS = Path(__file__).parent / "programs"

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from benchmarks import cases, contestants, figures, goals, page, worlds, writers
 from benchmarks.run import main
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 ROOT = Path(__file__).resolve().parents[2]
 RUN = [sys.executable, "-W", "error", str(ROOT / "benchmarks" / "run.py")]

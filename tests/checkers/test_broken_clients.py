@@ -21,7 +21,7 @@ from tests.faults.matrix.workloads.clients import PATIENCE, Assuming, Client, Re
 from tests.support.pools import wait_until
 from tests.support.swallow import SwallowingProxy
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 CLIENTS = 4
 MISHAPS = 16  #: COMMITs that are spoilt for a broken client

@@ -78,6 +78,7 @@ def ctrl_c(addresses, database):
         process.communicate(timeout=20)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "give_up", [time_out, time_out_in_transaction, cancel, cancel_a_task, ctrl_c]
 )

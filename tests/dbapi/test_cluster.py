@@ -370,6 +370,7 @@ def test_a_certificate_that_expires_soon(new_client, certificates):
     assert [warning for warning in health.warnings if "expires in 7 days" in warning]
 
 
+@pytest.mark.release
 def test_a_frozen_and_a_dead_member_cost_about_a_second(victims, new_client):
     client = new_client(victims.addresses)
     leader = victims.leader_index()

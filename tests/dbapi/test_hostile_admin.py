@@ -16,7 +16,7 @@ from tests.dbapi.test_hostile_greetings import after_the_flight
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import message, server, text
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture

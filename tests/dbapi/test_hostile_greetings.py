@@ -24,7 +24,7 @@ from tests.dbapi.test_hostile import (
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, refusals, server, text
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SERVERS = message(3, bytes(8))
 OPENED = message(4, bytes(8))

@@ -157,6 +157,7 @@ def test_a_frozen_member_costs_a_second(driver_connect, victims, database):
     connection.close()
 
 
+@pytest.mark.release
 def test_members_are_lost(driver_connect, victims, database):
     """Reads go on with another member; and without a majority for as long as they may be old."""
     connection = driver_connect(victims.addresses, database, autocommit=True)

@@ -212,7 +212,7 @@ def test_a_null_before_other_values_does_not_decide_about_them(connect):
 # -- on a member: sizes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_64_mib_of_text_and_of_blob(connect):
     connection = connect(timeout=100)
     text, blob = "é" * (32 << 20), b"\xff\0" * (32 << 20)

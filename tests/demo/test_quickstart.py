@@ -90,6 +90,7 @@ def test_it_passes_and_leaves_no_process(start):
     assert demo.processes() == []
 
 
+@pytest.mark.release
 @pytest.mark.programs
 def test_keep_leaves_a_usable_cluster_until_ctrl_c(start):
     demo = start("--keep")
@@ -105,6 +106,7 @@ def test_keep_leaves_a_usable_cluster_until_ctrl_c(start):
     assert demo.processes() == []
 
 
+@pytest.mark.release
 @pytest.mark.programs
 @pytest.mark.parametrize(("number", "steps"), [(signal.SIGTERM, 0), (signal.SIGINT, 4)])
 def test_interrupts_leave_no_process(start, number, steps):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.release, pytest.mark.programs]
 
 HOSTS = Path(__file__).parents[2] / "build" / "hosts"
 ALEMBIC = """

@@ -133,6 +133,7 @@ def leader(instances):
     return next(each for each in instances if each.address == address)
 
 
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_a_machine_dies_and_comes_back(http, instances):
     living = list(instances)

@@ -16,8 +16,6 @@ from tests.faults.matrix.workloads import Target
 from tests.faults.matrix.workloads.writers import Writers
 from tests.support.rotation import NOTICED, Rotation
 
-pytestmark = pytest.mark.slow
-
 ROUNDS = int(os.environ.get("ROUNDS", "6"))
 
 

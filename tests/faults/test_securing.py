@@ -14,8 +14,6 @@ from tests.support.hosts import Hosts
 from tests.support.logins import NEW, OLD, replace_secrets
 from tests.support.pools import wait_until
 
-pytestmark = pytest.mark.slow
-
 NOTICED = 2.0  #: seconds that the manual says to wait between two steps
 
 

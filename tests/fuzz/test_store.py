@@ -6,7 +6,7 @@ import pytest
 
 from tests.fuzz.store import game
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def test_random_transactions_are_answered_as_by_sqlite():

@@ -13,7 +13,7 @@ import pytest
 import dqlite_node._ffi
 from tests.support.compiler import CC
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 ROOT = Path(__file__).parents[2]
 

@@ -239,7 +239,7 @@ def test_a_large_delete_among_small_commits_has_a_time_of_its_own(tmp_path):
             assert rows >= {row for row, at in acknowledged if at < moment / 1e6}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_members_of_another_program_follow_shared_entries_and_lead():
     cluster = LocalCluster(3, **PATIENT)
     other = cluster.members[2]

@@ -39,6 +39,7 @@ def begin_endless(client, observer):
     return session
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "send",
     [
@@ -55,6 +56,7 @@ def test_others_are_served_while_a_statement_is_compiled(raw, connect, send):
     assert answers_during(partial(send, raw), partial(connect().query, "SELECT 1")) > FEW
 
 
+@pytest.mark.release
 def test_named_parameters_by_the_thousand(raw, connect, victim, database):
     values = {f"id_{n}": n for n in range(10_000)}
     sql = f"SELECT count(*) FROM t WHERE id IN ({', '.join(f':{name}' for name in values)})"
@@ -68,6 +70,7 @@ def test_named_parameters_by_the_thousand(raw, connect, victim, database):
     assert found == [(1,)]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN"])
 def test_a_short_text_that_a_new_view_makes_slow(raw, connect, begin):
     """Also if the connection has kept the statement, and then learns of the view late."""
@@ -137,6 +140,7 @@ def test_what_may_not_follow_a_query(raw, tail):
             send(f"SELECT a FROM t{tail}")
 
 
+@pytest.mark.release
 def test_a_large_value_is_read_and_written_in_another_thread(raw, connect):
     ask, value = partial(connect().query, "SELECT 1"), bytes(40 << 20)
     write, read = "UPDATE t SET a = ? WHERE id = 1", "SELECT a < 'x' FROM t WHERE id = 1"

@@ -48,6 +48,7 @@ def extensions(build_extension):
     return [str(build_extension(ADD, FUNCTIONS))]
 
 
+@pytest.mark.release
 @pytest.mark.crashes
 @pytest.mark.parametrize(
     ("uses", "has_tls"),

@@ -16,6 +16,7 @@ from tests.support.leaders import PATIENT
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 def test_the_log_is_kept_for_a_member_whose_place_has_changed(database, caplog):
     """It catches up without a copy, although it has missed five times `kept_log`."""
     caplog.set_level(logging.INFO, "dqlite_node")

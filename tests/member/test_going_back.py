@@ -98,6 +98,7 @@ def test_back_before_each_step_of_a_migration(folder, tmp_path):
         assert connection.execute("SELECT * FROM t").fetchall() == states[1]
 
 
+@pytest.mark.release
 def test_the_leader_is_killed_during_a_commit(folder, tmp_path):
     """No moment has a part of that transaction, or of the one that the next leader commits."""
     rows = 4000

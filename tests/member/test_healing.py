@@ -267,6 +267,7 @@ def test_beside_members_of_another_program_it_joins_as_a_new_one(caplog):
             assert replicas_agree([foreign.address, again.address], "app")
 
 
+@pytest.mark.release
 def test_an_application_comes_back(tmp_path, caplog):
     with ExitStack() as stack:
         hosts = Hosts(3, tmp_path, stack, kept_log=1 << 20, **PATIENT)

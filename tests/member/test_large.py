@@ -118,6 +118,7 @@ def interrupted(make_node):
     return member, cut_within_the_last_transaction(member.data_dir)
 
 
+@pytest.mark.release
 def test_the_base_follows_without_another_write(make_node):
     """The transaction ends in the open segment. Log and overflow shrink again."""
     with make_node(kept_log=KEPT, cache_size=MIB) as member, opened(member.address) as connection:
@@ -176,6 +177,7 @@ def test_a_start_completes_what_it_has_begun_with(make_node):
         assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
 
 
+@pytest.mark.release
 def test_a_start_does_not_load_the_log(make_node):
     """Neither a transaction that is incomplete there, nor what is kept for other members."""
     small = {"kept_log": KEPT, "cache_size": MIB}
@@ -241,6 +243,7 @@ def test_a_member_gets_from_the_disk_what_the_leader_has_forgotten(caplog):
         assert "cop" not in caplog.text
 
 
+@pytest.mark.release
 def test_a_member_joins_while_they_are_committed(make_node):
     stop = threading.Event()
 

@@ -119,6 +119,7 @@ def test_a_disk_that_fails_under_a_busy_leader(database):
         assert [member.crash for member in cluster.members] == [None] * 3
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("table")
 def test_a_busy_leader_stops_without_a_crash(victims, database):
     """`stop` raises an error if the process has ended in another way."""

@@ -163,6 +163,7 @@ def test_a_member_that_no_longer_leads_ends_long_statements(cluster, database, s
         assert other.read_copy("", "SELECT dqlite_statements()") == [("[]",)]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("verb", ["", "INSERT INTO t"])
 def test_a_member_steps_down_within_one_long_step_of_a_statement(
     build_extension, database, tmp_path, verb

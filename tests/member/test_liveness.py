@@ -92,6 +92,7 @@ def test_a_client_without_power_loses_its_locks(site):
         idle.execute("SELECT 1")
 
 
+@pytest.mark.release
 @pytest.mark.root
 def test_a_client_that_pauses_keeps_its_connection(site):
     idle, reading = site.connect("idle"), site.connect("reading")
@@ -103,6 +104,7 @@ def test_a_client_that_pauses_keeps_its_connection(site):
     idle.commit()
 
 
+@pytest.mark.release
 @pytest.mark.root
 def test_a_member_that_does_not_read_keeps_its_connections(site):
     connections = [site.connect(driver, driver, autocommit=True) for driver in ("sync", "aio")]
@@ -123,6 +125,7 @@ def test_a_member_that_does_not_read_keeps_its_connections(site):
         assert [each.result().rowcount for each in writes] == [1, 1]
 
 
+@pytest.mark.release
 @pytest.mark.root
 def test_after_a_firewall_has_forgotten_them(site):
     """Reads are repeated, also if `timeout` is the shorter limit; a write is not."""
@@ -145,6 +148,7 @@ def is_all_acknowledged():
     return all(row.split()[4].startswith("00000000:") for row in rows)
 
 
+@pytest.mark.release
 @pytest.mark.root
 def test_a_member_that_vanishes_during_a_long_statement(site):
     """The request was acknowledged, so only keep-alive probes can tell."""

@@ -88,6 +88,7 @@ def test_the_next_holder_sees_a_commit_that_was_under_way(raw, connect):
         assert ask(raw, RELEASE)
 
 
+@pytest.mark.release
 def test_the_number_of_locks_is_bounded(raw):
     for number in range(1000):
         assert ask(raw, ACQUIRE, f"{number:255}")

@@ -17,7 +17,7 @@ from tests.support.pools import wait_until
 from tests.support.processes import peak_memory
 from tests.support.raw import RawClient, Refused
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.fixture

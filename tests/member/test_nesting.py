@@ -13,7 +13,7 @@ from tests.support.large_sql import EXPRESSIONS, SCHEMAS, SELECTS, TABLES, each
 from tests.support.processes import peak_memory
 from tests.support.raw import Refused
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 TOO_DEEP = "nested too deeply.*2 MiB of stack"
 TOO_LONG = 521

@@ -17,7 +17,7 @@ from tests.support.leaders import PATIENT
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 FEW = ["prlimit", "--nofile=256"]
 #: As in limits.md for 256 descriptors, without and with TLS.

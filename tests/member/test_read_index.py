@@ -175,6 +175,7 @@ def test_clients_may_leave_while_they_wait(scene):
     assert rows(readers[2]) == [(1,)]
 
 
+@pytest.mark.release
 def test_a_leader_stops_while_reads_wait(scene):
     reader = scene.open()
     scene.freeze()

@@ -162,6 +162,7 @@ def test_room_that_is_made_counts_at_once(tmp_path, stack):
         assert not is_refused()
 
 
+@pytest.mark.release
 def test_a_spare_that_takes_no_parts(tmp_path, stack):
     cluster = stack.enter_context(LocalCluster(1))
     spare = newcomer(stack, tmp_path, 2, launcher=plain())
@@ -178,6 +179,7 @@ def test_a_spare_that_takes_no_parts(tmp_path, stack):
     fill(connection, 70)
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("small_parts")
 def test_members_of_ours_that_are_away_do_not_hinder(tmp_path, stack):
     cluster = stack.enter_context(LocalCluster(3, **PATIENT))
@@ -197,6 +199,7 @@ def test_members_of_ours_that_are_away_do_not_hinder(tmp_path, stack):
     assert sends_parts(cluster)
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize("when", ["during", "after"])
 def test_a_member_without_parts_that_is_added_begins_behind_them(tmp_path, stack, when):

@@ -18,7 +18,7 @@ from dqlite_node import LocalCluster
 from tests.support.leaders import wait_for_tokens
 from tests.support.migrations import run_revisions
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 FILL = "CREATE TABLE t AS SELECT zeroblob(1000000)"
 SHELL = [sys.executable, "-m", "dqlite_dbapi", "shell"]

@@ -67,6 +67,7 @@ def test_the_standby_is_up_to_date_again_without_a_write(pair):
     wait_until(is_up_to_date)
 
 
+@pytest.mark.release
 def test_a_leader_that_is_killed_while_it_demotes_the_other_voter_leads_again(pair, interposer):
     """Had the other one stored that entry alone, it would neither vote nor stand for election."""
     addresses = [each.address for each in pair]

@@ -17,7 +17,7 @@ from dqlite_dbapi import Error, connect, run_transaction
 from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 TRIALS = int(os.environ.get("DQLITE_SUCCESSORS", "4"))
 CLIENTS = 8

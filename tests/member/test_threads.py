@@ -29,6 +29,7 @@ def test_a_statement_that_is_short_at_first(raw):
         assert raw.query(f"{ROWS} SELECT count(*) FROM c", rows) == [(rows + 1,)]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "sql",
     [
@@ -63,6 +64,7 @@ def in_a_transaction(client, sql):
     client.execute(sql)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("change", "sql"),
     [
@@ -81,6 +83,7 @@ def test_a_statement_that_was_short_before_a_change_of_the_schema(raw, connect, 
     assert answers_during(lambda: raw.execute(insert), partial(connect().query, "SELECT 1")) > FEW
 
 
+@pytest.mark.release
 def test_a_new_trigger_that_is_slow_for_some_rows_only(raw, connect):
     insert = "INSERT INTO t(a) VALUES (?)"
     trigger = f"CREATE TRIGGER slow AFTER INSERT ON t WHEN new.a BEGIN {SLOW}; END"
@@ -92,6 +95,7 @@ def test_a_new_trigger_that_is_slow_for_some_rows_only(raw, connect):
     assert answers_during(lambda: raw.execute(insert, 1), ask) > FEW
 
 
+@pytest.mark.release
 def test_vacuum_after_it_was_short(raw, connect):
     for _ in range(8):
         raw.execute("VACUUM")
@@ -153,6 +157,7 @@ def test_a_large_schema_is_read_in_another_thread(raw, connect, victim, database
         assert found[loop] < found["all"] / 2
 
 
+@pytest.mark.release
 def test_many_clients_read_a_large_schema(raw, connect):
     make_tables(raw)
     clients = [connect() for _ in range(60)]

@@ -15,7 +15,7 @@ from tests.support.netns import Network
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.root

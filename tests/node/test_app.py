@@ -47,6 +47,7 @@ def test_one_after_the_other(hosts, eventually):
     eventually(lambda: three.roles() == [VOTER] * 3)
 
 
+@pytest.mark.release
 def test_upkeep_goes_on_when_its_file_cannot_be_written(hosts, eventually):
     two = hosts(2)
     first = two.make(0, bootstrap=True)
@@ -155,6 +156,7 @@ def test_a_dead_voter_is_replaced(hosts, eventually):
     eventually(lambda: four.roles(rest)[dead] == STANDBY)
 
 
+@pytest.mark.release
 def test_votes_are_spread_over_failure_domains(hosts, eventually):
     five = hosts(5)
     domains = [1, 1, 2, 2, 3]

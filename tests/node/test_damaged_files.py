@@ -6,7 +6,7 @@ import pytest
 
 from tests.faults.damage.trial import NAMED, Share, run
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.crashes]
+pytestmark = [pytest.mark.release, pytest.mark.root, pytest.mark.crashes]
 
 
 @pytest.mark.timeout(600)

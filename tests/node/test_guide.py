@@ -72,6 +72,7 @@ def test_any_address_cannot_be_advertised():
         Node("10.0.0.1:9001", "/nowhere", cluster=["10.0.0.1:9001", "0.0.0.0:9001"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("order", [[2, 1, 0], [1, 0, 2]])
 def test_one_cluster_in_any_order(machines, order):
     here = machines(3)

@@ -21,6 +21,7 @@ from tests.support.ports import reserve_port
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("count", "quorum"), [(2, 2), (3, 2), (5, 3)])
 def test_a_lost_quorum_is_told_in_time(machines, database, eventually, count, quorum):
     here = machines(count, **STEADY)
@@ -54,6 +55,7 @@ def test_a_lost_quorum_is_told_in_time(machines, database, eventually, count, qu
     eventually(reads, 60)
 
 
+@pytest.mark.release
 def test_a_loop_that_catches_no_leader_survives_a_failover(machines, database, eventually):
     here = machines(3, **STEADY)
     nodes = here.up()
@@ -74,6 +76,7 @@ def test_a_loop_that_catches_no_leader_survives_a_failover(machines, database, e
     assert {member.role for member in here.members()} == {0}
 
 
+@pytest.mark.release
 def test_stop_gives_leadership_away_and_close_the_vote_too(machines):
     here = machines(4, network_latency_ms=300)
     nodes = here.up()

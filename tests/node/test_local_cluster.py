@@ -45,6 +45,7 @@ def test_all_members_are_voters_and_take_writes(dialer, database):
         assert roles(cluster) == dict.fromkeys(cluster.addresses, "voter")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("action", ["kill", "stop", "pause"])
 def test_a_lost_leader_is_replaced_and_comes_back(victims, action, eventually):
     lost = victims.leader_index()

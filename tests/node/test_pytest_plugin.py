@@ -76,6 +76,7 @@ def test_every_fixture(outside):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.release
 def test_workers_have_members_of_their_own_with_the_given_options(outside, tmp_path):
     (tmp_path / "conftest.py").write_text(OPTIONS.format({"n": 1}))
     done = outside(PORTS, "--dist", "each", "--tx", "2*popen")

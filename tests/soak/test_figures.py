@@ -9,7 +9,7 @@ import pytest
 from tests.soak import run
 from tests.soak.figures import WARM_UP, Meter, Minute, Sample, growth, sample
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def minutes(**last):

@@ -34,6 +34,7 @@ def test_users_see_these_types(reported, name):
     assert [line for line in reported if f"{name}:" in line] == []
 
 
+@pytest.mark.release
 @pytest.mark.programs
 def test_type_checkers_see_sqlite3(tmp_path):
     program = tmp_path / "program.py"

@@ -108,6 +108,7 @@ def test_through_a_port_forward_the_state_is_unknown(run, tmp_path):
         ] == []
 
 
+@pytest.mark.release
 @pytest.mark.root
 def test_a_voter_that_has_lost_its_peers_answers_but_takes_no_part(run, work, tmp_path):
     with ExitStack() as stack:

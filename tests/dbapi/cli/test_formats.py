@@ -171,6 +171,7 @@ def test_the_shell_writes_whole_values_to_pipes_and_files(url, tmp_path):
     assert "\x1b" not in files["table"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("line", "encoding"),
     [("table_format = CSV", "utf-8"), ("multi_line", "utf-8"), ("multi_line = True", "utf-16")],

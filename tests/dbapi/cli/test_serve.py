@@ -75,6 +75,7 @@ def test_days_left_of_certificates(certificates):
     assert 364 < found["dqlite_certificate_days", address] < 366
 
 
+@pytest.mark.release
 def test_it_tells_when_nobody_leads(dqlite_cluster):
     with served(",".join(dqlite_cluster.addresses)) as site:
         until(site, "/readyz", 200)

@@ -176,6 +176,7 @@ def test_a_target_that_is_not_empty(copies, target, source, full, full_path):
     assert _content_of(target) == content(full.execute)
 
 
+@pytest.mark.release
 def test_an_index_that_is_large_itself(target, source):
     """Members do not take an index of 70 MB in one transaction."""
     source.execute("CREATE TABLE t (a)")

@@ -117,6 +117,7 @@ def test_the_families_take_turns(server, listener):
     assert server.order() == ["::1:1", "127.0.0.1:1", "::1:2", listener]
 
 
+@pytest.mark.release
 def test_a_name_for_all_members_of_which_the_first_hangs(server, reach, single, listener):
     server.answer = [listener, *single.addresses]
     reach(connect_timeout=30)

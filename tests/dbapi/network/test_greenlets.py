@@ -11,7 +11,7 @@ import pytest
 
 from dqlite_node import LocalCluster
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.release, pytest.mark.programs]
 
 PROGRAM = Path(__file__).with_name("green_program.py")
 LIBRARIES = ["gevent", "eventlet"]

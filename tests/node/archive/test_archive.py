@@ -374,6 +374,7 @@ def test_few_large_contents_are_read_ahead(folder, monkeypatch, eventually):
     assert max(most[:10]) <= 5
 
 
+@pytest.mark.release
 def test_half_a_copy_is_removed(make_node, folder, eventually):
     """A base that cannot be completed leaves no pieces behind."""
     with make_node(kept_log=KEPT) as member:

@@ -147,6 +147,7 @@ def test_a_cluster_in_a_bucket(bucket, tmp_path, eventually):
     assert Archive(bucket).check() > 0
 
 
+@pytest.mark.release
 @pytest.mark.programs
 def test_a_bucket_that_does_not_exist(bucket, eventually):
     """It is a warning, and the cluster works."""

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.slow
 DATABASES, OPEN_FILES = 300, 64
 
 
+@pytest.mark.release
 def test_more_databases_than_open_files(folder, tmp_path):
     with closing(sqlite3.connect(tmp_path / "model")) as model:
         model.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (a)")

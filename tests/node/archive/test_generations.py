@@ -67,6 +67,7 @@ def test_a_restored_member_that_stops_at_once_leaves_its_writes(make_node, folde
     assert last_number(folder, tmp_path / "then") == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["origin.yaml", "info.yaml"])
 def test_a_file_that_is_damaged_after_the_start_stops_no_archive(
     make_node, folder, tmp_path, eventually, name

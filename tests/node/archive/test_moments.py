@@ -27,7 +27,7 @@ from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 HOUR, DAY = 3600, 86400
 

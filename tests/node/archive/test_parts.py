@@ -300,6 +300,7 @@ def test_a_file_that_is_replaced_while_it_is_read(log, monkeypatch, name):
     assert not ends
 
 
+@pytest.mark.release
 def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp_path, monkeypatch):
     """With all buffers at a sixteenth, 16 MB stand for 256."""
     for name in (

@@ -84,6 +84,7 @@ def test_damage_in_the_logs_of_the_followers(cluster, tmp_path, monkeypatch):
     assert count(tmp_path / "now.db") == 35
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_running", [False, True])
 def test_a_member_with_a_damaged_mark_takes_a_copy(cluster, is_running):
     member = followers(cluster)[0]

@@ -156,6 +156,7 @@ def test_a_function_ends_when_it_is_cancelled(connection, computing):
             statement.result(60)
 
 
+@pytest.mark.release
 def test_a_function_without_arguments_holds_up_nobody(cluster, connection, database):
     """SQLite's own are so short that members run them between two messages."""
     calls = 8

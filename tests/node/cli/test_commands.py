@@ -23,6 +23,7 @@ def leader(addresses):
         return client.leader()
 
 
+@pytest.mark.release
 def test_three_services_make_a_cluster_and_hand_over(managers, addresses):
     services = managers(3)
     for service, address in zip(services, addresses, strict=True):

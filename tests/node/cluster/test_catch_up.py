@@ -120,6 +120,7 @@ def test_an_older_copy_does_not_vote_acknowledged_rows_away(hosts, eventually):
     assert read(three.apps[1]) == ["new", "old"]
 
 
+@pytest.mark.release
 def test_older_copies_of_all_members(hosts):
     """They were made one after the other, so each knows that the one before is older."""
     three = hosts(3)
@@ -207,6 +208,7 @@ def test_a_member_that_answers_without_a_leader_is_behind(tmp_path, monkeypatch,
         assert client.describe(watched.address).weight == 7
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("number", [0, 1], ids=["founder", "other"])
 def test_a_removed_member_says_so_and_joins_anew_when_it_is_restarted(number, hosts, eventually):
     three = hosts(3)

@@ -57,6 +57,7 @@ def fetch(copy, member):
         return copy.fetch(client.cluster())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_member_joins_while_large_transactions_follow_each_other(make_node, count):
     """Each is longer than the log that members keep."""

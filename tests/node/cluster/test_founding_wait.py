@@ -97,6 +97,7 @@ def test_members_that_join_as_spares_are_not_awaited_as_voters(start_nodes, addr
         assert sorted(each.role for each in client.cluster()) == [0, 2, 2]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("size", "voters"), [(2, 1), (3, 3), (4, 3)])
 def test_a_ready_application_knows_all_members(hosts, size, voters):
     many = hosts(size)
@@ -106,6 +107,7 @@ def test_a_ready_application_knows_all_members(hosts, size, voters):
     assert not any((directory / FILE).exists() for directory in many.directories)
 
 
+@pytest.mark.release
 def test_it_waits_for_a_machine_that_has_failed_and_says_so(lacking_one, eventually):
     founder, second, _ = lacking_one.apps
     assert_refuses(second)
@@ -132,6 +134,7 @@ def test_a_restart_does_not_end_the_wait(lacking_one):
     assert lacking_one.leader() == 0
 
 
+@pytest.mark.release
 def test_bootstrap_ends_the_wait_for_good(lacking_one):
     for options in ({"bootstrap": True}, {}):
         lacking_one.apps[0].close(0)

@@ -83,6 +83,7 @@ def test_a_lost_directory_while_no_name_is_known(hosts, tmp_path, eventually):
     eventually(lambda: three.roles() == [0, 0, 0])
 
 
+@pytest.mark.release
 def test_a_second_cluster_that_is_forced_at_a_voters_address(hosts, managers, eventually):
     """Both go on with their rows, and the health check of one names the other."""
     three = hosts(3)

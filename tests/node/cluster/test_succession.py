@@ -130,6 +130,7 @@ def test_the_old_majority_returns_after_a_recovery(old, tmp_path):
     assert read(old.apps[0]) == ["after", "early"]
 
 
+@pytest.mark.release
 @pytest.mark.programs
 def test_a_cluster_that_runs_meets_a_later_member_of_its_successor(old):
     """It was recovered twice, at an address that the old cluster does not know."""
@@ -147,6 +148,7 @@ def test_a_cluster_that_runs_meets_a_later_member_of_its_successor(old):
     assert read(returned[0]) == ["after", "after", "early"]
 
 
+@pytest.mark.release
 @pytest.mark.programs
 @pytest.mark.parametrize("is_listed", [True, False], ids=["with cluster", "without"])
 def test_one_machine_is_restored_beside_the_running_ones(old, is_listed):
@@ -183,6 +185,7 @@ def test_a_copy_for_staging_stops_nothing(old):
         connect(list(reversed(old.addresses)), "library")
 
 
+@pytest.mark.release
 @pytest.mark.programs
 def test_a_rehearsal_of_a_recovery_stops_nothing(old):
     shutil.copytree(old.directories[2], old.directories[3])

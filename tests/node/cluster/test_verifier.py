@@ -128,6 +128,7 @@ def test_a_leader_that_differs_is_replaced_under_a_writer(three, caplog, tmp_pat
         assert old.execute("SELECT what FROM payment").fetchall() == [(WRONG.decode(),)]
 
 
+@pytest.mark.release
 def test_two_that_differ_take_turns_and_copy_the_third(three, caplog):
     cluster, client = three
     forged = cluster.members[:2]
@@ -167,6 +168,7 @@ def test_nothing_is_replaced_until_a_majority_agrees(three):
     assert given_payment(forged.address) == RIGHT
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("three", [300], indirect=True)  # the leader has to stay
 def test_a_voter_that_copies_meanwhile_takes_the_leaders_data_and_decides_nothing(three):
     cluster, client = three
@@ -212,6 +214,7 @@ def test_a_member_that_has_given_up_its_data_never_serves_it_again(three):
     wait_until(lambda: payment_at(forged.address) == RIGHT)
 
 
+@pytest.mark.release
 def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
     with ExitStack() as stack:
         hosts = Hosts(2, tmp_path, stack, **OPTIONS)
@@ -239,6 +242,7 @@ def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
         assert not is_replaced(standby)
 
 
+@pytest.mark.release
 def test_a_member_with_a_damaged_log_takes_a_new_copy(three, caplog):
     cluster, client = three
     member = cluster.members[(cluster.leader_index() + 1) % 3]

@@ -120,6 +120,7 @@ def test_all_rows_or_the_name_of_the_file(directory, rows, interposer, file, dam
         assert "move" in found.hint
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("damage", ["half", "junk", "gone"])
 @pytest.mark.parametrize("file", ["closed segment", "open segment", "base/0.sums"])
 def test_the_command_of_the_hint_keeps_what_is_intact(directory, rows, file, damage):
@@ -130,6 +131,7 @@ def test_the_command_of_the_hint_keeps_what_is_intact(directory, rows, file, dam
     assert ROWS - 10 < rows() <= ROWS
 
 
+@pytest.mark.release
 def test_the_command_of_the_hint_also_helps_if_a_database_is_short(killed, directory, rows, capsys):
     os.truncate(directory / "base" / "0", 100_000)
     with pytest.raises(NodeStartError, match=r"sizes do not match.*recover --drop-damaged"):

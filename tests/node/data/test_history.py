@@ -139,6 +139,7 @@ def test_a_start_keeps_the_history(make_node, eventually, tmp_path):
             assert rows(tmp_path / "then") == expected
 
 
+@pytest.mark.release
 def test_it_has_a_limit(make_node, eventually, tmp_path):
     limit = 300_000
     with make_node(kept_log=KEPT, kept_history=limit) as member:
@@ -317,6 +318,7 @@ def test_the_log_need_not_wait_long(stopped, monkeypatch):
     assert max(after - before for before, after in pairwise(sizes)) <= 10_000
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("changes", [50, 1100], ids=["log", "snapshot"])
 def test_an_older_version_wrote_no_times(make_node, eventually, tmp_path, changes):
     """Its last state comes back, and no other one is taken for that of a moment."""

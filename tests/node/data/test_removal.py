@@ -64,6 +64,7 @@ def has_text(directory, text):
     return False
 
 
+@pytest.mark.release
 def test_it_leaves_the_disk_without_further_writes(make_node, eventually):
     with make_node() as member:
         for name in ("first", "customer", "last"):
@@ -252,6 +253,7 @@ def check_history(directory, moments, path, every=1):
     check(str(directory), reached[::every], path)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("copied", [0, 1 << 30], ids=["linked", "copied"])
 def test_the_history_has_removed_databases(stopped, monkeypatch, tmp_path, copied):
     monkeypatch.setattr(history_module, "MOST_COPIED", copied)
@@ -260,6 +262,7 @@ def test_the_history_has_removed_databases(stopped, monkeypatch, tmp_path, copie
     assert any((directory / "history").glob("*.removed")) == (not copied)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("copied", [0, 1 << 30], ids=["linked", "copied"])
 def test_a_kill_while_files_are_replaced(stopped, monkeypatch, tmp_path, copied):
     """After each, the base and the history are as good as without it."""

@@ -138,6 +138,7 @@ def counted_logins():
         yield logins
 
 
+@pytest.mark.release
 def test_kept_connections_tell_of_a_dead_member_and_of_a_new_leader(secured, eventually):
     number = secured.leader_index(30)
     lost, other = secured.addresses[number], secured.addresses[number - 1]

@@ -197,6 +197,7 @@ def test_a_taken_port(make_node, certificates):
         assert caught.value.hint
 
 
+@pytest.mark.release
 def test_members_with_a_list_find_each_other(certificates, tmp_path):
     """In any start order, names as hosts, and over TLS only."""
     reservations = [reserve_port() for _ in range(3)]

@@ -34,6 +34,7 @@ def trouble_gauge(health):
     return [sample.value for sample in family.samples]
 
 
+@pytest.mark.release
 def test_two_troubles_from_their_start_to_their_end(make_node, tmp_path, eventually):
     """The archive is away, and clients take all connections. The member stays in service."""
     archive = tmp_path / "archive"

@@ -75,6 +75,7 @@ def leader_shown(terminal, dqlite_cluster):
     return terminal.process.match[1]
 
 
+@pytest.mark.release
 def test_a_session_with_a_failover(terminal, dqlite_cluster, tmp_path):
     terminal.ask("CREATE TABLE books (id INTEGER PRIMARY KEY, title TEXT);")
     assert "1 row affected" in terminal.ask("INSERT INTO books VALUES (1, 'Momo');")
@@ -160,6 +161,7 @@ def test_ctrl_c_ends_a_statement(terminal, dqlite_cluster):
     assert "12321" in terminal.ask("SELECT 111 * 111;")
 
 
+@pytest.mark.release
 def test_ctrl_c_at_any_moment_leaves_the_shell_open(terminal):
     for pause in range(60):
         terminal.enter("SELECT 1;")
