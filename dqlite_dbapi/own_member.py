@@ -110,12 +110,8 @@ class MemberHold:
     def start_here(self, deadline: float) -> None:
         """Do what `start` does, and block this thread meanwhile."""
         options = self._options
-        if not options.create and not os.path.exists(options.dir or ""):
-            raise OperationalError(
-                f"there is no database {options.database!r}: {options.dir} does not exist",
-                code=NOT_FOUND,
-                hint="check the option dir",
-            )
+        if not options.create:
+            _require_directory(options)
         if self.key not in _members and len(_members) > _MOST_UNUSED:
             gc.collect()  # only this frees a forgotten engine, and with it its hold
         member = _members.get(self.key) or _new_member(options)
@@ -220,6 +216,25 @@ def _surplus(wanted: _Key) -> list[_Key]:
     unused = _unused() if len(_members) > 1 else []
     oldest = [key for key in unused if not key.has_cluster][:-_MOST_UNUSED]
     return [key for key in unused if key in oldest or wanted.replaces(key)]
+
+
+def _require_directory(options: Options) -> None:
+    """Raise OperationalError if a start would only make an empty member."""
+    from dqlite_dbapi.util.layout import LOCK_FILE, member_folder
+
+    folder = member_folder(options.dir or "")
+    is_used = any(os.path.exists(folder / name) for name in (LOCK_FILE, "info.yaml"))
+    if not os.path.exists(folder):
+        reason = "does not exist"
+    elif not (is_used or options.cluster) and os.access(folder, os.X_OK):
+        reason = "has no member's files"
+    else:
+        return
+    raise OperationalError(
+        f"there is no database {options.database!r}: {folder} {reason}",
+        code=NOT_FOUND,
+        hint="check the option dir",
+    )
 
 
 def _new_member(options: Options) -> _Member:

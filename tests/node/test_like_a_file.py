@@ -55,6 +55,16 @@ def test_a_script_leaves_the_member_to_other_processes(data_dir):
         db.commit()
 
 
+def test_a_daemon_keeps_the_member_of_its_parent(data_dir):
+    daemon = """
+address, (parent_gone, parent_lives) = db.server.address, os.pipe()
+if not os.fork():
+    os.close(parent_lives), os.read(parent_gone, 1)
+    print(dqlite_dbapi.connect(address, "shop").execute("SELECT 7").fetchall())
+"""
+    assert script_in(data_dir, ending=daemon).stdout == "[(7,)]\n"
+
+
 @pytest.mark.slow
 def test_a_backup_that_is_moved_in_after_a_kill_stays_as_it_is(data_dir, tmp_path, eventually):
     sql_in(data_dir, CREATE, INSERT)

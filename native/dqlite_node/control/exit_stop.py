@@ -9,35 +9,48 @@ from __future__ import annotations
 
 import _socket
 import os
+import posix
 import sys
+from contextlib import suppress
 
 from dqlite_node import channel
 
 TIMEOUT = 30.0  #: seconds for each member
 
 
-class _ExitStop:
-    """The channels to private members, each with its process's id and the socket's inode."""
+class _Channel:
+    """The channel to a private member. It keeps all that it needs in attributes."""
 
-    def __init__(self) -> None:
-        self.channels: dict[object, tuple[int, int, int]] = {}
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor, self._pid = descriptor, os.getpid()
+        # Forked processes inherit this pipe with the channel, so it tells whether any is left.
+        self._pipe = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, *self._pipe)}
         self._order = channel.encode({"stop": channel.NOTHING, "seconds": 0})
         self._timeout, self._chunk, self._flags = TIMEOUT, channel.CHUNK, _socket.MSG_NOSIGNAL
         # Functions in C, which gevent and eventlet do not replace.
-        self._getpid, self._fstat, self._dup = os.getpid, os.fstat, os.dup
-        self._socket = _socket.socket
+        self._getpid, self._fstat, self._dup = posix.getpid, posix.fstat, posix.dup
+        self._read, self._close, self._socket = posix.read, posix.close, _socket.socket
 
-    def __del__(self) -> None:
-        for descriptor, pid, inode in self.channels.values():
-            try:
-                # A daemon may have closed all descriptors, and opened others.
-                if pid == self._getpid() and self._fstat(descriptor).st_ino == inode:
-                    self._stop(self._socket(fileno=self._dup(descriptor)))
-            except OSError:  # the member has ended, or does so when this process is gone
-                continue
+    def _is_open(self) -> bool:
+        """A daemon may have closed all descriptors, and opened others. Raises OSError."""
+        return all(self._fstat(each).st_ino == inode for each, inode in self._inodes.items())
 
-    def _stop(self, connection: _socket.socket) -> None:
-        """Leave, and wait for the end of the channel: at once if the member has other users."""
+    def close_pipe(self) -> None:
+        with suppress(OSError):
+            for each in self._pipe if self._is_open() else ():
+                os.close(each)
+
+    def stop(self) -> None:
+        """Leave, and wait for the end of the channel: at once if the member has other users.
+
+        Raises BlockingIOError, and does nothing, if a forked process still has the channel.
+        """
+        if self._pid != self._getpid() or not self._is_open():
+            return
+        self._close(self._pipe[1])
+        self._read(self._pipe[0], 1)
+        connection = self._socket(fileno=self._dup(self._descriptor))
         try:
             connection.settimeout(self._timeout)
             connection.sendall(self._order, self._flags)
@@ -47,15 +60,28 @@ class _ExitStop:
             connection.close()
 
 
+class _ExitStop:
+    def __init__(self) -> None:
+        self.channels: dict[object, _Channel] = {}
+
+    def __del__(self) -> None:
+        for each in self.channels.values():
+            try:
+                each.stop()
+            except OSError:  # the member has ended, or does so when the channel is closed
+                continue
+
+
 _channels = vars(sys).setdefault("_dqlite_exit_stop", _ExitStop()).channels
 
 
 def stop_at_exit(connection: _socket.socket) -> None:
     """Leave the member of this channel when the program exits, and wait if it stops."""
-    descriptor = connection.fileno()
-    _channels[connection] = descriptor, os.getpid(), os.fstat(descriptor).st_ino
+    with suppress(OSError):  # no descriptor is free: the member ends a moment later
+        _channels[connection] = _Channel(connection.fileno())
 
 
 def forget(connection: _socket.socket) -> None:
-    """Undo `stop_at_exit`, if it was called."""
-    _channels.pop(connection, None)
+    """Undo `stop_at_exit`, if it was called. Call this before the socket is closed."""
+    if found := _channels.pop(connection, None):
+        found.close_pipe()

@@ -191,6 +191,7 @@ class MemberProcess:
                 self._socket.shutdown(socket.SHUT_RDWR)
             # A daemon may have closed all descriptors, and opened others.
             elif os.path.samestat(os.fstat(self._socket.fileno()), self._identity):
+                exit_stop.forget(self._socket)
                 self._socket.close()
 
     def end(self) -> NodeError:

@@ -83,7 +83,7 @@ def _has_member(directory: Path) -> bool:
     flags = [directory / name for name in (LOCK_FILE, LIBDQLITE_LOCK, "restoring")]
     return (
         any(path.is_file() and is_own(path) for path in flags)
-        or any(_has_content(directory / name) for name in (INFO_FILE, MEMBERS_FILE))
+        or _has_content(directory / INFO_FILE)
         or _has_data(directory)
         or (directory / "base" / "0.sums").exists()
     )
@@ -94,10 +94,13 @@ def _has_content(path: Path) -> bool:
 
 
 def _has_other_files(settings: Settings) -> bool:
-    """Whether the directory has more than `lost+found`, and the files that the options name."""
+    """Whether the directory has more than `lost+found`, and the files that configure the member."""
     tls = settings.tls
     named = [settings.archive, settings.archive_key, settings.secret_file, *settings.extensions]
     named += (tls.ca, tls.cert, tls.key) if tls else ()
+    # A member with an address joins those that such a file lists, as in go-dqlite.
+    if settings.address and _has_content(listed := Path(settings.data_dir, MEMBERS_FILE)):
+        named.append(listed)
     paths = [Path(each).resolve() for each in named if each]
     return any(
         entry.name != "lost+found" and not any(it.is_relative_to(entry.resolve()) for it in paths)

@@ -147,5 +147,6 @@ def _read(path: Path, member_id: int | None, kind: type[Origin | Successor]) -> 
     except _DAMAGE as error:
         raise NodeStartError(
             f"{path} is damaged: {error!r}",
-            hint="delete it, if no other cluster runs at the addresses of this one's members",
+            hint="move it out of the directory if it is your own file, or if no other cluster runs"
+            " at the addresses of this one's members",
         ) from error

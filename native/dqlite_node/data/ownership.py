@@ -15,8 +15,7 @@ from pathlib import Path
 from dqlite_dbapi.util.layout import LOCK_FILE, SUBFOLDER
 from dqlite_node.errors import NodeStartError
 
-#: The time in the name is longer than the day in a date. See native/member/workarounds too.
-SNAPSHOT = re.compile(r"snapshot-\d+-\d+-\d{3,}(\.meta)?")
+SNAPSHOT = re.compile(r"snapshot-\d+-\d+-\d+(\.meta)?")
 _CLOSED = r"\d{16}-\d{16}"
 CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|open-\d+)")
 _BY_NAME = re.compile(
@@ -25,7 +24,8 @@ _BY_NAME = re.compile(
 )
 #: Names of files, and what the first bytes of the member's have somewhere. Any may be empty.
 _BY_CONTENT = {
-    r"open-\d+|metadata[12]": rb"\A.{0,7}\0",
+    r"open-\d+|metadata[12]": rb"\A.\0{7}",
+    r"snapshot-\d+-\d+-\d+": rb"\A[\1\2]\0{7}",  # if it has lost its .meta file
     r"join|founding|moving|restoring|old-data": rb"\A\Z",
     r"(info|cluster)\.yaml": rb"Role: \d|ID: \d+\s+Address|\A\[\]",
     r"(origin|replaced)\.yaml": rb"member: \d|addresses:",
@@ -47,6 +47,8 @@ def is_own(path: Path) -> bool:
     """Whether a member has made this entry of a data directory; for a folder, all that is in it."""
     if path.is_dir():
         return own_parts(path) == [path]
+    if SNAPSHOT.fullmatch(path.name) and os.path.exists(f"{path}.meta"):
+        return True
     for name, signature in _BY_CONTENT.items():
         if re.fullmatch(name, path.name):
             return _has_signature(path, signature)
@@ -77,6 +79,12 @@ def own_parts(path: Path) -> list[Path]:
 def own_files(directory: Path) -> list[Path]:
     """Return the member's files and folders in a data directory."""
     return [part for path in directory.iterdir() for part in own_parts(path)]
+
+
+def snapshot_files(directory: Path) -> list[Path]:
+    """Return the files of the member's snapshots; the user's may have a date in their names."""
+    paths = directory.glob("snapshot-*")
+    return sorted(path for path in paths if SNAPSHOT.fullmatch(path.name) and not is_foreign(path))
 
 
 def is_foreign(path: Path) -> bool:

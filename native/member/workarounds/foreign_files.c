@@ -8,7 +8,7 @@
 #include <string.h>
 #include <uv.h>
 
-enum { INDEX_DIGITS = 16, MAX_DIGITS = 20, MIN_TIME_DIGITS = 3 /* more than the day in a date has */ };
+enum { INDEX_DIGITS = 16, MAX_DIGITS = 20 };
 
 /* Return what follows `prefix` and a number of `min` to `max` digits; NULL if `text` does not begin with those. */
 static const char *after(const char *text, const char *prefix, size_t min, size_t max)
@@ -26,13 +26,14 @@ static bool equals(const char *text, const char *other)
 	return text != NULL && strcmp(text, other) == 0;
 }
 
-/* dqlite_node/data/ownership.py knows the same names. */
+/* libdqlite finds a snapshot by its .meta file. One without that may be the user's: see dqlite_node/data/ownership.py. */
 static bool is_of_log(const char *name)
 {
 	const char *final = strncmp(name, "tmp-", strlen("tmp-")) == 0 ? name + strlen("tmp-") : name;
 	const char *closed = after(after(final, "", INDEX_DIGITS, INDEX_DIGITS), "-", INDEX_DIGITS, INDEX_DIGITS);
-	const char *snapshot = after(after(after(final, "snapshot-", 1, MAX_DIGITS), "-", 1, MAX_DIGITS), "-", MIN_TIME_DIGITS, MAX_DIGITS);
-	return equals(after(name, "open-", 1, MAX_DIGITS), "") || equals(closed, "") || equals(snapshot, "") || equals(snapshot, ".meta");
+	const char *snapshot = after(after(after(final, "snapshot-", 1, MAX_DIGITS), "-", 1, MAX_DIGITS), "-", 1, MAX_DIGITS);
+	return equals(after(name, "open-", 1, MAX_DIGITS), "") || equals(closed, "") || equals(snapshot, ".meta") ||
+	       (final != name && equals(snapshot, ""));
 }
 
 /* libdqlite has counted the entries, so none can be left out. It ignores ".". */

@@ -20,7 +20,7 @@ from tests.support.directories import ENDINGS, content_of, put_files, script_in,
 CREATE, SELECT = "CREATE TABLE t AS SELECT 1", "SELECT * FROM t"
 #: What a member can leave alone even among its own files.
 HARMLESS = (
-    *("tmp-results.csv", "2025-01/invoice", "2024-2025", "x" * 200, "snapshot-2025-11-15"),
+    *("tmp-results.csv", "2025-01/invoice", "2024-2025", "x" * 200, "snapshot-12-30-2026"),
     *("users.json", "parts.yaml", "history/2025-01.log", "copy/a.txt", "corrupt-rows.csv"),
 )
 RESERVED = ("next/page.js", "join", "restoring", "open-2025", "tokens.yaml")
@@ -63,6 +63,17 @@ def test_a_new_member_leaves_a_used_folder_as_it_is(data_dir, addresses, more):
         node.wait_ready()
     assert mine.items() <= content_of(data_dir).items()
     assert set(os.listdir(data_dir)) == before | {SUBFOLDER, LOCK_FILE}
+
+
+def test_a_node_store_does_not_make_a_folder_a_members(data_dir, addresses):
+    put_files(data_dir, "base/sales.csv")
+    (data_dir / "cluster.yaml").write_text(f"- Address: {addresses[0]}\n  ID: 7\n  Role: 0\n")
+    mine = content_of(data_dir)
+    with pytest.raises(OperationalError, match="has no member's files"):
+        sql_in(data_dir, SELECT, create="false")
+    assert content_of(data_dir) == mine
+    assert sql_in(data_dir, CREATE, SELECT) == [(1,)]
+    assert mine.items() <= content_of(data_dir).items()
 
 
 def test_files_of_the_options_and_of_the_volume_do_not_count(data_dir, addresses):

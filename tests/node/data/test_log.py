@@ -146,7 +146,7 @@ def test_a_gap_is_damage_and_nothing_is_removed(tmp_path):
 def test_segments_before_a_snapshot_that_a_leader_has_sent(tmp_path):
     """libdqlite removes them next. Beside an empty open segment it would refuse them."""
     make_segments(tmp_path, "1-10 11-20")
-    for name in ("open-1", "snapshot-2-50-1000", "snapshot-2-50-1000.meta"):
+    for name in ("open-1", "snapshot-2-50-1", "snapshot-2-50-1.meta"):
         (tmp_path / name).write_bytes(bytes(8))
     repair_log(tmp_path, 0, 20)
     assert not closed_segments(tmp_path)
