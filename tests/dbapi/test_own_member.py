@@ -97,12 +97,14 @@ def test_other_systems_are_told_what_to_do(data_dir, monkeypatch):
         dqlite_dbapi.connect(url_in(data_dir))
 
 
+@pytest.mark.slow
 def test_a_missing_package_is_named(data_dir, monkeypatch):
     monkeypatch.setitem(sys.modules, "dqlite_node.shared", None)
     with pytest.raises(NotSupportedError, match="needs the package dqlite_node"):
         dqlite_dbapi.connect(url_in(data_dir))
 
 
+@pytest.mark.slow
 def test_only_who_may_create_a_database_makes_a_directory(data_dir, tmp_path):
     with pytest.raises(OperationalError, match="data does not exist"):
         dqlite_dbapi.connect(url_in(data_dir), create=False)
@@ -242,6 +244,7 @@ def _add_and_close(inherited, url):
         add(connection, "child")
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_shares_the_member_and_does_not_stop_it(data_dir):
     with closing(dqlite_dbapi.connect(url := url_in(data_dir))) as connection:

@@ -38,6 +38,7 @@ store = Store()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["db.execute('COMMIT')", LATE_COMMIT], ids=["early", "late"])
 def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending):
     assert script_in(data_dir, CREATE, "BEGIN", INSERT, ending=ending).stderr == ""
@@ -46,6 +47,7 @@ def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending):
     assert sql_in(data_dir, SELECT) == [(1,)]
 
 
+@pytest.mark.slow
 def test_a_script_leaves_the_member_to_other_processes(data_dir):
     with closing(connect(url_in(data_dir))) as db:
         db.execute(CREATE), db.execute(INSERT)
@@ -111,6 +113,7 @@ def test_an_open_connection_stays_with_its_data(data_dir, tmp_path, eventually):
         assert db.execute(SELECT).fetchall() == [(1,)]
 
 
+@pytest.mark.slow
 def test_no_restart_is_planned_for_a_removed_directory(data_dir, tmp_path, eventually):
     with closing(SharedMember(data_dir)) as member:
         member.start()
@@ -118,6 +121,7 @@ def test_no_restart_is_planned_for_a_removed_directory(data_dir, tmp_path, event
         eventually(lambda: member.status == "stopped")
 
 
+@pytest.mark.slow
 def test_the_member_outlives_the_link_by_which_it_was_started(data_dir, tmp_path):
     data_dir.mkdir()
     (link := tmp_path / "link").symlink_to(data_dir)

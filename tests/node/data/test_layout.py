@@ -17,6 +17,8 @@ from dqlite_node.data.directory import put_aside
 from dqlite_node.data.ownership import is_own
 from tests.support.directories import ENDINGS, content_of, put_files, script_in, sql_in
 
+pytestmark = pytest.mark.slow
+
 CREATE, SELECT = "CREATE TABLE t AS SELECT 1", "SELECT * FROM t"
 #: What a member can leave alone even among its own files.
 HARMLESS = (
@@ -83,7 +85,6 @@ def test_files_of_the_options_and_of_the_volume_do_not_count(data_dir, addresses
         assert (data_dir / "info.yaml").exists()
 
 
-@pytest.mark.slow
 def test_later_files_among_the_members_are_left_alone(
     flat, addresses, tmp_path, caplog, eventually
 ):
@@ -100,7 +101,6 @@ def test_later_files_among_the_members_are_left_alone(
     assert mine.items() <= content_of(flat).items()
 
 
-@pytest.mark.slow
 def test_a_file_under_a_name_that_the_member_needs_is_named(flat):
     for name in RESERVED:
         mine, top = put_files(flat, name), name.partition("/")[0]
@@ -111,7 +111,6 @@ def test_a_file_under_a_name_that_the_member_needs_is_named(flat):
     assert sql_in(flat, SELECT) == [(1,)]
 
 
-@pytest.mark.slow
 def test_commands_find_the_subfolder(data_dir):
     mine = put_files(data_dir, "sales.csv")
     sql_in(data_dir, CREATE)

@@ -14,6 +14,8 @@ from dqlite_node.data.manifest import MANIFEST, STATE
 from dqlite_node.data.recovery import Recovery
 from tests.support.directories import ENDINGS, script_in, sql_in
 
+pytestmark = pytest.mark.slow
+
 SELECT = "SELECT * FROM t"
 
 

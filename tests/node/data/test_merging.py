@@ -14,6 +14,8 @@ from dqlite_node.data.merging import MAX_SMALL, merge_segments
 from dqlite_node.process.placement import PRIVATE_LOG
 from tests.support.directories import content_of, sql_in
 
+pytestmark = pytest.mark.slow
+
 RUNS = 100
 
 
@@ -66,7 +68,6 @@ def test_a_damaged_segment_stays_as_it_is(used):
     assert content_of(used)[path.name] == damaged
 
 
-@pytest.mark.slow
 def test_a_private_member_keeps_little_log(data_dir, eventually):
     with App(data_dir):
         sql_in(

@@ -26,7 +26,7 @@ from tests.node.gate.test_request_filter import HELLO, connect, header, message
 from tests.support.echo import EchoEngine
 from tests.support.fakeserver import FakeServer, hang_up
 
-pytestmark = pytest.mark.versions
+pytestmark = [pytest.mark.slow, pytest.mark.versions]
 
 LEADER = HELLO + message(0)
 FAILURE = 0
