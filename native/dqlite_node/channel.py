@@ -6,7 +6,7 @@ directory. Each side checks which account the other one runs under.
 
 Messages are lines of JSON. Releases talk to each other here, so add keys, and change none.
 
-    user:   {"options", "inherited", "returns", "is_shared", "wants_subfolder", "release"}, once
+    user:   {"options", "inherited", "returns", "is_shared", "is_url", "has_waited", "release"}
     member: "accepted", to later users with the descriptor of its log; "refused"; or "ending"
     member: "state", at each change; it has `facts` once the member runs
     user:   {"stop": what to give away first, "seconds"}, or the end of file

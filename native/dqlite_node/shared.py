@@ -12,7 +12,7 @@ from typing import Any
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.util.layout import member_folder
-from dqlite_node.channel import Message, is_replaced
+from dqlite_node.channel import LEADERSHIP, Message, is_replaced
 from dqlite_node.control.supervisor import Supervisor
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.keywords import SupervisorOptions, member_options, with_roles
@@ -22,7 +22,7 @@ from dqlite_node.option import declared
 class SharedMember(Supervisor):
     """This process's use of the member of a directory; arguments and defaults as for `App`."""
 
-    _is_shared = _wants_subfolder = True
+    _is_shared = _is_url = True
 
     def __init__(
         self,
@@ -83,12 +83,13 @@ class SharedMember(Supervisor):
         return is_replaced(member_folder(self.data_dir), self.known_cluster.state)
 
     def _leave_old_directory(self) -> None:
+        """Leave the member, unless only a symbolic link to its directory has been removed."""
         state = self.known_cluster.state
         with suppress(NodeError):  # it has just ended by itself
             if is_replaced(state.get("folder", self.data_dir), state):
                 self.kill()
-            else:  # only a symbolic link has changed, and others may still use the member
-                self.stop()
+            elif self.data_dir.exists():  # the link leads elsewhere; others may keep the member
+                self._stop_process(LEADERSHIP)
 
     def _plan_restart(self) -> float | None:
         """Nobody waits for a private member whose directory is gone; a connect starts the next."""

@@ -132,6 +132,32 @@ def test_the_member_outlives_the_link_by_which_it_was_started(data_dir, tmp_path
         db.commit()
 
 
+@pytest.mark.slow
+def test_new_connections_follow_a_link(data_dir):
+    for name in ("blue", "green"):
+        sql_in(data_dir / name, f"CREATE TABLE t AS SELECT '{name}' AS n")
+    (link := data_dir / "link").symlink_to("blue")
+    with closing(connect(url_in(link))) as db:
+        db.execute(INSERT)
+        link.unlink()
+        assert sql_in(link, SELECT) == [("blue",)]
+        db.commit()
+        link.symlink_to("green")
+        assert sql_in(link, SELECT) == [("green",)]
+
+
+@pytest.mark.slow
+def test_a_script_does_not_keep_out_the_url_with_an_address(
+    data_dir, addresses, monkeypatch, caplog
+):
+    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 0.0)
+    sql_in(data_dir, CREATE, address=addresses[0])
+    with closing(connect(url_in(data_dir), connect_timeout=60)) as db:
+        assert "is now private" in caplog.text
+        sql_in(data_dir, INSERT, address=addresses[0])
+        assert db.execute(SELECT).fetchall() == [(1,)]
+
+
 def test_the_projects_modules_hide_no_library_from_the_member(tmp_path):
     for name in ("secrets", "yaml", "queue"):
         (tmp_path / f"{name}.py").write_text("KEY = 7\n")

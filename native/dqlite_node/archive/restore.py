@@ -82,8 +82,9 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         folder = find_folder(Path(source))
         is_member = "://" not in source and (has_log(folder) or (folder / "info.yaml").exists())
         if is_member:
-            check_not_mixed(folder)
-        yield [MemberHistory(LocalFiles(folder)) if is_member else Archive(source, key_file)]
+            yield [MemberHistory(LocalFiles(folder, check_not_mixed(folder)))]
+        else:
+            yield [Archive(source, key_file)]
         return
     with FileClient(source) as client:
         members = [each for each in client.cluster() if each.role != Role.SPARE]

@@ -51,11 +51,12 @@ def start_or_attach(
             return process
         waited = time.monotonic() - began
         is_late = waited > (LONGEST_CHANGE if timeout is None else timeout)
-        if error := _failure(process, is_patient=waited < PREDECESSOR and not is_late):
+        if error := _failure(process, is_patient=not (hello.get("has_waited") or is_late)):
             raise error
         if is_late:
             raise channel.in_use(hello["options"]["data_dir"])
         hello = {**hello, "inherited": process.answer.get("options", hello["inherited"])}
+        hello["has_waited"] = waited >= PREDECESSOR
         time.sleep(PAUSE)
 
 

@@ -125,7 +125,7 @@ class Supervisor:
     """Starts and stops a member, and starts it again when it has ended by itself; see `Node`."""
 
     _is_shared = False  # whether other processes may use the member, too
-    _wants_subfolder = False  # whether a new member takes one in an empty directory, too
+    _is_url = False  # whether a URL with `dir` has asked for it
 
     def __init__(
         self,
@@ -412,7 +412,7 @@ class Supervisor:
             "inherited": (inherits and self.known_cluster.options) or None,
             "returns": returns,
             "is_shared": self._is_shared,
-            "wants_subfolder": self._wants_subfolder,
+            "is_url": self._is_url,
             "release": __version__,
             "debug": _log.isEnabledFor(logging.DEBUG),
         }

@@ -18,7 +18,7 @@ from dqlite_node.errors import ArchiveError, NodeStartError
 
 _FLAG = "restoring"
 _OF_VOLUME = re.compile(r"backup-|lost\+found$")  #: what `recover` and ext4 put there
-_HINT = "wait for `dqlite-py restore`; if it was interrupted, empty the directory and run it again"
+_HINT = "wait for `dqlite-py restore`; if it was interrupted, run it again with an empty directory"
 
 
 @contextmanager

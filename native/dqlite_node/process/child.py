@@ -122,7 +122,7 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
     """Run the member until it is told to stop; NodeError, OSError."""
     if hello["returns"]:
         check_return(settings)
-    is_shared, wants_subfolder = hello["is_shared"], hello.get("wants_subfolder", False)
+    is_shared, wants_subfolder = hello["is_shared"], hello.get("is_url", False)
     folder = str(claim_folder(settings, is_shared=is_shared, wants_subfolder=wants_subfolder))
     settings = replace(settings, data_dir=folder)
     os.environ[channel.OWN_DIRECTORY] = folder

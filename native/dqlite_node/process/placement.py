@@ -91,6 +91,12 @@ def _move(settings: Settings, identity: Identity) -> None:
     new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
     clear_flag(Path(settings.data_dir, founding_wait.FILE))  # it waited under its old address
     move(settings, replace(new, address=settings.address))
+    if turns_private:
+        _log.warning(
+            "the only member of its cluster was at %s, and is now private: until it is started with"
+            " its former options, it opens no port, and has no archive unless one is given",
+            identity.address,
+        )
     _log.info(
         "member %s has kept its data from its old address %s", settings.address, identity.address
     )

@@ -41,6 +41,7 @@ class User:
         connection.setblocking(False)
         self.socket = connection
         self.standing: Standing | None = None  #: None until it is accepted
+        self.is_url = False  #: its connections follow the member to another address
         self.is_behind = False  #: it lacks the newest state
         self._received = self._unsent = b""
 
@@ -85,6 +86,7 @@ class Users:
         self._options, self._hello = options, hello
         self._parent = os.getppid()
         self._starter = User(starter)
+        self._starter.is_url = hello.get("is_url", False)
         self._users = [self._starter]
         self._state: Message = {}
         self._lock = threading.RLock()
@@ -226,17 +228,24 @@ class Users:
             return
         is_needed = bool(others or self._options["address"])
         verdict = compare(hello, self._options, is_needed=is_needed)
-        if is_unwanted({verdict.standing, *others}):
+        if is_unwanted({verdict.standing, *others}) or self._yields_to(hello):
             self._make_way()
             user.send("ending", options=self._options if is_needed else None)
         elif verdict.refusal:
             raise verdict.refusal
         else:
             user.standing, user.is_behind = verdict.standing, True
+            user.is_url = hello.get("is_url", False)
             start = os.fstat(LOG).st_size if "facts" in self._state else 0
             level = logging.INFO if verdict.standing is Standing.TOLERATES else logging.WARNING
             remark = {"remark": verdict.remark, "level": level}
             user.send("accepted", LOG, options=self._options, log=start, **remark)
+
+    def _yields_to(self, hello: Message) -> bool:
+        """Scripts with only `dir` must not keep out the application that has the full URL."""
+        brings_address = hello["options"]["address"] and not self._options["address"]
+        can_follow = all(user.is_url for user in self._accepted)
+        return bool(brings_address and can_follow and hello.get("has_waited"))
 
     def _make_way(self) -> None:
         if not self._is_ending:
