@@ -15,6 +15,7 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 from dqlite_dbapi import Busy, BusySnapshot, CommitUnknown, IntegrityError, ProgrammingError
 from dqlite_dbapi.aio import retry as aio_retry
+from tests.support.cancellation import raised_in_task
 
 
 @pytest.fixture
@@ -377,7 +378,7 @@ def test_a_task_that_is_cancelled_during_commit(single, database, proxy):
             proxy.mishaps[:] = [lambda: loop.call_soon_threadsafe(task.cancel)]
             with pytest.raises(asyncio.CancelledError) as caught:
                 await task
-            assert await aio_retry.was_applied(db, caught.value.__cause__.token)
+            assert await aio_retry.was_applied(db, raised_in_task(caught.value).__cause__.token)
             assert not db.in_transaction
 
     asyncio.run(scenario())

@@ -22,6 +22,7 @@ from sqlalchemy.util.concurrency import await_only
 
 import dqlite_dbapi
 from sqlalchemy_dqlite import run_transaction
+from tests.support.cancellation import raised_in_task
 from tests.support.swallow import SwallowingProxy
 
 pytestmark = pytest.mark.oldest
@@ -316,7 +317,7 @@ def test_a_cancelled_task_knows_its_token(single, database, url_for):
             await engine.dispose()
             return caught.value
 
-    token = asyncio.run(main()).__cause__.token
+    token = raised_in_task(asyncio.run(main())).__cause__.token
     with dqlite_dbapi.connect(single.addresses, database) as connection:
         assert dqlite_dbapi.was_applied(connection, token)
     connection.close()

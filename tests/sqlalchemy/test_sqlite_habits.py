@@ -87,4 +87,4 @@ def test_a_locked_database_says_so(make_engine, returning):
             other.exec_driver_sql(f"INSERT INTO item VALUES (2){returning}")
         assert time.monotonic() - begun >= 0.2
         assert str(caught.value.orig) == "database is locked"
-        assert caught.value.orig.sqlite_errorcode == sqlite3.SQLITE_BUSY
+        assert caught.value.orig.sqlite_errorcode == 5  # SQLITE_BUSY, which Python 3.10 lacks
