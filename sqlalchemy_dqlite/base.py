@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -32,6 +32,7 @@ from .member_holds import MemberHolds
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
 from .open_runs import note_second_connection, run_on_database_of
+from .pool_return import Connection as DqliteConnection
 from .pool_return import close_if_in_transaction, complete_rollback, needs_rollback
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
@@ -137,12 +138,18 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
         """Keep the pool from lending transactions or named locks, and a member from stopping."""
+        internals.set_connection_class(engine, DqliteConnection)
         event.listen(engine.pool, "reset", complete_rollback)
         event.listen(engine.pool, "checkin", close_if_in_transaction)
         event.listen(engine.pool, "checkin", close_if_locked)
         event.listen(engine.pool, "connect", MemberHolds(engine).on_connect)
         # For an Alembic that is imported later, and does not load our plugin.
         event.listen(engine.pool, "checkout", lambda *_: register_with_alembic())
+
+    def set_engine_execution_options(self, engine: Engine, opts: Mapping[str, Any]) -> None:
+        """Apply options to an engine, which may be a copy that `engine_created` has not seen."""
+        internals.set_connection_class(engine, DqliteConnection)
+        super().set_engine_execution_options(engine, opts)
 
     def transaction_settings(self, dbapi_connection: Any) -> TransactionSettings:
         """Return the settings of a driver connection, for reading and for changing them."""

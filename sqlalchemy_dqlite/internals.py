@@ -44,7 +44,7 @@ NAMES = {
     "sqlalchemy.dialects.sqlite.base": "SQLiteDialect._get_table_sql"
     " SQLiteDialect._resolve_type_affinity",
     "sqlalchemy.engine.base": "Connection._autobegin Connection._trans_context_manager"
-    " Connection.close Transaction.rollback",
+    " Connection._commit_impl Connection.close Engine._connection_cls Transaction.rollback",
     "sqlalchemy.engine.default": "DefaultDialect._get_server_version_info (_dbapi_connection)"
     " (_rowcount)",
     "sqlalchemy.engine.reflection": "Inspector._operation_context",
@@ -184,6 +184,11 @@ greenlet_spawn: Callable[..., Awaitable[Any]] = import_module("sqlalchemy.util")
 def execute_mutex(cursor: Any) -> Any:
     """Return the asyncio lock that an adapted cursor holds while it runs a statement."""
     return cursor._adapt_connection._execute_mutex
+
+
+def set_connection_class(engine: Any, kind: type[Connection]) -> None:
+    """Have `engine.connect()` return instances of `kind`."""
+    engine._connection_cls = kind
 
 
 def on_return_to_pool(connection: Connection, reset: Callable[[Any], None]) -> None:

@@ -159,3 +159,19 @@ def test_a_cancelled_task(members, url_for, other, event, reset):
 
     asyncio.run(main())
     assert other.execute("DELETE FROM t RETURNING id").fetchall() == [(2,)]
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio"])
+@pytest.mark.parametrize("opened", [Session, sa.Engine.connect])
+def test_a_commit_that_a_listener_refuses_is_never_stored(make_engine, other, opened):
+    engine = make_engine("&foreign_keys=true", pool_reset_on_return="commit")
+    for bind in (engine, engine.execution_options(dqlite_begin="immediate")):
+        with opened(bind) as user:
+            with failing(bind, "commit"):
+                user.execute(sa.text(GOOD))
+                user.commit()
+            user.rollback()
+            assert_nothing_is_left(engine, other)
+            user.execute(sa.text(PARENT))
+            user.commit()
+        assert other.execute("DELETE FROM t RETURNING id").fetchall() == [(2,)]
