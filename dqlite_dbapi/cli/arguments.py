@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import re
 
 import click
 
 from dqlite_dbapi import Error, Options, parse_options
 from dqlite_dbapi.cli.help_text import argument
-from dqlite_dbapi.options import is_url
 from dqlite_dbapi.own_member import hold_for
+
+_ANY_SCHEME = re.compile(r"\s*\ufeff?\w[\w+-]+:/")
 
 
 def read_url(text: str) -> Options:
@@ -43,7 +45,7 @@ class UrlCommand(click.Command):
             if not lacks_url or "-" in given or not os.environ.get("DQLITE_URL"):
                 raise
             # A URL that was refused must not become a statement or a file for another database.
-            if is_url(str(self.make_parser(ctx).parse_args(list(given))[0].get("url"))):
+            if _ANY_SCHEME.match(str(self.make_parser(ctx).parse_args(list(given))[0].get("url"))):
                 raise
             first = error
         try:

@@ -42,3 +42,12 @@ def test_a_database_in_the_query_string_replaces_no_other(
         assert result.exit_code == 64
         assert f"is in '{database}'" in result.stderr
     assert "Momo" in run("sql", "SELECT title FROM book").stdout
+
+
+@pytest.mark.parametrize("start", ["dqlit://", "postgresql+psycopg://", "dqlite:/"])
+def test_a_mistyped_url_is_no_statement_and_no_file(run, books, start, monkeypatch):
+    monkeypatch.setenv("DQLITE_URL", books)
+    for command in ("sql", "dump"):
+        result = run(command, f"{start}ann:sesame@db1/app")
+        assert result.exit_code == 64
+        assert "sesame" not in result.output
