@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
 _Method = TypeVar("_Method", bound=Callable[..., None])
+#: `App._adopt` replaces this host. Without one, an engine would take options from `$DQLITE_URL`.
+_NO_HOST = "app.invalid"
 #: Those whose `url` was asked for, until they are closed: a text cannot keep an object.
 _in_use_by_url: set[App] = set()
 
@@ -207,7 +209,7 @@ class App(EarlierApp):
         """Make a SQLAlchemy engine for a database of this cluster; options of `create_engine`."""
         from sqlalchemy import create_engine
 
-        engine = create_engine("dqlite+dbapi://", **options)
+        engine = create_engine(f"dqlite+dbapi://{_NO_HOST}", **options)
         self._adopt(engine, database, options.get("connect_args", {}))
         return engine
 
@@ -215,7 +217,7 @@ class App(EarlierApp):
         """Make an engine for asyncio, as `engine` does; options of `create_async_engine`."""
         from sqlalchemy.ext.asyncio import create_async_engine
 
-        engine = create_async_engine("dqlite+aio://", **options)
+        engine = create_async_engine(f"dqlite+aio://{_NO_HOST}", **options)
         self._adopt(engine.sync_engine, database, options.get("connect_args", {}))
         return engine
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from dqlite_node.credentials import SECRET_OPTIONS, with_secret
 from dqlite_node.errors import NodeError
-from dqlite_node.option import check_values, option
+from dqlite_node.option import check_values, declared, option
 
 PATH_OPTIONS = ("archive", "archive_key", "secret_file")
 _ROLE_KEYWORDS = ("voters", "standbys", "weight", "adjust_interval")
@@ -39,6 +39,9 @@ class SupervisorOptions:
     )  # fmt: skip
 
     def __post_init__(self) -> None:
+        for name, each in declared(self).items():
+            if getattr(self, name) is None:  # stands for the default, as in `Settings`
+                object.__setattr__(self, name, each.default)
         check_values(self)
 
 

@@ -54,7 +54,16 @@ def test_a_wrong_number_is_named_by_app_and_url(name):
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("auto_recovery", "no"), ("bootstrap", "no"), ("join_role", 3), ("launcher", "nice")],
+    [
+        ("auto_recovery", "no"),
+        ("bootstrap", "no"),
+        ("join_role", 3),
+        ("launcher", "nice"),
+        ("kept_log", 1e7),
+        ("min_free", 1e9),
+        ("pool_threads", 4.0),
+        ("tls", True),
+    ],
 )
 def test_a_wrong_value(name, value):
     with pytest.raises(NodeError, match=f"{name} must be"):
@@ -62,7 +71,7 @@ def test_a_wrong_value(name, value):
 
 
 @pytest.mark.parametrize(
-    "given", [{}, {"adjust_interval": 2, "archive": "a", "extensions": ["./e.so"], "min_free": 1e9}]
+    "given", [{}, {"adjust_interval": 2, "archive": "a", "extensions": ["./e.so"], "min_free": 1}]
 )
 def test_app_and_url_ask_for_the_same_member(given):
     of_app = read_options(App("unused", **given).node._wanted_options())
@@ -95,3 +104,19 @@ def test_signatures_show_the_declared_defaults(owner):
 def test_an_empty_path_switches_nothing_off(name):
     with pytest.raises(NodeError, match=f"{name} is empty"):
         Node("127.0.0.1:9001", "unused", **{"archive": "folder", name: ""})
+
+
+def test_none_stands_for_the_default(tmp_path):
+    with App(tmp_path, **dict.fromkeys(OPTIONS)) as app:
+        assert app.node.is_running
+    assert not app.node.is_running
+
+
+def test_an_engine_of_app_takes_nothing_from_the_variable(tmp_path, monkeypatch):
+    monkeypatch.setenv("DQLITE_URL", "dqlite://other/app?timezone=utc&foreign_keys=true")
+    with App(tmp_path) as app:
+        engine = app.engine("app")
+        with engine.connect() as connection:
+            assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 0
+        engine.dispose()
+        assert engine.dialect.timezone is app.async_engine("app").dialect.timezone is None
