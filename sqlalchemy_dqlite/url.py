@@ -9,6 +9,7 @@ from sqlalchemy.exc import ArgumentError
 
 from dqlite_dbapi import Error, parse_options
 from dqlite_dbapi.options.declaration import DECLARED
+from dqlite_dbapi.options.parser import with_default_url
 from dqlite_dbapi.options.url import UrlParts, check_url_name, interpret
 
 if TYPE_CHECKING:
@@ -25,7 +26,9 @@ def read_url(url: URL) -> tuple[dict[str, Any], str | None]:
     Raises `ArgumentError` for an unknown option, and for a bad value or address.
     """
     try:
-        addresses, database, given, timezone = interpret(_parts(url), for_engine=True)
+        target = interpret(_parts(url), for_engine=True)
+        addresses, database, given, _ = target
+        timezone = with_default_url(target, {}).timezone
         login = {name: given.pop(name) for name in _LOGIN if name in given}
         if "target" in given:  # it would be taken for the first argument
             raise ArgumentError("in the URL: unknown option 'target'; name members with host=")
@@ -34,6 +37,8 @@ def read_url(url: URL) -> tuple[dict[str, Any], str | None]:
         raise ArgumentError(f"in the URL: {error}") from error
     # Keywords that only `sqlite3` needs, such as `check_same_thread`, are accepted and left out.
     options = {name: getattr(parsed, name) for name in given if name in parsed.given}
+    if parsed.foreign_keys is not None:  # also from $DQLITE_URL: it replaces the dialect's default
+        options["foreign_keys"] = parsed.foreign_keys
     if addresses:
         options["target"] = addresses
     if database:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import InitVar, dataclass, field, fields
-from functools import wraps
+from functools import cached_property, wraps
 from itertools import takewhile
 from typing import Any, NamedTuple, TypeVar
 
@@ -62,7 +62,16 @@ def _recording(cls: type[T]) -> type[T]:
         vars(self)["_given"] = frozenset(passed).union(keywords.get("_given", ()))
 
     cls.__init__ = record  # type: ignore[assignment,method-assign]
+    # Pickles of earlier releases have no record, nor have subclasses with their own constructor.
+    fallback = cls._given = cached_property(_changed_fields)  # type: ignore[attr-defined]
+    fallback.__set_name__(cls, "_given")
     return cls
+
+
+def _changed_fields(options: Options) -> frozenset[str]:
+    return frozenset(
+        each.name for each in fields(Options) if getattr(options, each.name) != each.default
+    )
 
 
 @_recording

@@ -27,13 +27,15 @@ MAX_NAME = 255
 _MAX_PORT = 65535
 #: Characters that no host name contains. They show, for example, a list where one host is expected.
 _NO_HOST = frozenset(" ,;/?#@[]\\\"'")
+#: A pattern for hosts in one pair of brackets; IPv6 addresses among them have their own.
+BRACKETED = r"\[((?:[^\[\]]|\[[^\[\]]*\])+)\]"
 _IPV6 = re.compile("[0-9a-fA-F:.]+(%.+)?")
 
 
 def split_list(text: str) -> list[str]:
     """Split `h1:p,h2:p`, which may stand in brackets."""
-    if text.startswith("[") and text.endswith("]") and "," in text:
-        text = text[1:-1]
+    if "," in text and (found := re.fullmatch(BRACKETED, text)):
+        text = found[1]
     return [part.strip() for part in text.split(",") if part.strip()]
 
 

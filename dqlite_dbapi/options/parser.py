@@ -121,11 +121,16 @@ def _read_target(
         return Target([] if source is None else _listed(source), database, {})
     parts = split_url(source)
     url = interpret(parts, database)
-    if url.addresses or parts.scheme == "dqlite" or target is None:
+    return url if parts.scheme == "dqlite" or target is None else with_default_url(url, keywords)
+
+
+def with_default_url(url: Target, keywords: Mapping[str, object]) -> Target:
+    """Complete an engine's URL from `$DQLITE_URL`, if it has neither a host nor `dir`."""
+    if url.addresses:
         return url
-    # An engine passes no target for a URL without a host. Find the cluster that it finds.
     base = _read_target(None, url.database, {**url.options, **keywords})
-    return base._replace(options=_overridden(base.options, url.options))
+    options = _overridden(base.options, url.options)
+    return base._replace(options=options, timezone=url.timezone or base.timezone)
 
 
 def _listed(target: str | Iterable[str]) -> list[str]:

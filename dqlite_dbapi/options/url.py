@@ -12,18 +12,26 @@ from urllib.parse import parse_qs, quote, unquote
 
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options.declaration import DECLARED
-from dqlite_dbapi.options.names import DEFAULT_DATABASE, DIR_HINT, parse_address, split_list
+from dqlite_dbapi.options.names import (
+    BRACKETED,
+    DEFAULT_DATABASE,
+    DIR_HINT,
+    parse_address,
+    split_list,
+)
 from dqlite_dbapi.util.redaction import shown_url
 
 #: The names of the dialects. The driver accepts them all.
 SCHEMES = ("dqlite", "dqlite+dbapi", "dqlite+aio", "sqlite+dqlite", "sqlite+aiodqlite")
 #: The sets of SQL functions that come with this package: the only `functions` that a URL may name.
 BUILT_IN_FUNCTIONS = ("django", "peewee")
+#: Options whose values add up if a URL has them several times.
+LIST_OPTIONS = tuple(name for name, option in DECLARED.items() if option.type.is_list)
 #: Options that the driver refuses to find twice. Of others, it uses the last value.
 _ONLY_ONCE = ("dir", "address", "bind_address", "user", "password")
 _START = re.compile(r"\s*\ufeff?(\w+\+)?(aio)?dqlite(\+\w+)?://", re.IGNORECASE)
 #: Hosts, and the one port that SQLAlchemy allows after them.
-_IN_BRACKETS = re.compile(r"\[((?:[^\[\]]|\[[^\[\]]*\])+)\](?::([0-9]+))?")
+_IN_BRACKETS = re.compile(rf"{BRACKETED}(?::([0-9]+))?")
 _WITH_ONE_PORT = re.compile(r"([^:]+):([0-9]+)")
 #: What a name has if something else follows a URL: a line end, a comment, an option, or what
 #: stands around it in a text, such as a quotation mark or an invisible blank of a web page.
@@ -149,7 +157,7 @@ def _database(path: str, names: list[str], for_engine: bool) -> str | None:
     where = f"what the driver and dqlite-py have written with this URL is in {used!r}"
     if not path:
         where += f", and what SQLAlchemy has written is in {other!r}"
-    remedy = f"remove database=, and write dqlite://host:port/{quote(used)} or .../{quote(other)}"
+    remedy = f"remove database=, and make the URL's path /{quote(used)} or /{quote(other)}"
     raise InterfaceError(
         f"the URL is ambiguous: it has database={other}, but also means the database {used!r}",
         hint=remedy if for_engine else f"{where}; {remedy}",
@@ -158,21 +166,25 @@ def _database(path: str, names: list[str], for_engine: bool) -> str | None:
 
 def _value(name: str, values: Sequence[str], for_engine: bool) -> str:
     """Return the one value of an option, from all that the URL has for it."""
-    option = DECLARED.get(name)
-    if option and option.type.is_code:
-        raise InterfaceError(f"option {name} cannot be given in a URL; pass it as a keyword")
-    if option and option.type.is_list:
+    if name in LIST_OPTIONS:
         values = [",".join(values)]
     if len(values) > 1 and (for_engine or name in _ONLY_ONCE):
         raise InterfaceError(f"option {name} is given twice in the URL", hint="remove one of them")
-    value = values[-1]
+    check_url_option(name, values[-1])
+    return values[-1]
+
+
+def check_url_option(name: str, value: str) -> None:
+    """Raise `InterfaceError` for an option that is code or loads code: a URL may not have it."""
+    option = DECLARED.get(name)
+    if option and option.type.is_code:
+        raise InterfaceError(f"option {name} cannot be given in a URL; pass it as a keyword")
     if name == "functions" and not set(split_list(value)).issubset(BUILT_IN_FUNCTIONS):
         raise InterfaceError(
             f"option functions is {shown_url(value)!r}, but a URL cannot load code: it may only"
             f" name {' and '.join(BUILT_IN_FUNCTIONS)}",
             hint="pass functions=[...] as a keyword, or in SQLAlchemy's connect_args",
         )
-    return value
 
 
 def _is_address(text: str) -> bool:

@@ -13,7 +13,14 @@ import pytest
 from dqlite_dbapi import Client
 from dqlite_dbapi.aio import AsyncClient
 from dqlite_dbapi.errors import InterfaceError
-from dqlite_dbapi.options import Options, parse
+from dqlite_dbapi.options import (
+    BUILT_IN_FUNCTIONS,
+    LIST_OPTIONS,
+    Options,
+    check_url_name,
+    check_url_option,
+    parse,
+)
 from dqlite_dbapi.options.declaration import DECLARED
 
 pytestmark = pytest.mark.versions
@@ -289,3 +296,21 @@ def test_options_may_be_the_target():
 def test_isolation_level_decides_begin_and_autocommit(given, begin, autocommit):
     for options in (parse("h", **given), parse(parse("h"), **given)):
         assert (options.begin, options.autocommit) == (begin, autocommit)
+
+
+@pytest.mark.parametrize("copied", [parse, lambda each: parse(dataclasses.replace(each))])
+def test_options_without_a_record_keep_their_cluster(copied):
+    wanted = parse("dqlite://h:1/shop?timeout=3")
+    earlier = copy.copy(wanted)
+    del vars(earlier)["_given"]  # as in a pickle of 0.2.0
+    subclass = dataclasses.make_dataclass("Subclass", [], bases=(Options,), frozen=True)
+    for options in (earlier, subclass(("h:1",), "shop", timeout=3)):
+        assert (copied(options), copied(options).given) == (wanted, wanted.given)
+
+
+def test_the_released_checks_of_urls():
+    assert (BUILT_IN_FUNCTIONS, LIST_OPTIONS) == (("django", "peewee"), ("cluster", "functions"))
+    with pytest.raises(InterfaceError, match="cannot load code"):
+        check_url_option("functions", "app:register")
+    with pytest.raises(InterfaceError, match="not a plain database name"):
+        check_url_name("app&timeout=1")

@@ -252,3 +252,25 @@ def test_the_driver_finds_the_cluster_of_an_engine_without_a_host(rest, monkeypa
     driver, dialect = readings(f"sqlite+dqlite://{rest}")
     assert driver == dialect
     assert driver.addresses == (() if "dir" in rest else (B,))
+
+
+@pytest.mark.parametrize(
+    ("rest", "timezone", "keys"),
+    [
+        ("", "utc", True),
+        ("/db?timezone=naive&foreign_keys=false", "naive", False),
+        ("/db?dir=data", None, False),
+        (A, None, False),
+    ],
+)
+def test_the_dialects_options_in_the_variable(rest, timezone, keys, monkeypatch):
+    monkeypatch.setenv("DQLITE_URL", f"dqlite://{B}/app?timezone=utc&foreign_keys=true")
+    engine = create_engine(f"dqlite://{rest}")
+    _, options = engine.dialect.create_connect_args(engine.url)
+    assert (engine.dialect.timezone, options["foreign_keys"]) == (timezone, keys)
+
+
+@pytest.mark.parametrize("hosts", ["[::1]:1,[::2]", "[[::1]:1,[::2]]"])
+def test_a_list_of_ipv6_hosts(hosts):
+    driver, dialect = readings(f"dqlite:///db?host={hosts}")
+    assert driver.addresses == dialect.addresses == ("[::1]:1", "[::2]:9001")
