@@ -39,6 +39,7 @@ store = Store()
 
 
 @pytest.mark.slow
+@pytest.mark.versions
 @pytest.mark.parametrize("ending", ["db.execute('COMMIT')", LATE_COMMIT], ids=["early", "late"])
 def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending):
     assert script_in(data_dir, CREATE, "BEGIN", INSERT, ending=ending).stderr == ""

@@ -13,6 +13,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
+from zlib import crc32
 
 from dqlite_dbapi.util.durable import sync
 from dqlite_dbapi.util.escaping import shell_words
@@ -69,7 +70,8 @@ def write_manifest(directory: Path) -> None:
         if committed := read_committed(LocalFiles(directory)):
             sync(directory / COMMITTED)
         if len(_states(directory)) == 1:
-            _write(directory, json.dumps(_Manifest(committed, _sizes(directory))._asdict()))
+            text = json.dumps(_Manifest(committed, _sizes(directory))._asdict())
+            _write(directory, f"{text}\n{crc32(text.encode())}\n")
 
 
 def check_not_mixed(directory: Path) -> list[str]:
@@ -112,10 +114,12 @@ def _sizes(directory: Path) -> dict[str, int]:
 
 
 def _read(directory: Path) -> _Manifest | None:
-    """Return the manifest, if it is whole and describes a state that the directory has."""
+    """Return the manifest, if it is intact and describes a state that the directory has."""
     with suppress(OSError, ValueError, TypeError):
-        manifest = _Manifest(**json.loads((directory / MANIFEST).read_bytes()))
-        if any(each.name in manifest.sizes for each in _states(directory)):
+        text, checksum = (directory / MANIFEST).read_bytes().splitlines()
+        manifest = _Manifest(**json.loads(text))
+        is_intact = crc32(text) == int(checksum)
+        if is_intact and any(each.name in manifest.sizes for each in _states(directory)):
             return manifest
     return None
 

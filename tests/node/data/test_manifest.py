@@ -64,3 +64,10 @@ def test_a_copy_that_cannot_be_checked_is_refused_by_all(copy, data_dir, present
         survey(str(data_dir))
     with Recovery([data_dir], print) as recovery, pytest.raises(Error, match="put over it"):
         recovery.prepare()
+
+
+def test_a_damaged_manifest_stops_no_start(copy, data_dir):
+    copy("old")
+    path = member_folder(data_dir) / MANIFEST
+    path.write_text(path.read_text().replace('"committed": ', '"committed": 9'))
+    assert sql_in(data_dir, SELECT) == [(1,)]
