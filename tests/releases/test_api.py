@@ -7,7 +7,7 @@ import pytest
 
 from tests.releases.api import compare, surfaces
 from tests.releases.marks import each_release
-from tests.releases.programs.surface import of_call, of_command
+from tests.releases.programs.surface import of_call, of_class, of_command
 
 
 @each_release()
@@ -21,6 +21,10 @@ def test_the_public_api_is_kept(release, python_of):
         "dqlite_node.Node takes the keyword network_latency_ms",
         "dqlite-py sql takes --format csv",
         "the entry point dqlite.aio of sqlalchemy.dialects loads",
+        "sqlalchemy_dqlite.aio.AsyncDqliteDialect exists",
+        "engines take the execution option isolation_level",
+        "members have the default 0 for failure_domain",
+        "the extra alembic exists",
     }
     broken = compare(before, now)
     assert not broken, "\n".join(broken)
@@ -41,6 +45,22 @@ def test_the_public_api_is_kept(release, python_of):
 def test_changes_of_a_signature(changed, found):
     broken = compare(set(of_call("f", lambda a, b=1, *, c=2: 0)), set(of_call("f", changed)))
     assert found in broken if found else not broken
+
+
+def test_a_property_that_becomes_a_method_is_a_break():
+    before, now = (
+        set(of_class("C", type("C", (), {"__module__": "dqlite_dbapi", "closed": closed})))
+        for closed in (property(lambda self: False), lambda self: False)
+    )
+    assert compare(before, now) == ["no longer true: C.closed is read without a call"]
+
+
+def test_a_renamed_variable_is_a_break():
+    before, now = (
+        set(of_command("run", click.Command("run", params=[click.Option(["--url"], envvar=name)])))
+        for name in ("OLD", "NEW")
+    )
+    assert compare(before, now) == ["no longer true: run reads the variable OLD"]
 
 
 def test_a_removed_flag_is_a_break_and_an_added_one_is_not():

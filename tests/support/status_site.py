@@ -16,9 +16,9 @@ from dqlite_dbapi.cli import exit_status
 
 
 @contextmanager
-def served(url: str, *options: str) -> Iterator[str]:
+def served(url: str, *options: str, python: str = sys.executable) -> Iterator[str]:
     """Serve on a free port; gives the address of the page."""
-    words = (sys.executable, "-m", "dqlite_dbapi", "serve-status", url, "--port", "0")
+    words = (python, "-m", "dqlite_dbapi", "serve-status", url, "--port", "0")
     quick = ("--interval", "0.2", "--timeout", "2")
     with subprocess.Popen([*words, *quick, *options], stdout=subprocess.PIPE, text=True) as process:
         try:

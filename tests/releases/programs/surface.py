@@ -6,6 +6,7 @@ code declares its options. `all` includes the names that are not public.
 
 from __future__ import annotations
 
+import dataclasses
 import dis
 import enum
 import inspect
@@ -27,6 +28,8 @@ PUBLIC = {
     "sqlalchemy_dqlite": "aio alembic alembic_plugin base dbapi locks retry url",
     "dqlite_node": "app errors exceptions local local_cluster node pytest_plugin tls",
 }
+#: Extras for work on the project itself.
+OWN_EXTRAS = {"bench", "demo", "dev", "fuzz", "servers", "site", "test", "test-core"}
 PROTOCOLS = re.compile(r"__(a?(enter|exit|iter|next)|await|call|getitem|len)__")
 PLAIN = (str, bytes, int, float, bool, type(None))
 ADDRESS = "127.0.0.1:9001"  # only parsed
@@ -102,8 +105,10 @@ def of_class(name: str, kind: type) -> Iterator[str]:
             found = inspect.getattr_static(kind, each, None)
             if inspect.isfunction(found) or isinstance(found, (staticmethod, classmethod)):
                 yield from of_call(f"{name}.{each}", getattr(kind, each), inspect.isfunction(found))
-            elif not isinstance(found, property) or found.fset:
-                yield f"{name}.{each} can be set"
+            else:
+                yield f"{name}.{each} is read without a call"
+                if not isinstance(found, property) or found.fset:
+                    yield f"{name}.{each} can be set"
 
 
 def of_module(path: str, words: set[str], is_all: bool) -> Iterator[str]:
@@ -141,6 +146,8 @@ def of_command(name: str, command: click.Command) -> Iterator[str]:
         labels = place or [*each.opts, *each.secondary_opts]
         if each.required:
             yield f"{name} requires {labels[0]}"
+        variables = [each.envvar] if isinstance(each.envvar, str) else each.envvar or ()
+        yield from (f"{name} reads the variable {one}" for one in variables)
         for label in labels:
             is_flag = getattr(each, "is_flag", False)
             yield f"{name} takes {label}{' without a value' if is_flag else ''}"
@@ -185,6 +192,7 @@ def of_options(words: list[str]) -> Iterator[str]:
 
     from dqlite_dbapi.options import parse
     from dqlite_node import App, Node
+    from dqlite_node.settings import Settings
 
     options = keywords_of(partial(parse, ADDRESS), words)
     for name, keywords in {
@@ -193,6 +201,11 @@ def of_options(words: list[str]) -> Iterator[str]:
         "dqlite_node.App": keywords_of(partial(App, "data", ADDRESS), words),
     }.items():
         yield from (f"{name} takes the keyword {each}" for each in keywords)
+    for field in dataclasses.fields(Settings):
+        if field.name in words and field.default is not None and type(field.default) in PLAIN:
+            yield f"members have the default {field.default!r} for {field.name}"
+    for each in create_engine(URLS[0]).dialect.connection_characteristics:
+        yield f"engines take the execution option {each}"
     for name, read in {"dqlite_dbapi.connect": parse, "create_engine": create_engine}.items():
         yield from of_urls(name, read, [*options, "host"])
         for option in ("begin", "consistency", "isolation_level", "timezone"):
@@ -210,10 +223,15 @@ def facts(words: set[str], is_all: bool) -> Iterator[str]:
     yield from of_command("dqlite-py", import_module("dqlite_dbapi.cli.main").cli)
     yield from of_command("python -m dqlite_node", import_module("dqlite_node.__main__").cli)
     yield from of_options([each for each in words if re.fullmatch("[a-z][a-z_]+", each)])
-    for point in metadata.distribution("dqlite-python").entry_points:
+    distribution = metadata.distribution("dqlite-python")
+    extras = set(distribution.metadata.get_all("Provides-Extra")) - OWN_EXTRAS
+    yield from (f"the extra {each} exists" for each in extras)
+    for point in distribution.entry_points:
         with suppress(ImportError, AttributeError):
             point.load()
             yield f"the entry point {point.name} of {point.group} loads"
+            if point.group == "sqlalchemy.dialects":  # programs derive their own from these
+                yield f"{point.module}.{point.attr} exists"
 
 
 if __name__ == "__main__":
