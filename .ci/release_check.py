@@ -7,6 +7,7 @@ code. Logs and results are in build/release; remove that folder to run everythin
 from __future__ import annotations
 
 import argparse
+import fcntl
 import hashlib
 import json
 import os
@@ -14,8 +15,8 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import NamedTuple
@@ -25,8 +26,11 @@ PASSED = "passed"
 #: Variables that change what a step checks, or for how long.
 SETTINGS = re.compile(
     r"PYTHON|VENV|SQLALCHEMY|BASE|SMALL|SANITIZER|PYTEST_ADDOPTS|DQLITE_\w+"
-    r"|COMMITS|EXAMPLES|FAULTS|KILLS|MINUTES|RESTARTS|ROUNDS|SCRIPTS"
+    r"|COMMITS|EXAMPLES|FAULTS|KILLS|MINUTES|RESTARTS|ROUNDS|SCRIPTS|SECONDS|SEED|TEST_SEED"
+    r"|BETWEEN_KILLS|FIRST_EXAMPLE|LARGEST|SYSTEM_PAGE|WINDOWS_PYTHON|CC|CFLAGS|CPPFLAGS|LDFLAGS"
 )
+#: make would hand this program's ARGS on to each step. No test may be skipped.
+STEP_VARIABLES = {"ARGS": "", "MAKEFLAGS": "", "REQUIRE_ROOT": "1", "REQUIRE_HISTORY": "1"}
 #: Targets of the Makefile with their arguments, roughly from the shortest to the longest.
 TARGETS = (
     *("lint", "types", "docs", "api", "audit", "demo", "browser", "test", "newest", "oldest"),
@@ -90,18 +94,30 @@ def stored_result(name: str, current: str) -> Result:
     return result if result.fingerprint == current else Result("code changed")
 
 
-def run_step(name: str, command: str) -> None:
+@contextmanager
+def locked() -> Iterator[int]:
+    """Wait for other runs. A step inherits this descriptor, since it can outlive its run."""
+    with (FOLDER / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print(f"waiting for a step of another run: see fuser -v {lock.name}", flush=True)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield lock.fileno()
+        fcntl.flock(lock, fcntl.LOCK_UN)  # also for daemons that a finished step has left
+
+
+def run_step(name: str, command: str, lock: int) -> None:
     """Run a step with its output in a log, and store its result."""
     record, log = FOLDER / f"{name}.json", FOLDER / f"{name}.log"
     record.unlink(missing_ok=True)
     print(f"{time.strftime('%H:%M')} {command} > {log}", flush=True)
-    # make would hand this program's ARGS on to each step. No test may be skipped for lack of root.
-    environment = {**os.environ, "ARGS": "", "MAKEFLAGS": "", "REQUIRE_ROOT": "1"}
     before, started = fingerprint(), time.monotonic()
     with log.open("wb") as output:
         status = subprocess.call(
             ["/bin/sh", "-c", command],
-            env=environment,
+            env=os.environ | STEP_VARIABLES,
+            pass_fds=[lock],
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -134,8 +150,9 @@ def main(steps: Mapping[str, str], arguments: Sequence[str]) -> int:
     FOLDER.mkdir(parents=True, exist_ok=True)
     with suppress(KeyboardInterrupt):
         for name in chosen:
-            if given.names or stored_result(name, fingerprint()).outcome != PASSED:
-                run_step(name, steps[name])
+            with locked() as lock:
+                if given.names or stored_result(name, fingerprint()).outcome != PASSED:
+                    run_step(name, steps[name], lock)
     current = fingerprint()
     results = {name: stored_result(name, current) for name in steps}
     print_table(results)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import runpy
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -71,6 +72,28 @@ def test_it_is_resumed_after_ctrl_c(check, monkeypatch):
     assert check(**steps) == (0, "bc", ["passed"] * 3)
 
 
+def test_it_waits_for_the_step_of_a_run_that_was_killed(check):
+    def start(step):
+        code = (
+            f"import runpy; runpy.run_path({RUNNER['__file__']!r})['main']({{'a': {step!r}}}, [])"
+        )
+        return subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True)
+
+    shell("mkfifo build/pipe")
+    with start("kill -9 $PPID; cat build/pipe >build/done") as killed:
+        assert killed.wait() == -9
+    with start("grep finished build/done") as resumed:
+        first_line = resumed.stdout.readline()
+        Path("build/pipe").write_text("finished")
+        resumed.communicate()
+    assert first_line.startswith("waiting for a step of another run")
+    assert check(a="true") == (0, "", ["passed"])
+
+
+def test_steps_may_skip_no_test(check):
+    assert check(a='test "$REQUIRE_ROOT" && test "$REQUIRE_HISTORY"') == (0, "a", ["passed"])
+
+
 @pytest.mark.parametrize(
     "change",
     ["echo 2 >code", f"echo 2 >code; {COMMIT}", "rm code", "touch new", "echo 2 >untracked"],
@@ -83,10 +106,11 @@ def test_results_of_other_code_do_not_count(check, change):
     assert check(a="true") == (0, "a", ["passed"])
 
 
-def test_results_of_a_shortened_run_do_not_count(check, monkeypatch):
-    monkeypatch.setenv("MINUTES", "1")
+@pytest.mark.parametrize("variable", ["MINUTES", "LARGEST", "SEED"])
+def test_results_of_a_shortened_run_do_not_count(check, monkeypatch, variable):
+    monkeypatch.setenv(variable, "1")
     check(a="true")
-    monkeypatch.delenv("MINUTES")
+    monkeypatch.delenv(variable)
     assert check(a="true") == (0, "a", ["passed"])
 
 

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.releases.builds import LAST, PROGRAMS, ROOT, interpreter, missing_history, run
+from tests.releases.builds import LAST, PROGRAMS, ROOT, interpreter, reason_to_skip, run
 
 MANUAL = ("docs/how-to", "docs/reference", ":!*code-map.md", ":!*glossary.md", ":!*contribute.md")
 
@@ -38,7 +38,7 @@ def surfaces(commit: str, python: Path) -> tuple[set[str], set[str]]:
 
 def main(ref: str | None = None) -> int:
     """Print what differs; 1 if anything does."""
-    if not ref and (reason := missing_history(LAST.commit)):
+    if not ref and (reason := reason_to_skip(LAST.commit)):
         print(f"skipped: {reason}")
         return 0
     commit = run("git", "rev-list", "-1", ref or LAST.commit, "--", cwd=ROOT).strip()

@@ -49,16 +49,28 @@ def run(*command: str | Path, **options: Any) -> str:
 
 
 def missing_history(commit: str, root: Path = ROOT) -> str | None:
-    """Say why this copy cannot have a commit. A full clone has no excuse: its build fails."""
+    """Say why this copy lacks a commit. A wrong line in releases.txt is no reason: it must fail."""
     needs = f"release {commit[:7]} is built from git, but"
     if not (root / ".git").exists():
         return f"{needs} this copy has no .git: use a clone"
     if not shutil.which("git"):
         return f"{needs} git is not installed"
-    is_shallow = run("git", "rev-parse", "--is-shallow-repository", cwd=root).strip() == "true"
-    if is_shallow and commit not in run("git", "rev-list", "--all", cwd=root):
+    commits = run("git", "rev-list", "--all", cwd=root).split()
+    if commit in commits:
+        return None
+    if run("git", "rev-parse", "--is-shallow-repository", cwd=root).strip() == "true":
         return f"{needs} this clone is shallow: run git fetch --unshallow"
+    if not any(each.commit in commits for each in RELEASES):
+        return f"{needs} this repository has none of the releases: fetch the project's history"
     return None
+
+
+def reason_to_skip(commit: str, root: Path = ROOT) -> str | None:
+    """Return `missing_history`; with REQUIRE_HISTORY=1, raise it as a RuntimeError."""
+    reason = missing_history(commit, root)
+    if reason and os.environ.get("REQUIRE_HISTORY"):
+        raise RuntimeError(reason)
+    return reason
 
 
 def interpreter(release: Release, folder: Path) -> Path:

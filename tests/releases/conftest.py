@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases.builds import LAST, Release, interpreter, missing_history
+from tests.releases.builds import LAST, Release, interpreter, reason_to_skip
 
 
 @pytest.fixture(scope="session")
@@ -18,7 +18,7 @@ def python_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], P
 
     @cache
     def python_of(release: Release) -> Path:
-        if reason := missing_history(release.commit):
+        if reason := reason_to_skip(release.commit):
             pytest.skip(reason)
         return interpreter(release, tmp_path_factory.mktemp("release"))
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases.builds import CACHE, LAST, missing_history, run
+from tests.releases.builds import CACHE, LAST, missing_history, reason_to_skip, run
 from tests.releases.marks import BUILD_TIMEOUT
 
 
@@ -18,12 +18,16 @@ def test_the_interpreter_imports_the_release(last_python, module):
     assert Path(file).is_relative_to(CACHE / LAST.commit)
 
 
-def test_a_copy_without_history_says_so(tmp_path):
-    assert "has no .git" in missing_history(LAST.commit, tmp_path)
+def test_a_copy_without_history_says_so(tmp_path, monkeypatch):
+    monkeypatch.delenv("REQUIRE_HISTORY", raising=False)
+    assert "has no .git" in reason_to_skip(LAST.commit, tmp_path)
+    monkeypatch.setenv("REQUIRE_HISTORY", "1")
+    with pytest.raises(RuntimeError, match="use a clone"):
+        reason_to_skip(LAST.commit, tmp_path)
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
-def test_only_a_shallow_clone_may_lack_a_release(tmp_path):
+def test_only_a_shallow_clone_or_a_new_repository_may_lack_a_release(tmp_path, monkeypatch):
     run("git", "init")
     author = ("-c", "user.name=Ada", "-c", "user.email=ada@example.org")
     for subject in ("first", "second"):
@@ -32,4 +36,6 @@ def test_only_a_shallow_clone_may_lack_a_release(tmp_path):
     run("git", "clone", "--depth=1", tmp_path.as_uri(), "shallow")
     assert "git fetch --unshallow" in missing_history(first, tmp_path / "shallow")
     assert missing_history(second, tmp_path / "shallow") is None
+    assert "none of the releases" in missing_history(LAST.commit, tmp_path)
+    monkeypatch.setattr("tests.releases.builds.RELEASES", [LAST._replace(commit=first), LAST])
     assert missing_history(LAST.commit, tmp_path) is None
