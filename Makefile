@@ -45,7 +45,7 @@ demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running
 test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
 	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(if $(named),,$(other_levels)) $(or $(ARGS),$(spread))
 
-test-all: ready-test ready-network ## run the tests of all levels, without the long trials (half an hour; some need root)
+test-all: ready-test ready-network ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
 	@$(run) -m pytest $(or $(ARGS),$(spread))
 	@$(if $(ARGS),,$(MAKE) --no-print-directory upgrade)
 
@@ -91,7 +91,7 @@ audit: ready-dev ## known vulnerabilities in what is installed here (asks the ne
 pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian's newest; ARGS="sqlite 3.54.0")
 	@$(run) .ci/pin.py $(ARGS)
 
-##@ Parts of test-all, and other environments
+##@ Parts of test-all, earlier releases, and other environments
 
 test-slow: ready-test ready-network ## the tests that CI adds to `make test`: marks slow, root and programs
 	@$(run) -m pytest -m "($(second)) and not release" $(or $(ARGS),$(spread))
