@@ -79,7 +79,6 @@ def lose_the_leader(cluster):
     return leader
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("removal", [1, 2])
 def test_a_kill_while_entries_are_taken_back(interposer, removal, tmp_path):
     """The next starts neither apply them, nor number other entries wrongly."""

@@ -253,7 +253,6 @@ def check_history(directory, moments, path, every=1):
     check(str(directory), reached[::every], path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("copied", [0, 1 << 30], ids=["linked", "copied"])
 def test_the_history_has_removed_databases(stopped, monkeypatch, tmp_path, copied):
     monkeypatch.setattr(history_module, "MOST_COPIED", copied)
