@@ -49,8 +49,8 @@ class Source:
         """Wait until the member has decided again what to cut: each step notes the last commit."""
         note = self.directory / "base" / "committed"
         for _ in range(3):
-            before = note.stat().st_mtime_ns
-            wait_until(lambda before=before: note.stat().st_mtime_ns != before, 30)
+            note.unlink()
+            wait_until(note.exists, 30)
 
     @property
     def first_entry(self):

@@ -41,7 +41,9 @@ store = Store()
 @pytest.mark.slow
 @pytest.mark.versions
 @pytest.mark.parametrize("ending", ["db.execute('COMMIT')", LATE_COMMIT], ids=["early", "late"])
-def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending):
+def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending, monkeypatch):
+    # The script leaves its connection open on purpose.
+    monkeypatch.setenv("PYTHONWARNINGS", "error,ignore::ResourceWarning")
     assert script_in(data_dir, CREATE, "BEGIN", INSERT, ending=ending).stderr == ""
     assert member_pid(data_dir) is None
     assert not list(data_dir.rglob("open-*"))
