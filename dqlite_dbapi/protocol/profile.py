@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from typing import Any
 
 from dqlite_dbapi.errors import Error, ProtocolViolation
@@ -29,10 +30,27 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "is_founding": bool,
     "is_undecided": bool,
     "abstains": bool,
+    "is_withheld": bool,
     "access": str,
     "users_revision": lambda number: None if number is None else int(number),
     "release": str,
 }
+
+
+class CopyState(IntEnum):
+    """What is known about a member's copy (docs/reference/copies.md); lower is a better source."""
+
+    CONFIRMED = 0  #: it was built from the log or has agreed with the others, and none differs
+    UNCONFIRMED = 1  #: it was taken from another member, and not compared with all others since
+    DISPUTED = 2  #: copies differ, and no majority decides
+    DIFFERS = 3  #: it was outvoted, so it is neither served nor copied
+
+    @classmethod
+    def of(cls, *, is_withheld: bool, is_undecided: bool, abstains: bool) -> CopyState:
+        """Return the state for the flags that members store and report: see `Profile`."""
+        if is_withheld:
+            return cls.DIFFERS
+        return cls.DISPUTED if is_undecided else cls.UNCONFIRMED if abstains else cls.CONFIRMED
 
 
 @dataclass(frozen=True)
@@ -50,8 +68,8 @@ class Profile:
     "" if nothing is. `is_replacing`: it is replacing its data with another member's copy, or is
     about to. `first_voters`: how many voters it expects a new cluster to get. `is_founding`: it has
     bootstrapped its cluster, and makes applications wait until the others have joined.
-    `is_undecided`: it has found that copies differ, and that no majority agrees. `abstains`: it
-    took its copy at such a time, so that copy does not count towards a majority.
+    `is_undecided`: it has found that copies differ, and that no majority agrees. `abstains`: its
+    copy is unconfirmed, and does not count towards a majority. `is_withheld`: it was outvoted.
 
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
     does not report this. `users_revision`: the last change of the users that it knows; None without
@@ -75,6 +93,14 @@ class Profile:
     access: str = ""
     users_revision: int | None = None
     release: str = ""
+    is_withheld: bool = False
+
+    @property
+    def copy_state(self) -> CopyState:
+        """What the member knows about its copy of the databases."""
+        return CopyState.of(
+            is_withheld=self.is_withheld, is_undecided=self.is_undecided, abstains=self.abstains
+        )
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

@@ -9,6 +9,7 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
+from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_node.data.replacement import Replacement
 
@@ -30,6 +31,13 @@ class Finding(NamedTuple):
     replacement: Replacement | None = None
     is_undecided: bool = False
     abstains: bool = False
+
+    @property
+    def state(self) -> CopyState:
+        """The state of the copy."""
+        return CopyState.of(
+            is_withheld=self.is_withheld, is_undecided=self.is_undecided, abstains=self.abstains
+        )
 
 
 def read_finding(directory: Path) -> Finding:
