@@ -121,6 +121,8 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     connection_characteristics = SQLiteDialect.connection_characteristics.union(CHARACTERISTICS)
     #: The URL's option: `utc`, `naive`, or None if it has none.
     timezone: str | None = None
+    #: The URL's option: whether a migration fails rather than lose values.
+    strict_migrations = True
     _watches_keys = False  # whether to look for foreign keys that are off
     _has_looked = False  # whether the tables that were there before are known
 
@@ -131,7 +133,9 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     def create_connect_args(self, url: URL) -> ConnectArgsType:
         """Turn a URL into the driver's addresses, database and options; see `read_url`."""
-        options, self.timezone = read_url(url)
+        options, target = read_url(url)
+        self.timezone = target.timezone
+        self.strict_migrations = target.strict_migrations is not False
         self._watches_keys = "foreign_keys" not in options
         return [], {"foreign_keys": False, **options}
 

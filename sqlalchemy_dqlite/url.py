@@ -10,7 +10,7 @@ from sqlalchemy.exc import ArgumentError
 from dqlite_dbapi import Error, parse_options
 from dqlite_dbapi.options.declaration import DECLARED
 from dqlite_dbapi.options.parser import with_default_url
-from dqlite_dbapi.options.url import UrlParts, check_url_name, interpret
+from dqlite_dbapi.options.url import Target, UrlParts, check_url_name, interpret
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
@@ -20,15 +20,15 @@ _LOGIN = ("user", "password", "password_file")
 _QUERY = re.compile(rf"\?(.*&)?({'|'.join(['host', 'database', *DECLARED])})=")
 
 
-def read_url(url: URL) -> tuple[dict[str, Any], str | None]:
-    """Return checked and typed keywords for the driver's `connect`, and the URL's `timezone`.
+def read_url(url: URL) -> tuple[dict[str, Any], Target]:
+    """Return checked keywords for the driver's `connect`, and a target with the dialect's options.
 
     Raises `ArgumentError` for an unknown option, and for a bad value or address.
     """
     try:
         target = interpret(_parts(url), for_engine=True)
-        addresses, database, given, _ = target
-        timezone = with_default_url(target, {}).timezone
+        addresses, database, given, *_ = target
+        completed = with_default_url(target, {})
         login = {name: given.pop(name) for name in _LOGIN if name in given}
         if "target" in given:  # it would be taken for the first argument
             raise ArgumentError("in the URL: unknown option 'target'; name members with host=")
@@ -43,7 +43,7 @@ def read_url(url: URL) -> tuple[dict[str, Any], str | None]:
         options["target"] = addresses
     if database:
         options["database"] = database
-    return {**options, **login}, timezone
+    return {**options, **login}, completed
 
 
 def _parts(url: URL) -> UrlParts:

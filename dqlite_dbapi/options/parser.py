@@ -56,6 +56,7 @@ _ELSEWHERE = {
     **dict.fromkeys(("db", "dbname"), "the second argument is the name of the database"),
     **dict.fromkeys(("passwd", "username"), "the options are user and password"),
     **dict.fromkeys(("data_dir", "directory", "path"), "the option dir is a member's directory"),
+    "strict_migrations": "it is for Alembic, and belongs in the engine's URL",
     "timezone": "it is for SQLAlchemy's DateTime columns, and belongs in the engine's URL",
     "bind": "the option bind_address says where a member listens",
     **dict.fromkeys(
@@ -87,7 +88,7 @@ def parse(
     `InterfaceError` for an unknown option, a wrong value, a user without a password, or a target
     without an address. No member is started.
     """
-    addresses, database, given, _ = _read_target(target, database, keywords)
+    addresses, database, given, *_ = _read_target(target, database, keywords)
     given = _overridden(given, keywords)
     given.update(_login_of_environment(given))
     for name in given.keys() & PATH_OPTIONS:  # the cache does not know the working directory
@@ -130,7 +131,9 @@ def with_default_url(url: Target, keywords: Mapping[str, object]) -> Target:
         return url
     base = _read_target(None, url.database, {**url.options, **keywords})
     options = _overridden(base.options, url.options)
-    return base._replace(options=options, timezone=url.timezone or base.timezone)
+    strict = base.strict_migrations if url.strict_migrations is None else url.strict_migrations
+    timezone = url.timezone or base.timezone
+    return base._replace(options=options, timezone=timezone, strict_migrations=strict)
 
 
 def _listed(target: str | Iterable[str]) -> list[str]:

@@ -19,6 +19,7 @@ from dqlite_dbapi.options.names import (
     parse_address,
     split_list,
 )
+from dqlite_dbapi.options.values import BOOLEAN
 from dqlite_dbapi.util.redaction import shown_url
 
 #: The names of the dialects. The driver accepts them all.
@@ -57,6 +58,7 @@ class Target(NamedTuple):
     database: str | None
     options: dict[str, Any]
     timezone: str | None = None  #: for SQLAlchemy's `DateTime` columns
+    strict_migrations: bool | None = None  #: for Alembic
 
 
 def is_url(text: str) -> bool:
@@ -125,8 +127,14 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
     timezone = options.pop("timezone", None)
     if timezone is not None and timezone.lower() not in ("utc", "naive"):
         raise InterfaceError(f"timezone must be utc or naive, not {shown_url(timezone)!r}")
+    strict = options.pop("strict_migrations", None)
+    try:
+        is_strict = None if strict is None else BOOLEAN.convert(strict)
+    except KeyError:
+        message = f"strict_migrations must be {BOOLEAN.expected}, not {shown_url(str(strict))!r}"
+        raise InterfaceError(message) from None
     database = database or _database(url.path, names, for_engine)
-    return Target(addresses, database, options, timezone and timezone.lower())
+    return Target(addresses, database, options, timezone and timezone.lower(), is_strict)
 
 
 def _addresses(hosts: str, port: str | int | None) -> list[str]:

@@ -1,0 +1,29 @@
+"""Refuses what Alembic would do on a SQLite file, unless the URL has `strict_migrations=false`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from alembic.util import CommandError
+
+from dqlite_dbapi.util.escaping import get_logger
+
+_log = get_logger("alembic.runtime.migration.dqlite")
+SWITCH = "If you cannot edit the revision, add strict_migrations=false to the URL to run it anyway"
+
+
+def is_strict(dialect: Any) -> bool:
+    """Whether refusals are errors."""
+    return bool(dialect.strict_migrations)
+
+
+def follows_sqlite(dialect: Any) -> bool:
+    """Whether the revisions were written for SQLite, so that only a loss of values is refused."""
+    return bool(dialect.name == "sqlite")
+
+
+def refuse(dialect: Any, problem: str, remedy: str) -> None:
+    """Raise `CommandError`; with `strict_migrations=false`, log the problem and return."""
+    if is_strict(dialect):
+        raise CommandError(f"{problem}. {remedy}. {SWITCH}")
+    _log.warning("strict_migrations=false overrides this error: %s", problem)
