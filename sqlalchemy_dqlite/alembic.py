@@ -6,6 +6,7 @@ changes.
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from functools import cache, lru_cache, wraps
 from types import new_class
 from typing import TYPE_CHECKING, Any, cast
@@ -56,6 +57,12 @@ class DqliteImpl(SchemaImpl):
         """The connection that migrations use; `op.get_bind()` returns it."""
         self._supervise()
         return self.connection
+
+    def tracking(self, table: str, options: Any) -> AbstractContextManager[None]:
+        """Let the migration's `BatchTracker` follow a change of a table."""
+        assert self.connection is not None  # noqa: S101 - offline runs do not get here
+        supervisor = DriverConnection(self.connection).supervise()
+        return supervisor.tracker.batch(table, options, is_in_run=supervisor.is_running)
 
     def before_rebuild(self, table: str) -> None:
         """Raise `CommandError` if dropping the old table would delete or change rows of others."""

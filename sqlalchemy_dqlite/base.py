@@ -18,7 +18,7 @@ from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.core.transaction import BEGIN_BY_MODE, DEFAULT_BEGIN
 from dqlite_dbapi.options import FROM_COPIES
-from dqlite_dbapi.sql import split
+from dqlite_dbapi.sql import Kind, split
 from dqlite_dbapi.sql.names import fold
 
 from . import internals
@@ -32,11 +32,13 @@ from .member_holds import MemberHolds
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
 from .open_runs import note_second_connection, run_on_database_of
+from .other_dialects import warn_of_variant
 from .pool_return import Connection as DqliteConnection
 from .pool_return import close_if_in_transaction, complete_rollback, needs_rollback
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import read_url
+from .warn import warn_once
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL, Connection, Engine
@@ -93,13 +95,14 @@ class DqliteInspector(reflection.Inspector):
                 yield run.connection
                 return
             settings = cast("DqliteDialectBase", self.dialect).transaction_settings(driver)
-            before = settings.begin_mode, settings.settle_timeout
+            before = settings.begin_mode, settings.settle_timeout, settings.chosen_level
             settings.begin_mode = settings.settle_timeout = None
+            settings.chosen_level = "AUTOCOMMIT"  # in effect, so these reads cause no warning
             try:
                 with driver.executor.reading_alone():
                     yield connection
             finally:
-                settings.begin_mode, settings.settle_timeout = before
+                settings.begin_mode, settings.settle_timeout, settings.chosen_level = before
 
 
 class DqliteDialectBase(InlineKeys, SQLiteDialect):
@@ -128,6 +131,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     def __init__(self, **options: Any) -> None:
         self._settings: MutableMapping[Any, TransactionSettings] = WeakKeyDictionary()
+        self._chosen_level: str | None = options.get("isolation_level")
         super().__init__(**options)
         register_with_alembic()
 
@@ -158,6 +162,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     def transaction_settings(self, dbapi_connection: Any) -> TransactionSettings:
         """Return the settings of a driver connection, for reading and for changing them."""
         return self._settings.setdefault(dbapi_connection, TransactionSettings())
+
+    def type_descriptor(self, typeobj: Any) -> Any:
+        """Return the dialect's version of a type, and warn of an unused variant for SQLite."""
+        warn_of_variant(self, typeobj)
+        return super().type_descriptor(typeobj)  # type: ignore[no-untyped-call]
 
     def _get_server_version_info(self, connection: Connection) -> tuple[int, ...]:
         (version,) = read_row(connection.connection.dbapi_connection, "SELECT sqlite_version()")
@@ -225,6 +234,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         settings.send_read_only(driver)
         has_token = settings.settle_timeout is not None and not settings.read_only
         if not (has_token or settings.begin_mode or settings.read_only):
+            self._warn_of_unprotected_reads(driver, settings.chosen_level or self._chosen_level)
             return
         if driver.in_transaction:  # by the program's own BEGIN, in an event of SQLAlchemy
             driver.rollback()
@@ -236,6 +246,17 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         else:
             chosen = None if settings.read_only else settings.begin_mode
             driver.execute(BEGIN_BY_MODE[chosen or "deferred"].text).close()
+
+    def _warn_of_unprotected_reads(self, driver: Any, level: str | None) -> None:
+        """Warn if the program has asked for SERIALIZABLE, and a read would begin no transaction."""
+        is_protected = driver.in_transaction or Kind.READ in driver.executor.implied
+        if level is not None and level.upper() == "SERIALIZABLE" and not is_protected:
+            message = (
+                'isolation_level="SERIALIZABLE" does not protect reads before the first write,'
+                " where the transaction begins: add begin=immediate to the URL, or set the"
+                " execution option dqlite_begin"
+            )
+            warn_once(self, message, topic="isolation")
 
     def do_savepoint(self, connection: Connection, name: str) -> None:
         """Set a savepoint, and note if that begins the transaction on the server."""

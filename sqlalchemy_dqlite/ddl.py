@@ -16,7 +16,7 @@ from sqlalchemy.sql.expression import TypeClause
 
 from .column_types import stored_type
 from .defaults import translated
-from .other_dialects import warn_of_options, warn_of_sequence
+from .other_dialects import warn_of_options, warn_of_sequence, warn_of_variant
 from .warn import warn_once
 
 _OWN, _INHERITED = "dqlite_", "sqlite_"
@@ -27,6 +27,11 @@ _MISSING = object()
 
 class DqliteTypeCompiler(SQLiteTypeCompiler):
     """Declares types so that SQLite assigns automatic keys, and turns no value into a number."""
+
+    def process(self, type_: Any, **kw: Any) -> str:
+        """Compile a type, and warn if its variant for SQLite is not used."""
+        warn_of_variant(self.dialect, type_)
+        return super().process(type_, **kw)
 
     def visit_UUID(self, type_: Any, **kw: Any) -> str:
         """Return `CHAR(32)`, as for `Uuid`: the name UUID would give numeric affinity."""

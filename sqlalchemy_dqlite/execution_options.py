@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from sqlalchemy.engine.characteristics import ConnectionCharacteristic
+from sqlalchemy.engine.characteristics import ConnectionCharacteristic, IsolationLevelCharacteristic
 from sqlalchemy.exc import ArgumentError
 
 import dqlite_dbapi
@@ -27,6 +27,8 @@ class TransactionSettings:
 
     #: SQLAlchemy's isolation level is READ UNCOMMITTED, which runs as SERIALIZABLE.
     read_uncommitted: bool = False
+    #: The execution option `isolation_level`, if the program has set it.
+    chosen_level: str | None = None
     #: Mode of a BEGIN that is sent at once. None: the driver begins before the first write.
     begin_mode: str | None = None
     #: What the user wants, and what the server was last told with PRAGMA query_only.
@@ -52,6 +54,20 @@ class _Option(ConnectionCharacteristic):
     def get_characteristic(self, dialect: Any, dbapi_conn: Any) -> Any:
         """Return all settings of the connection; SQLAlchemy requires this method, but no caller."""
         return dialect.transaction_settings(dbapi_conn)
+
+
+class ChosenIsolationLevel(IsolationLevelCharacteristic):
+    """`isolation_level`: also notes the program's choice, to tell it from the default."""
+
+    def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
+        """Set the level."""
+        super().set_characteristic(dialect, dbapi_conn, value)
+        dialect.transaction_settings(dbapi_conn).chosen_level = value
+
+    def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
+        """Restore the engine's level."""
+        dialect.transaction_settings(dbapi_conn).chosen_level = None
+        super().reset_characteristic(dialect, dbapi_conn)
 
 
 class BeginMode(_Option):
@@ -117,6 +133,7 @@ class KeepTokens(_Option):
 
 
 CHARACTERISTICS: dict[str, ConnectionCharacteristic] = {
+    "isolation_level": ChosenIsolationLevel(),
     "dqlite_begin": BeginMode(),
     "dqlite_read_only": ReadOnly(),
     "dqlite_exactly_once": ExactlyOnce(),

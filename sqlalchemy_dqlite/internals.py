@@ -36,6 +36,7 @@ NAMES = {
     " SQLCompiler._insertmanyvalues (implicit_sentinel) (_result_columns) (dml_compile_state)"
     " (asfrom_froms)",
     "sqlalchemy.sql.schema": "(_type_bound) (_create_rule) (_column_flag)",
+    "sqlalchemy.sql.type_api": "TypeEngine._variant_mapping",
     "sqlalchemy.sql.selectable": "Select._for_update_arg Select._has_row_limiting_clause"
     " TableClause._deannotate",
     "sqlalchemy.connectors.asyncio": "AsyncAdapt_dbapi_module AsyncAdapt_dbapi_ss_cursor"
@@ -120,6 +121,11 @@ def resolve_type(dialect: Any, name: str) -> TypeEngine[Any]:
     """Return the type that the dialect reflects for a declared one, given in upper case."""
     found: TypeEngine[Any] = dialect._resolve_type_affinity(name)
     return found
+
+
+def variants_of(kind: Any) -> dict[str, TypeEngine[Any]]:
+    """Return the types that `with_variant()` has given, by the name of their dialect."""
+    return dict(kind._variant_mapping)
 
 
 def is_type_bound(constraint: Any) -> bool:

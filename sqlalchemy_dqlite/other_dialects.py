@@ -7,6 +7,7 @@ from typing import Any
 from sqlalchemy import Column, Sequence, Table
 from sqlalchemy.engine import Dialect
 
+from . import internals
 from .warn import warn_once
 
 _OWN = ("dqlite", "sqlite")
@@ -51,6 +52,18 @@ def warn_of_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) 
             dialect,
             f"the {type(found).__name__} of {_label(column)} has no effect: SQLite numbers only an"
             " integer primary key, from 1 in steps of 1. Assign other numbers yourself",
+        )
+
+
+def warn_of_variant(dialect: Dialect, kind: Any) -> None:
+    """Warn, once for each engine, of a variant for SQLite that the dialect passes over."""
+    variants = internals.variants_of(kind)
+    if "sqlite" in variants and dialect.name not in variants:
+        warn_once(
+            dialect,
+            f'with_variant({variants["sqlite"]!r}, "sqlite") has no effect with dqlite://. Use'
+            ' sqlite+dqlite:// for code that was written for SQLite, or add "dqlite" to the names',
+            key="with_variant",
         )
 
 

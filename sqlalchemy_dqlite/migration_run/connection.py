@@ -15,6 +15,7 @@ from dqlite_dbapi.errors import Error
 
 from .. import internals
 from ..schema_changes.dependents import Dependents
+from ..schema_changes.tracker import BatchTracker
 from .supervisor import MigrationSupervisor
 
 T = TypeVar("T")
@@ -59,7 +60,8 @@ class DriverConnection:
         connection, raw = self._connection, self.raw
         supervisor: MigrationSupervisor | None = raw.executor.supervisor
         if supervisor is None:
-            supervisor = raw.executor.supervisor = MigrationSupervisor(raw.executor)
+            tracker = BatchTracker(self.run, connection.dialect)
+            supervisor = raw.executor.supervisor = MigrationSupervisor(raw.executor, tracker)
             reset = partial(_reset, raw, supervisor, is_async=connection.dialect.is_async)
             internals.on_return_to_pool(connection, reset)
             event.listen(connection, "commit", _before_commit)
@@ -87,7 +89,7 @@ class DriverConnection:
         """Supervise the connection for an operation of Alembic's, in a run or without one."""
         supervisor = self.supervise()
         if not supervisor.is_running and supervisor.check_dependents is None:
-            supervisor.check_dependents = Dependents(self.run).check
+            supervisor.check_dependents = Dependents(supervisor.tracker).check
 
 
 def run_on(raw: Any, steps: Steps[T], *, is_async: bool) -> T:

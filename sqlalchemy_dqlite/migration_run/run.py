@@ -181,8 +181,9 @@ class Run:
         for step in self._steps if heads == self._heads else plan(heads, *more):
             self._run(self._supervisor.begin_work())
             if self._dependents is None and not step.info.is_stamp:
-                self._dependents = Dependents(self._driver.run)
+                self._dependents = Dependents(self._supervisor.tracker)
             self._supervisor.progress.begin(step.short_log)
+            self._supervisor.tracker.begin_revision()
             yield step
             if self._commits_each:  # Alembic has not, if the revision ended its transaction
                 self._connection.commit()

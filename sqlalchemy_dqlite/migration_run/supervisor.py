@@ -26,7 +26,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
-from ..schema_changes.recreated import replacing
+from ..schema_changes.tracker import BatchTracker
 from .key_check import KeyCheck
 from .lock import NAME, MigrationLock, log
 from .progress import Progress
@@ -47,7 +47,8 @@ class _Unwritten(NamedTuple):
 class MigrationSupervisor:
     """Supervises a connection during a run, or operations without one, until their commit."""
 
-    def __init__(self, executor: Executor) -> None:
+    def __init__(self, executor: Executor, tracker: BatchTracker) -> None:
+        self.tracker = tracker
         self.statement_timeout: float | None = None
         self.progress = Progress()
         self.is_running = False  #: whether a run is under way
@@ -250,7 +251,7 @@ class MigrationSupervisor:
         try:
             if not self._are_keys_on:
                 yield from self._check.before(statement, is_strict=bool(self.enforces_keys))
-            yield from replacing(statement.text)
+            yield from self.tracker.execute(statement)
         except Exception:
             if is_alone:
                 yield "ROLLBACK"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from alembic.util import CommandError
@@ -25,6 +26,7 @@ from .in_place import NeedsRebuildError, Step
 from .kept import kept_clauses, kept_objects
 from .names import apply_convention
 from .rebuild import rebuild
+from .refusals import SWITCH, follows_sqlite, is_strict
 from .set_aside import SetAside
 
 if TYPE_CHECKING:
@@ -48,7 +50,7 @@ class Batch:
         operations: Sequence[Operation],
         options: BatchOperationsImpl | None = None,
     ) -> None:
-        keywords.check(table, operations)
+        keywords.check(impl.dialect, table, operations)
         self._impl = impl
         self._name = table
         self._operations = list(operations)
@@ -86,7 +88,9 @@ class Batch:
         change = self._change(table, indexes, stored)
         early, late = change.renames
         dropped = {fold(name) for name, _ in change.dropped_indexes}
-        with catalog.savepoint():
+        is_tracked = not self._impl.as_sql and catalog.schema in (None, "main")
+        tracking = self._impl.tracking(self._name, self._options) if is_tracked else nullcontext()
+        with catalog.savepoint(), tracking:
             for name, may_be_missing in change.dropped_indexes:
                 self._drop_index(name, may_be_missing)
             self._rename(stored or table, early)
@@ -112,7 +116,7 @@ class Batch:
         """Apply the operations and the arguments to the definition."""
         dialect, catalog, options = self._impl.dialect, self._catalog, self._options
         if options and not self._is_assumed:
-            copy_effects.remove_added_again(catalog, table, stored, self._operations)
+            copy_effects.remove_added_again(dialect, catalog, table, stored, self._operations)
         change = Change(
             dialect, table, indexes, self._operations, options, self._conventional, stored
         )
@@ -121,6 +125,9 @@ class Batch:
             self._defaults = copy_effects.default_values(dialect, catalog.connection, change)
             if options.copy_from is None:
                 copy_effects.declare_key_as_integer(dialect, catalog, change)
+                if follows_sqlite(dialect) and not is_strict(dialect):
+                    copy_effects.drop_unnamed_checks(change, options.reflect_args)
+            copy_effects.warn_of_unused_defaults(catalog, change)
         arguments.drop_idle_autoincrement(change.table)
         return change
 
@@ -217,7 +224,13 @@ class Batch:
         values = change.conversions.values(self._catalog, old, new, columns, change.renames[0])
         _warn_of_stale_indexes(self._catalog, old, new, values)
         values |= {columns[column].name: sql for column, sql in self._defaults.items()}
-        rebuild(self._catalog, old, new, indexes, values)
+        aborts = is_strict(self._impl.dialect)
+        try:
+            rebuild(self._catalog, old, new, indexes, values, aborts=aborts)
+        except IntegrityError as error:
+            if aborts and any(clause.has("CONFLICT") for clause, _ in new.clauses()):
+                error.add_detail(f"a rebuild lets no ON CONFLICT skip or replace rows. {SWITCH}")
+            raise
 
     @property
     def _remedy(self) -> str:

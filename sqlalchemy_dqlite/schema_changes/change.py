@@ -21,6 +21,7 @@ from . import compiled, keywords, restated
 from .columns import Columns, Operation, Slot
 from .conversion import Conversions
 from .names import default_names, postgresql_names, remember
+from .refusals import follows_sqlite, refuse
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
@@ -54,6 +55,8 @@ class Change:
         self._options = options
         #: Whether Alembic would reflect the table, and so lose each CHECK without a name.
         self._loses_checks = options is not None and options.copy_from is None
+        #: Whether, as on SQLite, what `copy_from` lacks or cannot keep goes with a dropped column.
+        self._follows_copy = follows_sqlite(dialect) and bool(options) and not self._loses_checks
         self._operations = operations
         self.columns = Columns(table.name, [column.name for column in table.columns], operations)
         self._indexes = {fold(index.name): index for index in indexes}
@@ -345,7 +348,8 @@ class Change:
         for index in self._indexes.values():
             used = {fold(unquoted(token)) for token in index.references}
             if used & keys.keys():
-                self._give_up(f"index {index.name}", used, keys, index.has_expression)
+                may_go = index.has_expression or self._follows_copy
+                self._give_up(f"index {index.name}", used, keys, may_go)
                 self.dropped_indexes.append((index.name, False))
         if self._new_key and not self.table.primary_key:
             listed = ", ".join(column.head for column in self._new_key)
@@ -377,11 +381,14 @@ class Change:
         elif used & gone.keys() <= self._replaced.keys() and not is_lost:  # it passes on
             self.table.exchange(clause, clause.renamed(self._replaced, self.table.name))
         elif clause.kind == "AS" and column is not None:
-            self._give_up(f"computed column {column.name}", {*used, ""}, gone, False)
+            raise CommandError(
+                f"cannot drop {self.table.name}.{gone[min(used & gone.keys())]}: computed column"
+                f" {column.name} uses it. Drop that first"
+            )
         else:
             if clause.kind == "CHECK":
                 label = f"CHECK constraint {clause.name}" if clause.name else "a CHECK constraint"
-                self._give_up(label, used, gone, clause.name is None)
+                self._give_up(label, used, gone, clause.name is None or self._follows_copy)
             self.table.exchange(clause)
 
     def _give_up(self, what: str, used: set[str], gone: dict[str, str], may_go: bool) -> None:
@@ -390,7 +397,7 @@ class Change:
             return
         column = f"{self.table.name}.{gone[min(used & gone.keys())]}"
         if not may_go:
-            raise CommandError(f"cannot drop {column}: {what} uses it. Drop that first")
+            refuse(self._dialect, f"cannot drop {column}: {what} uses it", "Drop that first")
         _log.warning("%s is dropped with %s", what, column)
 
 

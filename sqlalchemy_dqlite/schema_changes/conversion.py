@@ -22,10 +22,12 @@ from . import compiled
 from . import conversion_sql as sql
 from .catalog import Catalog
 from .conversion_leftovers import warn_of_default, warn_of_values
-from .conversion_rules import ColumnType, Kind, by_affinity, rule
+from .conversion_rules import ColumnType, Kind, by_affinity, forced, lossless_copy, rule
+from .refusals import follows_sqlite, is_strict, refuse
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 _REMEDY = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
+_UTC_REMEDY = "For times with an offset, add timezone=utc to the URL, which converts them"
 _UUID_LENGTH = 36  # with hyphens
 _TYPE = (
     r'(?:\w+ \. )?(?:\w+|"[^"]+")(?: varying| precision)?(?: \([\d, ]+\))?(?: with\w* time zone)?'
@@ -73,14 +75,20 @@ class Conversions:
         if after.kind is not before.kind:
             _convert_default(column, after.stores)
         foreign = options.get("postgresql_using")
+        to_utc = getattr(dialect, "timezone", None) == "utc"
         if using is not None:
-            step = _Step(None, after, rule(None, after) or "v", using=_expression(dialect, using))
-        elif foreign is not None and not _is_cast(str(foreign), column, before, after):
-            step = _Step(before, after, "v", postgresql_using=str(foreign))
+            found = rule(None, after, to_utc=to_utc)
+            step = _Step(None, after, found or "v", using=_expression(dialect, using))
         elif normalized(declared) == normalized(before.declared) and after.kind is not Kind.UUID:
-            return
+            step = _Step(before, after, "v")
         else:
-            step = _Step(before, after, rule(before, after) or "v")
+            step = _Step(before, after, rule(before, after, to_utc=to_utc) or "v")
+        if (
+            using is None
+            and foreign is not None
+            and not _is_cast(str(foreign), column, before, after)
+        ):
+            step = step._replace(postgresql_using=str(foreign))
         if has_values and (step.rule != "v" or step.using or step.postgresql_using):
             self._steps.setdefault(column, []).append(step)
 
@@ -125,7 +133,7 @@ class Conversions:
             for step in steps:
                 if step.using is not None:
                     value = _in_row(step.using, old, renames)
-                check = _Check(catalog, old.name, added.name, step, value)
+                check = _Check(self._dialect, catalog, old.name, added.name, step, value)
                 value = check.converted()
                 if step is steps[-1] and column is table.rowid_column:
                     check.warn_of_new_keys()
@@ -151,7 +159,10 @@ class Conversions:
 class _Check:
     """Tries a step on each row of a table, where `value` is the SQL of what it converts."""
 
-    def __init__(self, catalog: Catalog, table: str, column: str, step: _Step, value: str) -> None:
+    def __init__(
+        self, dialect: Dialect, catalog: Catalog, table: str, column: str, step: _Step, value: str
+    ) -> None:
+        self._dialect = dialect
         self._catalog = catalog
         self._table = catalog.qualified(table)
         self._place = f"{table}.{column}"
@@ -170,14 +181,23 @@ class _Check:
             self._refuse_postgresql_using()
         subject = "dqlite_using gives" if step.using else "it has"
         failure = f"cannot convert {self._place} to {step.after.declared}: {subject} the value "
-        found = self._first(f"v IS NOT NULL AND {step.rule} IS NULL") or self._invalid_utf8()
-        if found is not None:
-            raise CommandError(f"{failure}{found}, which would not survive. {_REMEDY}")
+        converted, unfit = step.rule, self._first(f"v IS NOT NULL AND {step.rule} IS NULL")
+        lost = unfit
+        if follows_sqlite(self._dialect) and (copied := lossless_copy(step.before, step.after)):
+            converted = f"coalesce({converted}, {copied})"  # the revision may mend them next
+            lost = unfit and self._first(f"v IS NOT NULL AND {converted} IS NULL")
+        if found := lost or self._invalid_utf8():
+            remedy = f"{_REMEDY}. {_UTC_REMEDY}" if step.rule == sql.DATETIME else _REMEDY
+            refuse(self._dialect, f"{failure}{found}, which would not survive", remedy)
+        elif unfit:
+            message = "%s keeps values that do not fit %s, such as %s; update them"
+            _log.warning(message, self._place, step.after.declared, unfit)
         self._warn()
         # Only a trigger can RAISE, but the error of a bad JSON path quotes that path.
         fail = f"json_extract('0', {literal(failure)} || quote(v))"
+        rest = fail if is_strict(self._dialect) else forced(step.after)
         return sql.given(
-            f"CASE WHEN v IS NOT NULL THEN coalesce({step.rule}, {fail}) END", v=self._value
+            f"CASE WHEN v IS NOT NULL THEN coalesce({converted}, {rest}) END", v=self._value
         )
 
     def _select(self, condition: str, result: str) -> str:
@@ -207,13 +227,17 @@ class _Check:
         return None
 
     def _refuse_postgresql_using(self) -> None:
-        """Raise unless the table is empty, as it is when an application is installed."""
+        """Raise unless the revision is for SQLite, or the table is empty as in an installation."""
         problem = f"postgresql_using={self._step.postgresql_using!r} has no effect on dqlite"
         remedy = "Add dqlite_using, with the same conversion in SQLite's SQL"
+        if follows_sqlite(self._dialect):
+            _log.warning("%s: %s, as on SQLite", self._place, problem)
+            return
         found = self._first("v IS NOT NULL") or self._first("1")
         if found is not None or self._catalog.connection is None:
             example = "" if found is None else f", which has the value {found}"
-            raise CommandError(f"cannot convert {self._place}{example}: {problem}. {remedy}")
+            refuse(self._dialect, f"cannot convert {self._place}{example}: {problem}", remedy)
+            return
         _log.warning(
             "%s: %s, so this fails if the table has rows. %s", self._place, problem, remedy
         )
@@ -247,6 +271,8 @@ def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) 
             words[at] = "?"
             break
     text = " ".join(words)
+    if after.kind not in (Kind.TEXT, Kind.BINARY, Kind.OTHER, before.kind):  # '' is refused
+        text = text.replace("nullif ( ? , '' )", "?")
     if before.kind in _LIKE_JSON and after.kind is Kind.JSON:
         text = re.sub(r"\bto_jsonb? \( \? \)", "?", text)
     if (before.kind, after.kind) == (Kind.INTEGER, Kind.BOOLEAN):  # only 0 and 1 are converted

@@ -81,10 +81,10 @@ class ColumnType(NamedTuple):
         return int(places) if self.kind is Kind.NUMBER and places.isdigit() else None
 
 
-def rule(before: ColumnType | None, after: ColumnType) -> str | None:
+def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) -> str | None:
     """Return SQL as in `conversion_sql`; None if values stay as they are.
 
-    `before` is None for the result of an expression.
+    `before` is None for the result of an expression. `to_utc`: convert times that have an offset.
     """
     old, new = before.kind if before else None, after.kind
     had = before.scale if before else None
@@ -102,10 +102,30 @@ def rule(before: ColumnType | None, after: ColumnType) -> str | None:
     )
     if new is Kind.OTHER or (new is old and not is_suspect):
         return by_affinity(before.declared if before else None, after.declared)
+    if new is Kind.DATETIME and to_utc:
+        return sql.DATETIME_IN_UTC
     found = _BETWEEN.get((old, new), _TO[new]) if old else _TO[new]
     if new in (Kind.TEXT, Kind.JSON, Kind.UUID) and affinity(after.declared) != "TEXT":
         return sql.given(sql.AFFINITY[affinity(after.declared)], v=found)
     return found
+
+
+def lossless_copy(before: ColumnType | None, after: ColumnType) -> str | None:
+    """Return the rule for the values that Alembic's own rebuild copies unharmed, fitting or not."""
+    if before is None or before.kind is Kind.UUID:
+        return None
+    is_cast = after.kind not in (Kind.JSON, Kind.OTHER, before.kind)
+    return (sql.LOSSLESS_CAST if is_cast else sql.AFFINITY)[affinity(after.declared)]
+
+
+def forced(after: ColumnType) -> str:
+    """Return SQL for a value that does not survive: mostly the CAST of Alembic's own rebuild.
+
+    That would leave only the year of a date.
+    """
+    if after.kind in (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.TEXT, Kind.BINARY):
+        return f"CAST(v AS {affinity(after.declared)})"
+    return f"coalesce({sql.DAY}, v)" if after.kind is Kind.DATE else "v"
 
 
 def by_affinity(before: str | None, after: str) -> str | None:

@@ -102,6 +102,15 @@ AFFINITY = {
     ),
 }
 
+#: What a CAST to each affinity gives, where that loses nothing.
+LOSSLESS_CAST = {
+    "BLOB": BINARY,
+    "TEXT": TEXT,
+    "INTEGER": INTEGER,
+    "NUMERIC": _NUMBER,
+    "REAL": FLOAT,
+}
+
 #: Python also writes and reads NaN and Infinity.
 _IS_JSON = "json_valid(v) OR json_valid(replace(replace(v, 'NaN', '[]'), 'Infinity', '0'))"
 JSON = given(f"CASE WHEN {_IS_JSON} THEN v END", v=TEXT)
@@ -125,7 +134,7 @@ BINARY_OF_UUID = f"unhex({UUID})"
 _MIDNIGHT = "00:00:00.000000"
 _CLOCK = "[0-2][0-9]:[0-5][0-9]:[0-5][0-9]." + "[0-9]" * 6
 _OFFSET = "iif(v GLOB '*[+-][0-1][0-9]:[0-5][0-9]', substr(v, -6), '')"
-#: Seconds and their fraction may be missing. An offset stays, and SQLAlchemy reads it.
+#: Seconds and their fraction may be missing. An offset stays at the end.
 _TIME = given(
     given(
         f"CASE WHEN padded GLOB '{_CLOCK}' AND padded < '24' AND is_whole THEN padded || zone END",
@@ -137,8 +146,12 @@ _TIME = given(
     zone=_OFFSET,
 )
 _ISO_TEXT = f"replace({TEXT}, 'Z', '+00:00')"
-TIME = given(_TIME, v=_ISO_TEXT)
-DATETIME = given(
+#: SQLAlchemy writes no offsets, so a value with one would be sorted and compared wrongly.
+_WITHOUT_OFFSET = (
+    f"CASE WHEN v GLOB '*[+-]00:00' THEN substr(v, 1, length(v) - 6) WHEN {_OFFSET} = '' THEN v END"
+)
+TIME = given(_WITHOUT_OFFSET, v=given(_TIME, v=_ISO_TEXT))
+_DATETIME = given(
     given(
         "CASE WHEN date(day, '+0 days') = day AND day GLOB '[0-9]*' AND day >= '0001'"
         f" THEN day || ' ' || {_TIME} END",
@@ -148,4 +161,11 @@ DATETIME = given(
     ),
     v=_ISO_TEXT,
 )
+DATETIME = given(_WITHOUT_OFFSET, v=_DATETIME)
+#: The fraction stays out of `datetime()`, which would round it.
+DATETIME_IN_UTC = given(
+    "CASE WHEN v >= '0001' THEN v END",
+    v=given("datetime(substr(v, 1, 19) || substr(v, 27)) || substr(v, 20, 7)", v=_DATETIME),
+)
+DAY = f"substr({_DATETIME}, 1, 10)"
 DATE = given(f"CASE WHEN substr(v, 12) = '{_MIDNIGHT}' THEN substr(v, 1, 10) END", v=DATETIME)

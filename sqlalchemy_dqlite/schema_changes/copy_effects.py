@@ -10,6 +10,7 @@ import sqlalchemy as sa
 from alembic.util import CommandError
 from sqlalchemy.engine import Connection, Dialect
 
+from dqlite_dbapi.errors import OperationalError
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Column, Definition
 from dqlite_dbapi.sql.names import fold, unquoted
@@ -19,6 +20,7 @@ from . import compiled
 from .catalog import Catalog
 from .change import Change
 from .columns import Operation
+from .refusals import SWITCH, is_strict
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 
@@ -74,7 +76,11 @@ def _bare(sql: str) -> list[str]:
 
 
 def remove_added_again(
-    catalog: Catalog, table: Definition, stored: Definition | None, operations: Sequence[Operation]
+    dialect: Dialect,
+    catalog: Catalog,
+    table: Definition,
+    stored: Definition | None,
+    operations: Sequence[Operation],
 ) -> None:
     """Remove from `table` the columns that the batch adds, unless that would lose values.
 
@@ -90,9 +96,40 @@ def remove_added_again(
             continue
         is_stored = stored is not None and stored.column(name) is not None
         may_exist = operation.options.get("if_not_exists")
-        if is_stored and (may_exist or _has_values(catalog, table.name, name)):
+        if is_stored and may_exist:
             continue
+        if is_stored and _has_values(catalog, table.name, name):
+            loss = f"add_column() replaces {table.name}.{name}, which loses its values"
+            if is_strict(dialect):
+                error = OperationalError(f"duplicate column name: {name}", hint=f"{loss}. {SWITCH}")
+                raise sa.exc.OperationalError(f"ALTER TABLE {table.name}", None, error)
+            _log.warning("%s", loss)
         table.columns.remove(column)
+
+
+def drop_unnamed_checks(change: Change, reflect_args: Sequence[Any]) -> None:
+    """Drop the stored CHECKs without a name, as Alembic does, unless `reflect_args` states some."""
+    if any(isinstance(each, sa.CheckConstraint) for each in reflect_args):
+        return
+    for check, column in list(change.table.clauses("CHECK")):
+        if check.name is None and check not in change.added and column not in change.new_columns:
+            change.table.exchange(check)
+            _log.warning("%s loses %s, as on SQLite", change.table.name, check.text)
+
+
+def warn_of_unused_defaults(catalog: Catalog, change: Change) -> None:
+    """Log each new column whose `server_default` the batch removes before any row has got it."""
+    table = change.table
+    for column, item in change.new_columns.items():
+        is_meant = isinstance(item.server_default, sa.DefaultClause) and item.default is None
+        is_unused = is_meant and column in table.columns and not column.find("DEFAULT")
+        if is_unused and catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} LIMIT 1"):
+            _log.warning(
+                "%s.%s is NULL in the existing rows, as on SQLite: to fill it, remove its"
+                " server_default in a later batch",
+                table.name,
+                column.name,
+            )
 
 
 def warn_of_omitted_columns(catalog: Catalog, copy: Definition, stored: Definition) -> None:

@@ -13,12 +13,15 @@ from functools import cache
 from itertools import count, pairwise
 from typing import Any, NamedTuple
 
-from alembic.util import CommandError
-
 from dqlite_dbapi.errors import Error, NotSupportedError, ProgrammingError
 from dqlite_dbapi.sql import Token, quoted, single_tokens
 from dqlite_dbapi.sql.names import closing, fold, is_double_quoted, names_in, replaced, unquoted
+from dqlite_dbapi.util.escaping import get_logger
 
+from .refusals import follows_sqlite, refuse
+from .tracker import BatchTracker
+
+_log = get_logger("alembic.runtime.migration.dqlite")
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
 _NO_COLUMN = re.compile(r"no such column: (.*)", re.DOTALL)
 _MOST_NAMED = 20  # broken objects in one message
@@ -39,23 +42,29 @@ class _BrokenError(Exception):
 class Dependents:
     """The views and triggers that work at one moment, to check later that they still do."""
 
-    def __init__(self, run: Callable[[str], list[Any]]) -> None:
-        """Note what works now. `run` returns the rows of a statement, or raises the driver's error.
+    def __init__(self, tracker: BatchTracker) -> None:
+        """Note what works now.
 
         This only reads, with one request for each view and for each statement of a trigger.
         """
-        self._run = run
+        self._tracker = tracker
+        self._run = tracker.run
         self._objects: dict[tuple[str, str], _Object] = {}
         #: For each object that works, the double-quoted names that SQLite takes for strings.
         self._strings: dict[tuple[str, str], set[str]] = {}
         self._names_in = cache(names_in)
-        self.check()
+        self._compare()
 
     def check(self) -> None:
         """Raise `CommandError` if an object that worked still exists and no longer works.
 
-        Otherwise the present schema is what the next call compares with.
+        Otherwise the present schema is what the next call compares with. Suspended triggers are
+        resumed first.
         """
+        self._tracker.resume()
+        self._compare()
+
+    def _compare(self) -> None:
         objects = {(row[0], fold(row[1])): _Object(*row) for row in self._run(_SCHEMA)}
         strings = {key: found for key, found in self._strings.items() if key in objects}
         broken = []
@@ -66,15 +75,33 @@ class Dependents:
                 if before is not None:
                     _compare_strings(self._objects[key].sql, before, now.sql, strings[key])
             except _BrokenError as reason:
-                if before is not None:
+                if self._is_error(now, str(reason), has_worked=before is not None):
                     broken.append(f"{now.kind} {now.name} ({reason})")
         if broken:
             more = f" and {len(broken) - _MOST_NAMED} more" if len(broken) > _MOST_NAMED else ""
-            raise CommandError(
-                f"the migration breaks {', '.join(broken[:_MOST_NAMED])}{more}. Drop each of these"
-                " in the revision, and create it again to match the changed tables"
+            refuse(
+                self._tracker.dialect,
+                f"the migration breaks {', '.join(broken[:_MOST_NAMED])}{more}",
+                "Drop each of these in the revision, and create it again to match the changed"
+                " tables",
             )
         self._objects, self._strings = objects, strings
+
+    def _is_error(self, found: _Object, reason: str, *, has_worked: bool) -> bool:
+        """Whether a broken object fails the migration. If not, do with it what SQLite would."""
+        tracker = self._tracker
+        if not follows_sqlite(tracker.dialect):
+            return has_worked
+        if found.kind == "trigger" and fold(found.name) in tracker.kept:
+            self._run(tracker.give_up(found.name, reason))
+            return False
+        is_user = found.kind != "table" and tracker.changed_tables & self._names_in(found.sql)
+        if is_user and "column" in reason:  # SQLite's ALTER TABLE refuses that too
+            return has_worked
+        if has_worked:
+            message = "the migration breaks %s %s (%s): drop it, or create it again"
+            _log.warning(message, found.kind, found.name, reason)
+        return False
 
     def _try(self, found: _Object) -> set[str]:
         """Return the double-quoted names that are strings; raise `_BrokenError` if it fails."""

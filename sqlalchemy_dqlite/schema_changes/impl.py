@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +11,7 @@ from sqlalchemy.schema import CreateIndex
 
 from dqlite_dbapi.util.escaping import get_logger
 
+from .. import internals
 from ..other_dialects import warn_of_options
 from .autogenerate import AutogenerateImpl
 from .batch import Batch
@@ -18,6 +19,7 @@ from .catalog import Verbatim
 from .columns import Operation
 from .copy_effects import is_stray_index
 from .recreated import offline_drop
+from .refusals import follows_sqlite
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
@@ -45,6 +47,10 @@ class SchemaImpl(AutogenerateImpl):
         #: The folded names of the tables that an offline script has changed with `copy_from`.
         self.copied_tables: set[str] = set()
 
+    def tracking(self, table: str, options: Any) -> AbstractContextManager[None]:
+        """Enclose the statements that change a table of the main schema; not called offline."""
+        raise NotImplementedError
+
     def before_rebuild(self, table: str) -> None:
         """Prepare for the DROP of a table that is about to be rebuilt; not called offline."""
 
@@ -61,7 +67,12 @@ class SchemaImpl(AutogenerateImpl):
             c for c in constraints if not isinstance(c, PrimaryKeyConstraint)
         ]
         operations = [Operation("add_column", (table_name, column), kw)]
-        operations += [Operation("add_constraint", (c,), {}) for c in self._added_with_column]
+        for each in self._added_with_column:
+            if follows_sqlite(self.dialect) and internals.is_type_bound(each):
+                message = "%s.%s gets no CHECK for its type, as on SQLite: add it in a batch"
+                _log.warning(message, table_name, column.name)
+            else:
+                operations.append(Operation("add_constraint", (each,), {}))
         Batch(self, table_name, kw.get("schema"), operations).run()
 
     def alter_column(self, table_name: str, column_name: str, **kw: Any) -> None:

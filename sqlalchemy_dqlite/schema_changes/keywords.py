@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from alembic.util import CommandError
+from sqlalchemy.engine import Dialect
 
 from dqlite_dbapi.util.escaping import get_logger
 
 from .columns import Operation
+from .refusals import follows_sqlite, refuse
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 _PLACE = ("insert_before", "insert_after")
@@ -49,7 +51,7 @@ _IGNORED = {
 _DIALECTS = ("postgresql_", "mysql_", "mariadb_", "mssql_", "oracle_", "sqlite_")
 
 
-def check(table: str, operations: Sequence[Operation]) -> None:
+def check(dialect: Dialect, table: str, operations: Sequence[Operation]) -> None:
     """Raise `CommandError` for an unknown operation or keyword; warn of one without effect."""
     for method, _, options in operations:
         if method not in _KEYWORDS:
@@ -62,11 +64,14 @@ def check(table: str, operations: Sequence[Operation]) -> None:
             is_known = keyword in ("schema", *_KEYWORDS[method]) or keyword.startswith("existing_")
             if value is None or is_known:
                 continue
-            if keyword not in _IGNORED and not keyword.startswith(_DIALECTS):
-                raise CommandError(
+            is_ignored = follows_sqlite(dialect) and not keyword.startswith("dqlite_")
+            if not (is_ignored or keyword in _IGNORED or keyword.startswith(_DIALECTS)):
+                refuse(
+                    dialect,
                     f"cannot change {table}: {method}() on dqlite does not support the keyword"
-                    f" {keyword}. Correct or remove it; if it is new in Alembic, upgrade"
-                    " dqlite-python"
+                    f" {keyword}",
+                    "Correct or remove it; if it is new in Alembic, upgrade dqlite-python",
                 )
+                continue
             remedy = _IGNORED.get(keyword, "Remove it, or make that change with op.execute()")
             _log.warning("%s has no effect in %s() of %s. %s", keyword, method, table, remedy)

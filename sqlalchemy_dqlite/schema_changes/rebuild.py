@@ -18,10 +18,13 @@ def rebuild(
     new: Definition,
     indexes: Sequence[Index],
     computed: Mapping[str, str],
+    *,
+    aborts: bool,
 ) -> None:
     """Give a table the definition `new`, with these indexes and the triggers that it has.
 
-    `computed` has SQL for the values of the columns that are not simply copied.
+    `computed` has SQL for the values of the columns that are not simply copied. `aborts`
+    overrides a constraint's own ON CONFLICT, which would skip or replace rows.
     """
     name, temporary = old.name, f"_alembic_tmp_{old.name}"
     triggers = catalog.objects("trigger", table=name)
@@ -34,9 +37,9 @@ def rebuild(
             f" WHERE name = {literal(name)}"
         )
     values = _values(old, new) | {quoted(column): sql for column, sql in computed.items()}
-    # OR ABORT overrides a constraint's own ON CONFLICT, which would skip or replace rows.
+    insert = "INSERT OR ABORT" if aborts else "INSERT"
     catalog.execute(
-        f"INSERT OR ABORT INTO {catalog.qualified(temporary)} ({', '.join(values)})"
+        f"{insert} INTO {catalog.qualified(temporary)} ({', '.join(values)})"
         f" SELECT {', '.join(values.values())} FROM {catalog.qualified(name)}"
     )
     catalog.drop("table", name)

@@ -17,15 +17,15 @@ from dqlite_dbapi.errors import Error
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Index
 from dqlite_dbapi.sql.names import fold, normalized, parentheses, unquoted
-from dqlite_dbapi.util.escaping import get_logger
 
-_log = get_logger("alembic.runtime.migration.dqlite")
+from .triggers import is_suspended, resumed
+
 _CREATE = re.compile(
     r"(?:\s|--[^\n]*\n|/\*.*?\*/)*CREATE\s+(UNIQUE\s+)?(INDEX|TRIGGER)\b", re.I | re.S
 )
 
 
-class _Creation(NamedTuple):
+class Creation(NamedTuple):
     """A CREATE INDEX or CREATE TRIGGER. `meaning` is equal for equal definitions."""
 
     sql: str
@@ -37,21 +37,24 @@ class _Creation(NamedTuple):
     meaning: tuple[object, ...]
 
     @property
+    def is_unique(self) -> bool:
+        """Whether it is a UNIQUE index."""
+        return bool(self.meaning[0])
+
+    @property
     def is_always_lost(self) -> bool:
         """Whether Alembic's rebuild loses it, with or without `copy_from`."""
         return self.kind == "trigger" or Index(self.name, self.sql).has_expression
 
 
-def replacing(sql: str) -> Steps[None]:
-    """Run the program's statement `sql`; if it is such a CREATE, in place of its namesake."""
-    new = _creation(sql)
-    old = None if new is None else (yield from _namesake(new))
-    if new is None or old is None:
+def replacing(old: Creation | None, new: Creation) -> Steps[None]:
+    """Run the program's statement `new`, in place of `old` if there is one."""
+    if old is None:
         yield PROCEED
         return
     yield "SAVEPOINT dqlite_replace"
     try:
-        yield f"DROP {new.kind.upper()} {quoted(new.schema or 'main')}.{quoted(new.name)}"
+        yield f"DROP {new.kind.upper()} {quoted(new.schema or 'main')}.{quoted(old.name)}"
         yield PROCEED
     except Error:
         with suppress(Error):  # the error may have ended the transaction
@@ -59,10 +62,6 @@ def replacing(sql: str) -> Steps[None]:
             yield "RELEASE dqlite_replace"
         raise
     yield "RELEASE dqlite_replace"
-    if old.meaning == new.meaning:
-        _log.info("the new %s %s replaces an equal one", new.kind, new.name)
-    else:
-        _log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
 
 
 def offline_drop(sql: str, copied_tables: Container[str]) -> str | None:
@@ -70,21 +69,23 @@ def offline_drop(sql: str, copied_tables: Container[str]) -> str | None:
 
     Of `copied_tables`, Alembic's script would have lost each index that `copy_from` lacks.
     """
-    new = _creation(sql)
+    new = creation(sql)
     if new is None or not (new.is_always_lost or fold(new.table) in copied_tables):
         return None
     prefix = f"{quoted(new.schema)}." if new.schema else ""
     return f"DROP {new.kind.upper()} IF EXISTS {prefix}{quoted(new.name)}"
 
 
-def _namesake(new: _Creation) -> Steps[_Creation | None]:
+def namesake(new: Creation) -> Steps[Creation | None]:
     """Return the index or trigger that `new` replaces, if any."""
     query = (
         "SELECT sql FROM {}.sqlite_master"
         " WHERE type = ? AND name = ? COLLATE NOCASE AND tbl_name = ? COLLATE NOCASE"
     )
     rows = yield query.format(quoted(new.schema or "main")), (new.kind, new.name, new.table)
-    old = _creation(rows[0][0] or "") if rows else None
+    old = creation(rows[0][0] or "") if rows else None
+    if old is not None and is_suspended(old.sql):
+        return old
     # IF NOT EXISTS mostly means what it says, unless SQLite's batch has surely lost the old one.
     if old is None or (new.may_exist and (old.meaning == new.meaning or not old.is_always_lost)):
         return None
@@ -93,9 +94,10 @@ def _namesake(new: _Creation) -> Steps[_Creation | None]:
     return old
 
 
-def _creation(sql: str) -> _Creation | None:
+def creation(sql: str) -> Creation | None:
+    """Parse a statement; None unless it creates an index or a trigger."""
     head = _CREATE.match(sql)
-    tokens = single_tokens(sql[head.end() :]) if head else []
+    tokens = single_tokens(resumed(sql)[head.end() :]) if head else []
     may_exist = [token.upper for token in tokens[:3]] == ["IF", "NOT", "EXISTS"]
     if may_exist:
         del tokens[:3]
@@ -109,7 +111,7 @@ def _creation(sql: str) -> _Creation | None:
     table = tokens[on + 3] if tokens[on + 2].text == "." and tokens[on + 3 :] else tokens[on + 1]
     meaning = bool(head[1]), *normalized(" ".join(token.text for token in rest).rstrip("; "))
     schema = unquoted(tokens[0]) if is_qualified else None
-    return _Creation(sql, kind, schema, unquoted(name), unquoted(table), may_exist, meaning)
+    return Creation(sql, kind, schema, unquoted(name), unquoted(table), may_exist, meaning)
 
 
 def _has_list(sql: str) -> bool:

@@ -21,8 +21,10 @@ STATES = "CREATE TABLE t (a VARCHAR(4), b INTEGER, CHECK (a IN ('open', 'done'))
 WIDER = "a IN ('open', 'done', 'parked')"
 
 
-@pytest.fixture(params=["dqlite", "sqlite"])
-def site(site, request, tmp_path):
+@pytest.fixture(params=["dqlite", "sqlite+dqlite", "sqlite"])
+def site(site, request, tmp_path, create):
+    if request.param == "sqlite+dqlite":
+        site.engine = create(site.engine.url.set(drivername=request.param))
     if request.param == "sqlite":
         site.engine = sa.create_engine(f"sqlite:///{tmp_path}/plain", poolclass=sa.NullPool)
     return site

@@ -6,7 +6,7 @@ import math
 import random
 import struct
 import uuid
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 
 import pytest
@@ -58,10 +58,9 @@ VALUES = {
         ("2023-02-29", text("2023-02-29")),
         ("2024-02-29T12:30:05.25", text("2024-02-29T12:30:05.25") | {"datetime": NOON}),
         ("2024-02-29 12:30:05.2500001", text("2024-02-29 12:30:05.2500001")),
-        (
-            "2024-02-29T00:00Z",
-            text("2024-02-29T00:00Z") | {"datetime": MIDNIGHT.replace(tzinfo=timezone.utc)},
-        ),
+        ("2024-02-29T00:00Z", text("2024-02-29T00:00Z") | {"date": DAY, "datetime": MIDNIGHT}),
+        ("2024-02-29T00:00+02:00", text("2024-02-29T00:00+02:00")),
+        ("12:30+02:00", text("12:30+02:00")),
         ("12:30", text("12:30") | {"time": time(12, 30)}),
         ("24:00", text("24:00")),
     ],
@@ -537,3 +536,32 @@ def test_postgresql_using_only_warns_on_an_empty_table(site, caplog):
     alter(site, sa.Boolean, postgresql_using="c = 'true'")
     assert "fails if the table has rows" in caplog.text
     assert "BOOLEAN" in site.sql()
+
+
+def test_nullif_of_an_empty_text_is_a_cast_if_no_row_has_one(site):
+    site.script("CREATE TABLE t (c TEXT); INSERT INTO t VALUES ('[1]'), ('')")
+    with pytest.raises(CommandError, match="it has the value ''"):
+        alter(site, sa.JSON, postgresql_using="nullif(c,'')::json")
+    site.script("DELETE FROM t WHERE c = ''")
+    alter(site, sa.JSON, postgresql_using="nullif(c,'')::json")
+    assert "c JSON" in site.sql()
+
+
+@pytest.mark.oldest
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite"])
+@pytest.mark.parametrize("using", [None, "trim(c)"])
+def test_times_with_an_offset_are_converted_to_utc_or_refused(site, make_engine, using):
+    site.script(
+        "CREATE TABLE t (c TEXT); INSERT INTO t VALUES ('2024-03-01T01:59:59.999999+02:00'),"
+        " ('2024-03-01T12:00Z'), ('2024-03-01 08:00:00-08:30'), ('2024-03-02')"
+    )
+    with pytest.raises(CommandError, match=r"t\.c .*\+02:00.*timezone=utc"):
+        alter(site, sa.DateTime(timezone=True), dqlite_using=using)
+    site.engine = make_engine("&timezone=utc")
+    alter(site, sa.DateTime(timezone=True), dqlite_using=using)
+    assert site.rows("SELECT +c FROM t") == [
+        ("2024-02-29 23:59:59.999999",),
+        ("2024-03-01 12:00:00.000000",),
+        ("2024-03-01 16:30:00.000000",),
+        ("2024-03-02 00:00:00.000000",),
+    ]

@@ -1,0 +1,238 @@
+"""Keeps what batches preserve, and Alembic's rebuild loses, from changing rows unnoticed.
+
+A revision for SQLite counts on its triggers being gone after a batch: it fills a column, and then
+creates them again. With the dialects named `sqlite`, they are suspended until the run ends.
+Otherwise they fire, and the revision is told so when it creates one again.
+"""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import product
+from typing import Any
+
+from sqlalchemy.engine import Dialect
+
+from dqlite_dbapi.core.supervision import PROCEED, Steps
+from dqlite_dbapi.errors import IntegrityError, OperationalError
+from dqlite_dbapi.sql import Kind, Statement, quoted
+from dqlite_dbapi.sql.names import fold, names_in
+from dqlite_dbapi.util.escaping import get_logger
+
+from . import triggers
+from .recreated import Creation, creation, namesake, replacing
+from .refusals import SWITCH, follows_sqlite, is_strict, refuse
+
+_log = get_logger("alembic.runtime.migration.dqlite")
+_TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' ORDER BY rowid"
+_VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage = 0"
+
+
+class BatchTracker:
+    """Follows the batches and writes of one migration. All names in it are folded.
+
+    `run` returns the rows of a statement on the migration's connection.
+    """
+
+    def __init__(self, run: Callable[[str], list[Any]], dialect: Dialect) -> None:
+        self.run = run
+        self.dialect = dialect
+        self.changed_tables: set[str] = set()  #: by an operation, in a batch or not
+        #: The triggers that would be gone on SQLite, by name.
+        self.kept: dict[str, Creation] = {}
+        self._rebuilt: set[str] = set()  # the tables that Alembic would have rebuilt
+        self._copied: set[str] = set()  # those of them with `copy_from`
+        self._writes: dict[str, set[str]] = defaultdict(set)  # by table, their words and names
+        self._added: list[Creation] = []  # the new triggers that replace none
+        self._resumed: set[str] = set()
+        self._is_own = False  # whether statements are ours, and not the revision's
+
+    @contextmanager
+    def batch(self, table: str, options: Any, *, is_in_run: bool) -> Iterator[None]:
+        """Enclose the statements that change a table.
+
+        `options` has the arguments of `batch_alter_table` if Alembic would rebuild it, else None.
+        """
+        table, rebuilds = fold(table), options is not None
+        self.changed_tables.add(table)
+        if rebuilds:
+            self._rebuilt.add(table)
+            if options.copy_from is not None:
+                self._copied.add(table)
+            if all(fold(each.table) != table for each in self.kept.values()):
+                self._writes.pop(table, None)  # these fire the triggers on SQLite too
+        suspends = is_in_run and follows_sqlite(self.dialect)
+        with self._own_statements():
+            # A renamed column has to reach the UPDATE OF of a suspended trigger too.
+            names = self._resume(self._triggers(table)) if suspends else set()
+            yield
+            if rebuilds:
+                found = {fold(each.name): each for each in self._triggers(table)}
+                self.kept |= found
+                names |= found.keys()
+            if suspends:
+                self._suspend(names)
+
+    def begin_revision(self) -> None:
+        """Suspend the triggers again that were resumed for the commit of the last revision."""
+        names, self._resumed = self._resumed, set()
+        with self._own_statements():
+            self._suspend(names)
+
+    def resume(self) -> None:
+        """Let all suspended triggers fire again, also those of an earlier run that has failed."""
+        found = self._triggers()
+        for each in [each for each in found if triggers.is_suspended(each.sql)]:
+            if triggers.may_fire(triggers.resumed(each.sql), self._writes[fold(each.table)]):
+                _log.warning(
+                    "trigger %s has not fired for the migration's writes to %s, since a batch"
+                    " loses it on SQLite. It fires again from now on",
+                    each.name,
+                    each.table,
+                )
+        with self._own_statements():
+            self._resumed |= self._resume(found)
+        added, self._added = self._added, []
+        for new, old in product(added, self.kept.values()):
+            is_alike = triggers.verb(new.sql) == triggers.verb(old.sql)
+            if is_alike and fold(new.table) == fold(old.table) and fold(new.name) not in self.kept:
+                message = "trigger %s, which a batch loses on SQLite, fires beside the new %s"
+                _log.warning(message, old.name, new.name)
+
+    def execute(self, statement: Statement) -> Steps[None]:
+        """Run a statement of the program that may change rows or tables."""
+        new = creation(statement.text)
+        if new is not None:
+            yield from self._create(new)
+            return
+        if statement.verb == "DROP" and not self._is_own:
+            self._note_drop(names_in(statement.text))
+        if statement.verb == "ALTER" and not self._is_own:
+            yield from self._alter()
+            return
+        is_write = statement.kind is Kind.WRITE and not self._is_own
+        tables = triggers.written_tables(statement.text) if is_write else set()
+        try:
+            yield PROCEED
+        except IntegrityError as error:
+            is_kept = self._rebuilt & tables or (self._rebuilt and self._is_own)
+            if is_kept and follows_sqlite(self.dialect) and error.message.startswith("CHECK"):
+                error.hint = f"if this CHECK has no name, a batch loses it on SQLite. {SWITCH}"
+            raise
+        for table in tables:
+            self._writes[table] |= names_in(statement.text)
+
+    def _alter(self) -> Steps[None]:
+        """Run an ALTER TABLE, without the suspended triggers that SQLite objects to."""
+        while True:
+            try:
+                yield PROCEED
+            except OperationalError as error:
+                for each in self.kept.values():
+                    head = f"error in trigger {each.name}"
+                    is_named = error.message.startswith((f"{head}: ", f"{head} after "))
+                    if is_named and triggers.is_suspended(each.sql):
+                        yield self.give_up(each.name, error.message)
+                        break
+                else:
+                    raise
+            else:
+                return
+
+    def give_up(self, name: str, reason: str) -> str:
+        """Log that a kept trigger is broken, and return the statement that drops it."""
+        message = "trigger %s no longer works (%s), and is dropped as on SQLite: %s"
+        _log.warning(message, name, reason, triggers.resumed(self.kept.pop(fold(name)).sql))
+        return f"DROP TRIGGER main.{quoted(name)}"
+
+    def _note_drop(self, names: set[str]) -> None:
+        """Forget a kept trigger that the revision drops in time, or knows to exist."""
+        for name, kept in list(self.kept.items()):
+            is_meant = {"trigger", name} <= names or {"table", fold(kept.table)} <= names
+            if is_meant and not ("exists" in names and self._may_have_fired(kept)):
+                del self.kept[name]
+
+    def _may_have_fired(self, trigger: Creation) -> bool:
+        return triggers.may_fire(trigger.sql, self._writes[fold(trigger.table)])
+
+    def _create(self, new: Creation) -> Steps[None]:
+        old = yield from namesake(new)
+        if new.kind == "trigger" and not self._is_own:
+            old = old or (yield from self._twin(new))
+            name = fold((old or new).name)
+            # The revision may have dropped the kept trigger, with IF EXISTS, just before.
+            former = old or self.kept.get(name)
+            if former is not None and fold(former.table) == fold(new.table):
+                yield from self._require_not_fired(former)
+            self.kept.pop(name, None)
+            self._added += [] if former else [new]
+        if old is not None and old.is_unique and not new.is_unique and is_strict(self.dialect):
+            lost_in = self._rebuilt if old.is_always_lost else self._copied
+            if fold(new.table) not in lost_in:
+                hint = f"it is UNIQUE, and the new one is not: drop it first. {SWITCH}"
+                raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
+        yield from replacing(old, new)
+        if old is not None and old.meaning != new.meaning:
+            _log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
+        elif old is not None and not (self._is_own and new.kind == "trigger"):
+            _log.info("the new %s %s replaces an equal one", new.kind, new.name)
+
+    def _twin(self, new: Creation) -> Steps[Creation | None]:
+        """Return the kept trigger that `new` restores under another name."""
+        for old in _parsed((yield _TRIGGERS)):
+            if old.meaning == new.meaning and fold(old.name) != fold(new.name):
+                if fold(old.name) in self.kept or triggers.is_suspended(old.sql):
+                    return old
+                _log.warning("trigger %s equals %s, so both fire: drop one", new.name, old.name)
+        return None
+
+    def _require_not_fired(self, old: Creation) -> Steps[None]:
+        """Refuse a trigger that may have changed its own table, and warn of any other."""
+        if not self._may_have_fired(old):
+            return
+        problem = (
+            f"the revision creates trigger {old.name} again, but batches keep triggers on dqlite,"
+            f" so it was in force for the migration's writes to {old.table}"
+        )
+        remedy = "Drop the trigger before these writes"
+        if fold(old.table) not in triggers.written_tables(old.sql):
+            _log.warning("%s. %s, if it must not fire for them", problem, remedy)
+        elif (yield f"SELECT 1 FROM {quoted(old.table)} LIMIT 1"):
+            refuse(self.dialect, problem, remedy)
+
+    def _triggers(self, table: str | None = None) -> list[Creation]:
+        return [each for each in _parsed(self.run(_TRIGGERS)) if table in (None, fold(each.table))]
+
+    def _suspend(self, names: set[str]) -> None:
+        """Suspend triggers, but none that keeps a full-text table in step with its content."""
+        if not names:
+            return
+        virtual = {fold(name) for (name,) in self.run(_VIRTUAL)}
+        for each in self._triggers():
+            if fold(each.name) in names and not virtual & triggers.written_tables(each.sql):
+                self._redefine(each, triggers.suspended(triggers.resumed(each.sql)))
+
+    def _resume(self, found: list[Creation]) -> set[str]:
+        chosen = [each for each in found if triggers.is_suspended(each.sql)]
+        for each in chosen:
+            self._redefine(each, triggers.resumed(each.sql))
+        return {fold(each.name) for each in chosen}
+
+    def _redefine(self, trigger: Creation, sql: str) -> None:
+        self.run(sql)  # `execute` lets it replace its namesake, atomically
+        self.kept[fold(trigger.name)] = trigger._replace(sql=sql)
+
+    @contextmanager
+    def _own_statements(self) -> Iterator[None]:
+        self._is_own = True
+        try:
+            yield
+        finally:
+            self._is_own = False
+
+
+def _parsed(rows: list[Any]) -> list[Creation]:
+    return [found for (sql,) in rows if (found := creation(sql)) is not None]

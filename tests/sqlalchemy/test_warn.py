@@ -1,0 +1,56 @@
+"""Settings that do less than a program expects give one warning for each engine."""
+
+from __future__ import annotations
+
+import pytest
+import sqlalchemy as sa
+
+from sqlalchemy_dqlite import run_transaction
+
+LEVEL = {"isolation_level": "SERIALIZABLE"}
+
+
+@pytest.mark.parametrize("use", ["create", "query"])
+@pytest.mark.parametrize(
+    ("scheme", "names", "count"),
+    [
+        ("dqlite", ["sqlite"], 1),
+        ("dqlite+aio", ["sqlite"], 1),
+        ("dqlite", ["sqlite", "dqlite"], 0),
+        ("dqlite", ["mysql"], 0),
+        ("sqlite+dqlite", ["sqlite"], 0),
+    ],
+)
+def test_a_variant_for_sqlite_that_is_passed_over(db, use, names, count, caplog):
+    with db.begin() as connection:
+        for length in (5, 6):
+            kind = sa.String().with_variant(sa.String(length, collation="NOCASE"), *names)
+            if use == "create":
+                sa.Table(f"t{length}", sa.MetaData(), sa.Column("a", kind)).create(connection)
+            else:
+                connection.scalar(sa.select(sa.literal("a", kind)))
+    assert ["sqlite+dqlite://" in message for message in caplog.messages] == [True] * count
+
+
+@pytest.mark.parametrize(
+    ("suffix", "of_engine", "of_connection", "count"),
+    [
+        ("", LEVEL, {}, 1),
+        ("", {"execution_options": LEVEL}, {}, 1),
+        ("", {}, LEVEL, 1),
+        ("", {}, {}, 0),
+        ("&begin=immediate", LEVEL, {}, 0),
+        ("&begin=concurrent", LEVEL, {}, 1),
+        ("", LEVEL, {"dqlite_begin": "deferred"}, 0),
+        ("", LEVEL, {"isolation_level": "AUTOCOMMIT"}, 0),
+    ],
+)
+def test_serializable_without_begin(make_engine, suffix, of_engine, of_connection, count, caplog):
+    engine = make_engine(suffix, **of_engine)
+    run_transaction(engine, lambda connection: connection.scalar(sa.select(1)))
+    sa.inspect(engine).get_table_names()
+    assert not caplog.messages
+    for _ in range(2):
+        with engine.connect().execution_options(**of_connection) as connection:
+            connection.scalar(sa.select(1))
+    assert ["begin=immediate" in message for message in caplog.messages] == [True] * count
