@@ -254,6 +254,7 @@ class Run:
             self._explain_second_connection(error)
         if supervisor.progress.has_stored:
             log.warning("the run has failed; %s", supervisor.progress.summary())
+            supervisor.tracker.warn_of_suspended()
         if not supervisor.is_running:
             return
         if not raw.closed:

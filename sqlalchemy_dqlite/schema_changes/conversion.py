@@ -88,7 +88,7 @@ class Conversions:
             and foreign is not None
             and not _is_cast(str(foreign), column, before, after)
         ):
-            step = step._replace(postgresql_using=str(foreign))
+            step = _Step(before, after, step.rule, postgresql_using=str(foreign))
         if has_values and (step.rule != "v" or step.using or step.postgresql_using):
             self._steps.setdefault(column, []).append(step)
 

@@ -20,6 +20,7 @@ from dqlite_dbapi.util.escaping import get_logger
 
 from .refusals import follows_sqlite, refuse
 from .tracker import BatchTracker
+from .triggers import MARK
 
 _log = get_logger("alembic.runtime.migration.dqlite")
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
@@ -61,7 +62,8 @@ class Dependents:
         Otherwise the present schema is what the next call compares with. Suspended triggers are
         resumed first.
         """
-        self._tracker.resume()
+        if self._tracker.has_kept or any(MARK in each.sql for each in self._objects.values()):
+            self._tracker.resume()
         self._compare()
 
     def _compare(self) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Container
 from contextlib import suppress
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from dqlite_dbapi.core.supervision import PROCEED, Steps
 from dqlite_dbapi.errors import Error
@@ -25,7 +25,8 @@ _CREATE = re.compile(
 )
 
 
-class Creation(NamedTuple):
+@dataclass(frozen=True)
+class Creation:
     """A CREATE INDEX or CREATE TRIGGER. `meaning` is equal for equal definitions."""
 
     sql: str

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from itertools import product
 from typing import Any
 
@@ -43,6 +44,7 @@ class BatchTracker:
         self.changed_tables: set[str] = set()  #: by an operation, in a batch or not
         #: The triggers that would be gone on SQLite, by name.
         self.kept: dict[str, Creation] = {}
+        self.has_kept = False  #: whether `kept` has ever had any
         self._rebuilt: set[str] = set()  # the tables that Alembic would have rebuilt
         self._copied: set[str] = set()  # those of them with `copy_from`
         self._writes: dict[str, set[str]] = defaultdict(set)  # by table, their words and names
@@ -72,6 +74,7 @@ class BatchTracker:
             if rebuilds:
                 found = {fold(each.name): each for each in self._triggers(table)}
                 self.kept |= found
+                self.has_kept |= bool(found)
                 names |= found.keys()
             if suspends:
                 self._suspend(names)
@@ -101,6 +104,11 @@ class BatchTracker:
             if is_alike and fold(new.table) == fold(old.table) and fold(new.name) not in self.kept:
                 message = "trigger %s, which a batch loses on SQLite, fires beside the new %s"
                 _log.warning(message, old.name, new.name)
+
+    def warn_of_suspended(self) -> None:
+        """Log the triggers that a run may leave suspended, which has failed after a commit."""
+        if names := [each.name for each in self.kept.values() if triggers.is_suspended(each.sql)]:
+            _log.warning("these triggers may not fire until a run succeeds: %s", ", ".join(names))
 
     def execute(self, statement: Statement) -> Steps[None]:
         """Run a statement of the program that may change rows or tables."""
@@ -151,7 +159,10 @@ class BatchTracker:
     def _note_drop(self, names: set[str]) -> None:
         """Forget a kept trigger that the revision drops in time, or knows to exist."""
         for name, kept in list(self.kept.items()):
-            is_meant = {"trigger", name} <= names or {"table", fold(kept.table)} <= names
+            is_meant = names - {"drop", "if", "exists", "main"} in (
+                {"trigger", name},
+                {"table", fold(kept.table)},
+            )
             if is_meant and not ("exists" in names and self._may_have_fired(kept)):
                 del self.kept[name]
 
@@ -223,7 +234,8 @@ class BatchTracker:
 
     def _redefine(self, trigger: Creation, sql: str) -> None:
         self.run(sql)  # `execute` lets it replace its namesake, atomically
-        self.kept[fold(trigger.name)] = trigger._replace(sql=sql)
+        self.kept[fold(trigger.name)] = replace(trigger, sql=sql)
+        self.has_kept = True
 
     @contextmanager
     def _own_statements(self) -> Iterator[None]:

@@ -6,7 +6,9 @@ import pytest
 from alembic.util import CommandError
 
 import dqlite_dbapi
+from sqlalchemy_dqlite.dbapi import DqliteDialect
 from sqlalchemy_dqlite.schema_changes.dependents import Dependents
+from sqlalchemy_dqlite.schema_changes.tracker import BatchTracker
 
 TABLES = "CREATE TABLE t (a, b); CREATE TABLE other (x); CREATE TABLE log (n, b);"
 #: As a rebuild does it, without the checks of ALTER TABLE.
@@ -28,7 +30,7 @@ def watch(connection, sent=None):
             sent.append(sql)
         return connection.execute(sql).fetchall()
 
-    return Dependents(run)
+    return Dependents(BatchTracker(run, DqliteDialect()))
 
 
 @pytest.mark.parametrize(

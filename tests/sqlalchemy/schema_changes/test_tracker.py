@@ -61,9 +61,10 @@ def test_a_trigger_fires_again_after_the_run(site, commits_each, caplog):
     assert "trigger stamp has not fired" in caplog.text
 
 
-def test_the_next_run_resumes_the_triggers_of_a_failed_one(site):
+def test_the_next_run_resumes_the_triggers_of_a_failed_one(site, caplog):
     with pytest.raises(sa.exc.OperationalError, match="nothing"):
         site.migrate(revision(rebuild, "COMMIT", "DROP TABLE nothing_"))
+    assert "may not fire until a run succeeds: stamp" in caplog.text
     site.migrate(revision(FILL))
     assert stamps(site) == (0, 1)
 
