@@ -144,6 +144,7 @@ nav:
           - reference/backup.md
           - reference/archive.md
           - reference/recovery.md
+          - reference/copies.md
       - API:
           - reference/api/dqlite_dbapi.md
           - reference/api/aio.md

@@ -18,12 +18,17 @@ from dqlite_dbapi.protocol.verification import name_databases
 def _sentences(found: Verification) -> Iterator[str]:
     for address, reason in found.skipped.items():
         yield f"{address} was not compared: {reason}"
+    for address in found.unchecked:
+        yield (
+            f"{address} has not checked all its pages for damage: raise --timeout, or upgrade it if"
+            " it runs 0.2.0"
+        )
     outcome = "" if found.undecided else "; it replaces its copy automatically"
     for address, names in found.differing.items():
         yield f"{address} differs from a majority of the voters in {name_databases(names)}{outcome}"
     if found.undecided:
         yield found.describe_undecided()
-    if found.has_differences:
+    if found.has_differences or found.damaged:
         return
     members = ", ".join(found.compared)
     if len(found.compared) > 1:
@@ -46,9 +51,9 @@ def _sentences(found: Verification) -> Iterator[str]:
 def verify(url: Options, as_json: bool, timeout: float) -> int:
     """Check that all members have the same databases.
 
-    Voters and standbys are compared at the same entry of the Raft log, without blocking writes. The
-    exit status is 0 if all copies are equal, 1 if some differ, and 3 if a member could not be
-    compared.
+    Voters and standbys check their pages, and are compared at the same entry of the Raft log,
+    without blocking writes. The exit status is 0 if all copies are equal, 1 if some differ or stay
+    damaged, and 3 if a member could not be compared.
     """
     with Client(url) as client:
         found = client.verify(timeout)
@@ -57,4 +62,6 @@ def verify(url: Options, as_json: bool, timeout: float) -> int:
     else:
         for sentence in _sentences(found):
             say(sentence)
-    return FAILED if found.has_differences else UNAVAILABLE if found.skipped else DONE
+    if found.has_differences or found.damaged:
+        return FAILED
+    return UNAVAILABLE if found.skipped else DONE

@@ -131,6 +131,8 @@ PART = "SELECT dqlite_part(?, ?)"
 LOAN, DONE = "loan", ""
 #: The name to read at the leader, with a member's id as offset, to have its log kept for it.
 HOLD = "hold"
+#: Before the name of a file: the reader checks each page itself, so a withheld copy is lent, too.
+REPAIR = "repair/"
 MARK = "base/mark"  #: the one file that is replaced as a whole, and so has to be read as a whole
 _FETCHING = 0.005  #: seconds until the member asks again for what its disk has yet to read
 #: Databases whose sizes an older member is asked for at a time. Each keeps it busy for 0.3 ms or

@@ -31,6 +31,8 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "is_undecided": bool,
     "abstains": bool,
     "is_withheld": bool,
+    "outvoted_in": lambda names: tuple(map(str, names)),
+    "warning": str,
     "access": str,
     "users_revision": lambda number: None if number is None else int(number),
     "release": str,
@@ -69,7 +71,9 @@ class Profile:
     about to. `first_voters`: how many voters it expects a new cluster to get. `is_founding`: it has
     bootstrapped its cluster, and makes applications wait until the others have joined.
     `is_undecided`: it has found that copies differ, and that no majority agrees. `abstains`: its
-    copy is unconfirmed, and does not count towards a majority. `is_withheld`: it was outvoted.
+    copy is unconfirmed, and does not count towards a majority. `is_withheld`: its copy is known to
+    differ. `outvoted_in`: the databases in which a majority has outvoted it. `warning`: a sentence
+    if its copy was not compared in time.
 
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
     does not report this. `users_revision`: the last change of the users that it knows; None without
@@ -94,6 +98,8 @@ class Profile:
     users_revision: int | None = None
     release: str = ""
     is_withheld: bool = False
+    outvoted_in: tuple[str, ...] = ()
+    warning: str = ""
 
     @property
     def copy_state(self) -> CopyState:
@@ -101,6 +107,10 @@ class Profile:
         return CopyState.of(
             is_withheld=self.is_withheld, is_undecided=self.is_undecided, abstains=self.abstains
         )
+
+    def has_say(self, database: str) -> bool:
+        """Whether the member's copy of a database counts towards a majority in a comparison."""
+        return not self.abstains and database not in self.outvoted_in
 
     def to_json(self) -> str:
         """Return what `dqlite_profile()` gives (protocol.md, 2.5)."""

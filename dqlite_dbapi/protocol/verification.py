@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple, TypeVar
 
 from dqlite_dbapi.errors import (
     Error,
-    Interrupted,
     NotSupportedError,
     PermissionDenied,
     ProtocolViolation,
 )
 from dqlite_dbapi.protocol import membership, profile
-from dqlite_dbapi.protocol.effects import Flow, Open, Sleep, timed_out
+from dqlite_dbapi.protocol.effects import Flow, Open, timed_out
+from dqlite_dbapi.protocol.fan_out import FanOut, Job, poll_pause
 from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
@@ -29,10 +29,13 @@ Checksums = Mapping[str, Mapping[str, str]]
 _REQUEST = "SELECT dqlite_verify(?, ?, ?)"
 _STATE = "SELECT dqlite_checksum(?)"
 _LIST = "SELECT dqlite_checksums(?, ?)"
+_SCRUB = "SELECT dqlite_scrub(?)"
+UNSUPPORTED = "it runs an older version, or another program hosts it"
+_DAMAGED = "it has damaged pages that it could not repair yet (see dqlite-py cluster status)"
 _ANSWER_TIMEOUT = 2.0  #: seconds
-#: Seconds without a new entry after which the writers have paused, or a member is behind.
-_IDLE_TIMEOUT, _LAG_TIMEOUT = 0.2, 3.0
-_PAUSE = 0.02  #: seconds
+_ENTRY_TIMEOUT = 0.2  #: seconds for the writers to reach the chosen entry, at first
+#: Seconds after which a member is behind: without a new entry, and in any case.
+_LAG_TIMEOUT, _MAX_LAG = 3.0, 30.0
 _MAX_NAMED = 5  #: databases in a sentence
 
 
@@ -47,6 +50,10 @@ class Verification:
     `differing`: the members whose copy differs from a majority of the voters, each with the names
     of these databases. `undecided`: the databases whose copies differ without a majority of the
     voters that agrees, each with the groups of members that have the same copy.
+
+    `damaged`: those of the skipped members that have pages which fail their own checksums.
+    `unchecked`: the members that were asked to check all their pages, but did not finish in time
+    or run an older version; only their stored checksums were compared.
     """
 
     entry: int
@@ -54,6 +61,8 @@ class Verification:
     skipped: Mapping[str, str] = field(default_factory=dict, hash=False)
     differing: Mapping[str, tuple[str, ...]] = field(default_factory=dict, hash=False)
     undecided: Mapping[str, tuple[tuple[str, ...], ...]] = field(default_factory=dict, hash=False)
+    damaged: tuple[str, ...] = ()
+    unchecked: tuple[str, ...] = ()
 
     @property
     def has_differences(self) -> bool:
@@ -72,7 +81,7 @@ class Verification:
         remedy = (
             f"bring back or upgrade {', '.join(self.skipped)}"
             if self.skipped
-            else "choose the copy to keep, usually the leader's; stop a member that differs from"
+            else "compare their rows and choose the copy to keep; stop a member that differs from"
             " it, move its directory away and start it again"
         )
         return (
@@ -88,29 +97,36 @@ def name_databases(names: Iterable[str]) -> str:
     return f"database{'s' * (len(found) > 1)} {', '.join(map(repr, found[:_MAX_NAMED]))}{more}"
 
 
+def is_majority(addresses: Iterable[str], voters: Collection[str]) -> bool:
+    """Whether these members decide which copy is right: most of the `voters`, and at least two."""
+    return len({*addresses} & {*voters}) >= max(len(voters) // 2 + 1, 2)
+
+
 def judge(
     entry: int,
     checksums: Checksums,
     voters: Sequence[str],
     skipped: Mapping[str, str],
-    abstaining: Iterable[str] = (),
+    has_say: Callable[[str, str], bool] = lambda address, database: True,
 ) -> Verification:
     """Find out, database by database, who differs from a majority of all `voters`.
 
-    A member that lacks a database differs from those that have it. The `abstaining` members
-    are compared, but do not count towards a majority.
+    A member that lacks a database differs from those that have it. A voter counts towards a
+    majority only where it `has_say`.
     """
-    counted = {*voters} - {*abstaining}
-    majority = max(len(voters) // 2 + 1, 2)
     differing: dict[str, list[str]] = {}
     undecided = {}
     for name in sorted({name for each in checksums.values() for name in each}):
         groups: dict[str | None, list[str]] = {}
-        for address, each in checksums.items():
-            groups.setdefault(each.get(name), []).append(address)
+        for address, own in checksums.items():
+            groups.setdefault(own.get(name), []).append(address)
         if len(groups) == 1:
             continue
-        agreed = [each for each in groups.values() if len({*each} & counted) >= majority]
+        agreed = [
+            group
+            for group in groups.values()
+            if is_majority((each for each in group if has_say(each, name)), voters)
+        ]
         if not agreed:
             undecided[name] = tuple(map(tuple, groups.values()))
         for address in checksums:
@@ -129,11 +145,14 @@ class _State(NamedTuple):
     checksum: str
 
 
-class _Missed(Exception):
-    """A member does not have the checksums at the entry that it was asked for."""
+class Scrub(NamedTuple):
+    """Which members check all their pages before a comparison, and the seconds to wait for that."""
 
-    def __init__(self, *, is_passed: bool) -> None:
-        self.is_passed = is_passed  #: else the writers have paused before that entry
+    addresses: Collection[str] = ()
+    timeout: float = 0.0
+
+
+NO_SCRUB = Scrub()
 
 
 class Comparison:
@@ -151,131 +170,178 @@ class Comparison:
         timeout: float,
         *,
         quick: bool,
+        majority_with: str = "",
     ) -> None:
-        """`token`: a random number. `timeout`: seconds. `quick`: see `Client.verify`."""
+        """`token`: a random number. `timeout`: seconds. `quick`: use cached checksums.
+
+        `majority_with`: skip slow members once the one at this address and a majority answer.
+        """
         self._members = members
-        self._addresses = [each.address for each in members if each.role != Role.SPARE]
-        self._skipped: dict[str, str] = {}
+        self._voters = [each.address for each in members if each.role == Role.VOTER]
+        addresses = [each.address for each in members if each.role != Role.SPARE]
+        self._fan_out = FanOut(addresses, self._connect, partial(_checked, self._state), clock)
+        self._majority_with = majority_with
+        self._is_reached = False  # whether some member has applied the chosen entry
         self._token = token
         self._clock = clock
         self._timeout = timeout
         self._deadline = clock() + timeout
         self._quick = quick
 
-    def run(self) -> Flow[Verification]:
+    def run(self, scrub: Scrub = NO_SCRUB) -> Flow[Verification]:
         """Compare the copies; `Timeout` if that takes too long."""
-        entry, checksums = yield from self._at_one_entry(lists_all=False)
-        return (yield from self._judge(entry, checksums))
+        return (yield from self._fan_out.run(self._verify(scrub)))
 
     def checksums(self) -> Flow[tuple[int, Checksums]]:
         """Return an entry, and the checksums of all databases at it; `Error` if none answers."""
-        entry, checksums = yield from self._at_one_entry(lists_all=True)
+        entry, checksums = yield from self._fan_out.run(self._at_one_entry(lists_all=True))
         if not checksums:
-            address, reason = next(iter(self._skipped.items()))
+            address, reason = next(iter(self._skipped().items()))
             raise Error(reason, address=address)
         return entry, checksums
 
+    def _verify(self, scrub: Scrub) -> Flow[Verification]:
+        is_checked = yield from self._ask(partial(self._scrub, scrub=scrub))
+        entry, checksums = yield from self._at_one_entry(lists_all=False)
+        profiles = (yield from self._ask(profile.read)) if any(checksums.values()) else {}
+        skipped = self._skipped()
+        compared = {each: checksums[each] for each in sorted(checksums.keys() - skipped)}
+        return replace(
+            judge(entry, compared, self._voters, skipped, lambda at, db: profiles[at].has_say(db)),
+            damaged=tuple(each for each, reason in skipped.items() if reason == _DAMAGED),
+            unchecked=tuple(each for each in compared if not is_checked[each]),
+        )
+
     def _at_one_entry(self, *, lists_all: bool) -> Flow[tuple[int, Checksums]]:
-        margin = 0
-        applied = yield from self._ask_each(self._addresses, partial(self._request, entry=0))
+        margin, wait = 0, _ENTRY_TIMEOUT
+        yield from self._ask(self._state)  # so that a silent member does not age the next answers
         while True:
-            entry = max(applied.values(), default=0) + margin
-            applied = yield from self._ask_each(applied, partial(self._request, entry=entry))
-            try:
-                return entry, (yield from self._collect(entry, applied, lists_all=lists_all))
-            except _Missed as missed:
-                before = entry - margin
-                applied = yield from self._ask_each(applied, partial(self._request, entry=0))
-                margin = 2 * (max([before, *applied.values()]) - before) if missed.is_passed else 0
-                self._check_time()
+            last = yield from self._announce(0)
+            entry = last + margin
+            applied = yield from self._announce(entry)
+            self._is_reached = applied == entry
+            if applied > entry:
+                margin = 2 * (applied - last)
+            elif (found := (yield from self._collect(entry, wait, lists_all))) is not None:
+                return entry, found
+            elif not self._is_reached:  # the writers have paused, or slowed down
+                margin, wait = 0, 2 * wait
+            self._check_time()
 
-    def _judge(self, entry: int, checksums: Checksums) -> Flow[Verification]:
-        abstaining: list[str] = []
-        if any(checksums.values()):  # they differ
-            profiles = yield from self._ask_each(checksums, profile.read)
-            abstaining = [address for address, each in profiles.items() if each.abstains]
-        compared = {each: checksums[each] for each in sorted(checksums.keys() - self._skipped)}
-        voters = [each.address for each in self._members if each.role == Role.VOTER]
-        return judge(entry, compared, voters, self._skipped, abstaining)
+    def _announce(self, entry: int) -> Flow[int]:
+        """Send `_request` to all members; return the last entry that any has applied."""
+        applied = yield from self._ask(partial(self._request, entry=entry))
+        return max(applied.values(), default=0)
 
-    def _collect(
-        self, entry: int, applied: Mapping[str, int], *, lists_all: bool
-    ) -> Flow[Checksums]:
-        """Return the databases' checksums at `entry`, if `lists_all` or if the totals differ."""
-        if any(each > entry for each in applied.values()):
-            raise _Missed(is_passed=True)
-        totals: dict[str, str] = {}
-        for address in sorted(applied, key=applied.__getitem__, reverse=True):
-            is_reached = bool(totals) or applied[address] == entry
-            total = partial(self._total, entry=entry, is_reached=is_reached)
-            totals |= yield from self._ask_each([address], total)
+    def _collect(self, entry: int, wait: float, lists_all: bool) -> Flow[Checksums | None]:
+        """Return the databases' checksums at `entry`, if `lists_all` or if the totals differ.
+
+        None if a member has none, or if the entry is not reached within `wait` seconds.
+        """
+        totals = yield from self._ask(partial(self._total, entry=entry, wait=wait))
+        if None in totals.values():
+            return None
         if not lists_all and len(set(totals.values())) <= 1:
             return {address: {} for address in totals}
-        return (yield from self._ask_each(totals, self._databases))
+        lists = yield from self._ask(self._databases)
+        found = {address: each for address, each in lists.items() if each is not None}
+        return found if len(found) == len(lists) else None
 
-    def _ask_each(
-        self, addresses: Iterable[str], job: Callable[[Session], Flow[T]]
-    ) -> Flow[dict[str, T]]:
-        """Run `job` at each member in turn. One at which it fails is skipped from now on."""
-        found = {}
-        for address in [each for each in addresses if each not in self._skipped]:
-            try:
-                found[address] = yield from self._ask(address, job)
-            except (Interrupted, PermissionDenied):
-                raise
-            except NotSupportedError:
-                self._skipped[address] = "it runs an older version, or another program hosts it"
-            except Error as error:
-                self._check_time()
-                self._skipped[address] = error.message
+    def _ask(self, job: Job[T]) -> Flow[dict[str, T]]:
+        """Run `job` at all members. One at which it fails is skipped from now on."""
+        found = yield from self._fan_out.ask(partial(_checked, job), self._is_enough)
+        for error in self._fan_out.errors.values():
+            if isinstance(error, PermissionDenied):
+                raise error
+            self._check_time()
         return found
 
-    def _ask(self, address: str, job: Callable[[Session], Flow[T]]) -> Flow[T]:
+    def _is_enough(self, answered: set[str]) -> bool:
+        return self._majority_with in answered and is_majority(answered, self._voters)
+
+    def _skipped(self) -> dict[str, str]:
+        return {
+            address: UNSUPPORTED if isinstance(error, NotSupportedError) else error.message
+            for address, error in sorted(self._fan_out.errors.items())
+        }
+
+    # -- at one member
+
+    def _connect(self, address: str) -> Flow[Session]:
         session = Session(address, self._clock, _ANSWER_TIMEOUT)
         yield Open(address, _ANSWER_TIMEOUT)
         yield from session.open(None)
         if are_strangers(self._members, session.members):
             raise Error("it belongs to another cluster", address=address)
+        return session
+
+    def _scrub(self, session: Session, scrub: Scrub) -> Flow[bool]:
+        """Return whether the member has done what `scrub` asks of it; `Error` if it is damaged."""
+        began, is_asked = self._clock(), session.address in scrub.addresses
         try:
-            return (yield from job(session))
-        except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-            reason = "the member sent checksums that cannot be read"
-            raise ProtocolViolation(reason, address=address) from None
+            text = yield from membership.read_recent(session, _SCRUB, int(is_asked))
+        except NotSupportedError:
+            return not is_asked
+        wanted, done, is_damaged = json.loads(text)
+        while is_asked and done < wanted and self._clock() < began + scrub.timeout:
+            yield poll_pause(self._clock() - began)
+            text = yield from membership.read_recent(session, _SCRUB, 0)
+            _, done, is_damaged = json.loads(text)
+        if is_damaged:
+            raise Error(_DAMAGED, address=session.address)
+        return not is_asked or bool(done >= wanted)
 
     def _request(self, session: Session, entry: int) -> Flow[int]:
         """Ask for the checksums at `entry`, or for none with 0; return the last applied entry."""
         values = (self._token, entry, int(not self._quick))
         return int((yield from membership.read_recent(session, _REQUEST, *values)))
 
-    def _total(self, session: Session, entry: int, *, is_reached: bool) -> Flow[str]:
-        """Wait for the checksum of all databases. `is_reached`: some member has applied `entry`."""
-        applied, since = -1, self._clock()
+    def _state(self, session: Session) -> Flow[_State]:
+        """Ask how far the member is. Without such questions it would drop the request."""
+        text = yield from membership.read_recent(session, _STATE, self._token)
+        return _State(**json.loads(text))
+
+    def _total(self, session: Session, entry: int, wait: float) -> Flow[str | None]:
+        """Wait for the checksum of all databases; None as for `_collect`."""
+        applied = -1
+        began = moved_at = self._clock()
+        give_up = began + wait + min(_MAX_LAG, (self._deadline - began) / 2)
         while True:
-            text = yield from membership.read_recent(session, _STATE, self._token)
-            found = _State(**json.loads(text))
+            found = yield from self._state(session)
             if found.state == "passed" or found.entry != entry:
-                raise _Missed(is_passed=True)
+                return None
+            if found.state != "waiting":
+                self._is_reached = True
             if found.state == "done":
                 return str(found.checksum)
             self._check_time()
             if found.state == "waiting":
-                since = since if is_reached or found.applied == applied else self._clock()
-                applied = found.applied
-                if is_reached and self._clock() > since + _LAG_TIMEOUT:
+                now = self._clock()
+                if found.applied != applied or not self._is_reached:
+                    applied, moved_at = found.applied, now
+                if not self._is_reached and now > began + wait:
+                    return None
+                if now > min(moved_at + _LAG_TIMEOUT, give_up):
                     raise Error("it is behind the other members", address=session.address)
-                if not is_reached and self._clock() > since + _IDLE_TIMEOUT:
-                    raise _Missed(is_passed=False)
-                yield Sleep(_PAUSE)
+                yield poll_pause(now - began)
 
-    def _databases(self, session: Session) -> Flow[dict[str, str]]:
+    def _databases(self, session: Session) -> Flow[dict[str, str] | None]:
         found: list[tuple[str, str]] = []
         while text := (yield from membership.read_recent(session, _LIST, self._token, len(found))):
             if not (some := json.loads(text)):
                 return dict(found)
             found += [(str(name), str(checksum)) for name, checksum in some]
             self._check_time()
-        raise _Missed(is_passed=True)
+        return None
 
     def _check_time(self) -> None:
         if self._clock() > self._deadline:
             raise timed_out(f"the copies were not compared within {self._timeout:g} s", None)
+
+
+def _checked(job: Job[T], session: Session) -> Flow[T]:
+    try:
+        return (yield from job(session))
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        reason = "the member sent checksums that cannot be read"
+        raise ProtocolViolation(reason, address=session.address) from None

@@ -11,7 +11,7 @@ from itertools import count
 
 import pytest
 
-from dqlite_dbapi import Client, connect
+from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.wire.log import PAGE, checksum
 from dqlite_node import LocalCluster
 from tests.support.leaders import PATIENT
@@ -173,6 +173,26 @@ def test_copies_are_equal_under_writers_of_all_kinds():
         for each in writers:
             each.result()
     assert not [each for each in found if each.has_differences]
+
+
+def test_a_comparison_ends_under_a_steady_writer_beside_silent_members():
+    with (
+        LocalCluster(3, **PATIENT) as cluster,
+        Client(cluster.addresses[0]) as client,
+        ThreadPoolExecutor() as threads,
+    ):
+        for at in (1, 2):
+            client.assign(cluster.members[at].id, Role.STANDBY)
+        with closing(connect(cluster.addresses[0], "app", autocommit=True)) as db:
+            db.execute("CREATE TABLE t (a)")
+            cluster.pause(1)
+            cluster.pause(2)
+            comparison = threads.submit(client.verify, 30)
+            while not comparison.done():
+                db.execute("INSERT INTO t VALUES (1)")
+        cluster.resume(1)
+        cluster.resume(2)
+        assert comparison.result().compared == (cluster.addresses[0],)
 
 
 def test_a_member_of_another_program_is_left_out():

@@ -189,23 +189,31 @@ class CatchUp:
         with suppress(Error):  # a busy member is asked again by `look`
             self._show(is_behind=True)
 
-    def look(self, role: int, *, is_withheld: bool = False) -> None:
+    def look(self, role: int, *, is_withheld: bool = False, is_awaited: bool = False) -> None:
         """Find out whether the member, which has this role, takes part, and show it to others.
 
         `is_withheld`: its copy differs. It then shows as behind, so it gets no vote or leadership.
+        `is_awaited`: its copy has yet to be compared, so it does not begin to take part.
         """
         try:
             self._measure(role)
         except Error as error:
             reason = error.details
             _log.debug("member %s cannot determine how old its copy is: %s", self._address, reason)
-        is_done = time.monotonic() - self._level_at <= self._longest_lag
+        is_level = time.monotonic() - self._level_at <= self._longest_lag
+        is_done = is_level and (self.is_done or not is_awaited or role == Role.SPARE)
         if is_done or self.is_done:  # while it has not caught up since its start, nothing is wrong
             self.trouble = "" if is_done else _LAGS
         self.is_done, is_behind = is_done, is_withheld or not is_done
-        self._is_level = self._is_level or is_done
+        self._is_level = self._is_level or is_level
         if is_behind is not self._is_shown:
             self._show(is_behind=is_behind)
+
+    def has_log(self) -> bool:
+        """Whether the member has what the leader wrote lately; for any thread, and without I/O."""
+        lag = self._lag()
+        since_look = time.monotonic() - self._level_at
+        return min(since_look, math.inf if lag is None else lag) <= self._longest_lag
 
     def _measure(self, role: int) -> None:
         """Update the time up to which the copy has everything."""

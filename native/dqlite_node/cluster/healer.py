@@ -10,16 +10,18 @@ from __future__ import annotations
 import os
 import time
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, groupby, islice
 from pathlib import Path
 
-from dqlite_dbapi import Client, Error, NotSupportedError
+from dqlite_dbapi import Client, Error, NotSupportedError, Profile
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding.libdqlite import page_sums
+from dqlite_node.cluster.copy_rules import is_source
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.page_copy import PageCopy, Pages
+from dqlite_node.cluster.page_copy import PageCopy, Pages, RepairClient
 from dqlite_node.data.base import Base
 from dqlite_node.data.base_reader import SUM
 from dqlite_node.data.comparison import (
@@ -30,7 +32,6 @@ from dqlite_node.data.comparison import (
     note_doubt,
 )
 from dqlite_node.data.database_file import DatabaseFile
-from dqlite_node.data.file_client import FileClient
 from dqlite_node.data.history import History
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.snapshots import newest_snapshot
@@ -42,6 +43,7 @@ TIMEOUT = 5.0  #: seconds for each answer of another member
 PATIENCE = 10.0  #: seconds for an error of the disk to pass, before it counts as damage
 PAUSE = 0.5  #: seconds between two attempts, at least
 IDLE = 4  #: a pause is so many times as long as the attempt before it
+_NO_SUM = b"\xff" * SUM  #: see `_fit`
 
 _log = get_logger("dqlite_node")
 
@@ -53,8 +55,11 @@ class Healer:
     attempt has shown that single pages do not help.
     """
 
-    def __init__(self, settings: Settings, members: MemberList) -> None:
-        """`settings` and `members` are those of the member."""
+    def __init__(
+        self, settings: Settings, members: MemberList, abstain: Callable[[], None] = lambda: None
+    ) -> None:
+        """`abstain` is called before the member takes pages that its own files do not confirm."""
+        self._abstain = abstain
         self.trouble = ""
         self.needs_copy = False
         self._settings = settings
@@ -146,7 +151,7 @@ class Healer:
     def has_only_other_programs(self) -> bool:
         """Whether members answer, but none of them gives its files."""
         has_refused = False
-        for client, address in self._sources():
+        for client, address, _ in self._sources():
             try:
                 client.files(address)
             except Error as error:
@@ -202,7 +207,7 @@ class Healer:
 
     def _replace(self, file: StoredDatabase, numbers: Sequence[int]) -> bool:
         """Write as many of these pages as the others have; whether all are good now."""
-        pages = self._fetch(file.name, numbers)
+        pages = self._fetch(file, numbers)
         if pages:
             with DatabaseFile(file.path) as target:
                 for number, page in sorted(pages.items()):
@@ -215,15 +220,19 @@ class Healer:
             return False
         return True
 
-    def _fetch(self, database: str, numbers: Sequence[int]) -> Pages:
+    def _fetch(self, file: StoredDatabase, numbers: Sequence[int]) -> Pages:
+        """Get pages, if possible such as equal the member's own page or fit its own checksum."""
         pages: Pages = {}
+        unproven: Pages = {}
+        own = {number: file.read_both(number, 1) for number in numbers}
+        unprovable = {at for at, (_, stored) in own.items() if stored in (b"", _NO_SUM)}
         has_answer = False
         self._obstacle = "no other member answers"
-        for client, address in self._sources():
+        missing = numbers
+        for client, address, peer in self._sources():
             copy = PageCopy(client, address, LocalFiles(self._directory))
-            missing = [each for each in numbers if each not in pages]
             try:
-                pages |= copy.fetch(database, missing, self._base.mark.index)
+                found = copy.fetch(file.name, missing, self._base.mark.index)
             except NotSupportedError:
                 self._obstacle = (
                     f"another program hosts {address}, and does not support copying pages"
@@ -232,11 +241,20 @@ class Healer:
             except Error as error:
                 self._obstacle = f"{address}: {error.message}"
                 continue
-            if len(pages) == len(numbers):
-                self._obstacle = ""
-                return pages
+            for number, page in found.items():
+                if page == own[number][0] or page_sums(page) == own[number][1]:
+                    pages[number] = page
+                elif is_source(peer, address):
+                    unproven.setdefault(number, page)
             has_answer = True
-        if has_answer:
+            if not (missing := sorted({*numbers} - {*pages} - (unprovable & {*unproven}))):
+                break
+        if unproven.keys() - pages.keys():
+            self._abstain()
+        pages = unproven | pages
+        if len(pages) == len(numbers):
+            self._obstacle = ""
+        elif has_answer:
             self._obstacle, self.needs_copy = "the members that answer do not have them", True
         return pages
 
@@ -245,11 +263,11 @@ class Healer:
         listed = sorted(self._members.members, key=lambda each: each.role)
         return [each.address for each in listed if each.address != self._settings.address]
 
-    def _sources(self) -> Iterator[tuple[Client, str]]:
+    def _sources(self) -> Iterator[tuple[Client, str, Profile]]:
         """Yield the other members that answer, and belong to this cluster."""
         members = self._members
         for address in self._others():
-            with FileClient(address, timeout=TIMEOUT, **self._settings.client_options) as client:
+            with RepairClient(address, timeout=TIMEOUT, **self._settings.client_options) as client:
                 try:
                     peer = client.profile(address)
                 except Error:
@@ -260,7 +278,8 @@ class Healer:
                 else:
                     is_ours = members.has(peer.id, address)
                 if is_ours and not peer.halt:
-                    yield client, address
+                    client.is_withheld = peer.is_withheld
+                    yield client, address, peer
 
 
 def _fit(file: StoredDatabase, count: int) -> bool:

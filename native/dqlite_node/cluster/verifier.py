@@ -1,28 +1,40 @@
-"""Compares a member's copy with those of the others, again and again.
+"""Compares a member's copy with those of the others: after each start, and then regularly.
 
 Each member compares for itself, and acts only on what it has found about its own copy.
 """
 
 from __future__ import annotations
 
+import math
 import random
 import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from dqlite_dbapi import Client, Role, Verification
-from dqlite_dbapi.protocol.verification import name_databases
+from dqlite_dbapi import Error, NodeInfo, Role, Verification
+from dqlite_dbapi.protocol.verification import Scrub
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding import libdqlite
+from dqlite_node.cluster.copy_rules import conclude, ends_wait, was_compared
 from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.cluster.peer_client import PeerClient
+from dqlite_node.data.base import Base
 from dqlite_node.data.finding import Finding, read_finding, write_finding
-from dqlite_node.data.replacement import Replacement
-from dqlite_node.periodic import PeriodicTask
+from dqlite_node.errors import ClusterError, NodeStartError
+from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
 
-FIRST_INTERVAL, INTERVAL = 3.0, 15.0  #: seconds before a comparison, on average
+#: Seconds between two comparisons, on average. They double from the first to the second.
+FIRST_INTERVAL, INTERVAL = 3.0, 15.0
+MAX_WAIT = 5.0  #: seconds for the first comparison, from when the member leads or has caught up
+POLL, RETRY = 0.01, 0.2  #: seconds between checks whether that can begin, and between attempts
+MAX_AGE = 120.0  #: seconds without a comparison, after which the status warns
 LEADER_TIMEOUT = 2.0  #: seconds
 TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
+#: Seconds to rule out damage: before a difference is reported, and before a copy is replaced.
+SHORT_SCRUB, LONG_SCRUB = 2.0, 6 * 3600.0
 
 _SPARE = (
     "its copy differed from others before it became a spare, and spares are not compared: make"
@@ -32,65 +44,49 @@ _SPARE = (
 _log = get_logger("dqlite_node")
 
 
-def conclude(found: Verification, address: str, voters: set[str], before: Finding) -> Finding:
-    """Return what a comparison means for the member at `address`; `before` if it shows nothing."""
-    if address not in found.compared:
-        return before
-    own = found.differing.get(address)
-    reason = own and f"its copy differs from a majority of the voters in {name_databases(own)}"
-    if found.undecided:
-        # A new copy would be a second vote for whatever its source has in those databases.
-        groups = (group for each in found.undecided.values() for group in each if address in group)
-        is_outsider = any(map(voters.isdisjoint, groups))
-        is_withheld = bool(reason) or is_outsider
-        return Finding(found.describe_undecided(), is_withheld, None, True, before.abstains)
-    if reason:
-        sources = tuple(each for each in found.compared if each not in found.differing)
-        if sources:
-            return Finding(reason, True, Replacement(reason, sources))
-        # If all of them withheld their copies, nobody could make a backup.
-        return Finding(
-            f"{reason}, but every member's copy differs in some database, so nothing is replaced:"
-            " see docs/how-to/verify.md"
-        )
-    is_confirmed = len(voters.intersection(found.compared)) >= max(len(voters) // 2 + 1, 2)
-    if not found.skipped:
-        return Finding()
-    # The voter that differed may be the one that is away, and the one that agrees only a new copy.
-    is_open = before.is_undecided and not voters.isdisjoint(found.skipped)
-    return Finding(abstains=before.abstains) if is_confirmed and not is_open else before
-
-
 class Verifier:
-    """Compares in a thread of its own, while `is_running` says so. `finding` is the last result."""
+    """Compares in a thread of its own, and keeps clients from a copy that must not serve them.
+
+    `finding`: the last result. `is_awaited`: the member must not serve as leader before it has one.
+    """
 
     def __init__(
         self,
         settings: Settings,
         members: MemberList,
-        is_running: Callable[[], bool],
+        is_level: Callable[[], bool],
+        publish: Callable[[Finding], None],
         stopping: threading.Event,
     ) -> None:
-        """`settings` and `members` are those of the member. `stopping` ends the thread."""
+        """`is_level`: whether the member runs and has caught up. `publish` gets each finding."""
         self._directory = Path(settings.data_dir)
-        self.finding = self._stored = read_finding(self._directory)
         self._settings = settings
         self._members = members
-        self._is_running = is_running
+        self._is_level = is_level
+        self._publish = publish
         self._lock = threading.Lock()
-        self._copies = 0  # that the member has taken
-        self._interval = FIRST_INTERVAL
+        self._changes = 0  # of the member's data, other than by the log
         self._task = PeriodicTask(
             "verifier",
             self._step,
-            lambda _: self._pause(),
+            self._note_failure,
             log_prefix=f"member {settings.address} cannot compare copies",
             stopping=stopping,
         )
+        self._load()
 
     def start(self) -> None:
         """Begin to compare."""
-        self._task.start(self._pause())
+        self._task.start(0.0 if self.is_awaited else self._pause())
+
+    @property
+    def warning(self) -> str:
+        """A sentence if the copy was not compared in time, else ""."""
+        if self.is_awaited or time.monotonic() < self._compared_at + MAX_AGE:
+            return ""
+        when = "since its start" if math.isinf(self._compared_at) else f"for over {MAX_AGE:g} s"
+        why = self._obstacle or "the comparison is still running"
+        return f"its copy has not been compared with the others {when}: {why}"
 
     @contextmanager
     def changing_data(self) -> Iterator[None]:
@@ -99,50 +95,147 @@ class Verifier:
             try:
                 yield
             finally:
-                self.finding = self._stored = read_finding(self._directory)
-                self._copies += 1
+                self._changes += 1
+                self._load()
+        if self.is_awaited:
+            self._task.wake()
+
+    def abstain(self) -> None:
+        """Note that the copy is about to get pages for which only their source vouches."""
+        with self._lock:
+            self._changes += 1
+            self._store(self.finding._replace(abstains=True))
+
+    def _load(self) -> None:
+        self.finding = self._stored = read_finding(self._directory)
+        # Without a base, all data comes from the log, whose entries Raft itself compares.
+        self.is_awaited = len(self._members.ids) > 1 and _has_base(self._directory)
+        self._compared_at = -math.inf if self.is_awaited else time.monotonic()
+        self._give_up = math.inf  # when the wait ends (monotonic)
+        self._obstacle = ""  # why the last attempt has not compared the copy
+        self._scrubbed: object = None  # the difference that is known to be no damage
+        self._interval = FIRST_INTERVAL
+        self._apply()
+
+    def _apply(self) -> None:
+        libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=self.is_awaited)
+        self._publish(self.finding)
+
+    def _store(self, finding: Finding) -> None:
+        self.finding = finding
+        self._apply()  # even if the disk is full
+        if finding != self._stored:
+            write_finding(self._directory, finding)
+            self._stored = finding
 
     def _step(self) -> float:
-        if self._is_running():
-            self._compare()
-            self._interval = INTERVAL
+        changes, leads = self._changes, libdqlite.leads()
+        roles = {each.address: each.role for each in self._members.members}
+        if not leads and roles.get(self._settings.address) == Role.SPARE:
+            if self.finding.trouble and self.finding.replacement is None:
+                self._keep(self.finding._replace(trouble=_SPARE), changes)
+            if not self.is_awaited:
+                self._compared_at = time.monotonic()  # no comparison is due
+        elif leads or self._is_level():
+            is_final = False
+            try:
+                is_final = self._compare(changes)
+            finally:
+                if is_final or time.monotonic() > self._give_up:
+                    self._end_wait(changes)
+        else:
+            self._obstacle = "it has no leader, or is behind the leader"
+            return POLL if self.is_awaited else FIRST_INTERVAL
+        return self._pause()
+
+    def _note_failure(self, error: Exception) -> float:
+        self._obstacle = reason_of(error)
         return self._pause()
 
     def _pause(self) -> float:
-        return self._interval * random.uniform(0.8, 1.2)  # noqa: S311
+        return RETRY if self.is_awaited else self._interval * random.uniform(0.8, 1.2)  # noqa: S311
 
-    def _compare(self) -> None:
-        address, members, copies = self._settings.address, self._members, self._copies
-        if not members.addresses:
-            self._keep(Finding(), copies)
-            return
-        if any(each.address == address and each.role == Role.SPARE for each in members.members):
-            if self.finding.trouble and self.finding.replacement is None:
-                self._keep(self.finding._replace(trouble=_SPARE), copies)
-            return
-        addresses = members.preferred(address, *members.addresses)
-        with Client(addresses, timeout=LEADER_TIMEOUT, **self._settings.client_options) as client:
-            found = client.verify(TIMEOUT, quick=True)
-            if found.has_differences:  # a member may have kept the sum of a page that is mended now
-                found = client.verify(TIMEOUT)
-            if members.is_other_cluster(listed := client.cluster()):
-                return
-        voters = {each.address for each in listed if each.role == Role.VOTER}
+    def _end_wait(self, changes: int) -> None:
+        with self._lock:
+            if self.is_awaited and changes == self._changes:
+                self.is_awaited = False
+                self._apply()
+                if warning := self.warning:
+                    _log.warning("member %s serves, but %s", self._settings.address, warning)
+
+    def _compare(self, changes: int) -> bool:
+        """Compare once and keep the finding; return whether another attempt would tell no more."""
+        address, members = self._settings.address, self._members
+        found, voters, is_hasty = Verification(0, (address,)), {address}, False
+        if members.addresses:
+            is_hasty = self.is_awaited and math.isinf(self._give_up)
+            self._give_up = min(self._give_up, time.monotonic() + MAX_WAIT)
+            timeout = max(self._give_up - time.monotonic(), RETRY) if self.is_awaited else TIMEOUT
+            addresses = members.preferred(address, *members.addresses)
+            options = self._settings.client_options
+            with PeerClient(addresses, timeout=LEADER_TIMEOUT, **options) as client:
+                if members.is_other_cluster(listed := client.cluster()):
+                    raise ClusterError("another cluster answers at the members' addresses")
+                voters = {each.address for each in listed if each.role == Role.VOTER}
+                found = client.compare(listed, timeout, majority_with=address if is_hasty else "")
+                found = self._rule_out_damage(client, listed, found)
         finding = conclude(found, address, voters, self.finding)
-        self._keep(finding, copies, found.entry)
+        is_certain = _difference(found, address) in (None, self._scrubbed)
+        self._keep(finding if is_certain else finding._replace(replacement=None), changes, found)
+        self._obstacle = "; ".join(f"{each}: {why}" for each, why in found.skipped.items())
+        if was_compared(found, address, voters):
+            self._compared_at = time.monotonic()
+        is_urgent = self.is_awaited or not is_certain
+        self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
+        return ends_wait(found, address, voters)
 
-    def _keep(self, finding: Finding, copies: int, entry: int | None = None) -> None:
-        """Make `finding` the member's, unless it has taken another copy since it had `copies`.
+    def _rule_out_damage(
+        self, client: PeerClient, listed: list[NodeInfo], found: Verification
+    ) -> Verification:
+        """After a new difference, have the pages checked and repaired, and compare again.
 
-        `entry`: where the copies were compared, if they were; new trouble is logged then.
+        A comparison reads only the stored checksums, so a damaged one looks like other data.
+        """
+        address = self._settings.address
+        difference = _difference(found, address)
+        if difference == self._scrubbed:
+            return found
+        self._scrubbed = None
+        if difference is None:
+            return found
+        # A difference is acted on soon; only the replacement waits for all pages of a large copy.
+        is_known = self.finding.is_withheld or (self.finding.is_undecided and found.undecided)
+        limit = LONG_SCRUB if is_known and not self.is_awaited else SHORT_SCRUB
+        timeout = MAX_WAIT if self.is_awaited else limit + TIMEOUT
+        scrub = Scrub(found.compared if found.undecided else (address,), limit)
+        with suppress(Error):
+            found = client.compare(listed, timeout, quick=False, scrub=scrub)
+            if address not in found.unchecked:
+                self._scrubbed = _difference(found, address)
+        return found
+
+    def _keep(self, finding: Finding, changes: int, found: Verification | None = None) -> None:
+        """Make `finding` the member's, unless its data has changed since it had `changes`.
+
+        `found`: the comparison, if there was one; new trouble is logged then.
         """
         with self._lock:
-            if copies != self._copies:
+            if changes != self._changes:
                 return
-            if entry is not None and finding.trouble not in ("", self.finding.trouble):
+            if found is not None and finding.trouble not in ("", self.finding.trouble):
                 address = self._settings.address
-                _log.error("member %s, at entry %d: %s", address, entry, finding.trouble)
-            self.finding = finding
-            if finding != self._stored:
-                write_finding(self._directory, finding)
-                self._stored = finding
+                _log.error("member %s, at entry %d: %s", address, found.entry, finding.trouble)
+            self._store(finding)
+
+
+def _difference(found: Verification, address: str) -> object:
+    """Return the differences that concern a member, to recognize them again; None without any."""
+    own = found.differing.get(address)
+    return (own, found.undecided) if own or found.undecided else None
+
+
+def _has_base(directory: Path) -> bool:
+    try:
+        return Base(directory).mark.index > 0
+    except (NodeStartError, OSError):
+        return True

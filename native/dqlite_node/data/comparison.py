@@ -95,7 +95,7 @@ class StoredDatabase:
 
     def page_count(self) -> int:
         """Return the number of pages; a guess from the files' sizes if the first is damaged."""
-        page, stored = self._read_both(1, 1)
+        page, stored = self.read_both(1, 1)
         listed = listed_pages(page) if page_sums(page) == stored else 0
         pages, sums = self._sizes()
         return listed or max(-(-pages // PAGE), -(-sums // SUM), 1)
@@ -129,7 +129,7 @@ class StoredDatabase:
         """Return the numbers of the pages that are missing, unreadable or changed."""
         if count <= 0:
             return []
-        pages, stored = self._read_both(first, count)
+        pages, stored = self.read_both(first, count)
         if self._unreadable and count > 1:  # the disk does not say which of them it cannot read
             return [each for at in range(first, first + count) for each in self._wrong(at, 1)]
         return wrong_pages(pages, stored, range(first, first + count))
@@ -137,7 +137,8 @@ class StoredDatabase:
     def _sizes(self) -> tuple[int, int]:
         return _size(self.path), _size(self.sums_path)
 
-    def _read_both(self, first: int, count: int) -> tuple[bytes, bytes]:
+    def read_both(self, first: int, count: int) -> tuple[bytes, bytes]:
+        """Return some pages and their stored checksums, as far as they can be read."""
         pages = self._read(self.path, (first - 1) * PAGE, count * PAGE, self._flags)
         return pages, self._read(self.sums_path, (first - 1) * SUM, count * SUM, 0)
 

@@ -22,8 +22,9 @@ class Finding(NamedTuple):
 
     `trouble`: a sentence, or "" if no copy is known to differ from it. `is_withheld`: nobody must
     read or copy it, and the member must not lead. `replacement`: it has to be replaced.
-    `is_undecided`: copies differ, and no majority agrees. `abstains`: the member took its copy at
-    such a time, so its agreement with the source proves nothing.
+    `is_undecided`: copies differ, and no majority agrees. `abstains`: the data was taken from
+    another member, so its agreement with that one proves nothing. `outvoted_in`: the databases in
+    which a majority has outvoted it. `cluster.copy_rules` decides all of these.
     """
 
     trouble: str = ""
@@ -31,6 +32,7 @@ class Finding(NamedTuple):
     replacement: Replacement | None = None
     is_undecided: bool = False
     abstains: bool = False
+    outvoted_in: tuple[str, ...] = ()
 
     @property
     def state(self) -> CopyState:
@@ -45,7 +47,8 @@ def read_finding(directory: Path) -> Finding:
     try:
         found = json.loads((directory / _FILE).read_bytes())
         is_withheld, is_undecided, abstains = (bool(found[name]) for name in _FLAGS)
-        return Finding(str(found["trouble"]), is_withheld, None, is_undecided, abstains)
+        outvoted = tuple(map(str, found.get("outvoted_in", ())))
+        return Finding(str(found["trouble"]), is_withheld, None, is_undecided, abstains, outvoted)
     except FileNotFoundError:
         return Finding()
     except (OSError, ValueError, TypeError, KeyError):
@@ -57,7 +60,7 @@ def write_finding(directory: Path, finding: Finding) -> None:
     path = directory / _FILE
     if finding != Finding():
         path.parent.mkdir(mode=0o700, exist_ok=True)
-        fields = {name: getattr(finding, name) for name in ("trouble", *_FLAGS)}
+        fields = {name: getattr(finding, name) for name in ("trouble", "outvoted_in", *_FLAGS)}
         write_file(path, json.dumps(fields).encode())
     elif path.exists():
         clear_flag(path)

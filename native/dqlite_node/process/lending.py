@@ -10,8 +10,10 @@ import re
 from pathlib import Path
 
 from dqlite_dbapi.errors import DAMAGED_PAGE, OperationalError
+from dqlite_dbapi.protocol.membership import REPAIR
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.data.comparison import STRETCH, StoredDatabase
+from dqlite_node.data.finding import read_finding
 from dqlite_node.data.log_reader import LocalFiles
 
 _LENT = re.compile(r"base/(?:mark|\d+|\d+\.sums)|\d+-\d+|open-\d+")
@@ -33,6 +35,9 @@ class Lending:
 
     def part(self, name: str, offset: int) -> bytes | None:
         """Return a part of a file, as `dqlite_part()` does; OperationalError for a damaged page."""
+        if _LENT.fullmatch(name) and read_finding(self._directory).is_withheld:
+            raise OperationalError("this member's copy differs from those of the others")
+        name = name.removeprefix(REPAIR)
         path, size = self._directory / name, _PART
         if not _LENT.fullmatch(name) or offset >= _END or not path.exists():
             return None

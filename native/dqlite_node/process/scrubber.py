@@ -30,7 +30,8 @@ class Scrubber:
     """Works in a thread of its own, while `is_running` says that libdqlite runs.
 
     It reads without the lock of the `BaseKeeper`, so the base never waits for it. Only what seems
-    damaged is compared again under that lock.
+    damaged is compared again under that lock. A round that a comparison of the members' copies
+    has asked for runs without pauses.
     """
 
     def __init__(
@@ -47,6 +48,7 @@ class Scrubber:
         self._round: Iterator[tuple[StoredDatabase, int, int]] | None = None
         self._begun = 0.0  # monotonic, as the next one
         self._next_round = time.monotonic() + FIRST_REST
+        self._requested = self._answered = 0  # the numbers of such requests
         self._task = PeriodicTask(
             "scrubber",
             self._step,
@@ -61,9 +63,20 @@ class Scrubber:
         self._task.start(TICK)
 
     def _step(self) -> float:
-        if self._is_running():
+        if not self._is_running():
+            return TICK
+        requested = libdqlite.requested_scrubs()
+        if self._answered == self._requested < requested:
+            self._requested, self._round, self._next_round = requested, None, 0.0
+        try:
             self.tick(time.monotonic())
-        return TICK
+        except OSError:
+            self._requested = self._answered  # the round has left pages out, so it begins again
+            raise
+        if self._round is None:
+            self._answered = self._requested
+        libdqlite.note_scrub(self._answered, is_damaged=bool(self._healer.trouble))
+        return TICK if self._answered == requested else 0.0
 
     def tick(self, now: float) -> None:
         """Compare what a copy has stumbled over and the next stretch, and mend what is known."""

@@ -3,7 +3,7 @@
  * Whoever compares names the same entry to all members, one that none has passed yet. Each pins its versions there, and computes
  * their checksums in the thread for files, a few ms for each request. So commits pay nothing, and the log gets no entry.
  *
- * A member whose copy differs withholds it from readers, backups and other members.
+ * A member whose copy differs withholds it from clients, readers, backups and other members.
  */
 #include "engine.h"
 #include "inside.h"
@@ -46,11 +46,32 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct request requests[MAX_REQUESTS];
 static uint64_t first_awaited = UINT64_MAX; /* no request waits for an earlier entry; of the event loop */
 static uint64_t next_reread;                /* of the thread for files */
-static atomic_bool withholds;
+static atomic_bool withholds, awaits_comparison, has_damage;
+static atomic_llong requested_scrubs, answered_scrubs;
 
-void member_withhold_copy(int is_withheld)
+void member_restrict_copy(int is_withheld, int is_awaited)
 {
 	atomic_store(&withholds, is_withheld != 0);
+	atomic_store(&awaits_comparison, is_awaited != 0);
+}
+
+const char *copy_restriction(void)
+{
+	if (awaits_comparison) {
+		return "this member has just started, and is comparing its copy with those of the others";
+	}
+	return withholds ? WITHHELD_TEXT : NULL;
+}
+
+long long member_requested_scrubs(void)
+{
+	return requested_scrubs;
+}
+
+void member_note_scrub(long long answered, int is_damaged)
+{
+	has_damage = is_damaged != 0;
+	answered_scrubs = answered;
 }
 
 bool is_copy_withheld(void)
@@ -215,6 +236,14 @@ void request_checksum(sqlite3_context *context, int count, sqlite3_value **value
 	uint64_t applied = raft_last_applied(member_raft()), entry = (uint64_t)sqlite3_value_int64(values[1]);
 	begin_request(sqlite3_value_int64(values[0]), entry, sqlite3_value_int(values[2]) != 0, applied);
 	sqlite3_result_int64(context, (sqlite3_int64)applied);
+}
+
+void request_scrub(sqlite3_context *context, int count, sqlite3_value **values)
+{
+	(void)count;
+	long long requested = requested_scrubs += sqlite3_value_int(values[0]) != 0;
+	long long answered = answered_scrubs; /* before the damage, which the scrubber stores first */
+	sqlite3_result_text(context, sqlite3_mprintf("[%lld,%lld,%d]", requested, answered, (int)has_damage), -1, sqlite3_free);
 }
 
 void show_checksum(sqlite3_context *context, int count, sqlite3_value **values)

@@ -61,6 +61,8 @@ void list_locks(sqlite3_context *context, int count, sqlite3_value **values);
 /* peers.c */
 /* Whether there is room for a request; else the reason is in `out`. */
 bool admits(struct gateway *g, struct handle *request, int type, struct buffer *out);
+/* Close the connections that have a database open, if the member's copy is known to differ. */
+void end_clients_if_withheld(void);
 void note_heard(struct uv_stream_s *stream);
 /* Host and port of the client with this socket, also behind the gate; and who it is. */
 const char *peer_address(int socket);

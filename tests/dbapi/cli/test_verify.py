@@ -17,7 +17,7 @@ def test_equal_copies(run, books, cluster):
     assert f"the copies of {', '.join(sorted(cluster.addresses))} are equal" in done.stdout
     found = json.loads(run("cluster", "verify", books, "--json").stdout)
     assert found.pop("entry") > 0
-    empty = {"skipped": {}, "differing": {}, "undecided": {}}
+    empty = {"skipped": {}, "differing": {}, "undecided": {}, "damaged": [], "unchecked": []}
     assert found == {"verified": True, "compared": sorted(cluster.addresses), **empty}
 
 

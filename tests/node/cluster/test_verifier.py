@@ -10,11 +10,10 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 from click.testing import CliRunner
 
-from dqlite_dbapi import Client, Error, Role, Verification, connect, run_transaction
+from dqlite_dbapi import Client, Error, Role, connect, run_transaction
 from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
-from dqlite_node.cluster.verifier import conclude
 from dqlite_node.data.base import Base
 from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
@@ -129,21 +128,13 @@ def test_a_leader_that_differs_is_replaced_under_a_writer(three, caplog, tmp_pat
 
 
 @pytest.mark.release
-def test_two_that_differ_take_turns_and_copy_the_third(three, caplog):
+def test_two_that_differ_copy_the_third(three, caplog):
     cluster, client = three
     forged = cluster.members[:2]
     for member, database in zip(forged, ["app", "other"], strict=True):
         restart_forged(member, database=database)
-    at_once = []
-
-    def are_replaced():
-        before, second, after = (read_replacement(forged[at].data_dir) for at in (0, 1, 0))
-        at_once.append(bool(before and second and after))
-        return all(map(is_replaced, forged))
-
-    wait_until(are_replaced, 120)
+    wait_until(lambda: all(map(is_replaced, forged)), 120)
     wait_until(lambda: is_well(client), 60)
-    assert not any(at_once)
     found = {given_payment(each, name) for each in cluster.addresses for name in ("app", "other")}
     assert found == {RIGHT}
     wait_until(lambda: caplog.text.count("has copied all databases") >= 2)
@@ -267,59 +258,113 @@ def test_a_member_with_a_damaged_log_takes_a_new_copy(three, caplog):
     assert not (member.data_dir / "older-copy").exists()
 
 
-# --- what a member concludes ----------------------------------------------------------------------
-
-EARLIER = Finding("the copies differ")
-
-
-def test_a_member_copies_only_those_that_are_right_in_all_databases():
-    found = Verification(1, tuple("abcs"), differing={"a": ("x",), "b": ("y",), "s": ("x",)})
-    assert conclude(found, "a", {*"abc"}, Finding()).replacement.sources == ("c",)
-    assert conclude(found, "c", {*"abc"}, EARLIER) == Finding()
+def read_payment(addresses):
+    return execute(addresses, "SELECT what FROM payment")[0][0].encode()
 
 
-def test_nothing_is_replaced_if_each_member_differs_somewhere():
-    found = Verification(1, tuple("abc"), differing={"a": ("x",), "b": ("y",), "c": ("z",)})
-    finding = conclude(found, "a", {*"abc"}, Finding())
-    assert (finding.is_withheld, finding.replacement) == (False, None)
-    assert "nothing is replaced" in finding.trouble
+def flip_bit(member, suffix):
+    """Damage the last page of `app`, or with the suffix `.sums` its checksum."""
+    base = Base(member.data_dir)
+    path = base.folder / f"{base.mark.places['app']}{suffix}"
+    intact = path.read_bytes()
+    with path.open("r+b") as file:
+        file.seek(len(intact) - 1)
+        file.write(bytes([intact[-1] ^ 1]))
+    return lambda: path.read_bytes() == intact
 
 
-def test_nothing_is_replaced_while_another_database_is_undecided():
-    groups = {"y": (("a",), ("b",), ("c",))}
-    found = Verification(1, tuple("abc"), differing={"a": ("x",)}, undecided=groups)
-    assert conclude(found, "a", {*"abc"}, Finding())[1:3] == (True, None)
-    assert conclude(found, "b", {*"abc"}, Finding())[1:3] == (False, None)
+def test_a_started_member_is_compared_before_it_serves_as_leader(three):
+    cluster, client = three
+    member = cluster.members[(cluster.leader_index() + 1) % 3]
+    restart_forged(member)
+    with suppress(Error):
+        client.transfer(member.id)
+    assert read_payment(cluster.addresses) == RIGHT
+    wait_until(lambda: is_replaced(member), 60)
 
 
-@pytest.mark.parametrize(
-    ("compared", "skipped", "expected"),
-    [("a", "bc", EARLIER), ("bc", "a", EARLIER), ("ab", "c", Finding()), ("abc", "", Finding())],
-)
-def test_a_difference_is_not_forgotten_because_a_member_is_silent(compared, skipped, expected):
-    found = Verification(1, tuple(compared), dict.fromkeys(skipped, "it is down"))
-    assert conclude(found, "a", {*"abc"}, EARLIER) == expected
+def test_an_outvoted_leader_ends_its_connections_even_if_it_cannot_step_down():
+    launcher = with_constants({"cluster.verifier.INTERVAL": 1, "process.member.TICK": 600})
+    with LocalCluster(3, launcher=launcher, network_latency_ms=150, **OPTIONS) as cluster:
+        fill(cluster.addresses, cluster.members)
+        member = cluster.members[cluster.leader_index()]
+        with closing(connect(cluster.addresses, "app", connect_timeout=1)) as db:
+            forge(member.data_dir, RIGHT, WRONG)
+
+            def is_refused():
+                try:
+                    db.execute("SELECT 1")
+                except Error as error:
+                    return "copy differs" in str(error)
+
+            wait_until(is_refused, 60)
 
 
-@pytest.mark.parametrize(("skipped", "abstains"), [("c", True), ("", False)])
-def test_a_member_abstains_until_all_copies_are_equal(skipped, abstains):
-    compared = tuple(sorted({*"abc"} - {*skipped}))
-    found = Verification(1, compared, dict.fromkeys(skipped, "it is down"))
-    assert conclude(found, "a", {*"abc"}, Finding(abstains=True)).abstains is abstains
+def test_a_source_is_compared_with_the_leader_before_it_is_copied():
+    never = {"cluster.verifier.FIRST_INTERVAL": 600}
+    options = {"launcher": with_constants(never), "network_latency_ms": 150, **OPTIONS}
+    with LocalCluster(3, **options) as cluster:
+        fill(cluster.addresses, cluster.members)
+        at = cluster.leader_index()
+        forged, new = (cluster.members[(at + each) % 3] for each in (1, 2))
+        new.kill()
+        forge(forged.data_dir, RIGHT, WRONG)
+        write_replacement(new.data_dir, Replacement("its files are damaged"))
+        new.start()
+        assert given_payment(new.address) == RIGHT
+        assert read_finding(new.data_dir).abstains
 
 
-def test_a_finding_is_stored_without_its_replacement(tmp_path):
-    write_finding(tmp_path, Finding("it differs", True, Replacement("it differs", ("b",))))
-    assert read_finding(tmp_path) == Finding("it differs", True)
-    (tmp_path / "base/finding").write_text("{")
-    assert "cannot be read" in read_finding(tmp_path).trouble
-    write_finding(tmp_path, Finding())
-    assert list((tmp_path / "base").iterdir()) == []
+@pytest.fixture
+def pair(caplog):
+    """A voter and a standby, which compare often and check their pages only on request."""
+    caplog.set_level(logging.INFO, "dqlite_node")
+    constants = {"cluster.verifier.INTERVAL": 0.5, "process.scrubber.FIRST_REST": 600}
+    with (
+        LocalCluster(2, launcher=with_constants(constants), **OPTIONS) as cluster,
+        Client(cluster.addresses, timeout=60) as client,
+    ):
+        client.assign(cluster.members[1].id, Role.STANDBY)
+        fill(cluster.addresses, cluster.members)
+        yield *cluster.members, client
 
 
-def test_a_difference_that_no_majority_decides_lasts_while_a_voter_is_away():
-    before = Finding("the copies differ", is_undecided=True, abstains=True)
-    without_voter = Verification(1, tuple("ab"), {"c": "it is down"})
-    assert conclude(without_voter, "a", {*"abc"}, before) == before
-    without_standby = Verification(1, tuple("abc"), {"s": "it runs an older version"})
-    assert conclude(without_standby, "a", {*"abc"}, before) == Finding(abstains=True)
+def test_a_damaged_checksum_is_repaired_and_is_no_difference(pair, caplog):
+    voter, _, client = pair
+    wait_until(flip_bit(voter, ".sums"), 60)
+    wait_until(lambda: is_well(client), 60)
+    assert "differ" not in caplog.text.replace(str(voter.data_dir), "")
+
+
+def test_a_withheld_copy_lends_a_page_that_fits(pair):
+    voter, standby, _ = pair
+    voter.kill()
+    standby.kill()
+    flip_bit(voter, "")
+    write_finding(standby.data_dir, Finding("its copy differs", is_withheld=True))
+    standby.start()
+    voter.start()
+    assert read_payment([voter.address]) == RIGHT
+    wait_until(lambda: read_finding(standby.data_dir) == Finding(), 60)
+
+
+def test_verify_has_damage_repaired_or_fails(pair):
+    voter, standby, client = pair
+    is_repaired = flip_bit(voter, "")
+    assert client.verify().is_verified
+    assert is_repaired()
+    standby.kill()
+    flip_bit(voter, "")
+    done = tool("cluster", "verify", voter.address)
+    assert (done.exit_code, "it has damaged pages" in done.stdout) == (1, True)
+
+
+def test_a_cluster_that_cannot_compare_serves_and_says_so(pair):
+    voter, standby, client = pair
+    standby.kill()
+    voter.kill()
+    voter.start()
+    assert read_payment([voter.address]) == RIGHT
+    wait_until(lambda: "has not been compared" in str(client.health(5).warnings), 60)
+    standby.start()
+    wait_until(lambda: "has not been compared" not in str(client.health(5).warnings), 60)

@@ -1,0 +1,109 @@
+"""Asks several members at the same time, round after round, over one connection to each.
+
+A flow has one socket, so each member gets a flow of its own in a `Race`, which the asking flow wins
+when it ends. The flows may run in different threads, and exchange jobs and results by polling.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar
+
+from dqlite_dbapi.errors import Error, Timeout
+from dqlite_dbapi.protocol.effects import Flow, Race, Sleep
+from dqlite_dbapi.protocol.session import Session
+
+T = TypeVar("T")
+Job = Callable[[Session], Flow[T]]
+
+_MIN_PAUSE, _MAX_PAUSE = 0.001, 0.05  #: seconds between two polls
+_KEEP_ALIVE = 1.0  #: seconds
+_GRACE = 0.05  #: seconds for the other members, once enough have answered
+
+
+def poll_pause(waited: float) -> Sleep:
+    """Return the pause before the next poll, which grows with the seconds `waited` so far."""
+    return Sleep(min(max(waited / 5, _MIN_PAUSE), _MAX_PAUSE))
+
+
+@dataclass
+class _Member:
+    job: Job[Any] | None = None  #: until `result` is its result
+    result: Any = None
+    error: Error | None = None
+
+
+class FanOut:
+    """For one `run`. A member at which a job fails is left out from then on."""
+
+    def __init__(
+        self,
+        addresses: Iterable[str],
+        connect: Callable[[str], Flow[Session]],
+        keep_alive: Job[Any],
+        clock: Callable[[], float],
+    ) -> None:
+        """`keep_alive` runs each second at a member that waits for the others."""
+        self.errors: dict[str, Error] = {}  #: of the members that are left out
+        self._members = {address: _Member() for address in addresses}
+        self._connect = connect
+        self._keep_alive = keep_alive
+        self._clock = clock
+
+    def run(self, flow: Flow[T]) -> Flow[T]:
+        """Run a flow that calls `ask`, and close the connections after it."""
+
+        def outcome() -> Flow[T | Error]:
+            try:
+                return (yield from flow)
+            except Error as error:  # raising it would not end the race
+                return error
+
+        flows = (outcome, *(partial(self._serve, address) for address in self._members))
+        found: T | Error = (yield Race(flows, len(flows))).value
+        if isinstance(found, Error):
+            raise found
+        return found
+
+    def ask(self, job: Job[T], is_enough: Callable[[set[str]], bool]) -> Flow[dict[str, T]]:
+        """Run `job` at all members, and return the results by address.
+
+        Slow members are left out once those that have answered are enough.
+        """
+        pending = {at: each for at, each in self._members.items() if at not in self.errors}
+        for member in pending.values():
+            member.job = job
+        found: dict[str, T] = {}
+        began, give_up = self._clock(), math.inf
+        while pending:
+            yield poll_pause(self._clock() - began)
+            for address, member in list(pending.items()):
+                if member.job is None:
+                    found[address] = pending.pop(address).result
+                elif member.error or self._clock() > give_up:
+                    self.errors[address] = member.error or Timeout("it is slower than the others")
+                    del pending[address]
+            if is_enough({*found}):
+                give_up = min(give_up, self._clock() + _GRACE)
+        return found
+
+    def _serve(self, address: str) -> Flow[None]:
+        member = self._members[address]
+        try:
+            session = yield from self._connect(address)
+            idle_since = asked_at = self._clock()
+            while True:
+                if member.job is not None:
+                    member.result = yield from member.job(session)
+                    member.job = None
+                    idle_since = asked_at = self._clock()
+                elif self._clock() > asked_at + _KEEP_ALIVE:
+                    yield from self._keep_alive(session)
+                    asked_at = self._clock()
+                yield poll_pause(self._clock() - idle_since)
+        except Error as error:
+            member.error = error
+            raise

@@ -1,0 +1,100 @@
+"""The rules for the members' copies (docs/reference/copies.md), which all jobs of a member ask.
+
+`CopyState` names the states, and `protocol.verification.judge` counts the votes.
+"""
+
+from __future__ import annotations
+
+from dqlite_dbapi import Profile, Verification
+from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.protocol.verification import UNSUPPORTED, is_majority, name_databases
+from dqlite_node.data.finding import Finding
+from dqlite_node.data.replacement import Replacement
+
+MAX_OUTVOTED = 20  #: databases that a finding names; with more, the member has no say in any
+_MANUAL = "docs/how-to/verify.md"
+_STILL = "its copy was found to differ, and is not served"
+
+
+def conclude(found: Verification, address: str, voters: set[str], before: Finding) -> Finding:
+    """Return what a comparison means for the member at `address`; `before` if it shows nothing."""
+    if address not in found.compared:
+        return before
+    if found.undecided or address in found.differing:
+        return _conclude_difference(found, address, voters, before)
+    has_all_voters = voters.isdisjoint(found.skipped)
+    others = {*found.compared} - {address, *found.differing}
+    if before.is_withheld and not (is_majority(others, voters) or (others and has_all_voters)):
+        trouble = f"{_STILL}; too few other members can be compared with it ({_MANUAL})"
+        return before._replace(trouble=trouble, replacement=None)
+    if not found.skipped:
+        return Finding()
+    # The voter that differed may be the one that is away, and the one that agrees only a new copy.
+    is_open = before.is_undecided and not has_all_voters
+    is_confirmed = is_majority(found.compared, voters) and not is_open
+    return Finding(abstains=before.abstains) if is_confirmed else before
+
+
+def _conclude_difference(
+    found: Verification, address: str, voters: set[str], before: Finding
+) -> Finding:
+    own = found.differing.get(address, ())
+    reason = f"its copy differs from a majority of the voters in {name_databases(own)}"
+    sources = tuple(each for each in found.compared if each not in found.differing)
+    groups = (group for each in found.undecided.values() for group in each if address in group)
+    # Without a source all members would withhold their copies, and a backup would be impossible.
+    is_withheld = before.is_withheld or bool(own and sources) or any(map(voters.isdisjoint, groups))
+    outvoted = tuple(sorted({*own, *before.outvoted_in}))
+    finding = Finding(
+        is_withheld=is_withheld,
+        abstains=before.abstains or len(outvoted) > MAX_OUTVOTED,
+        outvoted_in=outvoted[:MAX_OUTVOTED],
+    )
+    if found.undecided:  # a new copy would be a second vote for whatever its source has there
+        trouble = f"{_STILL}; " * is_withheld + found.describe_undecided()
+    elif not sources:
+        trouble = (
+            f"{reason}, but every member's copy differs in some database, so nothing is replaced:"
+            f" see {_MANUAL}"
+        )
+    else:
+        return finding._replace(trouble=reason, replacement=Replacement(reason, sources))
+    return finding._replace(trouble=trouble, is_undecided=True)
+
+
+def was_compared(found: Verification, address: str, voters: set[str]) -> bool:
+    """Whether the member's copy was compared with enough others to show a difference."""
+    if address not in found.compared:
+        return False
+    has_all_voters = voters.isdisjoint(found.skipped) and len(found.compared) > 1
+    return not found.skipped or has_all_voters or is_majority(found.compared, voters)
+
+
+def ends_wait(found: Verification, address: str, voters: set[str]) -> bool:
+    """Whether a member that has started would learn no more from the members that were skipped."""
+    missing = {each for each, reason in found.skipped.items() if reason != UNSUPPORTED}
+    if address not in found.compared:
+        return False
+    is_decided = is_majority(found.compared, voters) and not found.undecided
+    return is_decided or voters.isdisjoint(missing)
+
+
+def is_suspect(finding: Finding, *, has_started: bool) -> bool:
+    """Whether a member should give its leadership to another one.
+
+    Disks lose writes in power cuts, so in a dispute the one that `has_started` just now gives way.
+    """
+    return finding.is_withheld or (finding.is_undecided and has_started)
+
+
+def is_source(peer: Profile, address: str) -> bool:
+    """Whether the data of the member at `address` may be taken without proof that it is right."""
+    if peer.copy_state is CopyState.DISPUTED:
+        # Without a leader any copy will do, since the member that copies may have to elect one.
+        return peer.leader in ("", address)
+    return peer.copy_state is not CopyState.DIFFERS
+
+
+def finding_of_copy(source: Profile, *, is_verified: bool) -> Finding:
+    """Return what is known about a new copy. `is_verified`: its source has just won a vote."""
+    return Finding(abstains=not is_verified or source.copy_state is not CopyState.CONFIRMED)
