@@ -13,6 +13,10 @@ from dqlite_node.data.replacement import Replacement
 
 MAX_OUTVOTED = 20  #: databases that a finding names; with more, the member has no say in any
 _MANUAL = "docs/how-to/verify.md"
+_SPARE = (
+    "its copy differed from others before it became a spare, and spares are not compared: make"
+    " it a standby to have it compared again (docs/how-to/verify.md)"
+)
 _STILL = "its copy was found to differ, and is not served"
 
 
@@ -60,6 +64,15 @@ def _conclude_difference(
     else:
         return finding._replace(trouble=reason, replacement=Replacement(reason, sources))
     return finding._replace(trouble=trouble, is_undecided=True)
+
+
+def conclude_as_spare(voters: set[str], before: Finding) -> Finding:
+    """Return the finding of a spare, which is not compared, and may have lost its role over it."""
+    if before.replacement or not before.trouble:
+        return before
+    if before.outvoted_in and not before.is_undecided:
+        return before._replace(replacement=Replacement(before.trouble, tuple(sorted(voters))))
+    return before._replace(trouble=_SPARE)
 
 
 def was_compared(found: Verification, address: str, voters: set[str]) -> bool:

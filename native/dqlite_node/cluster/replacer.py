@@ -16,6 +16,7 @@ from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.replacement import (
     Replacement,
     damaged_mark,
+    forget_replacement,
     read_replacement,
     write_replacement,
 )
@@ -59,6 +60,8 @@ class Replacer:
         """Try to replace the member's data if that is pending or `wanted`, and it is time."""
         now, wanted = time.monotonic(), self.pending or wanted
         if wanted is None or not self._members.addresses:
+            if self.pending is None and self._wanted_since < now:  # the damage has passed
+                forget_replacement(self._directory)
             self._obstacle, self._wanted_since = "", math.inf
             if now > self._next_attempt + MAX_PAUSE:  # not sooner, or a bad disk copies nonstop
                 self._pause = MIN_PAUSE
@@ -69,6 +72,8 @@ class Replacer:
             return
         self._obstacle = ""
         try:
+            if is_serving and not wanted.differs:  # it could not start again with a damaged log
+                write_replacement(self._directory, wanted)
             self._replace(wanted)
         except (Error, OSError) as error:
             self._obstacle = reason_of(error)

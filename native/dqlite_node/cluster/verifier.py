@@ -17,7 +17,7 @@ from dqlite_dbapi import Error, NodeInfo, Role, Verification
 from dqlite_dbapi.protocol.verification import Scrub
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
-from dqlite_node.cluster.copy_rules import conclude, ends_wait, was_compared
+from dqlite_node.cluster.copy_rules import conclude, conclude_as_spare, ends_wait, was_compared
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.base import Base
@@ -35,11 +35,6 @@ LEADER_TIMEOUT = 2.0  #: seconds
 TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
 #: Seconds to rule out damage: before a difference is reported, and before a copy is replaced.
 SHORT_SCRUB, LONG_SCRUB = 2.0, 6 * 3600.0
-
-_SPARE = (
-    "its copy differed from others before it became a spare, and spares are not compared: make"
-    " it a standby to have it compared again (docs/how-to/verify.md)"
-)
 
 _log = get_logger("dqlite_node")
 
@@ -132,8 +127,8 @@ class Verifier:
         changes, leads = self._changes, libdqlite.leads()
         roles = {each.address: each.role for each in self._members.members}
         if not leads and roles.get(self._settings.address) == Role.SPARE:
-            if self.finding.trouble and self.finding.replacement is None:
-                self._keep(self.finding._replace(trouble=_SPARE), changes)
+            voters = {address for address, role in roles.items() if role == Role.VOTER}
+            self._keep(conclude_as_spare(voters, self.finding), changes)
             if not self.is_awaited:
                 self._compared_at = time.monotonic()  # no comparison is due
         elif leads or self._is_level():

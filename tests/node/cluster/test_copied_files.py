@@ -19,8 +19,10 @@ from dqlite_node.cluster import base_copy
 from dqlite_node.cluster.base_copy import BaseCopy
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.base import Base
+from dqlite_node.data.directory import DiskSpace
 from dqlite_node.data.log import closed_segments, read_segment
 from dqlite_node.data.mark import Mark
+from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 from tests.faults.replicas import replicas_agree
 
@@ -238,3 +240,22 @@ def test_a_damaged_segment_is_named(copy, segment, monkeypatch, file):
     source = Scripted({file: content[:-1] + bytes([content[-1] ^ 1])}, 3, {})
     with pytest.raises(OperationalError, match=f"the file {file} is damaged"):
         copied(copy, source)
+
+
+def test_the_history_and_an_earlier_copy_count_as_room(copy, source, monkeypatch):
+    monkeypatch.setattr("dqlite_node.cluster.base_copy.disk_space", lambda *_: DiskSpace(0, 0))
+    directory = copy.folder.parent
+
+    def occupy(name):
+        (directory / name).mkdir(parents=True)
+        with (directory / name / "0").open("wb") as file:
+            file.truncate(200 << 20)
+
+    occupy("older-copy/base")
+    with pytest.raises(ClusterError, match="needs"):
+        fetch(copy, source)  # which does not replace the earlier copy
+    with Client(source.address) as client:
+        assert copy.fetch(client.cluster(), is_verified=True)
+    assert not (directory / "older-copy").exists()
+    occupy("history")
+    assert fetch(copy, source)

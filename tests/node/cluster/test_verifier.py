@@ -284,10 +284,13 @@ def test_a_started_member_is_compared_before_it_serves_as_leader(three):
 
 
 def test_an_outvoted_leader_ends_its_connections_even_if_it_cannot_step_down():
-    launcher = with_constants({"cluster.verifier.INTERVAL": 1, "process.member.TICK": 600})
+    launcher = with_constants(
+        {"cluster.verifier.INTERVAL": 1, "cluster.hand_over.HEALTH_TIMEOUT": 1e-6}
+    )
     with LocalCluster(3, launcher=launcher, network_latency_ms=150, **OPTIONS) as cluster:
         fill(cluster.addresses, cluster.members)
         member = cluster.members[cluster.leader_index()]
+        (member.data_dir / "copy").write_text("a user's file, which prevents the new copy")
         with closing(connect(cluster.addresses, "app", connect_timeout=1)) as db:
             forge(member.data_dir, RIGHT, WRONG)
 
@@ -298,6 +301,17 @@ def test_an_outvoted_leader_ends_its_connections_even_if_it_cannot_step_down():
                     return "copy differs" in str(error)
 
             wait_until(is_refused, 60)
+
+
+def test_an_outvoted_member_that_was_demoted_and_restarted_still_takes_a_copy(three):
+    cluster, client = three
+    member = cluster.members[(cluster.leader_index() + 1) % 3]
+    member.kill()
+    client.assign(member.id, Role.SPARE)
+    write_finding(member.data_dir, Finding("its copy differs", True, outvoted_in=("app",)))
+    member.start()
+    wait_until(lambda: is_replaced(member), 60)
+    wait_until(lambda: read_finding(member.data_dir) == Finding(abstains=True))
 
 
 def test_a_source_is_compared_with_the_leader_before_it_is_copied():
