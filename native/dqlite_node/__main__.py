@@ -60,7 +60,7 @@ def demo(keep: bool) -> None:
     sys.exit(main(keep=keep))
 
 
-for command in (commands.run, commands.recover, certs, show_features):
+for command in (commands.run, commands.recover, commands.assign_archive, certs, show_features):
     cli.add_command(command)
 
 

@@ -259,3 +259,5 @@ def test_all_machines_are_lost(tmp_path: Path, stack: ExitStack) -> None:
     machines.run(0, shown("go-back", "history /mnt") + shown("go-back", "chown"))
     assert has_the_book(tmp_path / "books.db")
     assert has_the_book(hosts.addresses[:1])
+    machines.run(0, shown("go-back", "assign-archive"))
+    assert list(tmp_path.glob("archive/*/owner"))

@@ -9,12 +9,14 @@ from collections.abc import Iterator
 from contextlib import closing
 
 from dqlite_dbapi.util.escaping import get_logger, shell_words
-from dqlite_node.archive.contents import Contents, StoredBase, part_name
+from dqlite_node.archive.contents import Contents, Previous, StoredBase, part_name
 from dqlite_node.archive.copy import Copy, Period, Survey
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.moments import NEWEST, Stamp, show_stamp
+from dqlite_node.archive.owner import source_of
 from dqlite_node.archive.replay import Mismatch, Replay
 from dqlite_node.archive.summing import Summing
+from dqlite_node.data.lineage import Source
 from dqlite_node.data.part import Landmark
 from dqlite_node.errors import ArchiveError, FileDamaged
 
@@ -43,6 +45,10 @@ class Archive(Contents):
             hint=_nearest(None, _first_of(later[::-1])),
         )
 
+    def source(self) -> Source:
+        """Return the archive's owner, and how far it has written."""
+        return source_of(self)
+
     def _newest_first(self) -> Iterator[Generation]:
         return (each for each in reversed(Generation.all(self)) if not each.is_superseded)
 
@@ -67,7 +73,8 @@ class Archive(Contents):
                 before = _predecessor(generation)
                 limit = _GAP if before and _follows_gap(generation, before) else ""
                 last = max(first, generation.end)
-                periods.insert(0, Period(first, last, found, generation.timeline, limit))
+                is_new = before is not None and _has_new_owner(generation, before)
+                periods.insert(0, Period(first, last, found, generation.timeline, limit, is_new))
             damage += generation.damage.values()
         if damage and not periods:
             raise damage[0]
@@ -124,8 +131,23 @@ class _Moment:
                 errors = (*generation.damage.values(), *self._failures)
                 for message in dict.fromkeys(each.message for each in errors):
                     _log.warning("%s; the restore did without it", message)
+                self._warn_after_the_end(copy)
                 return
         raise self.refusal(self._failures[0] if self._failures else self.lack_of_base())
+
+    def _warn_after_the_end(self, copy: Copy) -> None:
+        """Warn if a named time lies after the last moment that the cluster has archived."""
+        generation, following = self._generation, next(iter(self._later), None)
+        end = max(generation.end, generation.first_at or 0, copy.reached.at)
+        previous = following.term.previous if following and following.term else Previous()
+        if max(end, previous.gap) < self._until < NEWEST and not previous.is_same_log:
+            _log.warning(
+                "%s ends at %s, before the requested time %s; if the cluster committed anything in"
+                " between, the result lacks it",
+                "this period of the archive" if following else "the archive",
+                show_stamp(generation.timeline, end),
+                show_stamp(generation.timeline, self._until),
+            )
 
     def _replay(self, generation: Generation, copy: Copy) -> bool:
         """Whether one of a generation's bases leads to the moment."""
@@ -273,6 +295,13 @@ def _what_is_missing(generation: Generation, base: StoredBase) -> ArchiveError:
 def _predecessor(generation: Generation) -> Generation | None:
     before = generation.previous
     return before.previous if before and before.is_superseded else before
+
+
+def _has_new_owner(generation: Generation, before: Generation) -> bool:
+    own, earlier = generation.term, before.term
+    if own is None or earlier is None or own.previous.is_same_log:
+        return False
+    return not own.cluster.is_same(earlier.cluster)
 
 
 def _follows_gap(generation: Generation, before: Generation) -> bool:

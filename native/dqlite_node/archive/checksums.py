@@ -16,10 +16,10 @@ from dqlite_node.settings import Settings
 
 PAUSE = 0.2  #: seconds between looks
 RETRY = 5.0  #: seconds after a failure
-FINISH = 1.0  #: seconds for the last checksums, when the member stops
-#: The time between two of them is at least: so many times `archive_interval`, so many times as long
-#: as they took, and so many seconds for each database. The last one bounds their bytes in a day.
-INTERVALS, DURATIONS, PER_DATABASE = 2, 20, 0.05
+FINISH = 2.0  #: seconds for the last checksums, when the member stops
+#: The pause between two of them is at least so many times `archive_interval`, and so many seconds
+#: for each database, which bounds their bytes in a day.
+INTERVALS, PER_DATABASE = 2, 0.05
 
 
 class Progress(NamedTuple):
@@ -69,9 +69,12 @@ class ChecksumWriter:
             return PAUSE
         if self._stored < (progress.place.generation, progress.place.next - 1):
             self._pending = self._peers.checksums()
-            took, count = time.monotonic() - began, len(self._pending[1])
-            pause = max(INTERVALS * self._interval, DURATIONS * took, PER_DATABASE * count)
-            self._due = began + pause
+            pause = max(INTERVALS * self._interval, PER_DATABASE * len(self._pending[1]))
+            self._due = time.monotonic() + pause
+            self._store_pending()
+        # A handover adds entries, which the writer may not have seen yet.
+        while self._is_finishing and self._pending and time.monotonic() < began + FINISH:
+            time.sleep(PAUSE / 4)
             self._store_pending()
         return PAUSE
 

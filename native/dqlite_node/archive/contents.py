@@ -6,6 +6,7 @@ docs/explanation/archive.md says why it is so.
 |---|---|
 | `generation/N` | where the generation begins |
 | `N/term/TERM-STAMP` | the cluster that has written it in this term, and what precedes it |
+| `N/owner` | a member of the cluster to which an operator has assigned the generation |
 | `N/log/FIRST` | a part of the log, from entry FIRST on; the next one begins where it ends |
 | `N/landmarks/FIRST` | the large changes in that part |
 | `N/clock/STAMP` | a jump of the clock before the transaction with this stamp |
@@ -33,7 +34,7 @@ from typing import Any, NamedTuple
 from dqlite_node.archive.store import open_store
 from dqlite_node.data.clock import Jump
 from dqlite_node.data.part import Landmark, Part, Seal
-from dqlite_node.errors import FileDamaged
+from dqlite_node.errors import ArchiveError, FileDamaged
 
 AHEAD = 16  #: contents that are fetched at the same time, if they are small
 MOST_AHEAD = 1 << 24  #: bytes of them
@@ -42,7 +43,7 @@ FARTHER = 8
 _GENERATION = re.compile("[0-9]{6}")
 _NAME = re.compile(
     r"generation/\d{6}|\d{6}/(?:(?:log|landmarks|checksums)/\d{16}|clock/\d{20}|term/\d{16}-\d{20}"
-    r"|base/\d{16}(?:-[0-9a-f]{8})?|data/[^/]+/\d+-\d{6,})",
+    r"|base/\d{16}(?:-[0-9a-f]{8})?|data/[^/]+/\d+-\d{6,}|owner)",
     re.ASCII,
 )
 
@@ -79,6 +80,17 @@ class Cluster(NamedTuple):
     members: tuple[int, ...]
     founder: int
 
+    @property
+    def ids(self) -> tuple[int, ...]:
+        """The ids of the members and of the founder."""
+        return tuple(sorted({*self.members, self.founder} - {0}))
+
+    def is_among(self, ids: tuple[int, ...]) -> bool:
+        """Whether some ids name it. The founder counts first: others may be numbered by hand."""
+        if self.founder:
+            return self.founder in ids
+        return self.members == ids or not set(self.members).isdisjoint(ids)
+
     def is_same(self, earlier: Cluster) -> bool:
         """Whether this is what has become of the `earlier` one, without a restore or a recovery."""
         if self.founder:
@@ -99,18 +111,23 @@ class Previous(NamedTuple):
 
 
 class Term(NamedTuple):
-    """The leader of Raft's term `number` has written the generation that begins at `start`."""
+    """The leader of Raft's term `number` has written the generation that begins at `start`.
+
+    `addresses`: of its cluster's members; earlier releases record none.
+    """
 
     number: int
     cluster: Cluster
     start: Start
     previous: Previous
+    addresses: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, values: list[Any]) -> Term:
         """Rebuild it from its JSON; later releases may add values."""
-        number, (members, founder), start, previous, *_ = values
-        return cls(number, Cluster(tuple(members), founder), Start(*start), Previous(*previous))
+        number, (members, founder), start, previous, *rest = values
+        cluster, addresses = Cluster(tuple(members), founder), tuple(rest[0] if rest else ())
+        return cls(number, cluster, Start(*start), Previous(*previous), addresses)
 
 
 class Checksums(NamedTuple):
@@ -221,6 +238,25 @@ class Contents:
                 return names[max(earlier - 1, 0) :][:most]
             back *= FARTHER
 
+    def is_begun(self, generation: int) -> bool:
+        """Whether a generation exists, also if the store does not list it yet."""
+        return self.store.read(f"generation/{generation:06}") is not None
+
+    def owner(self, generation: int) -> int:
+        """Return the member to whose cluster a generation was assigned; 0 if there is none."""
+        try:
+            return int(self.find(owner_name(generation)) or 0)
+        except FileDamaged:
+            return 0
+
+    def put_owner(self, generation: int, member_id: int) -> None:
+        """Assign a generation to a member's cluster, in place of an earlier choice."""
+        name = owner_name(generation)
+        if not self._put_json(name, member_id):
+            self.store.remove([name])
+            if not self._put_json(name, member_id):
+                raise ArchiveError(f"{name} in the archive {self.location} cannot be replaced")
+
     def begin(self, generation: int, start: Start) -> bool:
         """Begin a generation; False if somebody else has."""
         return bool(self._put_json(f"generation/{generation:06}", start))
@@ -257,6 +293,11 @@ class Contents:
 def part_name(generation: int, first: int) -> str:
     """Return the name of the part that begins with entry `first`."""
     return f"{generation:06}/log/{first:016}"
+
+
+def owner_name(generation: int) -> str:
+    """Return the name of the object that assigns a generation to a cluster."""
+    return f"{generation:06}/owner"
 
 
 def index_of(name: str) -> int:

@@ -67,6 +67,19 @@ class Generation:
             found.append(cls(contents, number, found[-1] if found else None))
         return found
 
+    @classmethod
+    def newest(cls, contents: Contents) -> Generation | None:
+        """Return the last generation, listed or not; WrongKey if the key does not fit it."""
+        numbers = contents.generations()
+        while contents.is_begun(following := max(numbers, default=0) + 1):
+            numbers.append(following)
+        newest = cls.all(contents, numbers)[-1] if numbers else None
+        if newest and newest.start is None:
+            for error in newest.damage.values():
+                if isinstance(error, WrongKey):
+                    raise error
+        return newest
+
     def get(self, name: str) -> bytes:
         """Return a content; FileDamaged if it is damaged or missing."""
         content = self.contents.get(name)
@@ -151,7 +164,9 @@ class Generation:
         if before is None or self.start is None:
             return False
         if own and before.term:
-            if not own.cluster.is_same(before.term.cluster):
+            # An older copy of a cluster has the same ids, and an earlier term.
+            is_same = own.cluster.is_same(before.term.cluster)
+            if not is_same or self.contents.owner(self.number) in own.cluster.ids:
                 return False
             if own.number < before.term.number:
                 return self.end <= before.end

@@ -9,7 +9,7 @@ Each file is read with its checksums. Damage is an error only if the wanted mome
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from itertools import pairwise
 from typing import NamedTuple
@@ -24,6 +24,7 @@ from dqlite_node.data.base_reader import read_mark
 from dqlite_node.data.clock import Tick, Timeline, jumps_in
 from dqlite_node.data.history import CLOCK, LIMIT, WITH_SUMS, clock_of, landmarks
 from dqlite_node.data.history_room import BEFORE, LANDMARKS, REMOVED
+from dqlite_node.data.lineage import Source, last_tick
 from dqlite_node.data.log_reader import HISTORY, Files, LogReader, all_segments, read_part
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.old_pages import NotKept, read_step
@@ -77,7 +78,9 @@ class _PassingOver(NamedTuple):
 class MemberHistory:
     """What a member can give back. `damage` has the errors of the files that it did without."""
 
-    def __init__(self, files: Files) -> None:
+    def __init__(self, files: Files, ids: Callable[[], Iterable[int]] = tuple) -> None:
+        """`ids` returns those of the members and the founder of its cluster."""
+        self._ids = ids
         self._files = files
         self.damage: list[FileDamaged] = []
 
@@ -240,6 +243,10 @@ class MemberHistory:
             done, transactions = reader.read(done, last, NEWEST)
             found += transactions
         return found
+
+    def source(self) -> Source:
+        """Return the member's cluster, and how far its log goes."""
+        return Source(tuple(self._ids()), last_tick(self._files).at)
 
     def survey(self, most: int) -> Survey:
         """Find out from when to when it reaches, and at least its `most` newest landmarks."""

@@ -4,24 +4,26 @@ from __future__ import annotations
 
 import secrets
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
-from dqlite_dbapi import Client, Error, NodeInfo, Role
+from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, NotSupportedError, Role
 from dqlite_dbapi.protocol.verification import Checksums, Comparison
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node.addresses import same
-from dqlite_node.archive.contents import Cluster
+from dqlite_node.archive.contents import Cluster, Term
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.directory import read_cluster, read_identity
 from dqlite_node.data.file_client import FileClient
-from dqlite_node.data.lineage import read_origin
+from dqlite_node.data.lineage import Origin, read_origin
 from dqlite_node.data.log_reader import LocalFiles, LogReader, RemoteFiles
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut, NodeStartError
 from dqlite_node.settings import Settings
 
 ANSWER_TIMEOUT = 3.0  #: seconds
+PEER_TIMEOUT = 30.0  #: seconds for a member to return, if no other one has the next entry
 CHECKSUMS_TIMEOUT = 600.0  #: seconds; the first ones after a start read 1 GB for each TB
 
 
@@ -38,6 +40,7 @@ class Peers:
     def __init__(self, settings: Settings, directory: Path) -> None:
         self._settings = settings
         self._directory = directory
+        self._awaited = (-1, 0.0)  # the entry after which `read` waits, and until when (monotonic)
         self.forget_log()
 
     def forget_log(self) -> None:
@@ -46,9 +49,38 @@ class Peers:
 
     def cluster(self) -> Cluster:
         """Return what tells the cluster from others."""
-        own = self._own_id()
-        ids = {own, *(each.id for each in self._members())} - {0}
-        return Cluster(tuple(sorted(ids)), self._founder(own))
+        ids, origin = {self._own_id(), *(each.id for each in self._members())} - {0}, self.origin()
+        return Cluster(tuple(sorted(ids)), origin.founder if origin else 0)
+
+    def addresses(self) -> tuple[str, ...]:
+        """Return the addresses of the members."""
+        return tuple(sorted({self._settings.address, *(each.address for each in self._members())}))
+
+    def origin(self) -> Origin | None:
+        """Return the cluster's origin, if it was restored or recovered."""
+        try:
+            return read_origin(self._directory, self._own_id())
+        except NodeStartError:  # as in `_own_id`
+            with self._client() as client:
+                values = client.profile(self._settings.address).origin
+            return Origin.of(values) if values else None
+
+    def leader_of(self, term: Term) -> str:
+        """Return where the cluster of a record still runs beside this one; "" if it is not seen."""
+        own = (self._own_id(), self._settings.address)
+
+        def ask(address: str) -> str:
+            try:
+                with self._client() as client:
+                    peer = client.profile(address)
+            except Error as error:  # a copy for practice often has another secret
+                return address if isinstance(error, AuthenticationError) else ""
+            listed = {each.id: each.address for each in peer.members}
+            is_owner = not listed.keys().isdisjoint(term.cluster.members)
+            return peer.leader if is_owner and own not in listed.items() else ""
+
+        with ThreadPoolExecutor() as pool:
+            return max(pool.map(ask, term.addresses), default="")
 
     def checksums(self) -> tuple[int, dict[str, int]]:
         """Return a recent entry, and the checksum of each database at it.
@@ -91,22 +123,39 @@ class Peers:
     def read(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
         """Do the same as `LogReader.read`; another member helps where the own log fails.
 
-        Others give only what is committed. LogCut if no member has the next entry.
+        Others give only what is committed. LogCut if no member has the next entry; ArchiveError,
+        for `PEER_TIMEOUT`, while a member that may have it is down or behind.
         """
         try:
             return self._local.read(after, until, most)
         except (LogCut, FileDamaged) as error:
             problem = error
-        address = self._settings.address
+        address, absent = self._settings.address, ""
         for member in (each for each in self._members() if not same(each.address, address)):
-            with suppress(Error, OSError), self._client() as client:
-                state = client.inspect(member.address)
-                if state.id == member.id:  # another cluster may have the address by now
-                    log = LogReader(RemoteFiles(client, member.address), libdqlite.checksum)
-                    last, transactions = log.read(after, min(until, state.entries), most)
-                    if last > after:
-                        return last, transactions
+            try:
+                return self._read_at(member, after, until, most)
+            except (LogCut, FileDamaged, NotSupportedError):
+                continue
+            except (Error, OSError):
+                absent = absent if member.role == Role.SPARE else member.address
+        if absent and self._awaited[0] != after:
+            self._awaited = after, time.monotonic() + PEER_TIMEOUT
+        if absent and time.monotonic() < self._awaited[1]:
+            raise ArchiveError(f"waiting for {absent}, which may have log entry {after + 1}")
         raise LogCut(problem.message)
+
+    def _read_at(
+        self, member: NodeInfo, after: int, until: int, most: int
+    ) -> tuple[int, list[Transaction]]:
+        with self._client() as client:
+            state = client.inspect(member.address)
+            if state.id != member.id:
+                raise LogCut(f"another member has the address {member.address} by now")
+            log = LogReader(RemoteFiles(client, member.address), libdqlite.checksum)
+            last, transactions = log.read(after, min(until, state.entries), most)
+        if last == after:
+            raise ArchiveError(f"the member {member.address} is behind")
+        return last, transactions
 
     def _own_id(self) -> int:
         try:
@@ -115,15 +164,6 @@ class Peers:
             with self._client() as client:
                 return client.inspect(self._settings.address).id
         return identity.id if identity else 0
-
-    def _founder(self, own: int) -> int:
-        """Return the first member's id if the cluster was restored or recovered, else 0."""
-        try:
-            origin = read_origin(self._directory, own)
-        except NodeStartError:  # as in `_own_id`
-            with self._client() as client:
-                return int(client.profile(self._settings.address).origin.get("founder", 0))
-        return origin.founder if origin else 0
 
     def _members(self) -> list[NodeInfo]:
         """Return the list that the member has; its file lags behind, but is there after a stop."""

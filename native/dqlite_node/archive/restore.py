@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -24,7 +25,7 @@ from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.directory import Identity, generate_id, has_log
 from dqlite_node.data.file_client import FileClient
 from dqlite_node.data.layout import find_folder
-from dqlite_node.data.lineage import restored_origin
+from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
 from dqlite_node.data.manifest import check_not_mixed
@@ -47,6 +48,9 @@ class History(Protocol):
 
     def restore(self, until: int, copy: Copy) -> None:
         """Put the databases together as they were at `until`, in microseconds since 1970."""
+
+    def source(self) -> Source:
+        """Return whose history it is, and how far it goes."""
 
     def survey(self, most: int) -> Survey:
         """Find out from when to when it reaches, and at least its `most` newest landmarks."""
@@ -82,7 +86,11 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         folder = find_folder(Path(source))
         is_member = "://" not in source and (has_log(folder) or (folder / "info.yaml").exists())
         if is_member:
-            yield [MemberHistory(LocalFiles(folder, check_not_mixed(folder)))]
+            yield [
+                MemberHistory(
+                    LocalFiles(folder, check_not_mixed(folder)), partial(cluster_ids, folder)
+                )
+            ]
         else:
             yield [Archive(source, key_file)]
         return
@@ -94,7 +102,19 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
             least = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
             least = 0
-        yield [MemberHistory(RemoteFiles(client, each.address, least)) for each in members]
+        yield [
+            MemberHistory(
+                RemoteFiles(client, each.address, least), partial(_ids_at, client, leader)
+            )
+            for each in members
+        ]
+
+
+def _ids_at(client: FileClient, address: str) -> list[int]:
+    """Return the ids of a running cluster's members and founder."""
+    profile = client.profile(address)
+    founder = [int(profile.origin["founder"])] if profile.origin else []
+    return [*(each.id for each in profile.members), *founder]
 
 
 def survey(source: Options | str, key_file: str | None = None, most: int = 20) -> Survey:
@@ -202,6 +222,7 @@ def _copy(history: History, until: float, files: Folder, *, verify: bool) -> Cop
 def _restore_all(
     history: History, directory: Path, address: str, until: float, *, verify: bool
 ) -> Restored:
+    source = history.source()  # first: nobody has chosen to leave out what comes meanwhile
     base = directory / "base"
     base.mkdir(mode=0o700, exist_ok=True)
     # The next member's history has to begin without the files of a failed attempt.
@@ -219,7 +240,8 @@ def _restore_all(
     mark = Mark(index, _FIRST_TERM, index, index, listed, tuple(names), *copy.reached)
     write_file(base / "mark", mark.to_json())
     own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
-    make_alone(directory, identity, _FIRST_TERM, restored_origin(identity, own))
+    origin = restored_origin(identity, own).with_sources(source)
+    make_alone(directory, identity, _FIRST_TERM, origin)
     if USERS_DATABASE in names:
         _log.warning(
             "users and passwords are those of that time, also if they were removed later: check"

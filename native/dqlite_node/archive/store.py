@@ -128,6 +128,15 @@ class FolderStore:
         for folder in folders:
             self._remove_empty(folder)
 
+    def keep_user(self, name: str, model: str) -> None:
+        """Give what root has created, and its folder, to the user who has created `model`."""
+        path = self._folder / name
+        if os.geteuid() == 0:
+            with suppress(OSError):  # a network file system may map root to another user
+                wanted = (self._folder / model).stat()
+                for each in (path, path.parent):
+                    os.chown(each, wanted.st_uid, wanted.st_gid, follow_symlinks=False)
+
     def _remove_empty(self, folder: Path) -> None:
         try:
             while folder != self._folder:

@@ -3,12 +3,15 @@
 Each part is named after its first entry, and a store creates a name only once. So it does not
 matter if two members believe for a moment that they lead: nothing is stored twice, nothing is left
 out. Only committed entries get there, and of these all members have the same. To begin a
-generation, though, a member has to be the leader for certain.
+generation, though, a member has to be the leader for certain. `owner.py` says which cluster may.
 """
 
 from __future__ import annotations
 
+import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.util.escaping import get_logger
@@ -17,16 +20,18 @@ from dqlite_node.archive.checksums import ChecksumWriter, Progress
 from dqlite_node.archive.contents import Contents, Place, Previous, Start, Term, part_name
 from dqlite_node.archive.generation import JUMPS, Generation
 from dqlite_node.archive.moments import now
+from dqlite_node.archive.owner import NotOwner, Ownership
 from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.clock import MOST_JUMPS, Jump, Tick, jumps_in
+from dqlite_node.data.lineage import RECOVERED, Origin
 from dqlite_node.data.log_reader import ALL
 from dqlite_node.data.mark import Mark
-from dqlite_node.data.part import Landmark, Part, Seal, WrongKey
-from dqlite_node.errors import ArchiveError, LogCut, NodeStartError
+from dqlite_node.data.part import Landmark, Part, Seal
+from dqlite_node.errors import LogCut, NodeStartError
 from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
 
@@ -37,6 +42,7 @@ RETRY = 1.0  #: seconds after a failure of the store
 MARGIN = 0.7  #: the part of the interval that is used; the rest is for a busy machine
 LATE = 5.0  #: seconds for which something may be missing before there is a warning
 FINISH = 3.0  #: seconds for the last part, when the member stops
+CHECK_TIMEOUT = 5.0  #: seconds for which a recovered member waits for a silent store
 LOOK = 60.0  #: seconds between looks for lost contents, and for another cluster that writes there
 
 _log = get_logger("dqlite_node")
@@ -52,6 +58,8 @@ class ArchiveWriter:
         self._location = str(settings.archive or "")
         self._archive: Contents | None = None
         self._peers = Peers(settings, keeper.directory)
+        self._ownership = Ownership(settings, keeper, self._peers)
+        self._refusal = ""  # why the cluster may not write the archive
         self._term = 0  # in which the member leads
         self._recorded: tuple[int, Term] | None = None  # the last record, and its generation
         self._place: Place | None = None
@@ -66,7 +74,12 @@ class ArchiveWriter:
         self._reason = ""  # why the last attempt failed
         self._is_large = False  # the part that is being stored has some of a large transaction
         self._next_look = 0.0
-        self._has_rival = False
+        self._is_follower = False  # then it only adds parts to its cluster's generation
+        self._is_left_to_leader = False  # as a follower, it has found nothing to add to
+        self._has_checked = False  # whether it was recovered behind the archive
+        self._has_led = False
+        self._is_stopping = False
+        self._flushed = threading.Event()
         self._seems_lost = False  # at the last look, the archive lacked something that it needs
         self._has_told = False  # that this member writes now
         self._task = PeriodicTask(
@@ -94,18 +107,63 @@ class ArchiveWriter:
             self._checksums.start()
             self._task.start()
 
-    def finish(self) -> None:
-        """Store what is missing, if this member still leads, and stop; gives up after a while."""
-        self._task.finish()
-        self._task.join(FINISH)
-        self._upkeep.finish()
-        self._checksums.finish()
+    def objection(self, origin: Origin) -> str:
+        """Return why a new cluster must not serve yet: it was recovered behind the archive.
+
+        "" otherwise, and if the store does not answer, which must not prevent a recovery.
+        """
+
+        def check() -> None:
+            with suppress(Error):
+                try:
+                    self._ownership.check_recovered(self._open(), origin)
+                    self._refusal = ""
+                except NotOwner as refusal:
+                    self._refusal = refusal.message
+
+        is_undecided = self._refusal or not self._has_checked
+        if self._location and origin.how == RECOVERED and is_undecided:
+            self._has_checked = True
+            thread = threading.Thread(target=check, name="dqlite_node archive check", daemon=True)
+            thread.start()
+            thread.join(CHECK_TIMEOUT)
+        return self._refusal
+
+    @contextmanager
+    def finishing(self) -> Iterator[None]:
+        """Complete the archive around a block that stops libdqlite; warn if that takes too long.
+
+        Checksums need the running member, and clients can commit until it has stopped.
+        """
+        self._is_stopping = True
+        is_running = bool(self._location) and libdqlite.committed() > 0
+        is_in_time = is_running and self._flush()
+        if is_in_time and self._has_led:
+            self._upkeep.finish()
+            self._checksums.finish()
+        yield
+        if is_in_time and self._place is not None and self._looked < self._last_entry():
+            is_in_time = self._flush()
+        self._task.stop()
+        if is_running and self._has_led and (self._reason or not is_in_time):
+            _log.warning(
+                "member %s stops before the archive has all commits, unless another member stores"
+                " them: %s", self._settings.address, self._reason or "the store is too slow",
+            )  # fmt: skip
+
+    def _flush(self) -> bool:
+        """Wait for a step that stores all that is committed by now, or fails; False if none has."""
+        self._flushed = threading.Event()
+        self._task.wake()
+        return self._flushed.wait(FINISH)
 
     @property
     def trouble(self) -> str:
         """What is wrong with the archive for a while; "" for nothing."""
         if not self._location or not libdqlite.leads():
             return ""
+        if self._refusal:
+            return f"nothing is archived: {self._refusal}"
         is_late = time.monotonic() - self._complete_at > max(
             LATE, 2 * self._settings.archive_interval
         )
@@ -126,49 +184,69 @@ class ArchiveWriter:
         return self._upkeep.trouble
 
     def _step(self) -> float:
-        pause, term = TICK, libdqlite.led_term()
+        pause, term, flushed = TICK, libdqlite.led_term(), self._flushed
+        is_deposed, self._is_follower = bool(self._term) and not term, not term
         if term != self._term:  # others may have led, even if this member seems to lead all along
-            self._term, self._place, self._progress = term, None, None
-            self._has_rival, self._has_told, self._complete_stamp = False, False, 0
-        if term:
+            self._term, self._has_led = term, True
+            self._refusal, self._has_told, self._complete_stamp = "", False, 0
+            self._peers.forget_log()
+            if term:
+                self._place = self._progress = None
+        if term or is_deposed or self._is_stopping:  # there may be no next leader to store the rest
+            last = self._last_entry()
             pause = self._write()
+            is_done = self._looked >= last if self._place else self._is_left_to_leader
         else:
-            self._complete_at = time.monotonic()
+            self._place = self._progress = None
+            self._complete_at, is_done = time.monotonic(), False
             libdqlite.note_archive(0, 0)
         self._reason = ""
-        return pause
+        if is_done:
+            flushed.set()
+        return pause if term and not self._is_stopping else TICK
 
     def _note_failure(self, error: Exception) -> float:
-        self._place, self._reason = None, reason_of(error)
+        self._place, self._progress, self._reason = None, None, reason_of(error)
+        self._refusal = self._reason if isinstance(error, NotOwner) else ""
+        self._flushed.set()
         return RETRY
 
-    def _write(self) -> float:
-        """Store what is committed; return the seconds until the next time."""
+    def _open(self) -> Contents:
         if self._archive is None:
             own = self._settings
             self._archive = Contents(self._location, own.archive_key, own.peer_timeout)
-        began, clock, committed = time.monotonic(), now(), libdqlite.committed()
-        self._look_after(self._archive)
-        place = self._place or self._take_over(self._archive)
+        return self._archive
+
+    def _last_entry(self) -> int:
+        """Return the last entry to store. A follower's disk may have others under later numbers."""
+        return libdqlite.stored() if self._is_follower else libdqlite.committed()
+
+    def _write(self) -> float:
+        """Store what is committed; return the seconds until the next time."""
+        archive = self._open()
+        began, clock, committed = time.monotonic(), now(), self._last_entry()
+        self._look_after(archive, has_news=self._looked < committed)
+        place = self._place or self._take_over(archive)
+        self._refusal, self._is_left_to_leader = "", place is None and self._is_follower
         while place is not None and self._looked < committed:
             try:
                 last, transactions = self._peers.read(self._looked, committed, MOST)
             except LogCut:
-                if self._keeper.base.mark.index <= self._looked:
+                if self._is_follower or self._keeper.base.mark.index <= self._looked:
                     raise  # a new generation would begin before the entry, and lack it too
                 _log.warning("member %s begins the archive again: %s", self._settings.address,
                              "log entries were deleted before they were archived")  # fmt: skip
-                place = self._begin(self._archive, place.generation + 1, self._own_end())
+                place = self._begin(archive, place.generation + 1, self._own_end())
                 continue
             if last == self._looked:
                 self._place = place
                 return TICK  # the rest is not on disk yet
-            place = self._put_all(self._archive, place, transactions)
+            place = self._put_all(archive, place, transactions)
             self._looked, transactions = last, []  # not in memory beside the next ones
         self._place = place
         if place is None:  # another member has stored the same, or the store lists it late
             return TICK
-        self._progress = Progress(self._archive, place, self._looked)
+        self._progress = Progress(archive, place, self._looked)
         self._complete_stamp = clock - (self._tick.offset or 0)
         is_usable = self._upkeep.has_base(place)
         if is_usable:
@@ -212,28 +290,32 @@ class ArchiveWriter:
     # --- where to go on ---------------------------------------------------------------------------
 
     def _take_over(self, archive: Contents) -> Place | None:
-        """Go on where the archive ends, or begin a generation if its log is not this member's."""
+        """Go on where the archive ends, or begin a generation if its log is not this member's.
+
+        NotOwner if the cluster may do neither.
+        """
+        self._ownership.repeat_refusal(archive)
         self._peers.forget_log()  # it may have been cut while another member led
-        numbers = archive.generations()
-        while archive.store.read(f"generation/{max(numbers, default=0) + 1:06}") is not None:
-            numbers.append(max(numbers, default=0) + 1)  # it is not listed yet
-        self._stored_at = 0
-        if not numbers:
-            return self._begin(archive, 1, Previous())
-        newest = Generation.all(archive, numbers)[-1]
+        newest, self._stored_at = Generation.newest(archive), 0
+        if newest is None:
+            return None if self._is_follower else self._begin(archive, 1, Previous())
         newest.near_end = libdqlite.committed()
-        if newest.start is None:
-            for error in newest.damage.values():
-                if isinstance(error, WrongKey):  # what it wrote would be of no use with the rest
-                    raise error
         last = newest.previous if newest.is_superseded and newest.previous else newest
-        is_same_log = self._is_own_cluster(last) and self._has_log_of(last)
+        last.term = self._last_term(last)
+        if self._is_follower:
+            is_own = self._ownership.is_owner(last)
+        else:
+            is_assigned = self._ownership.check(newest)
+            is_own = not is_assigned and self._is_own_cluster(last)
+        is_same_log = is_own and self._ownership.has_log_of(last)
         # Whoever has begun it may not have stored the databases. Then it has no moment to keep.
         has_base = bool(last.start and last.start.first == 1) or bool(last.bases)
         self._stored_at = max(last.end if has_base else 0, last.start.at - 1 if last.start else 0)
         is_whole = not last.tail.is_damaged and (has_base or last.number == self._upkeep.generation)
         if last is newest and last.start and is_same_log and is_whole:
             return self._go_on(last, last.start)
+        if self._is_follower:
+            return None
         for error in last.damage.values():
             _log.warning("member %s begins the archive again: %s", self._settings.address,
                          error.message)  # fmt: skip
@@ -242,8 +324,8 @@ class ArchiveWriter:
 
     def _go_on(self, generation: Generation, start: Start) -> Place:
         archive, number = generation.contents, generation.number
-        known = self._last_term(generation)
-        if known is None or known.number != self._term:
+        known = generation.term
+        if known is None or (known.number != self._term and not self._is_follower):
             self._record(archive, number, start, known.previous if known else Previous())
         else:
             self._recorded = number, known
@@ -257,7 +339,7 @@ class ArchiveWriter:
             total, parts = part.about["bytes"], part.about["parts"]
             place = Place(number, start, part.last + 1, total, parts + 1)
         self._looked = place.next - 1
-        if not self._has_told:
+        if not self._has_told and not self._is_follower:
             self._has_told = True
             _log.info("member %s writes the archive %s", self._settings.address, self._location)
         return place
@@ -269,7 +351,7 @@ class ArchiveWriter:
         return generation.term or (term if is_own else None)
 
     def _record(self, archive: Contents, generation: int, start: Start, previous: Previous) -> None:
-        term = Term(self._term, self._peers.cluster(), start, previous)
+        term = Term(self._term, self._peers.cluster(), start, previous, self._peers.addresses())
         archive.put_term(generation, term)
         self._recorded = generation, term
 
@@ -279,33 +361,11 @@ class ArchiveWriter:
         After a restore or a recovery, the same entry may mean something else than before. Earlier
         releases record no cluster.
         """
-        cluster, term = self._peers.cluster(), self._last_term(generation)
+        cluster, term = self._peers.cluster(), generation.term
         if term is not None and cluster.is_same(term.cluster):
             return True
         # All recorded members may have been replaced since; then a transaction has to tell.
         return not cluster.founder and (term is None or generation.end > 0)
-
-    def _has_log_of(self, generation: Generation) -> bool:
-        """Whether the cluster's log has a generation's last transaction, and agrees with its bases.
-
-        Transactions of leaders that another program hosts have no time to tell them apart.
-        """
-        start, part, mark = generation.start, generation.tail.part, self._keeper.base.mark
-        if start is None or (part is None and start.first == 1):
-            return start is not None
-        entry, at = start.transaction, start.transaction_at
-        if part is not None:
-            entry, at = part.transactions[-1].entry, part.transactions[-1].at
-        # The generation also stands for these entries, which had no transactions.
-        end = max([start.first - 1, *(each.index for each in generation.bases)])
-        try:
-            if (mark.transaction, mark.at) == (entry, at):
-                entry = mark.index
-            elif [each.at for each in self._peers.read(entry - 1, entry, 1)[1]] != [at]:
-                return False
-            return bool(at) and (end <= entry or self._peers.read(entry, end, 1) == (end, []))
-        except LogCut:
-            return False
 
     def _own_end(self) -> Previous:
         """Return what precedes a generation that follows the one which this member writes."""
@@ -349,26 +409,16 @@ class ArchiveWriter:
                     return each.at
         return max(now(), self._stored_at + 1)
 
-    def _look_after(self, archive: Contents) -> None:
-        """Now and then, replace what is lost; ArchiveError if another cluster writes there, too."""
-        place = self._place
-        if place is not None and time.monotonic() > self._next_look:
+    def _look_after(self, archive: Contents, *, has_news: bool) -> None:
+        """Give up the place if a later generation has begun; now and then, replace what is lost."""
+        place, is_due = self._place, time.monotonic() > self._next_look and not self._is_stopping
+        if place is None or not (has_news or is_due):
+            return
+        if archive.is_begun(place.generation + 1):
+            self._place = self._progress = None
+        elif is_due and not self._is_follower:
             self._next_look = time.monotonic() + LOOK
-            newest = max(archive.generations(), default=0)
-            if newest <= place.generation:
-                self._replace_lost(archive, place)
-            elif self._is_of_deposed_leader(Generation(archive, newest)):
-                self._place = self._begin(archive, newest + 1, self._own_end())
-            else:
-                self._has_rival = True
-        if self._has_rival:
-            raise ArchiveError("another cluster writes there; give each cluster its own archive")
-
-    def _is_of_deposed_leader(self, generation: Generation) -> bool:
-        """Whether an earlier leader of this cluster has begun a generation that is too late."""
-        if (term := generation.term) is None:
-            return self._has_log_of(generation)
-        return self._peers.cluster().is_same(term.cluster) and term.number < self._term
+            self._replace_lost(archive, place)
 
     def _replace_lost(self, archive: Contents, place: Place) -> None:
         """Store again what others have deleted, as a lifecycle rule of a bucket does."""

@@ -1,4 +1,4 @@
-"""`python -m dqlite_node run` and `recover`.
+"""`python -m dqlite_node run`, `recover` and `assign-archive`.
 
 Exit status of `run`: 0 after SIGTERM or SIGINT and an orderly stop, 1 if the member cannot start,
 2 for wrong arguments, 3 if it ended by itself and is not started again, 4 if it had to be killed.
@@ -25,7 +25,7 @@ from dqlite_node.app import App
 from dqlite_node.channel import SERVING
 from dqlite_node.cli.flags import member_flags
 from dqlite_node.data.recovery import Recovery
-from dqlite_node.errors import NodeError, NodeNotRunningError
+from dqlite_node.errors import ArchiveError, NodeError, NodeNotRunningError
 from dqlite_node.gate.rights import ROLES
 from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.node import Node
@@ -285,3 +285,31 @@ def recover(directories: tuple[Path, ...], dry_run: bool, **options: Any) -> Non
                 recovery.carry_out(chosen)
     except (NodeError, OSError) as error:
         raise click.ClickException(printable(str(error), "\n")) from error
+
+
+@click.command(
+    "assign-archive",
+    epilog=examples("python -m dqlite_node assign-archive /mnt/backup/books 3297041220608546238"),
+)
+@argument("place", "Folder or bucket of the archive.")
+@argument(
+    "member_id",
+    "Id of any member of the cluster, as `dqlite-py cluster status` shows it.",
+    type=click.IntRange(1, 2**64 - 1),
+)
+@click.option("--key", metavar="FILE", help="Key file of an encrypted archive.")
+def assign_archive(place: str, member_id: int, key: str | None) -> None:
+    """Make another cluster the owner of an archive.
+
+    The cluster takes the archive over within seconds, or when it starts. From then on, `restore
+    --at now` gives its data, and the previous owner stops archiving. Earlier moments stay until
+    they expire.
+    """
+    from dqlite_node.archive.contents import Contents
+    from dqlite_node.archive.owner import assign
+
+    try:
+        assign(Contents(place, key), member_id)
+    except ArchiveError as error:
+        raise click.ClickException(printable(str(error), "\n")) from error
+    _say(f"the cluster of member {member_id} may take {place} over: see `dqlite-py cluster status`")

@@ -99,6 +99,8 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     for period in found:
         first, last = (show_stamp(period.timeline, each) for each in (period.first, period.last))
         say(f"from {first} to {last}")
+        if period.has_new_owner:
+            say("  another cluster took the archive over")
         if period.limit:
             say(f"  earlier moments are gone: {printable(period.limit)}")
         for line in _jumps(period):

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -165,9 +165,10 @@ class Succession:
 
     # --- the founder of the new cluster -----------------------------------------------------------
 
-    def decide(self, answers: Answers) -> bool:
+    def decide(self, answers: Answers, objection: Callable[[Origin], str]) -> bool:
         """End the wait of a pending member, if the answers of all `addresses` allow that.
 
+        `objection` returns another reason to wait, or "".
         Returns True if they only have to be the same after TAKEOVER. OSError for a full disk.
         """
         origin = self._origin
@@ -179,6 +180,9 @@ class Succession:
             self._change(replace(origin, rivals=rivals))
         if rivals or self._must_wait(origin, running, answers):
             self._unopposed_since = None
+            return False
+        if reason := objection(origin):
+            self._awaited, self._unopposed_since = reason, None
             return False
         now = time.monotonic()
         if self._unopposed_since is None:

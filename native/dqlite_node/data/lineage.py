@@ -10,7 +10,7 @@ import sqlite3
 import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -19,15 +19,31 @@ import yaml
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.util.durable import clear_flag
 from dqlite_node.addresses import same
-from dqlite_node.data.directory import Identity
+from dqlite_node.data.base_reader import read_mark
+from dqlite_node.data.clock import Tick, jumps_in
+from dqlite_node.data.directory import Identity, read_cluster, read_identity
+from dqlite_node.data.log_reader import Files
 from dqlite_node.data.ownership import check_not_foreign, is_foreign
-from dqlite_node.errors import NodeStartError
+from dqlite_node.data.whole_log import WholeLog
+from dqlite_node.errors import ArchiveError, NodeStartError
 
 ORIGIN_FILE = "origin.yaml"
 REPLACED_FILE = "replaced.yaml"
 RECOVERED, RESTORED = "recovered", "restored"
 _MOST_IDS = 1000  #: so that a member can tell them in one response
+_MAX_SOURCES = 16
 _DAMAGE = (ValueError, TypeError, KeyError, OverflowError, yaml.YAMLError)
+
+
+@dataclass(frozen=True)
+class Source:
+    """A cluster whose data was taken: the `ids` of its members and founder, and its last stamp.
+
+    A restore to an earlier moment leaves out on purpose what follows, up to this `end`.
+    """
+
+    ids: tuple[int, ...]
+    end: int
 
 
 @dataclass(frozen=True)
@@ -37,7 +53,8 @@ class Origin:
     `how`: RECOVERED or RESTORED. `at`: when, as text. `founder`: the id of its first member. `ids`:
     those of the predecessor's members. `addresses`: where the founder found no leader before it
     began to serve; while it `is_pending`, where the predecessor's members were. `rivals`: the
-    voters of a cluster that the founder has seen at work instead.
+    voters of a cluster that the founder has seen at work instead. `sources`: the clusters whose
+    archive it may take over (`archive/owner.py`); earlier releases record none.
     """
 
     how: str
@@ -47,6 +64,11 @@ class Origin:
     addresses: tuple[str, ...]
     is_pending: bool = False
     rivals: tuple[str, ...] = ()
+    sources: tuple[Source, ...] = ()
+
+    def with_sources(self, *sources: Source) -> Origin:
+        """Return it with further sources; the newest come last."""
+        return replace(self, sources=(*self.sources, *sources)[-_MAX_SOURCES:])
 
     @classmethod
     def begin(cls, how: str, founder: int, ids: list[int], addresses: list[str]) -> Origin:
@@ -66,6 +88,10 @@ class Origin:
             tuple(map(str, values["addresses"])),
             bool(values["is_pending"]),
             tuple(map(str, values["rivals"])),
+            tuple(
+                Source(tuple(map(int, each["ids"])), int(each["end"]))
+                for each in values.get("sources", ())
+            ),
         )
 
 
@@ -112,6 +138,30 @@ def forget_lineage(directory: Path) -> None:
     for name in (ORIGIN_FILE, REPLACED_FILE):
         if (directory / name).exists() and not is_foreign(directory / name):
             clear_flag(directory / name)
+
+
+def cluster_ids(directory: Path) -> tuple[int, ...]:
+    """Return the ids of a directory's members and founder, as far as its files are intact."""
+    ids = set[int]()
+    with suppress(NodeStartError):
+        ids.update(each.id for each in read_cluster(directory))
+    with suppress(NodeStartError):
+        if identity := read_identity(directory):
+            ids.add(identity.id)
+            if origin := read_origin(directory, identity.id):
+                ids.add(origin.founder)
+    return tuple(sorted(ids - {0}))
+
+
+def last_tick(files: Files) -> Tick:
+    """Return the stamp of a member's last intact transaction; it is 0 if none has one."""
+    tick = Tick()
+    with suppress(ArchiveError):
+        mark = read_mark(files)
+        tick = Tick(mark.at)
+        for transactions in WholeLog(files, mark.index):
+            tick = jumps_in(transactions, tick)[1]
+    return tick
 
 
 def restored_origin(founder: Identity, database: Path | None) -> Origin:

@@ -15,15 +15,17 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from dqlite_dbapi import NodeInfo, Role
 from dqlite_dbapi.util.durable import sync, sync_tree
 from dqlite_dbapi.util.layout import directory_of
+from dqlite_dbapi.util.times import show_moment
 from dqlite_node.addresses import check_advertised, served
 from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.data.base import Base
+from dqlite_node.data.clock import Tick
 from dqlite_node.data.comparison import Damage, StoredDatabase
 from dqlite_node.data.directory import (
     LIBDQLITE_LOCK,
@@ -44,8 +46,17 @@ from dqlite_node.data.exchange import finish_exchange
 from dqlite_node.data.finding import Finding, write_finding
 from dqlite_node.data.history import History
 from dqlite_node.data.layout import find_folder
-from dqlite_node.data.lineage import RECOVERED, Origin, read_origin, write_lineage
+from dqlite_node.data.lineage import (
+    RECOVERED,
+    Origin,
+    Source,
+    cluster_ids,
+    last_tick,
+    read_origin,
+    write_lineage,
+)
 from dqlite_node.data.log import closed_segments, read_segment
+from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.manifest import check_not_mixed, open_for_changes
 from dqlite_node.data.ownership import check_reserved_names, move_files, own_files
 from dqlite_node.data.replacement import forget_replacement, read_replacement
@@ -68,6 +79,7 @@ class Survivor:
     files whose end is lost. `differs`: the member has found that its copy differs from a majority.
     `obstacle`: damage to pages or log with which a member cannot start; "" for none.
     `damaged_segment`: damage to an older part of its log, which a start does not read.
+    `last_commit`: the stamp of its last transaction.
     """
 
     directory: Path
@@ -78,6 +90,7 @@ class Survivor:
     differs: bool = False
     obstacle: str = ""
     damaged_segment: str = ""
+    last_commit: Tick = field(default_factory=Tick)
 
     @property
     def rank(self) -> tuple[tuple[int, int], bool, bool, bool]:
@@ -186,11 +199,13 @@ class Recovery:
         """Return whom the new cluster replaces: the lost one, and all that this had replaced."""
         ids = [*(each.id for each in chosen.members), chosen.identity.id]
         addresses = [*(each.address for each in chosen.members), chosen.identity.address]
+        sources = [Source(cluster_ids(chosen.directory), chosen.last_commit.at)]
         with suppress(NodeError):  # a damaged file
             if earlier := read_origin(chosen.directory, None):
                 ids, addresses = [*earlier.ids, *ids], [*earlier.addresses, *addresses]
+                sources = [*earlier.sources, *sources]
         kept = [each for each in addresses if each not in self._gone]
-        return Origin.begin(RECOVERED, self._id, ids, kept)
+        return Origin.begin(RECOVERED, self._id, ids, kept).with_sources(*sources)
 
     def rehearse(self, chosen: Survivor) -> None:
         """Report what `carry_out` would do."""
@@ -278,6 +293,7 @@ class Recovery:
                 (replacement := read_replacement(copy)) is not None and replacement.differs,
                 about_original(obstacle or _damaged_pages(copy)),
                 about_original(_damaged_segment(copy)),
+                last_tick(LocalFiles(copy)),
             )
 
     def _measure(
@@ -400,7 +416,10 @@ def describe(survivor: Survivor) -> str:
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
     doubt = "; its copy differed from a majority of the voters" if survivor.differs else ""
     damage = "".join(f"; {it}" for it in (survivor.obstacle, survivor.damaged_segment) if it)
-    return f"{who} in {survivor.directory}: log term {term}, index {index}{lost}{doubt}{damage}"
+    at, offset = survivor.last_commit
+    when = f", last commit {show_moment((at + (offset or 0)) / 1e6)}" if at else ""
+    log = f"log term {term}, index {index}{when}"
+    return f"{who} in {survivor.directory}: {log}{lost}{doubt}{damage}"
 
 
 def next_steps(chosen: Survivor, identity: Identity) -> Iterator[str]:

@@ -20,6 +20,7 @@ from dqlite_node.archive import contents as contents_module
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.contents import Start, decode_part
 from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.owner import assign
 from dqlite_node.archive.restore import restore_file, restore_member, survey
 from dqlite_node.archive.upkeep import remove_older
 from dqlite_node.binding import libdqlite
@@ -201,12 +202,15 @@ def test_landmarks_that_were_not_stored(folder, eventually):
 
 
 def test_another_cluster_gets_a_generation(folder, tmp_path, eventually):
-    """One that was founded anew does not go on in the archive of the lost one."""
+    """One that was founded anew gets the archive of the lost one only from an operator."""
     moments = []
     for count in (10, 20):
         with LocalCluster(1, archive=folder, archive_interval=SOON) as cluster:
             begin(cluster.addresses)
             moments.append(insert(cluster.addresses, count))
+            if count == 20:
+                eventually(lambda: "belongs to another cluster" in cluster.members[0].trouble)
+                assign(Archive(str(folder)), cluster.members[0].id)
             eventually(lambda count=count: last_number(folder, tmp_path / "then") == count)
     for moment, count in zip(moments, (10, 20), strict=True):
         restore_file(str(folder), "app", tmp_path / "then", moment)
@@ -248,6 +252,9 @@ def test_an_older_copy_of_the_machine(make_node, folder, tmp_path, eventually):
     (tmp_path / "copy").rename(member.data_dir)
     with make_node(archive=folder, archive_interval=SOON) as member:
         insert([member.address], 3)
+        eventually(lambda: "this copy of the cluster lacks" in member.trouble)
+        assert last_number(folder, tmp_path / "then") == 10
+        assign(Archive(str(folder)), member.id)
         eventually(lambda: last_number(folder, tmp_path / "then") == 3)
     restore_file(str(folder), "app", tmp_path / "then", lost_at)
     assert len(numbers(tmp_path / "then")) == 10

@@ -11,8 +11,10 @@ import pytest
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.contents import Place, Start, StoredBase
+from dqlite_node.archive.contents import Cluster, Place, Start, StoredBase
 from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.owner import assign
+from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
@@ -25,13 +27,15 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
-    """One that was founded by mistake does not hide the end of the lost one."""
+    """Its generation does not hide the end of the lost one."""
     monkeypatch.setattr(libdqlite, "committed", lambda: 0)
     settings, archive = make_node(archive=tmp_path)._settings, Archive(str(tmp_path))
     ended_at = round(time.time() * 1e6) + 600_000_000
     archive.begin(1, Start(1, 1, 0, 0))
     last = Transaction("app", {1: memoryview(bytes(PAGE))}, 1, 5, ended_at)
     archive.put(f"000001/log/{5:016}", *Part(5, 5, [last], {"bytes": 0, "parts": 0}).encode())
+    monkeypatch.setattr(Peers, "cluster", lambda _: Cluster((7,), 0))
+    assign(archive, 7)
     ArchiveWriter(settings, BaseKeeper(settings, threading.Event()))._write()
     assert Generation(archive, 2).start.at > ended_at
 
@@ -59,7 +63,7 @@ def test_two_clusters_in_one_archive(monkeypatch, make_node, tmp_path):
     archive.begin(2, start)
     writer._place = Place(1, start, 5)
     for _ in range(2):
-        with pytest.raises(ArchiveError, match="another cluster writes there"):
+        with pytest.raises(ArchiveError, match="belongs to another cluster"):
             writer._write()
         writer._place = None  # as after each error
     assert archive.generations() == [1, 2]

@@ -32,7 +32,7 @@ def waits(tmp_path, monkeypatch):
 
     def waits(seconds, answer):
         clock.now += seconds
-        member.decide({OTHER: answer})
+        member.decide({OTHER: answer}, lambda _: "")
         return member.is_pending
 
     return waits

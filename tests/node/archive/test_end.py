@@ -1,0 +1,104 @@
+"""Where an archive ends: after a stop, after a lost leadership, and before a requested time."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import pytest
+
+from dqlite_dbapi import ConnectionLost, Error, NodeInfo, Role, connect
+from dqlite_node import LocalCluster, Node
+from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.moments import NEWEST, Stamp
+from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.restore import restore_file
+from dqlite_node.binding import libdqlite
+from dqlite_node.errors import ArchiveError, LogCut
+from tests.node.archive.made_up import follow, restored
+from tests.node.archive.test_archive import PATIENT_STOP, begin, insert, last_number, numbers
+from tests.node.archive.test_damage import write
+from tests.node.archive.test_generations import lead
+
+pytestmark = pytest.mark.slow
+
+
+def test_all_members_stop_together(folder, tmp_path):
+    options = {"archive": folder, "archive_interval": 600, "network_latency_ms": 200}
+    with LocalCluster(3, **options, **PATIENT_STOP) as cluster, ThreadPoolExecutor() as pool:
+        begin(cluster.addresses)
+        insert(cluster.addresses, 30)
+        list(pool.map(Node.close, cluster.members))
+    done = restore_file(str(folder), "app", tmp_path / "then", Stamp(NEWEST))
+    assert len(numbers(tmp_path / "then")) == 30
+    assert done.proof == "verified by the members' checksums"
+
+
+def test_a_client_commits_during_the_stop(make_node, folder, tmp_path, eventually):
+    acknowledged = []
+
+    def work(connection):
+        with closing(connection), suppress(Error):
+            while True:
+                acknowledged.append(connection.execute("INSERT INTO t (b) VALUES (1)").lastrowid)
+
+    with ThreadPoolExecutor() as pool, make_node(archive=folder, **PATIENT_STOP) as member:
+        begin([member.address])
+        pool.submit(work, connect([member.address], "app", autocommit=True, connect_timeout=2))
+        eventually(lambda: acknowledged)
+    assert last_number(folder, tmp_path / "then") >= acknowledged[-1]
+
+
+def test_a_stop_without_the_store_warns(make_node, folder, tmp_path, caplog):
+    with make_node(archive=folder, **PATIENT_STOP) as member:
+        folder.rename(tmp_path / "away")
+        begin([member.address])
+    assert "stops before the archive has all commits" in caplog.text
+
+
+def test_a_deposed_leader_stores_what_is_committed_on_its_disk(
+    log, folder, make_writer, monkeypatch
+):
+    writer = make_writer()
+    lead(writer, monkeypatch, 1)
+    log.commit("app", 2)
+    files = log.files
+    log.commit("app", 3)
+    log.close()
+    monkeypatch.setattr(libdqlite, "stored", lambda: log.index - 1)
+    lead(writer, monkeypatch, 0)
+    assert restored(Archive(str(folder)), NEWEST) == files
+
+
+def test_a_time_after_the_end(log, folder, make_writer, caplog):
+    write(log, make_writer())
+    for stamp, warns in ((log.stamp, False), (NEWEST, False), (log.stamp + 10**6, True)):
+        assert restored(Archive(str(folder)), stamp) == log.files
+        assert ("before the requested time" in caplog.text) == warns
+
+
+@pytest.mark.parametrize(
+    ("role", "answer", "timeout", "error"),
+    [
+        (Role.VOTER, ConnectionLost, 600, ArchiveError),
+        (Role.VOTER, ConnectionLost, 0, LogCut),
+        (Role.VOTER, LogCut, 600, LogCut),
+        (Role.SPARE, ConnectionLost, 600, LogCut),
+    ],
+)
+def test_no_gap_while_a_member_may_return(
+    log, make_writer, monkeypatch, role, answer, timeout, error
+):
+    def read_at(*_):
+        raise answer("no entries")
+
+    writer = make_writer()
+    write(log, writer, 3)
+    follow(writer._keeper.base, log)
+    writer._keeper.base.history.discard()
+    monkeypatch.setattr("dqlite_node.archive.peers.PEER_TIMEOUT", timeout)
+    monkeypatch.setattr(Peers, "_members", lambda _: [NodeInfo(7, "db2:9001", role, False)])
+    monkeypatch.setattr(Peers, "_read_at", read_at)
+    with pytest.raises(ArchiveError) as failure:
+        writer._peers.read(0, 1, 1)
+    assert failure.type is error
