@@ -31,10 +31,16 @@ from .locks import close_if_locked
 from .member_holds import MemberHolds
 from .missing_schema import raise_if_schema_is_missing
 from .old_uuids import refuse_lost_uuids
-from .open_runs import note_second_connection, run_on_database_of
+from .open_runs import note_raw_connection, note_second_connection, run_on_database_of
 from .other_dialects import warn_of_variant
 from .pool_return import Connection as DqliteConnection
-from .pool_return import close_if_in_transaction, complete_rollback, needs_rollback
+from .pool_return import (
+    close_if_in_transaction,
+    complete_rollback,
+    needs_rollback,
+    note_ddl,
+    warn_of_lost_ddl,
+)
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import read_url
@@ -151,6 +157,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         event.listen(engine.pool, "checkin", close_if_in_transaction)
         event.listen(engine.pool, "checkin", close_if_locked)
         event.listen(engine.pool, "connect", MemberHolds(engine).on_connect)
+        event.listen(engine.pool, "checkout", note_raw_connection)
         # For an Alembic that is imported later, and does not load our plugin.
         event.listen(engine.pool, "checkout", lambda *_: register_with_alembic())
 
@@ -224,7 +231,6 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         engine's first transaction looks for foreign keys that are off.
         """
         driver = driver_connection(dbapi_connection)
-        note_second_connection(driver)
         if self._watches_keys and not self._has_looked and not driver.in_transaction:
             self._has_looked = True  # events of the program have run by now
             self._watches_keys = check_foreign_keys(self, driver)
@@ -240,6 +246,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
             driver.rollback()
         elif driver.autocommit:
             return
+        note_second_connection(driver)
         if has_token:
             mode, keep = settings.begin_mode or DEFAULT_BEGIN, settings.keep_tokens
             self._call_driver("begin_transaction", driver, begin=mode, keep_tokens=keep)
@@ -287,6 +294,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
                     driver.rollback()
             raise
 
+    def do_rollback(self, dbapi_connection: Any) -> None:
+        """Roll back, with a warning if closing the connection loses DDL."""
+        warn_of_lost_ddl(driver_connection(dbapi_connection))
+        super().do_rollback(dbapi_connection)  # type: ignore[no-untyped-call]
+
     def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
         """Call a function of `dqlite_dbapi`, or its asyncio version, with a connection."""
         raise NotImplementedError
@@ -301,6 +313,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         wanted = read_consistency(context.execution_options) if context is not None else None
         connection = cursor.connection
         locks_rows = getattr(getattr(context, "compiled", None), "if_locked", None)
+        note_second_connection(connection, statement, locks=bool(locks_rows))
         consistency = wanted[0] if wanted else connection.options.consistency
         if consistency in FROM_COPIES and connection.in_transaction:
             wanted = "leader", None
@@ -320,11 +333,20 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
                 return
             raise_if_schema_is_missing(error, context)
             raise
+        if context is not None:
+            note_ddl(context.root_connection, statement)
         if context is not None and _NEW_DEFINITION.match(statement):
             driver = driver_connection(context.root_connection.connection)
             check_defaults(self, driver, statement)
             if self._watches_keys and "REFERENCES" in statement.upper():
                 self._watches_keys = check_foreign_keys(self, driver)
+
+    def do_executemany(
+        self, cursor: Any, statement: str, parameters: Any, context: Any = None
+    ) -> None:
+        """Run a statement for each set of parameters."""
+        note_second_connection(cursor.connection, statement)
+        cursor.executemany(statement, parameters)
 
     def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
         """Run a statement without parameters."""

@@ -7,6 +7,7 @@ this module is imported, and Alembic's when a migration context is made for dqli
 
 from __future__ import annotations
 
+import inspect
 import re
 import traceback
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -217,6 +218,21 @@ def is_in_rollback() -> bool:
 def is_in_close() -> bool:
     """In the event `rollback`: whether the connection is being closed."""
     return _is_called_by(import_module("sqlalchemy.engine").Connection.close)
+
+
+def is_in_connect() -> bool:
+    """In the event `checkout`: whether the connection is for a `Connection` of SQLAlchemy."""
+    return _is_called_by(import_module("sqlalchemy.engine").Connection.__init__)
+
+
+def is_begun_by_sqlalchemy() -> bool:
+    """In `Connection.begin()`: whether autobegin or the `begin()` of an engine has called it."""
+    if caller := attrgetter("f_back.f_back")(inspect.currentframe()):
+        return bool(caller.f_globals.get("__name__") == "sqlalchemy.engine.base")
+    # With asyncio it is the first function of a greenlet, and the callers are in the parent.
+    begin = import_module("sqlalchemy.ext.asyncio").AsyncEngine.begin.__wrapped__.__code__
+    callers = traceback.walk_stack(import_module("greenlet").getcurrent().parent.gr_frame)
+    return any(frame.f_code is begin for frame, _ in callers)
 
 
 def is_in_with(connection: Connection) -> bool:

@@ -1,22 +1,24 @@
 """The runs of migrations that this thread or task is in, for the other connections of a revision.
 
-A run is one transaction, so unlike on SQLite these do not see the tables that it has made.
+A run is one transaction, so these need its help: see `migration_run.second_connections`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dqlite_dbapi.util.escaping import get_logger
+from dqlite_dbapi import ProgrammingError
+from dqlite_dbapi.sql import Kind, Statement, classify
+
+from . import internals
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Connection
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 _runs: ContextVar[tuple[OpenRun, ...]] = ContextVar("dqlite_runs", default=())
 
 
@@ -28,7 +30,9 @@ class OpenRun:
     driver: Any  #: the driver's connection
     version_table: str
     is_in_callers_transaction: bool  #: whether env.py or its caller is going to end the transaction
-    has_warned: bool = False
+    #: Prepares for a statement of another connection, or with None for unknown ones.
+    admit: Callable[[Statement | None], None]
+    has_ended: bool = False  #: a task that a revision has started keeps its context
     #: Makes the commit that an `autocommit_block()` has put off, in the caller's transaction.
     commit_for_block: Callable[[], None] | None = None
 
@@ -39,13 +43,14 @@ class OpenRun:
         try:
             yield
         finally:
+            self.has_ended = True
             _runs.reset(token)
 
 
 def run_on_database_of(driver: Any) -> OpenRun | None:
     """Return the innermost run on the database of a connection of the driver, if there is one."""
     for run in reversed(_runs.get()):
-        if _database(run.driver) == _database(driver):
+        if not run.has_ended and _database(run.driver) == _database(driver):
             return run
     return None
 
@@ -55,16 +60,24 @@ def _database(driver: Any) -> tuple[str, str]:
     return driver.executor.session.address, driver.options.database
 
 
-def note_second_connection(driver: Any) -> None:
-    """Let a connection that begins its work see the run's changes, or warn once in a run."""
+def note_second_connection(driver: Any, sql: str | None = None, *, locks: bool = False) -> None:
+    """Prepare the run on a connection's database, if any, for its `sql` or for unknown statements.
+
+    `locks`: `sql` takes the write lock even if it only reads.
+    """
     run = run_on_database_of(driver)
     if run is None or run.driver.executor is driver.executor:
         return
     if run.commit_for_block is not None:
         run.commit_for_block()
-    elif run.driver.has_written and not run.has_warned:
-        run.has_warned = True
-        _log.warning(
-            "a revision uses a second connection, which does not see what the migration has"
-            " changed so far: use op.get_bind(), as in Session(bind=op.get_bind())"
-        )
+    if (sql is None or locks or Kind.READ in driver.executor.implied) and run.driver.in_transaction:
+        run.admit(None)
+    if sql is not None and run.driver.in_transaction:
+        with suppress(ProgrammingError):  # the statement itself is going to raise it
+            run.admit(classify(sql))
+
+
+def note_raw_connection(driver: Any, *_: object) -> None:
+    """Prepare for `raw_connection()`, which bypasses the dialect: a listener for `checkout`."""
+    if _runs.get() and not internals.is_in_connect():
+        note_second_connection(driver)

@@ -5,18 +5,29 @@ It would hold the write lock against all machines, and its next user would commi
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import engine
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.util.escaping import get_logger
 
+from . import internals
+
 if TYPE_CHECKING:
     from sqlalchemy.pool import ConnectionPoolEntry, PoolResetState
 
 _log = get_logger("sqlalchemy_dqlite.pool")
+#: The head of a statement that changes the stored schema, without any values.
+_DDL = re.compile(
+    r"(?:\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*((?:CREATE|ALTER|DROP)\s+(?!TEMP)\w[^(']{0,80})",
+    re.IGNORECASE | re.DOTALL,
+)
+#: For a DB-API connection, its last DDL and the number of the transaction that has it.
+_last_ddl: WeakKeyDictionary[Any, tuple[str, int]] = WeakKeyDictionary()
 
 
 def needs_rollback(driver: Any) -> bool:
@@ -31,6 +42,15 @@ class Connection(engine.Connection):
     SQLAlchemy then ends its transaction without calling the dialect, even in `rollback()`.
     """
 
+    #: Whether the program has begun the transaction itself, and so can roll it back as a dry run.
+    is_begun_by_program = False
+
+    def begin(self) -> engine.RootTransaction:
+        """Begin a transaction, and note who has asked for it."""
+        transaction = super().begin()
+        self.is_begun_by_program = not internals.is_begun_by_sqlalchemy()
+        return transaction
+
     def _commit_impl(self) -> None:
         try:
             super()._commit_impl()
@@ -39,6 +59,26 @@ class Connection(engine.Connection):
                 with suppress(Error):  # the first error is the one to show
                     self.connection.rollback()
             raise
+
+
+def note_ddl(connection: engine.Connection, sql: str) -> None:
+    """Remember a statement that has succeeded, if it is DDL. A migration reports its own losses."""
+    if ddl := _DDL.match(sql):
+        driver: Any = connection.connection.dbapi_connection
+        if driver.in_transaction and driver.executor.supervisor is None:
+            _last_ddl[driver] = " ".join(ddl[1].split()), driver.executor.transaction.serial
+
+
+def warn_of_lost_ddl(driver: Any) -> None:
+    """Warn before a rollback that undoes DDL, unless the program has called `rollback()`."""
+    sql, serial = _last_ddl.pop(driver, ("", 0))
+    if sql and serial == driver.executor.transaction.serial and not internals.is_in_rollback():
+        _log.warning(
+            "a connection was closed without a commit, so its DDL is rolled back (%s); call"
+            " commit() or use engine.begin(), or add autocommit=-1 to the URL to store DDL at"
+            " once, as sqlite3 does",
+            sql,
+        )
 
 
 def complete_rollback(driver: Any, _entry: ConnectionPoolEntry, state: PoolResetState) -> None:

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi.options import Options
 
-from .base import DqliteDialectBase
+from . import internals
+from .base import DqliteDialectBase, driver_connection
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
@@ -18,7 +19,7 @@ class _UrlTimeout(float):
 
 
 class SqliteHabits(DqliteDialectBase):
-    """Gives `connect_args` their meaning in `sqlite3`."""
+    """Gives `connect_args` and the rollback of a revision their meaning in `sqlite3`."""
 
     supports_statement_cache = True
     _url_timeout: float | None = None
@@ -44,3 +45,12 @@ class SqliteHabits(DqliteDialectBase):
         connection = super().connect(*arguments, **options)
         connection.executor.is_timeout_given = self._url_timeout is not None
         return connection
+
+    def do_rollback(self, dbapi_connection: Any) -> None:
+        """Roll back. In a revision, keep the work that SQLite would have committed by now."""
+        driver = driver_connection(dbapi_connection)
+        supervisor = driver.executor.supervisor
+        if supervisor is not None and supervisor.limits_rollback and not internals.is_in_close():
+            driver.execute("ROLLBACK").close()  # unlike `rollback()`, this passes the supervisor
+        else:
+            super().do_rollback(dbapi_connection)

@@ -65,6 +65,15 @@ def leave_to_caller(context: MigrationContext, connection: Connection) -> bool:
     return True
 
 
+def may_be_dry_run(connection: Connection) -> bool:
+    """Whether the caller has begun its transaction in a way that suggests a later rollback."""
+    return (
+        getattr(connection, "is_begun_by_program", True)
+        or connection.get_transaction() in _left
+        or connection.in_nested_transaction()
+    )
+
+
 @contextmanager
 def committing_on_close(connection: Connection) -> Iterator[None]:
     """Stand in for `context.begin_transaction()` in a transaction that was left to the caller.

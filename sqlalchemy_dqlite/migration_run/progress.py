@@ -2,6 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
+
+@dataclass
+class Uncommitted:
+    """The tables and views that the open transaction has changed, by their folded names."""
+
+    rows: set[str] = field(default_factory=set)
+    #: With the dialects named `sqlite`: rows that SQLite would not have committed yet either.
+    revisions_rows: set[str] = field(default_factory=set)
+    definitions: set[str] = field(default_factory=set)
+    has_ddl: bool = False
+
 
 class Progress:
     """The revisions that have run on one connection, and what has become of their changes."""

@@ -19,11 +19,12 @@ from dqlite_dbapi.errors import Busy, Error, IntegrityError
 from dqlite_dbapi.sql import classify
 
 from .. import internals
-from ..open_runs import OpenRun, run_on_database_of
+from ..open_runs import OpenRun, note_second_connection, run_on_database_of
 from ..schema_changes.dependents import Dependents
 from . import callers_transaction
 from .connection import DriverConnection, run_on
 from .lock import MigrationLock, log
+from .second_connections import SecondConnections
 
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext, RevisionStep
@@ -55,7 +56,8 @@ class Run:
         self._theirs = connection.get_transaction()
         if internals.own_transaction(context) is None and not self._is_external:
             self._theirs = None  # begun by a statement after `configure()`
-        self._open = OpenRun(connection, self._raw, context.version_table, self._is_external)
+        admit = SecondConnections(self._supervisor, self._run).admit
+        self._open = OpenRun(connection, self._raw, context.version_table, self._is_external, admit)
         if outer is not None and self._supervisor.is_running:
             self._open = outer
         self._dependents: Dependents | None = None
@@ -72,6 +74,9 @@ class Run:
             run_migrations()
             return
         _hear_our_loggers()
+        supervisor.may_be_dry_run = self._is_external and callers_transaction.may_be_dry_run(
+            self._connection
+        )
         plan, callbacks = internals.hooks_of(context)
         assert plan is not None  # noqa: S101 - as Alembic does
         event.listen(self._connection, "before_cursor_execute", self._require_same_connection)
@@ -152,6 +157,8 @@ class Run:
 
     def _require_no_outer_transaction(self) -> None:
         """Raise `CommandError` if this run would wait for the run that has started it."""
+        if self._outer is not None:
+            note_second_connection(self._raw)
         if self._outer is not None and self._outer.driver.in_transaction:
             raise CommandError(
                 "a revision has started another migration on a second connection, which cannot"
@@ -195,7 +202,8 @@ class Run:
         return bool(each) and not self._is_external
 
     def _after_revision(self, **_: Any) -> None:
-        self._supervisor.end_revision()
+        with self._wrapped_errors():
+            self._run(self._supervisor.end_revision())
         if self._commits_each and self._dependents is not None:
             self._dependents.check()
 

@@ -8,10 +8,13 @@ rules here hold alike for Alembic's commits, a revision's COMMIT, scripts and au
 - Each transaction of a run begins under the run's lock, and each commit renews its lease. For
   that, a write in autocommit mode gets a transaction of its own.
 - A run does not go on after a rollback has undone what it logged.
+- With the dialects named `sqlite`, a savepoint stands for the transaction that `sqlite3` begins at
+  a revision's first write. The revision's rollback goes back to it, and keeps the earlier work.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,13 +29,18 @@ from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
+from ..schema_changes.refusals import SWITCH, follows_sqlite, is_strict, refuse
 from ..schema_changes.tracker import BatchTracker
 from .key_check import KeyCheck
 from .lock import NAME, MigrationLock, log
-from .progress import Progress
+from .parent_check import ParentCheck
+from .progress import Progress, Uncommitted
+from .schema import Schema, direct_effects, may_change_rows
 
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
+_REVISION = "dqlite_revision"  # the savepoint
+_OR_ROLLBACK = re.compile(r"\s*(?:INSERT|UPDATE)\s+OR\s+ROLLBACK\b", re.IGNORECASE)
 _TRUE = frozenset({"on", "yes", "true"})
 _LOG_INTERVAL = 5.0  # seconds between two lines about a large COMMIT
 
@@ -62,16 +70,24 @@ class MigrationSupervisor:
         self.is_rollback_wanted = False  #: whether the program has called `rollback()` itself
         #: Whether the connection enforces foreign keys, apart from migrations; None until asked.
         self.enforces_keys: bool | None = None
+        self.is_like_sqlite = follows_sqlite(tracker.dialect)
+        self.may_be_dry_run = False  #: whether the run's caller holds a transaction or savepoint
         self._executor = executor
         self._transaction = executor.transaction
         self._lock: MigrationLock | None = None
         self._check = KeyCheck()
+        self._schema: Schema | None = None
         self._are_keys_on = self._wants_keys = False  # now; between transactions
         self._aside: _Unwritten | None = None  # the caller's transaction, until it is committed
         self._callers_serial: int | None = None  # of a transaction that wrote before the run
-        self._failure: str | None = None  # why the run cannot go on
+        self._failure: tuple[str, str] | None = None  # why the run cannot go on; the remedy
+        self._begins_itself = False  # whether the program sends BEGIN in place of the driver
+        self._last_logged: str | None = None  # the revision of the last early commit
         self._next_log = 0.0  # monotonic
         # About the open transaction:
+        self.uncommitted = Uncommitted()
+        self._parents = ParentCheck(executor)
+        self._has_ddl_in_savepoint = False  # in `_REVISION`
         self._serial: int | None = None  # its number, once it is supervised
         self._is_savepoint = False  # whether the RELEASE of its outermost savepoint commits it
         self._is_explicit = False  # whether a revision has begun it by a statement
@@ -95,6 +111,7 @@ class MigrationSupervisor:
             self._callers_serial = transaction.serial
         else:
             yield from self._put_aside()  # it may have the write lock, which the other run needs
+        self._begins_itself = self._aside is not None
         if lock is not None:
             yield from lock.acquire()
 
@@ -103,21 +120,25 @@ class MigrationSupervisor:
         yield from self._catch_up()
         self._require_whole()
         yield from self._enter()
+        self._must_be_kept |= self.is_like_sqlite and self.may_be_dry_run and not self.has_committed
 
-    def end_revision(self) -> None:
+    def end_revision(self) -> Steps[None]:
         """Record that a revision has ended."""
+        if self._has_savepoint:
+            yield f"RELEASE {_REVISION}"
+        self.uncommitted.rows |= self.uncommitted.revisions_rows
         self.progress.end()
         self._must_be_kept |= bool(self.progress.pending)
 
     def needs_autocommit(self, statement: Statement) -> Steps[bool]:
         """Return whether a statement would fail or have another result in the open transaction."""
         kind, pragma = statement.kind, statement.pragma
-        if self._transaction.savepoints:  # which are a transaction in autocommit mode too
+        if self._is_in_programs_savepoint:  # which are a transaction in autocommit mode too
             return False
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
             return self._are_keys_on and not _is_true(pragma.value)
         if kind is Kind.WRITE and self._wants_keys and not self._are_keys_on:
-            return (yield from self._check.may_cascade(statement))
+            return (yield from self.read_schema()).may_cascade(statement.text)
         # A plain VACUUM follows the commit.
         return kind is Kind.BEGIN or (kind is Kind.VACUUM and "INTO" in statement.text.upper())
 
@@ -126,6 +147,7 @@ class MigrationSupervisor:
         yield from self._catch_up()
         self._require_whole()
         self._transaction.require_usable()
+        yield from self._check_parents()
         yield from self._check_keys()
         if self._lock is not None and self._lock.has_lease:
             yield from self._enter()
@@ -159,6 +181,79 @@ class MigrationSupervisor:
         if lock is not None:
             yield from lock.release()
         yield from self.after_end()
+
+    def fail(self, what: str, remedy: str) -> str:
+        """Fail the run for `what` a revision did, even if that catches errors; return the text."""
+        culprit = f"'{self.progress.current}'" if self.progress.current else "the migration"
+        self._failure = f"{culprit} {what}", f"To avoid that, {remedy}"
+        return self._explain(*self._failure)
+
+    # -- revisions that were written for SQLite
+
+    @property
+    def obstacle_to_commit(self) -> str | None:
+        """What `commit_early` must not commit, if anything."""
+        if self._is_in_programs_savepoint:
+            return "a savepoint"
+        if self.may_be_dry_run and not self.has_committed:
+            return "a transaction of env.py or its caller, which may be a dry run"
+        return None
+
+    def commit_early(self, reason: str) -> Steps[None]:
+        """Commit the work so far, or raise `CommandError`. `reason`: what the revision does."""
+        self._require_whole()
+        if obstacle := self.obstacle_to_commit:
+            what = f"{reason}, so the run has to commit, but it is in {obstacle}"
+            remedy = "run it outside of begin() and begin_nested(), or try it on a copy"
+            raise CommandError(self.fail(what, remedy))
+        try:
+            yield from self._commit()
+        except Error as error:
+            self.fail(f"{reason}, and the commit for that failed: {error}", "remove the cause")
+            raise
+        if self._last_logged != self.progress.current:
+            self._last_logged = self.progress.current
+            log.warning(
+                "'%s' %s, so the run has committed its work so far; it keeps the migration lock",
+                self.progress.current,
+                reason,
+            )
+
+    @property
+    def limits_rollback(self) -> bool:
+        """Whether a ROLLBACK now undoes only the rows that the current revision has written."""
+        undoes_ddl = self._has_savepoint and self._has_ddl_in_savepoint
+        return (
+            self.is_like_sqlite
+            and self.progress.current is not None
+            and self._transaction.is_open
+            and self._serial != self._callers_serial
+            and not self._is_explicit
+            # The schema would not match its version.
+            and not (undoes_ddl and is_strict(self.tracker.dialect))
+            # SQLAlchemy would end the caller's transaction, and the run would commit the next one.
+            and not self.may_be_dry_run
+        )
+
+    @property
+    def _has_savepoint(self) -> bool:
+        return _REVISION in self._transaction.savepoints
+
+    @property
+    def _is_in_programs_savepoint(self) -> bool:
+        return any(name != _REVISION for name in self._transaction.savepoints)
+
+    def _begin_as_sqlite(self) -> Steps[None]:
+        if self.limits_rollback and not self._transaction.savepoints:
+            yield f"SAVEPOINT {_REVISION}"
+            self._has_ddl_in_savepoint = False
+
+    def _roll_back_as_sqlite(self) -> Steps[None]:
+        for name in self._transaction.savepoints[:1]:
+            while self._transaction.savepoints:  # names may repeat
+                yield f"ROLLBACK TO {quoted(name)}"
+                yield f"RELEASE {quoted(name)}"
+            yield from self._forget_schema(after_rollback=True)
 
     # -- what the driver calls
 
@@ -200,6 +295,9 @@ class MigrationSupervisor:
 
     def _run(self, statement: Statement, *, begins: bool) -> Steps[None]:
         kind, transaction = statement.kind, self._transaction
+        if kind is Kind.ROLLBACK and self.limits_rollback:
+            yield from self._roll_back_as_sqlite()
+            return
         if kind is Kind.ROLLBACK or transaction.state is TransactionState.LOST:
             yield PROCEED
             yield from self.after_end()
@@ -230,18 +328,23 @@ class MigrationSupervisor:
             yield from lock.renew_alone()
         yield PROCEED
         if statement.kind is Kind.ROLLBACK_TO:
-            self._check.forget_schema()
+            yield from self._forget_schema(after_rollback=True)
 
     def _begin(self) -> Steps[None]:
         """Carry out a BEGIN in a run. With SQLite's driver, no transaction would be open now."""
         if not self.has_work:  # which needs no write lock, whatever the statement asks for
-            self._aside = _Unwritten(_BEGIN, ())
+            self._aside, self._begins_itself = _Unwritten(_BEGIN, ()), True
         elif not self._transaction.is_open:
             yield from self._enter()
             self._is_explicit = True
+        else:
+            yield from self._begin_as_sqlite()
 
     def _change(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a write or a SAVEPOINT."""
+        is_first_write = self.limits_rollback and not self._transaction.savepoints
+        if is_first_write and self._must_be_kept and _OR_ROLLBACK.match(statement.text):
+            yield from self.commit_early("uses OR ROLLBACK")  # which no savepoint stops
         is_bare = not (begins or self._transaction.is_open)
         is_bare &= self._aside is None or self.has_work
         is_alone = is_bare and statement.kind is not Kind.SAVEPOINT
@@ -249,8 +352,9 @@ class MigrationSupervisor:
         if is_bare:
             self._is_explicit, self._is_savepoint = True, not is_alone
         try:
-            if not self._are_keys_on:
-                yield from self._check.before(statement, is_strict=bool(self.enforces_keys))
+            if statement.kind is Kind.WRITE and (begins or self._begins_itself):
+                yield from self._begin_as_sqlite()
+            yield from self._before_change(statement)
             yield from self.tracker.execute(statement)
         except Exception:
             if is_alone:
@@ -264,6 +368,37 @@ class MigrationSupervisor:
             self._must_be_kept |= is_ddl or self.progress.current is None
         if is_alone:
             yield from self._commit(checks=False)
+
+    def _before_change(self, statement: Statement) -> Steps[None]:
+        """Note what a statement is about to change, for the checks and for other connections."""
+        is_write, unseen = statement.kind is Kind.WRITE, self.uncommitted
+        if may_change_rows(statement):
+            schema = yield from self.read_schema()
+            effects = schema.effects_of(statement.text)
+            changed = unseen.revisions_rows if self._has_savepoint else unseen.rows
+            changed |= schema.affected_by(effects) if self._are_keys_on else effects.tables
+            if not self._are_keys_on:
+                yield from self._check.before(schema, effects, is_strict=bool(self.enforces_keys))
+            if is_write and not self._are_keys_on:
+                yield from self._parents.before_write(schema, effects, wants_keys=self._wants_keys)
+        if statement.kind in _CHANGES and not is_write:
+            unseen.has_ddl = self._has_ddl_in_savepoint = True
+            unseen.definitions.update(direct_effects(statement.text).tables)
+            if statement.verb == "ALTER":
+                self._parents.note_rename(statement.text)
+            yield from self._forget_schema()
+
+    def read_schema(self) -> Steps[Schema]:
+        """Return the schema as the open transaction sees it."""
+        if self._schema is None:
+            schema = Schema()
+            yield from schema.read()
+            self._schema = schema
+        return self._schema
+
+    def _forget_schema(self, *, after_rollback: bool = False) -> Steps[None]:
+        self._schema = None
+        yield from self._parents.suspend(after_rollback=after_rollback)
 
     def _ends_transaction(self, statement: Statement) -> bool:
         transaction = self._transaction
@@ -334,6 +469,7 @@ class MigrationSupervisor:
             self.enforces_keys and self._wants_keys
         )
         try:
+            yield from self._check_parents()
             if checks and not can_wait:
                 yield from self._check_keys()
             if self._lock is not None and self._serial is not None:
@@ -364,7 +500,8 @@ class MigrationSupervisor:
             self._tell_of_rollback()
             self._serial = self._vacuum = self._aside = None
             self._is_savepoint = self._is_explicit = self._must_be_kept = False
-            self._check.forget_schema()
+            self._schema, self._parents = None, ParentCheck(self._executor)
+            self.uncommitted = Uncommitted()
         if transaction.state is TransactionState.IDLE:
             yield from self._set_keys(on=self._wants_keys)
 
@@ -373,23 +510,28 @@ class MigrationSupervisor:
         undone = ", ".join(f"'{each}'" for each in progress.pending)
         if self.is_running and self._must_be_kept:
             culprit = f"in '{progress.current}'" if progress.current else "between two revisions"
-            self._failure = f"a rollback {culprit} has undone {undone or 'a part of this run'}"
+            self._failure = (
+                f"a rollback {culprit} has undone {undone or 'a part of this run'}",
+                "To roll back only some statements, run them in"
+                " `with op.get_bind().begin_nested():`",
+            )
         elif undone:
             log.warning("a rollback has undone %s; %s", undone, progress.summary())
         progress.rolled_back()
 
     def _require_whole(self) -> None:
         if self.is_running and self._failure is not None:
-            raise CommandError(
-                f"{self._failure}; {self.progress.summary()}. To roll back only some statements,"
-                " run them in `with op.get_bind().begin_nested():`"
-            )
+            raise CommandError(self._explain(*self._failure))
+
+    def _explain(self, cause: str, remedy: str) -> str:
+        return f"{cause}; {self.progress.summary()}. {remedy}"
 
     # -- foreign keys
 
     def _want_keys(self, value: str) -> Steps[None]:
         """Carry out the program's `PRAGMA foreign_keys`, once no transaction is open."""
         self._wants_keys = _is_true(value)
+        yield from self._parents.suspend()
         if not self.is_running:
             self.enforces_keys = self._wants_keys
         yield from self._catch_up()
@@ -403,14 +545,33 @@ class MigrationSupervisor:
             self._are_keys_on = on
             yield from set_pragma(self._executor, f"PRAGMA foreign_keys = {on:d}")
 
-    def _check_keys(self) -> Steps[None]:
-        broken = yield from self._check.run(is_strict=bool(self.enforces_keys))
-        if broken is not None:
-            raise IntegrityError(
-                broken,
-                hint=f"{self.progress.summary()}; have the revision repair or delete these rows"
-                " (ON DELETE CASCADE does not run in it), or connect with foreign keys off",
+    def _check_parents(self) -> Steps[None]:
+        if not self._parents.is_due:
+            return
+        if rows := (yield from self._parents.run((yield from self.read_schema()))):
+            self._refuse(
+                f"{rows}: a key is used again, and ON DELETE and ON UPDATE do not run in a"
+                " migration. Have the revision delete or update these rows, or change the parent"
+                " in op.get_context().autocommit_block(), where cascades run",
+                "if the new parent is intended, run PRAGMA foreign_keys=OFF in the revision first",
             )
+
+    def _check_keys(self) -> Steps[None]:
+        if not self._check.is_due:
+            return
+        schema = yield from self.read_schema()
+        broken = yield from self._check.run(schema, is_strict=bool(self.enforces_keys))
+        if broken is not None:
+            self._refuse(
+                broken,
+                "have the revision repair or delete these rows (ON DELETE CASCADE does not run in"
+                " it), or connect with foreign keys off",
+            )
+
+    def _refuse(self, problem: str, remedy: str) -> None:
+        if is_strict(self.tracker.dialect):
+            raise IntegrityError(problem, hint=f"{self.progress.summary()}; {remedy}. {SWITCH}")
+        refuse(self.tracker.dialect, problem, remedy)  # which only warns now
 
 
 def _is_true(value: str) -> bool:

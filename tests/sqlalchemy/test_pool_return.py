@@ -175,3 +175,22 @@ def test_a_commit_that_a_listener_refuses_is_never_stored(make_engine, other, op
             user.execute(sa.text(PARENT))
             user.commit()
         assert other.execute("DELETE FROM t RETURNING id").fetchall() == [(2,)]
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite", "sqlite+aiodqlite"])
+@pytest.mark.parametrize("opener", [sa.Connection, Session])
+def test_ddl_that_is_lost_by_closing_gives_a_warning(make_engine, own_log, opener):
+    def create(engine, end):
+        with opener(engine) as connection:
+            connection.execute(sa.text("-- at the start\nCREATE TABLE IF NOT EXISTS t (n)"))
+            getattr(connection, end)()
+        return sa.inspect(engine).has_table("t")
+
+    db = make_engine()
+    assert not create(db, "rollback")
+    assert not create(db, "close")
+    assert create(make_engine("&autocommit=-1"), "close")
+    assert create(db, "close")  # which changes nothing now
+    (message,) = own_log.messages
+    assert "CREATE TABLE IF NOT EXISTS t" in message
+    assert "autocommit=-1" in message

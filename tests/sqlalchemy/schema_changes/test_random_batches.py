@@ -20,8 +20,10 @@ from alembic.util import CommandError
 
 import dqlite_dbapi
 from tests.support.migrations import run_revisions
+from tests.support.random_families import PARENTS, Family
 from tests.support.random_histories import History
 from tests.support.random_tables import VALUES, Changes, Schema, quote
+from tests.support.recipes import enforce_foreign_keys
 
 pytestmark = pytest.mark.slow
 
@@ -261,11 +263,11 @@ def try_history(seed, db, plain, caplog):
     return outcomes
 
 
-def release(engine, upgrade):
+def release(engine, *upgrades):
     with engine.connect() as connection:
         connection.exec_driver_sql("DROP TABLE IF EXISTS alembic_version")
         connection.commit()
-        run_revisions(connection, [upgrade])
+        run_revisions(connection, upgrades)
         connection.commit()
 
 
@@ -284,3 +286,55 @@ def test_a_history_ends_as_on_sqlite(db, caplog):
                 raise
     print(dict(outcomes))
     assert outcomes["same"] >= EXAMPLES // 4
+
+
+def relatives(engine):
+    """For the name of each row: the name of its parent, its key, and its note."""
+    query = "SELECT x.name, p.name, x.id, x.note FROM {} AS x LEFT JOIN {} AS p ON p.id = x.up"
+    with engine.connect() as connection:
+        ask = connection.exec_driver_sql
+        assert ask("PRAGMA foreign_key_check").all() == []
+        return {row[0]: row[1:] for pair in PARENTS.items() for row in ask(query.format(*pair))}
+
+
+def try_family(seed, db, plain):
+    """Run two revisions with writes on both databases; return what became of the rows."""
+    family = Family(seed)
+    schema = [f"DROP TABLE IF EXISTS {name}" for name in ("jobs", *reversed(PARENTS))]
+    schema += family.schema()
+    for engine in (db, plain):
+        with engine.begin() as connection:
+            for sql in schema:
+                connection.exec_driver_sql(sql)
+    before, upgrades = relatives(db), [family.revision(), family.revision()]
+    release(plain, *upgrades)
+    try:
+        release(db, *upgrades)
+    except sa.exc.IntegrityError as error:
+        refusal = "another parent" if "another parent" in str(error) else "no parent"
+        assert relatives(db) == before
+        return refusal
+    ours, theirs = relatives(db), relatives(plain)
+    for name, (parent, *_) in ours.items():
+        assert parent is None or parent == before[name][0]
+    for name, (parent, *values) in theirs.items():
+        assert list(ours[name][1:]) == values
+        assert parent in (None, ours[name][0])
+    return "same" if ours == theirs else "kept more"
+
+
+@pytest.mark.timeout(max(120, EXAMPLES))
+def test_writes_between_the_changes_give_no_child_another_parent(make_engine):
+    db = make_engine("&foreign_keys=true")
+    plain = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+    enforce_foreign_keys(plain)
+    outcomes = Counter()
+    with closing(plain.raw_connection().driver_connection):
+        for seed in range(FIRST, FIRST + EXAMPLES):
+            try:
+                outcomes[try_family(seed, db, plain)] += 1
+            except BaseException:
+                print(f"FIRST_EXAMPLE={seed} EXAMPLES=1")
+                raise
+    print(dict(outcomes))
+    assert min(outcomes["same"], outcomes["another parent"]) >= EXAMPLES // 6

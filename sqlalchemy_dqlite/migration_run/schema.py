@@ -1,0 +1,161 @@
+"""Tells from a database's keys, triggers and views which tables a statement may change or read."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from itertools import groupby, pairwise
+from typing import NamedTuple
+
+from dqlite_dbapi.core.supervision import Steps
+from dqlite_dbapi.sql import Kind, Statement, tokens
+from dqlite_dbapi.sql.names import fold
+
+_DEFINITIONS = "SELECT type, tbl_name, sql FROM sqlite_master WHERE type <> 'index'"
+_KEYS = (
+    'SELECT child.name, key.id, key."table", key.on_delete, key.on_update, key."from", key."to"'
+    " FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key"
+    " WHERE child.type = 'table' ORDER BY child.name, key.id, key.seq"
+)
+#: Words after which a statement may name the table that it changes.
+_BEFORE_TARGET = frozenset(
+    {"INTO", "UPDATE", "TABLE", "VIEW", "EXISTS", "TO"}
+    | {"ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE"}
+)
+#: Without these words, a statement only adds rows, so it breaks no key that refers to its table.
+_REMOVES = frozenset({"UPDATE", "DELETE", "REPLACE", "DROP", "ALTER"})
+_NO_ACTION = ("NO ACTION", "RESTRICT")
+
+
+class ForeignKey(NamedTuple):
+    """A foreign key as it is declared. All names are folded."""
+
+    child: str
+    columns: tuple[str, ...]
+    parent: str
+    parent_columns: tuple[str, ...]  #: empty for the primary key
+    acts_on_delete: bool  #: whether that is CASCADE, SET NULL or SET DEFAULT
+    acts_on_update: bool
+
+
+class Effects(NamedTuple):
+    """What a statement and its triggers may do."""
+
+    tables: set[str]  #: that they may change
+    words: set[str]  #: their keywords, such as DELETE
+    columns: set[str]  #: that they may assign
+
+
+class Schema:
+    """Foreign keys, triggers and views of a database. Names in keys and sets are folded."""
+
+    def __init__(self) -> None:
+        self.names: dict[str, str] = {}  #: of the tables
+        self.without_rowid: set[str] = set()
+        self.deferring: set[str] = set()  #: tables that may have a deferred foreign key
+        self.keys: dict[str, dict[int, ForeignKey]] = defaultdict(dict)  #: by child and number
+        self._keys_to: dict[str, list[ForeignKey]] = defaultdict(list)
+        self._replacing: set[str] = set()  # tables that may have ON CONFLICT REPLACE
+        self._triggers: dict[str, list[str]] = defaultdict(list)
+        self._views: dict[str, str] = {}
+
+    def read(self) -> Steps[None]:
+        """Read the schema from the database."""
+        for kind, table, sql in (yield _DEFINITIONS):
+            if kind == "trigger":
+                self._triggers[fold(table)].append(sql)
+            elif kind == "view":
+                self._views[fold(table)] = sql
+            else:
+                self.names[fold(table)] = table
+                for pattern, tables in (
+                    (r"\bREPLACE\b", self._replacing),
+                    (r"\bWITHOUT\s+ROWID\b[^)]*$", self.without_rowid),
+                    (r"\bINITIALLY\s+DEFERRED\b", self.deferring),
+                ):
+                    if re.search(pattern, sql, re.IGNORECASE):
+                        tables.add(fold(table))
+        for (child, number, parent, *actions), group in groupby((yield _KEYS), lambda row: row[:5]):
+            rows = list(group)
+            key = self.keys[fold(child)][number] = ForeignKey(
+                fold(child),
+                tuple(fold(row[5]) for row in rows),
+                fold(parent),
+                tuple(fold(row[6]) for row in rows if row[6] is not None),
+                *(action not in _NO_ACTION for action in actions),
+            )
+            self._keys_to[key.parent].append(key)
+
+    def keys_to(self, parents: set[str]) -> list[ForeignKey]:
+        """Return the keys that refer to these tables."""
+        return [key for name in sorted(parents) for key in self._keys_to.get(name, ())]
+
+    def keys_of(self, children: set[str]) -> list[ForeignKey]:
+        """Return the keys that these tables declare."""
+        return [key for name in sorted(children) for key in self.keys.get(name, {}).values()]
+
+    def affected_by(self, effects: Effects) -> set[str]:
+        """Return the tables in which a statement may leave orphans."""
+        keys = self.keys_to(effects.tables) if effects.words & _REMOVES else []
+        return effects.tables | {key.child for key in keys}
+
+    def may_cascade(self, sql: str) -> bool:
+        """Return whether a write may set off an action of a key, such as ON DELETE CASCADE."""
+        tables, words, _ = self.effects_of(sql)
+        return any(
+            (key.acts_on_delete and words & {"DELETE", "REPLACE"})
+            or (key.acts_on_update and "UPDATE" in words)
+            for key in self.keys_to(tables)
+        )
+
+    def effects_of(self, sql: str) -> Effects:
+        """Return what a statement and its triggers may do."""
+        effects, texts = Effects(set(), set(), set()), [sql]
+        while texts:
+            found = direct_effects(texts.pop())
+            for name in found.tables - effects.tables:
+                texts += self._triggers.get(name, ())
+            for known, more in zip(effects, found, strict=True):
+                known.update(more)
+        if effects.tables & self._replacing:
+            effects.words.add("REPLACE")
+        return effects
+
+    def names_in(self, sql: str) -> set[str]:
+        """Return all names in a query and its views, among them the tables that it reads."""
+        names: set[str] = set()
+        texts = [sql]
+        while texts:
+            found = {token.name for token in tokens(texts.pop())} - names
+            texts += [self._views[name] for name in found & self._views.keys()]
+            names |= found
+        return names
+
+
+def may_change_rows(statement: Statement) -> bool:
+    """Return False for statements that leave all rows and keys as they are, such as ADD COLUMN."""
+    if statement.kind is not Kind.SCHEMA:
+        return statement.kind is Kind.WRITE
+    words = [token.upper for token in tokens(statement.text)]
+    if statement.verb == "ALTER":
+        has_values = "DEFAULT" in words or "AS" in words
+        return ("RENAME", "TO") in pairwise(words) or ("REFERENCES" in words and has_values)
+    return words[:2] in (["DROP", "TABLE"], ["DROP", "VIEW"])
+
+
+def direct_effects(sql: str) -> Effects:
+    """Return what `sql` may do without its triggers."""
+    found = list(tokens(sql))
+    effects = Effects(set(), set(), set())
+    for position, (token, following) in enumerate(pairwise(found)):
+        word = token.upper
+        if word == "REPLACE" and following.text.startswith("("):
+            continue  # the function
+        effects.words.add(word)
+        if word in _BEFORE_TARGET or (word == "FROM" and found[position - 1].upper == "DELETE"):
+            rest = found[position + 2 : position + 4]
+            is_qualified = len(rest) > 1 and rest[0].text == "."
+            effects.tables.add((rest[1] if is_qualified else following).name)
+        elif "SET" in effects.words and (word == "SET" or token.text == "(" or "," in token.text):
+            effects.columns.add(following.name)
+    return effects

@@ -1,0 +1,77 @@
+"""Decides what happens when a revision uses another connection to the database of its run.
+
+That connection can neither write nor see the run's changes until the run commits. With the dialects
+named `sqlite` the run then commits, since the revision relies on SQLite's earlier commits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from alembic.util import CommandError
+
+from dqlite_dbapi.core.supervision import Steps
+from dqlite_dbapi.core.transaction import may_change_data
+from dqlite_dbapi.sql import Kind, Statement
+
+from .lock import log
+from .supervisor import MigrationSupervisor
+
+_USE_BIND = "use op.get_bind(), as in Session(bind=op.get_bind())"
+_CATALOGS = ("sqlite_master", "sqlite_schema", "sqlite_sequence", "pragma_")
+
+
+class SecondConnections:
+    """Serves the other connections of one run. `run` carries out steps on the run's own."""
+
+    def __init__(self, supervisor: MigrationSupervisor, run: Callable[[Steps[None]], None]) -> None:
+        self._supervisor = supervisor
+        self._run = run
+        self._has_warned = False
+
+    def admit(self, statement: Statement | None) -> None:
+        """Commit, warn or raise `CommandError` before a statement; None: any may follow."""
+        self._run(self._admit(statement))
+
+    def _admit(self, statement: Statement | None) -> Steps[None]:
+        supervisor = self._supervisor
+        if statement is None or statement.kind is Kind.BEGIN:
+            if supervisor.is_like_sqlite and supervisor.obstacle_to_commit is None:
+                yield from supervisor.commit_early("uses a second connection")
+            else:
+                self._warn()
+        elif statement.is_read:
+            yield from self._admit_read(statement)
+        elif may_change_data(statement) and supervisor.is_like_sqlite:
+            yield from supervisor.commit_early("writes through a second connection")
+        elif may_change_data(statement):  # it gets `Busy`, which the revision might swallow
+            supervisor.fail("could not write through a second connection", _USE_BIND)
+
+    def _admit_read(self, statement: Statement) -> Steps[None]:
+        supervisor, unseen = self._supervisor, self._supervisor.uncommitted
+        names = (yield from supervisor.read_schema()).names_in(statement.text)
+        if supervisor.is_like_sqlite:
+            reflects = statement.pragma or any(name.startswith(_CATALOGS) for name in names)
+            if names & (unseen.rows | unseen.definitions) or (reflects and unseen.has_ddl):
+                yield from supervisor.commit_early("reads through a second connection")
+            elif names & unseen.revisions_rows:  # which SQLite would not show either
+                self._warn()
+        elif statement.pragma is None and (tables := ", ".join(sorted(names & unseen.rows))):
+            raise CommandError(
+                supervisor.fail(
+                    f"would read old rows of {tables} through a second connection",
+                    f"{_USE_BIND}, or use sqlite+dqlite:// for revisions written for SQLite",
+                )
+            )
+        else:
+            self._warn()
+
+    def _warn(self) -> None:
+        unseen = self._supervisor.uncommitted
+        if (unseen.rows or unseen.revisions_rows or unseen.has_ddl) and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "a revision uses a second connection, which does not see what the migration has"
+                " changed so far: %s",
+                _USE_BIND,
+            )

@@ -1,0 +1,190 @@
+"""No migration gives a row to another parent, although cascades do not run in it."""
+
+from __future__ import annotations
+
+import pytest
+import sqlalchemy as sa
+
+from dqlite_dbapi.sql import split
+from tests.support.migrations import run_revisions
+
+pytestmark = pytest.mark.slow
+
+SCHEMA = """
+CREATE TABLE roles (id INTEGER PRIMARY KEY, name TEXT, note TEXT);
+CREATE TABLE grants (who, role INTEGER DEFAULT 1 REFERENCES roles ON DELETE {0} ON UPDATE {0});
+INSERT INTO roles (name) VALUES ('staff'), ('guest');
+INSERT INTO grants VALUES (10, 1), (11, 2), (12, 2);
+"""
+DELETE, ADMIN = "DELETE FROM roles WHERE id = 2;", "INSERT INTO roles (name) VALUES ('admin');"
+GUEST = "INSERT INTO roles (name) VALUES ('guest');"
+SWAP = "UPDATE roles SET id = -id; UPDATE roles SET id = 3 + id;"
+TREE = """
+CREATE TABLE tree (id INTEGER PRIMARY KEY, up REFERENCES tree ON UPDATE CASCADE);
+INSERT INTO tree VALUES (1, 3), (2, 1), (3, 2);
+"""
+PAIRS = """
+CREATE TABLE p (a {0}, "b b" {0}, note, PRIMARY KEY (a, "b b")) WITHOUT ROWID;
+CREATE TABLE c (n PRIMARY KEY, a, b, FOREIGN KEY (a, b) REFERENCES p ON DELETE CASCADE)
+    WITHOUT ROWID;
+INSERT INTO p VALUES (1, 2, 'old'), (1, 3, 'other'); INSERT INTO c VALUES (1, 1, 2);
+"""
+BEFORE = [(10, "staff"), (11, "guest"), (12, "guest")]
+
+
+@pytest.fixture
+def scheme():
+    return "dqlite"
+
+
+@pytest.fixture
+def db(make_engine, request):
+    engine = make_engine("&foreign_keys=true")
+    with engine.begin() as connection:
+        for sql in split(SCHEMA.format(getattr(request, "param", "CASCADE"))):
+            connection.exec_driver_sql(sql)
+    return engine
+
+
+def rebuild(op):
+    for table, column in (("roles", "note"), ("grants", "role")):
+        for old, new in ((column, "renamed"), ("renamed", column)):
+            with op.batch_alter_table(table, recreate="always") as batch:
+                batch.alter_column(old, new_column_name=new)
+
+
+def migrate(db, *revisions):
+    def script(text):
+        return lambda op: [op.execute(sql) for sql in split(text)]
+
+    with db.connect() as connection:
+        run_revisions(connection, [each if callable(each) else script(each) for each in revisions])
+
+
+def grants(db):
+    with db.connect() as connection:
+        ask = connection.exec_driver_sql
+        assert ask("SELECT name FROM sqlite_temp_master").all() == []
+        assert not connection.connection.executor.is_altered
+        return ask("SELECT who, name FROM grants JOIN roles ON id = role ORDER BY 1").all()
+
+
+@pytest.mark.oldest
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+aiodqlite"])
+@pytest.mark.parametrize("db", ["CASCADE", "SET NULL", "SET DEFAULT", "NO ACTION"], indirect=True)
+def test_the_error_names_the_rows_and_the_remedy(db):
+    told = r"2 rows of grants with role IN \(2\) .* in roles.*delete or update these rows"
+    with pytest.raises(sa.exc.IntegrityError, match=told):
+        migrate(db, DELETE + ADMIN)
+    assert grants(db) == BEFORE
+
+
+@pytest.mark.parametrize(
+    "revisions",
+    [
+        [DELETE, rebuild, ADMIN],
+        [DELETE, ADMIN, "COMMIT"],
+        [SWAP],
+        ["UPDATE roles SET note = 1, rowid = rowid - 1", ADMIN],
+        ["UPDATE roles SET (note, id) = (1, id - 1)", ADMIN],
+        ["REPLACE INTO roles VALUES (2, 'admin', NULL)"],
+        [ADMIN, "UPDATE OR REPLACE roles SET id = 2 WHERE id = 3"],
+        *(
+            [
+                f"CREATE UNIQUE INDEX i ON roles ({term})",
+                "REPLACE INTO roles VALUES (0, 'GUEST', 1)",
+                ADMIN,
+            ]
+            for term in ("name COLLATE NOCASE", "lower(name) DESC")
+        ),
+        [
+            f"CREATE TABLE t (n); CREATE TRIGGER x AFTER INSERT ON t BEGIN {DELETE} {ADMIN} END",
+            "INSERT INTO t VALUES (1)",
+        ],
+        [DELETE, ADMIN, "ALTER TABLE roles RENAME TO r; ALTER TABLE grants RENAME role TO r"],
+        [DELETE, "SAVEPOINT s; DELETE FROM grants; CREATE TABLE t (n); ROLLBACK TO s", ADMIN],
+        [DELETE, ADMIN, "UPDATE grants SET role = 1 WHERE who = 11"],
+        [TREE, "UPDATE tree SET id = id - 1; INSERT INTO tree VALUES (3, NULL)"],
+        [PAIRS.format("INT"), "REPLACE INTO p VALUES (1, 2, 'new')"],
+        [PAIRS.format("TEXT"), 'UPDATE p SET "b b" = "b b" - 1'],
+    ],
+)
+def test_another_parent_fails_the_run(db, revisions):
+    with pytest.raises(sa.exc.IntegrityError, match="another parent"):
+        migrate(db, *revisions)
+    assert grants(db) == BEFORE
+
+
+@pytest.mark.parametrize(
+    "revisions",
+    [
+        [DELETE, GUEST],
+        [DELETE, rebuild, GUEST, rebuild],
+        [DELETE, "ALTER TABLE roles DROP COLUMN note", GUEST],
+        ["REPLACE INTO roles VALUES (2, 'guest', 'a new note')"],
+        ["DELETE FROM roles WHERE 0; INSERT OR IGNORE INTO roles VALUES (2, 'admin', 1)", ADMIN],
+        [SWAP, "UPDATE grants SET role = 3 - role"],
+        ["UPDATE roles SET id = -id; UPDATE roles SET id = -id"],
+        [f"SAVEPOINT s; {DELETE} {ADMIN} ROLLBACK TO s; RELEASE s"],
+        [TREE, "UPDATE tree SET id = id - 1, up = up - 1"],
+        [PAIRS.format("TEXT"), "REPLACE INTO p VALUES (1, 2, 'new')"],
+    ],
+)
+def test_rows_stay_with_their_parent(db, revisions):
+    migrate(db, *revisions)
+    assert grants(db) == BEFORE
+
+
+@pytest.mark.parametrize("db", ["NO ACTION"], indirect=True)
+def test_children_may_move_before_their_parents(db):
+    migrate(db, "UPDATE grants SET role = 3 - role", SWAP)
+    assert grants(db) == BEFORE
+
+
+def delete_in_block(op):
+    with op.get_context().autocommit_block():
+        op.execute(DELETE)
+
+
+@pytest.mark.parametrize(
+    ("first", "admins"),
+    [
+        (DELETE + "DELETE FROM grants WHERE role = 2", [13]),
+        (delete_in_block, [13]),
+        ("PRAGMA foreign_keys = OFF;" + DELETE, [11, 12, 13]),
+    ],
+)
+def test_each_remedy_works(db, first, admins):
+    migrate(db, first, ADMIN, "INSERT INTO grants VALUES (13, 2)")
+    assert [who for who, name in grants(db) if name == "admin"] == admins
+
+
+def test_results_of_statements_are_the_revisions_own(db):
+    def revision(op):
+        run = op.get_bind().exec_driver_sql
+        assert run("DELETE FROM roles WHERE id = ?", [(1,), (2,)]).rowcount == 2
+        run("INSERT INTO roles VALUES (?, ?, NULL)", [(1, "staff"), (2, "guest")])
+        assert run("INSERT INTO grants VALUES (13, NULL)").lastrowid == 4
+
+    migrate(db, revision)
+    assert grants(db) == BEFORE
+
+
+@pytest.mark.parametrize(
+    ("revision", "told"), [(DELETE, "2 rows break"), (DELETE + ADMIN, "another parent")]
+)
+def test_an_operator_can_turn_the_errors_into_warnings(db, make_engine, own_log, revision, told):
+    migrate(make_engine("&foreign_keys=true&strict_migrations=false"), revision)
+    assert (11, "guest") not in grants(db)
+    assert told in own_log.text
+
+
+def test_many_parents_are_followed_by_index(db):
+    """If each row caused a scan, this would take minutes."""
+    numbers = "WITH n(i) AS (SELECT 3 UNION ALL SELECT i + 1 FROM n LIMIT 50000)"
+    migrate(
+        db,
+        f"{numbers} INSERT INTO roles SELECT i, i, NULL FROM n",
+        "CREATE UNIQUE INDEX one ON roles (name); REPLACE INTO roles SELECT * FROM roles",
+    )
+    assert grants(db) == BEFORE

@@ -1,0 +1,89 @@
+"""Random histories that write rows between schema changes, on tables with cascades and triggers.
+
+Each row has a name of its own, by which a test can tell whose child it is, whatever its key.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from itertools import count
+
+import sqlalchemy as sa
+from alembic.operations import Operations
+
+#: The parent of each table: a chain whose top refers to itself.
+PARENTS = {"a": "a", "b": "a", "c": "b"}
+_ACTIONS = ["CASCADE", "CASCADE", "SET NULL", "SET DEFAULT"]
+
+
+class Family:
+    """The tables and revisions for one seed."""
+
+    def __init__(self, seed: int) -> None:
+        self._random = random.Random(seed)
+        self._numbers = count(10)
+
+    def schema(self) -> Iterator[str]:
+        """Yield the statements that create and fill the tables."""
+        pick = self._random.choice
+        for table, parent in PARENTS.items():
+            yield (
+                f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, name TEXT UNIQUE, note TEXT,"
+                f" up INTEGER, FOREIGN KEY (up) REFERENCES {parent} (id)"
+                f" ON DELETE {pick(_ACTIONS)} ON UPDATE {pick(_ACTIONS)})"
+            )
+            for n in (1, 2, 3):
+                up = pick(["NULL", "NULL", *range(1, n if table == parent else 4)])
+                yield f"INSERT INTO {table} VALUES ({n}, '{table}{n}', NULL, {up})"
+        yield "CREATE TABLE jobs (n)"
+        yield (
+            "CREATE TRIGGER purge AFTER INSERT ON jobs"
+            f" BEGIN DELETE FROM {pick('ab')} WHERE id = new.n; END"
+        )
+
+    def revision(self) -> Callable[[Operations], None]:
+        """Return a revision that writes, changes a table, and may write again."""
+        pick = self._random.choice
+        before, after = self._writes(), pick([[], [], self._writes()])
+        table, column = pick("abc"), f"extra{next(self._numbers)}"
+        recreate = pick(["auto", "always"])
+
+        def upgrade(op: Operations) -> None:
+            for sql in before:
+                op.execute(sql)
+            # On SQLite, the rebuild of a parent would delete all its children.
+            is_ours = hasattr(op.get_bind().dialect, "is_dqlite")
+            with op.batch_alter_table(table, recreate=recreate if is_ours else "auto") as batch:
+                batch.add_column(sa.Column(column, sa.Integer))
+            for sql in after:
+                op.execute(sql)
+
+        return upgrade
+
+    def _writes(self) -> list[str]:
+        pick = self._random.choice
+        table, n, number = pick("abc"), pick([1, 2, 3]), next(self._numbers)
+        into, its_name = f"INTO {table} (id, name) VALUES", f"'{table}{n}'"
+        delete = f"DELETE FROM {table} WHERE id = {n}"
+        new = f"{into} ({n}, 'new{number}')"
+        children = [child for child, parent in PARENTS.items() if parent == table]
+        detach = [f"UPDATE {child} SET up = NULL WHERE up = {n}" for child in children]
+        return pick(
+            [
+                [delete],
+                [delete, f"INSERT {new}"],
+                [delete, f"INSERT {new}", *detach],
+                [delete, f"REPLACE {into} ({n}, {its_name})"],
+                [f"REPLACE {into} ({n}, {its_name})"],
+                [f"REPLACE {into} ({number}, {its_name})", f"REPLACE {new}"],
+                [f"INSERT INTO jobs VALUES ({n})", f"REPLACE {new}"],
+                [f"INSERT {into} ({number}, 'new{number}')"],
+                [f"UPDATE {table} SET note = '{number}'"],
+                [f"UPDATE {table} SET id = {number} WHERE id = {n}", f"INSERT {new}"],
+                [
+                    f"UPDATE {table} SET id = -id WHERE id < 3",
+                    f"UPDATE {table} SET id = 3 + id WHERE id < 0",
+                ],
+            ]
+        )
