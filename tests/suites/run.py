@@ -1,8 +1,8 @@
 """Test suites that others wrote, on a live member and beside SQLite (`make suites`).
 
-Here are those of SQLAlchemy and Alembic, for the dialects. `unchanged` has the others, and
-`histories` the migrations of real applications. Each part runs on a member and, the first time, on
-a SQLite file. What passes there must pass here, except for what README.md lists with its reason.
+Here are those of SQLAlchemy and Alembic, for the dialects. `unchanged` has the others, `histories`
+the migrations of real applications, and `applications` whole applications. Each part runs on a
+member and on a SQLite file. What passes there must pass here, except for what README.md lists.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 from dqlite_dbapi import Client  # noqa: E402
 from dqlite_node import LocalCluster  # noqa: E402
+from tests.suites.applications.comparison import JOBS, run_application  # noqa: E402
 from tests.suites.histories.applications import APPLICATIONS  # noqa: E402
 from tests.suites.histories.replay import run_history  # noqa: E402
 from tests.suites.outcomes import Outcome, compare, read  # noqa: E402
@@ -60,7 +61,7 @@ PARTS = {
     "alembic": Part("alembic", ("tests",)),
 }
 #: Names for several parts.
-GROUPS = {"django": DJANGO_PIECES, "histories": APPLICATIONS}
+GROUPS = {"django": DJANGO_PIECES, "histories": APPLICATIONS, "applications": JOBS}
 
 
 def tree(package: str) -> Path:
@@ -138,7 +139,7 @@ def run_parts(names: list[str], *, replays: bool) -> int:
 def main() -> int:
     """Run the parts that are named, or all; returns 0 if every difference is listed."""
     parser = argparse.ArgumentParser(description=__doc__)
-    known = [*PARTS, *SUITES, *APPLICATIONS]
+    known = [*PARTS, *SUITES, *APPLICATIONS, *JOBS]
     parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join([*known, *GROUPS]))
     parser.add_argument(
         "--replay", action="store_true", help="begin=concurrent, and a replay before each statement"
@@ -153,6 +154,7 @@ def main() -> int:
     BUILD.mkdir(parents=True, exist_ok=True)
     unexplained = sum(run_suite(name) for name in chosen if name in SUITES)
     unexplained += sum(run_history(name) for name in chosen if name in APPLICATIONS)
+    unexplained += sum(run_application(name) for name in chosen if name in JOBS)
     unexplained += run_parts([name for name in chosen if name in PARTS], replays=given.replay)
     return 1 if unexplained else 0
 

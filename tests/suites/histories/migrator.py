@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -12,10 +11,10 @@ from select import select
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from tests.suites.environments import backend_of, install, variables_for
 from tests.suites.histories.applications import Application
-from tests.suites.histories.environments import folder_of, install
+from tests.suites.sources import BUILD
 
-ROOT = Path(__file__).resolve().parents[3]
 #: Seconds for one command, including the imports before the first.
 TIMEOUT = 600
 
@@ -30,25 +29,19 @@ class CommandFailed(Exception):
         self.files = files
 
 
+def folder_of(application: Application) -> Path:
+    """Return the folder with the application's environment, logs and recorded steps."""
+    return BUILD / "histories" / application.name
+
+
 @contextmanager
 def migrator(application: Application, url: str) -> Iterator[Migrator]:
-    """Yield a function that calls a method of `worker.History`, or raises `CommandFailed`.
-
-    Only a worker for dqlite can import this checkout, so that SQLite gets plain Alembic.
-    """
-    command = [install(application), Path(__file__).with_name("worker.py"), application.name, url]
-    is_dqlite = "dqlite" in url.partition(":")[0]
-    log = folder_of(application) / ("dqlite.log" if is_dqlite else "sqlite.log")
+    """Yield a function that calls a method of `worker.History`, or raises `CommandFailed`."""
+    python = install(folder_of(application), application.requirements, application.excluded)
+    command = [python, Path(__file__).with_name("worker.py"), application.name, url]
+    log = folder_of(application) / f"{backend_of(url)}.log"
     with TemporaryDirectory() as home, log.open("wb") as output:
-        variables = {
-            "HOME": home,
-            "PATH": os.defpath,
-            "PYTHONPATH": str(ROOT) if is_dqlite else "",
-            "PYTHONHASHSEED": "0",
-            "TZ": "UTC",
-            "DO_NOT_TRACK": "1",
-            **application.variables,
-        }
+        variables = {**variables_for(url, home), **application.variables}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": output}
         with subprocess.Popen(command, cwd=home, env=variables, text=True, **pipes) as worker:
 

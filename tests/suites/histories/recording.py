@@ -15,8 +15,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from tests.suites.histories.applications import Application
-from tests.suites.histories.environments import folder_of
-from tests.suites.histories.migrator import CommandFailed, Migrator, migrator
+from tests.suites.histories.migrator import CommandFailed, Migrator, folder_of, migrator
 from tests.suites.histories.samples import Samples
 from tests.suites.histories.state import State, insert, is_view, query, read_state, restore
 
@@ -79,8 +78,8 @@ def recording_of(application: Application) -> Recording:
 
 
 def _digest(application: Application) -> bytes:
-    modules = ("environments", "migrator", "recording", "samples", "state", "worker")
-    sources = [Path(__file__).with_name(f"{name}.py").read_bytes() for name in modules]
+    modules = ("../environments", "migrator", "recording", "samples", "state", "worker")
+    sources = [(Path(__file__).parent / f"{name}.py").read_bytes() for name in modules]
     settings = {**vars(application), "prepare": inspect.getsource(application.prepare)}
     return hashlib.sha256(repr((sources, settings, sqlite3.sqlite_version)).encode()).digest()
 

@@ -11,8 +11,7 @@ from typing import Any
 import dqlite_dbapi
 from dqlite_node import LocalCluster
 from tests.suites.histories.applications import APPLICATIONS, Application
-from tests.suites.histories.environments import folder_of
-from tests.suites.histories.migrator import CommandFailed, Migrator, migrator
+from tests.suites.histories.migrator import CommandFailed, Migrator, folder_of, migrator
 from tests.suites.histories.recording import Recording, Step, Write, recording_of
 from tests.suites.histories.state import State, differences, read_state, restore
 from tests.suites.listed import matcher, rows

@@ -1,11 +1,7 @@
 """The suite of histories notices what it should. These tests install no application."""
 
-import socket
 import sqlite3
-import sys
 from datetime import date, datetime
-from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -96,17 +92,3 @@ def test_samples_fit_keys_and_checks(connection):
 def test_unlisted_and_outdated_differences_fail():
     found, listed = {"app::t::index a only here": "on t (a)"}, [("app::*::index *", "kept")]
     assert (report(found, listed), report(found, []), report({}, listed)) == (0, 1, 1)
-
-
-def test_workers_may_connect_only_to_loopback(monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).parent)
-    from tests.suites.histories.worker import allow_only_loopback
-
-    del sys.modules["applications"]
-    # The hook is called directly: there is no socket, and nothing is sent.
-    internet = SimpleNamespace(family=socket.AF_INET)
-    allow_only_loopback("socket.connect", (internet, ("127.0.0.1", 9001)))
-    with pytest.raises(PermissionError):
-        allow_only_loopback("socket.connect", (internet, ("host.invalid", 443)))
-    with pytest.raises(PermissionError):
-        allow_only_loopback("socket.getaddrinfo", ("host.invalid", 443))

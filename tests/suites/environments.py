@@ -1,4 +1,4 @@
-"""Installs each application into an environment of its own, in build/suites/histories."""
+"""Gives each application a virtual environment of its own, and variables for its processes."""
 
 from __future__ import annotations
 
@@ -8,34 +8,27 @@ import sys
 from importlib.util import find_spec
 from pathlib import Path
 
-from tests.suites.histories.applications import Application
-from tests.suites.sources import BUILD
-
+ROOT = Path(__file__).resolve().parents[2]
+OFFLINE = Path(__file__).with_name("offline")
 #: Later uploads are ignored, so each install chooses the same version of each dependency.
 CUTOFF = "2026-12-27T00:00:00Z"
 #: Replaces an application's own bounds: ZenML's exclude every version that the dialects support.
 ALEMBIC = "alembic==1.20.1"
-#: What this checkout needs. The checkout itself is not installed; `Migrator` puts it on the path.
+#: What this checkout needs. It is not installed itself; `variables_for` puts it on the path.
 DEPENDENCIES = ("SQLAlchemy[asyncio]>=2.0.54,<2.2", ALEMBIC, "cffi", "click", "PyYAML", "scramp")
 
 
-def folder_of(application: Application) -> Path:
-    """Return the folder with the application's environment, logs and recorded steps."""
-    return BUILD / "histories" / application.name
-
-
-def install(application: Application) -> Path:
-    """Return the Python of the application's environment, which is made if it is out of date."""
-    folder = folder_of(application)
+def install(folder: Path, requirements: tuple[str, ...], excluded: tuple[str, ...] = ()) -> Path:
+    """Return the Python of the environment in `folder`, which is made if it is out of date."""
     venv, stamp = folder / "venv", folder / "installed.txt"
-    requirements = (*application.requirements, *DEPENDENCIES)
-    wanted = repr((sys.version, CUTOFF, requirements, application.excluded))
+    requirements = (*requirements, *DEPENDENCIES)
+    wanted = repr((sys.version, CUTOFF, requirements, excluded))
     if not stamp.exists() or stamp.read_text(encoding="utf-8") != wanted:
         folder.mkdir(parents=True, exist_ok=True)
         stamp.unlink(missing_ok=True)
         overrides, excludes = folder / "overrides.txt", folder / "excludes.txt"
         overrides.write_text(ALEMBIC, encoding="utf-8")
-        excludes.write_text("\n".join(application.excluded), encoding="utf-8")
+        excludes.write_text("\n".join(excluded), encoding="utf-8")
         _uv("venv", "--clear", "--python", sys.executable, venv)
         _uv(
             "pip", "install", "--python", venv, "--only-binary", ":all:", "--exclude-newer", CUTOFF,
@@ -43,6 +36,27 @@ def install(application: Application) -> Path:
         )  # fmt: skip
         stamp.write_text(wanted, encoding="utf-8")
     return venv / "bin" / "python"
+
+
+def backend_of(url: str) -> str:
+    """Return "dqlite" or "sqlite"."""
+    return "dqlite" if "dqlite" in url.partition(":")[0] else "sqlite"
+
+
+def variables_for(url: str, home: str) -> dict[str, str]:
+    """Return all environment variables of a process that may connect only to loopback.
+
+    It can import this checkout only with a URL for dqlite, so that SQLite gets plain Alembic.
+    """
+    paths = (OFFLINE, ROOT) if backend_of(url) == "dqlite" else (OFFLINE,)
+    return {
+        "HOME": home,
+        "PATH": os.defpath,
+        "PYTHONPATH": os.pathsep.join(map(str, paths)),
+        "PYTHONHASHSEED": "0",
+        "TZ": "UTC",
+        "DO_NOT_TRACK": "1",
+    }
 
 
 def _uv(*words: str | Path) -> None:
