@@ -9,9 +9,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from inspect import isawaitable
 from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi import ProgrammingError
+from dqlite_dbapi.core.supervision import Steps, run_steps
 from dqlite_dbapi.sql import Kind, Statement, classify
 
 from . import internals
@@ -68,6 +70,7 @@ def note_second_connection(driver: Any, sql: str | None = None, *, locks: bool =
     run = run_on_database_of(driver)
     if run is None or run.driver.executor is driver.executor:
         return
+    was_open = run.driver.in_transaction
     if run.commit_for_block is not None:
         run.commit_for_block()
     if (sql is None or locks or Kind.READ in driver.executor.implied) and run.driver.in_transaction:
@@ -75,6 +78,15 @@ def note_second_connection(driver: Any, sql: str | None = None, *, locks: bool =
     if sql is not None and run.driver.in_transaction:
         with suppress(ProgrammingError):  # the statement itself is going to raise it
             run.admit(classify(sql))
+    if was_open and not run.driver.in_transaction:
+        outcome = run_steps(getattr(driver, "driver_connection", driver), _reload_schema())
+        if isawaitable(outcome):
+            internals.await_(outcome)
+
+
+def _reload_schema() -> Steps[None]:
+    """SQLite counts the values of an INSERT against the schema that it has last read."""
+    yield "SELECT 1 FROM sqlite_master LIMIT 1"
 
 
 def note_raw_connection(driver: Any, *_: object) -> None:

@@ -169,6 +169,16 @@ def test_an_engine_that_sends_its_own_begin(make_engine):
     assert rows(db) == [(1, 510), (2, 1), (3, 1)]
 
 
+def test_a_second_connection_knows_a_new_column(db):
+    def revision(op):
+        op.add_column("other", sa.Column("m", sa.Integer))
+        with db.begin() as second:
+            second.exec_driver_sql("INSERT INTO other VALUES (1, 2)")
+
+    run(db, revision)
+    assert rows(db, "other") == [(1, 2)]
+
+
 def test_a_session_that_stays_open_sees_each_revision(db):
     seen = []
     with Session(db) as session:

@@ -47,14 +47,14 @@ class Family:
         pick = self._random.choice
         before, after = self._writes(), pick([[], [], self._writes()])
         table, column = pick("abc"), f"extra{next(self._numbers)}"
-        recreate = pick(["auto", "always"])
+        rebuilds = pick([False, True])
 
         def upgrade(op: Operations) -> None:
             for sql in before:
                 op.execute(sql)
             # On SQLite, the rebuild of a parent would delete all its children.
-            is_ours = hasattr(op.get_bind().dialect, "is_dqlite")
-            with op.batch_alter_table(table, recreate=recreate if is_ours else "auto") as batch:
+            is_rebuilt = rebuilds and hasattr(op.get_bind().dialect, "is_dqlite")
+            with op.batch_alter_table(table, recreate="always" if is_rebuilt else "auto") as batch:
                 batch.add_column(sa.Column(column, sa.Integer))
             for sql in after:
                 op.execute(sql)
