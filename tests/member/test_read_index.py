@@ -11,7 +11,9 @@ from dqlite_dbapi import Client, Role
 from dqlite_dbapi.errors import NOT_LEADER, STATEMENT_ENDED, ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import frame
+from dqlite_node import LocalCluster
 from tests.faults.lost_entries import PATIENCE, depose
+from tests.support.leaders import wait_for_tokens
 from tests.support.plain import beside_plain
 from tests.support.raw import RawClient, Refused
 
@@ -209,3 +211,22 @@ def test_bad_requests_are_refused(raw, victim):
     raw.socket.sendall(frame(Request.LINEARIZABLE_QUERY, bytes(8) + b"no end.."))
     with pytest.raises(ConnectionLost):
         rows(raw)
+
+
+def test_a_change_of_the_members_waits_for_the_first_commit_of_a_leader(interposer):
+    with (
+        LocalCluster(3, launcher=interposer.launcher, network_latency_ms=200) as cluster,
+        Client(cluster.addresses) as client,
+    ):
+        wait_for_tokens(cluster.addresses)
+        at = cluster.leader_index()
+        old, new, away = (cluster.members[(at + each) % 3] for each in range(3))
+        away.kill()
+        with RawClient(new.address) as changer, RawClient(new.address) as observer:
+            with interposer("hanging log", old.pid):  # it votes, but stores no entry
+                client.transfer(new.id)
+                changer.send(Request.ADD, 77, "@absent")
+                assert waits(changer)
+                assert len(observer.ask(Request.CLUSTER, 1).members) == 3
+            changer.read()
+            assert len(observer.ask(Request.CLUSTER, 1).members) == 4

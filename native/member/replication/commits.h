@@ -75,8 +75,6 @@ void finish_first(struct line *line);
 struct line *first_line(void);
 
 /* sending.c */
-/* Whether this member leads, and has applied all of other leaders that will ever be committed. */
-bool leads_fully(void);
 /* The pages in a part of a transaction with so many; 0 if it goes as one entry. */
 uint32_t size_of_parts(uint32_t pages);
 /* Write the next entries of the line's first batch, as far as that is possible now. */

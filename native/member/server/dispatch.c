@@ -70,6 +70,9 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 	if (type == LINEARIZABLE_QUERY) {
 		return handle_linearizable(g, request, schema, buffer, cb);
 	}
+	if (is_early_change(type)) {
+		return pass_after_read_index(g, request, type, schema, buffer, cb);
+	}
 	if (type == LOCK) {
 		return schema == 0 ? handle_lock(g, request, buffer, cb) : SQLITE_ERROR;
 	}

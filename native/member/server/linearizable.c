@@ -2,6 +2,8 @@
  *
  * A transaction waits once, since its later reads have the same snapshot. If another statement has taken that snapshot before,
  * the wait shows that this member led at that time, too: libdqlite closes all databases when it steps down.
+ *
+ * A change of the members waits in the same way at a new leader: see is_early_change().
  */
 #include "common/wire.h"
 #include "engine.h"
@@ -14,6 +16,7 @@ struct query {
 	struct read_wait wait;
 	struct gateway *gateway;
 	struct handle *request;
+	int type; /* of the request, for libdqlite */
 	handle_cb respond;
 };
 
@@ -33,16 +36,32 @@ static void after_wait(struct read_wait *wait, bool is_confirmed)
 	struct connection *c = connection_at(query.gateway);
 	struct conn *client = query.request->data;
 	free(wait);
-	if (!is_confirmed || c == NULL) {
+	if (!is_confirmed || (query.type == QUERY_SQL && c == NULL)) {
 		fail(query.request, query.respond, SQLITE_IOERR_NOT_LEADER, "not leader");
 		return;
 	}
 	note_request();
 	note_stream(client->transport.stream);
-	c->commit->has_read_index = true;
-	if (pass_to_libdqlite(query.gateway, query.request, QUERY_SQL, query.request->schema, query.request->buffer, query.respond) != 0) {
+	if (query.type == QUERY_SQL) {
+		c->commit->has_read_index = true;
+	}
+	if (pass_to_libdqlite(query.gateway, query.request, query.type, query.request->schema, query.request->buffer, query.respond) != 0) {
 		conn__stop(client); /* as for any request that cannot be decoded */
 	}
+}
+
+int pass_after_read_index(struct gateway *g, struct handle *request, int type, int schema, struct buffer *out, handle_cb respond)
+{
+	request->schema = schema;
+	request->buffer = out;
+	struct query *query = malloc(sizeof *query);
+	if (query == NULL) {
+		fail(request, respond, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
+		return 0;
+	}
+	*query = (struct query){ { .done = after_wait }, g, request, type, respond };
+	begin_read_wait(&query->wait);
+	return 0;
 }
 
 int handle_linearizable(struct gateway *g, struct handle *request, int schema, struct buffer *out, handle_cb respond)
@@ -51,16 +70,7 @@ int handle_linearizable(struct gateway *g, struct handle *request, int schema, s
 	if (c == NULL || c->commit->has_read_index) { /* libdqlite refuses the query if no database is open */
 		return pass_to_libdqlite(g, request, QUERY_SQL, schema, out, respond);
 	}
-	request->schema = schema;
-	request->buffer = out;
-	struct query *query = malloc(sizeof *query);
-	if (query == NULL) {
-		fail(request, respond, SQLITE_NOMEM, sqlite3_errstr(SQLITE_NOMEM));
-		return 0;
-	}
-	*query = (struct query){ { .done = after_wait }, g, request, respond };
-	begin_read_wait(&query->wait);
-	return 0;
+	return pass_after_read_index(g, request, QUERY_SQL, schema, out, respond);
 }
 
 static bool has_session(const struct read_wait *wait, const void *session)

@@ -32,6 +32,9 @@ bool closes_after_dump(struct gateway *g, void (*close)(struct gateway *g));
 int add_functions(struct connection *c);
 
 /* linearizable.c */
+/* As pass_to_libdqlite(), once a majority has confirmed this leader and an entry of its term is applied. */
+int pass_after_read_index(struct gateway *g, struct handle *request, int type, int schema, struct buffer *out,
+			  void (*respond)(struct handle *, int, uint8_t, uint8_t));
 /* Answer a LINEARIZABLE_QUERY, now or later. Return an error code if it cannot be decoded. */
 int handle_linearizable(struct gateway *g, struct handle *request, int schema, struct buffer *out,
 			void (*respond)(struct handle *, int, uint8_t, uint8_t));
@@ -100,6 +103,8 @@ bool is_database_name(const char *name);
 const char *named_database(const struct handle *request, int type);
 /* Whether the client has the rights for a request; else the reason is in `out`. */
 bool is_allowed(struct gateway *g, struct handle *request, int type, struct buffer *out);
+/* Whether a request would change the members before this leader has committed an entry of its term. */
+bool is_early_change(int type);
 
 /* writers.c */
 /* Write a line to the log for each lock that is held for long. Called between libdqlite's work. */
