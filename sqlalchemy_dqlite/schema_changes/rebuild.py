@@ -46,7 +46,7 @@ def rebuild(
     _rename(catalog, temporary, name)
     for sql in [*(index.sql for index in indexes), *(trigger.sql for trigger in triggers)]:
         catalog.create(sql)
-    if has_statistics:
+    if has_statistics:  # else members of 0.2.0 take samples, and those of other programs do nothing
         catalog.execute(f"ANALYZE {catalog.qualified(name)}")
 
 

@@ -190,6 +190,7 @@ def test_statistics_that_were_written_by_hand(db, connect):
 
 @pytest.mark.parametrize("has_statistics", [True, False])
 def test_a_rebuilt_table_keeps_its_statistics(db, has_statistics):
+    db.execute(add_rows(10_000))  # more than a sample has
     db.execute("ANALYZE" if has_statistics else "ANALYZE sqlite_schema")
     before = db.query(STATISTICS)
     indexes = db.query("SELECT sql FROM sqlite_schema WHERE type = 'index'")

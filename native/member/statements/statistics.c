@@ -26,7 +26,7 @@ enum {
  * wrong if rows differ in length, and each PRAGMA would write again. `script` gathers the statistics. ANALYZE counts all rows of a table
  * that has no complete index, so a large one gets an estimate instead.
  *
- * The arguments: the schema, twice; its statistics; whether to take tables without indexes; and how many rows may be counted.
+ * The arguments: the schema, three times; its statistics; whether to take tables without indexes; and how many rows may be counted.
  */
 #define IS_NEAR "BETWEEN known / 10.0 AND 10 * max(known, 1)"
 #define STALE_TABLES \
@@ -36,18 +36,23 @@ enum {
 	" trees(tbl, idx, partial, root) AS (SELECT name, NULL, NULL, rootpage FROM tables UNION ALL" \
 	"  SELECT t.name, coalesce(i.name, t.name), l.partial, coalesce(i.rootpage, t.rootpage)" \
 	"  FROM place, tables t, pragma_index_list(t.name, db) l LEFT JOIN objects i ON i.name = l.name)," \
-	" sizes AS MATERIALIZED (SELECT db, t.*, dqlite_tree_size(db, root, 0) AS size, CAST(s.stat AS INTEGER) AS known" \
+	" sizes AS MATERIALIZED (SELECT db, t.*, dqlite_tree_size(%Q, root, 0) AS size, CAST(s.stat AS INTEGER) AS known" \
 	"  FROM place, trees t LEFT JOIN %s s ON s.tbl = t.tbl AND s.idx IS t.idx)," \
 	" judged AS (SELECT *, CASE WHEN known IS NULL THEN size > 0 WHEN size " IS_NEAR " THEN 0" \
 	"  ELSE dqlite_tree_size(db, root, 1) NOT " IS_NEAR " END AS is_stale FROM sizes)," \
-	" grouped AS (SELECT db, tbl, max(size) AS size, count(known) AS known, max(partial IS 0) AS has_index," \
+	" grouped AS (SELECT db, tbl, max(size) AS size, max(partial IS 0) AS has_index," \
 	"  format('ANALYZE \"%%w\".\"%%w\"', db, tbl) AS shown," \
 	"  group_concat(iif(partial, format('ANALYZE \"%%w\".\"%%w\";', db, idx), NULL), '') AS of_partial FROM judged GROUP BY tbl" \
 	"  HAVING max(is_stale AND idx NOTNULL) OR (max(is_stale) AND NOT has_index AND (%d OR count(idx) OR count(known))))" \
-	" SELECT db, tbl, size, known, shown, iif(has_index OR size <= %d, shown," \
+	" SELECT db, tbl, size, shown, iif(has_index OR size <= %d, shown," \
 	"  format('ANALYZE \"%%w\".sqlite_schema; DELETE FROM \"%%w\".sqlite_stat1 WHERE tbl = %%Q;" \
 	"   INSERT INTO \"%%w\".sqlite_stat1 VALUES (%%Q, NULL, ''%%d''); %%s ANALYZE \"%%w\".sqlite_schema'," \
 	"   db, db, tbl, db, tbl, size, of_partial, db)) AS script FROM grouped)"
+
+/* A script that analyzes those of a list of tables that have no statistics. */
+#define ANALYZE_MISSING \
+	"SELECT group_concat(format('ANALYZE main.\"%%w\"', name), ';') FROM (SELECT name FROM main.sqlite_schema" \
+	" WHERE type = 'table' AND name IN (%s) EXCEPT SELECT tbl FROM main.sqlite_stat1)"
 
 /* --- which tables need statistics ----------------------------------------------------------------- */
 
@@ -62,14 +67,21 @@ static uint32_t descend(const unsigned char *page, uint32_t length, bool is_midd
 	return cell + 4 > length ? 0 : get_number(page + cell);
 }
 
+static void finalize_pages(void *pages)
+{
+	sqlite3_finalize(pages);
+}
+
+/* Compiling takes longer than the descent, so the statement is kept while the schema is a constant of the query. */
 void tree_size(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
-	sqlite3_stmt *pages = NULL;
+	sqlite3 *db = sqlite3_context_db_handle(context);
+	sqlite3_stmt *kept = sqlite3_get_auxdata(context, 0), *pages = kept;
 	uint32_t number = (uint32_t)sqlite3_value_int64(values[1]);
 	bool is_middle = sqlite3_value_int(values[2]) != 0;
 	double size = 1;
-	int rc = sqlite3_prepare_v2(sqlite3_context_db_handle(context), "SELECT data FROM sqlite_dbpage(?) WHERE pgno = ?", -1, &pages, NULL);
+	int rc = kept != NULL ? SQLITE_OK : sqlite3_prepare_v2(db, "SELECT data FROM sqlite_dbpage(?) WHERE pgno = ?", -1, &pages, NULL);
 	rc = rc != SQLITE_OK ? rc : sqlite3_bind_value(pages, 1, values[0]);
 	for (int depth = 0; rc == SQLITE_OK && number != 0 && depth < MOST_DEPTH; depth++) {
 		sqlite3_bind_int64(pages, 2, number);
@@ -77,7 +89,9 @@ void tree_size(sqlite3_context *context, int count, sqlite3_value **values)
 		number = page == NULL ? 0 : descend(page, (uint32_t)sqlite3_column_bytes(pages, 0), is_middle, &size);
 		rc = sqlite3_reset(pages);
 	}
-	sqlite3_finalize(pages);
+	if (kept == NULL) {
+		sqlite3_set_auxdata(context, 0, pages, finalize_pages);
+	}
 	if (rc == SQLITE_OK) {
 		sqlite3_result_double(context, size);
 	} else {
@@ -90,8 +104,8 @@ static bool has_statistics(struct connection *c, const char *schema)
 	return sqlite3_table_column_metadata(c->db, schema, "sqlite_stat1", NULL, NULL, NULL, NULL, NULL, NULL) == SQLITE_OK;
 }
 
-/* A SELECT of `columns` for the tables that need statistics and meet `condition`, the largest first; NULL without memory. */
-static char *select_stale(struct connection *c, struct optimize asked, const char *columns, const char *condition)
+/* A SELECT of `columns` for the tables that need statistics, the largest first; NULL without memory. */
+static char *select_stale(struct connection *c, struct optimize asked, const char *columns)
 {
 	sqlite3_str *sql = sqlite3_str_new(NULL);
 	const char *schema, *separator = "";
@@ -100,20 +114,21 @@ static char *select_stale(struct connection *c, struct optimize asked, const cha
 		if (asked.schema == ALL_SCHEMAS ? i != TEMP : i == asked.schema) {
 			char *known = has_statistics(c, schema) ? sqlite3_mprintf("\"%w\".sqlite_stat1", schema)
 								: sqlite3_mprintf("(SELECT NULL AS tbl, NULL AS idx, NULL AS stat)");
-			sqlite3_str_appendf(sql, "%s" STALE_TABLES, separator, schema, schema, known, (asked.mask & ALL_TABLES) != 0, MOST_ROWS);
+			sqlite3_str_appendf(sql, "%s" STALE_TABLES, separator, schema, schema, schema, known,
+					    (asked.mask & ALL_TABLES) != 0, MOST_ROWS);
 			sqlite3_free(known);
 			separator = " UNION ALL ";
 		}
 	}
-	sqlite3_str_appendf(sql, ") WHERE %s ORDER BY size DESC, tbl", condition);
+	sqlite3_str_appendall(sql, ") ORDER BY size DESC, tbl");
 	return sqlite3_str_finish(sql);
 }
 
 /* `*cells`: as sqlite3_get_table() gives them, with the schema and the script of each table. */
-static int list_stale(struct connection *c, struct optimize asked, const char *condition, char ***cells, int *count)
+static int list_stale(struct connection *c, struct optimize asked, char ***cells, int *count)
 {
 	int rc = notice_schema(c);
-	char *sql = rc == SQLITE_OK ? select_stale(c, asked, "db, script", condition) : NULL;
+	char *sql = rc == SQLITE_OK ? select_stale(c, asked, "db, script") : NULL;
 	rc = rc != SQLITE_OK ? rc : sql == NULL ? SQLITE_NOMEM : sqlite3_get_table(c->db, sql, cells, count, NULL, NULL);
 	sqlite3_free(sql);
 	return rc;
@@ -188,10 +203,18 @@ static int run_scripts(struct connection *c, char **cells, int count)
 	return (rc & 0xff) == SQLITE_BUSY || (rc & 0xff) == SQLITE_READONLY ? SQLITE_OK : rc;
 }
 
-static int analyze_stale(struct connection *c, struct optimize asked, const char *condition)
+/* Let the statement fail with the reason, unless `rc` is SQLITE_OK. */
+static void explain_failure(struct connection *c, int rc)
+{
+	if (rc != SQLITE_OK) {
+		refuse(c, rc, "statistics cannot be gathered: %s", sqlite3_errcode(c->db) == SQLITE_OK ? sqlite3_errstr(rc) : sqlite3_errmsg(c->db));
+	}
+}
+
+static int analyze_stale(struct connection *c, struct optimize asked)
 {
 	char **cells = NULL;
-	int count = 0, limit = 0, rc = list_stale(c, asked, condition, &cells, &count);
+	int count = 0, limit = 0, rc = list_stale(c, asked, &cells, &count);
 	bool has_work = rc == SQLITE_OK && count > 0 && (rc = get_pragma(c, "main", "analysis_limit", &limit)) == SQLITE_OK;
 	if (has_work) {
 		sqlite3_int64 rowid = sqlite3_last_insert_rowid(c->db);
@@ -199,9 +222,7 @@ static int analyze_stale(struct connection *c, struct optimize asked, const char
 		rc = rc != SQLITE_OK ? rc : run_scripts(c, cells, count);
 		sqlite3_set_last_insert_rowid(c->db, rowid);
 	}
-	if (rc != SQLITE_OK) {
-		refuse(c, rc, "statistics cannot be gathered: %s", sqlite3_errcode(c->db) == SQLITE_OK ? sqlite3_errstr(rc) : sqlite3_errmsg(c->db));
-	}
+	explain_failure(c, rc);
 	if (has_work) {
 		set_pragma(c, "main", "analysis_limit", limit);
 	}
@@ -246,7 +267,7 @@ static int compile_text(struct connection *c, char *sql, sqlite3_stmt **statemen
 
 static char *select_shown(struct connection *c, struct optimize asked)
 {
-	return select_stale(c, asked, "shown AS optimize", "1");
+	return select_stale(c, asked, "shown AS optimize");
 }
 
 int compile_list(struct connection *c, const char *mask, sqlite3_stmt **statement)
@@ -285,7 +306,7 @@ static struct optimize asked_by(sqlite3_stmt *statement)
 bool is_optimized(struct connection *c, sqlite3_stmt *statement)
 {
 	char **cells = NULL;
-	int count = 0, rc = list_stale(c, asked_by(statement), "1", &cells, &count);
+	int count = 0, rc = list_stale(c, asked_by(statement), &cells, &count);
 	sqlite3_free_table(cells);
 	return rc == SQLITE_OK && count == 0;
 }
@@ -298,6 +319,22 @@ void forget_dropped(struct connection *c)
 	c->run->dropped = (struct dropped){ 0 };
 }
 
+/* Run ANALYZE on those of `tables` that have no statistics now. Samples could give other plans than the table had, and the migration
+ * has read all rows anyway. It has also raised the version of the schema.
+ */
+static int analyze_again(struct connection *c, const char *tables)
+{
+	sqlite3_int64 rowid = sqlite3_last_insert_rowid(c->db);
+	char *script = NULL, *sql = sqlite3_mprintf(ANALYZE_MISSING, tables);
+	int rc = query_text(c, sql, &script);
+	rc = rc != SQLITE_OK ? rc : sqlite3_exec(c->db, script, NULL, NULL, NULL);
+	explain_failure(c, rc);
+	sqlite3_set_last_insert_rowid(c->db, rowid);
+	sqlite3_free(script);
+	sqlite3_free(sql);
+	return rc;
+}
+
 /* DROP TABLE deletes statistics, and a migration then gives the table's name to its new copy. */
 static int keep_for_rebuilt(struct connection *c, unsigned actions)
 {
@@ -308,10 +345,8 @@ static int keep_for_rebuilt(struct connection *c, unsigned actions)
 		rc = query_text(c, "SELECT group_concat(DISTINCT quote(tbl)) FROM main.sqlite_stat1", &dropped->analyzed);
 	}
 	dropped->is_followed_by_alter |= (actions & ACTION_ALTER) != 0 && dropped->analyzed != NULL;
-	if ((actions & ACTION_COMMIT) != 0 && dropped->is_followed_by_alter) {
-		char *condition = sqlite3_mprintf("known = 0 AND tbl IN (%s)", dropped->analyzed);
-		rc = condition == NULL ? SQLITE_NOMEM : analyze_stale(c, (struct optimize){ ALL_TABLES, MAIN }, condition);
-		sqlite3_free(condition);
+	if ((actions & ACTION_COMMIT) != 0 && dropped->is_followed_by_alter && has_statistics(c, "main")) {
+		rc = analyze_again(c, dropped->analyzed);
 	}
 	return rc;
 }
@@ -320,7 +355,7 @@ int step_with_statistics(struct connection *c, sqlite3_stmt *statement)
 {
 	unsigned actions = c->run->does;
 	if ((actions & ACTION_OPTIMIZE) != 0) {
-		int rc = c->run->is_out_of_turn ? SQLITE_OK : analyze_stale(c, asked_by(statement), "1");
+		int rc = c->run->is_out_of_turn ? SQLITE_OK : analyze_stale(c, asked_by(statement));
 		return rc == SQLITE_OK ? SQLITE_DONE : rc;
 	}
 	int rc = keep_for_rebuilt(c, actions);

@@ -212,7 +212,7 @@ bool belongs_elsewhere(struct connection *c, sqlite3_stmt *statement, bool may_b
 		here.may_move = may_begin_again;
 		bool has_many = c->run->many.is_running && (c->run->many.rows == 0 || c->run->many.rows > MOST_ROWS);
 		here.moves = pace == LONG || has_many || (pace == LOOPS && !may_begin_again) ||
-			     (pace == ENDS_TRANSACTION && is_large_transaction(c)) ||
+			     (pace == ENDS_TRANSACTION && (is_large_transaction(c) || c->run->dropped.is_followed_by_alter)) ||
 			     (!may_begin_again && may_need_disk(c, statement, pace));
 		if (may_begin_again && !here.moves) {
 			here.most_length = sqlite3_limit(c->db, SQLITE_LIMIT_LENGTH, MOST_BYTES);
