@@ -17,6 +17,7 @@ from dqlite_node.data.checkpointer import LOAN_FACTOR, BaseKeeper
 from dqlite_node.data.directory import MIB
 from dqlite_node.data.loan import loan
 from dqlite_node.data.log import closed_segments
+from dqlite_node.data.mark import Mark
 from dqlite_node.settings import Settings
 from tests.support.pools import wait_until
 
@@ -100,9 +101,16 @@ def test_a_reader_that_never_ends_holds_a_limited_log(source):
     assert LOAN_FACTOR * MIB <= size <= (LOAN_FACTOR + SEGMENT) * MIB
 
 
-@pytest.mark.parametrize(("min_free", "held"), [(0, 3), (2**60, None)], ids=["room", "full disk"])
-def test_the_limit_grows_with_the_databases_and_needs_room(tmp_path, monkeypatch, min_free, held):
+@pytest.mark.parametrize(
+    ("min_free", "saved", "held"),
+    [(0, 5, 3), (0, 4, 2), (2**60, 5, None)],
+    ids=["room", "the base lags", "full disk"],
+)
+def test_the_limit_grows_with_the_databases_and_needs_room(
+    tmp_path, monkeypatch, min_free, saved, held
+):
     (tmp_path / "base").mkdir()
+    (tmp_path / "base" / "mark").write_bytes(Mark(saved, 1, saved).to_json())
     sizes = {Segment.name_of(entry, entry): 100 * MIB for entry in range(1, 6)}
     for name, size in {**sizes, "base/0": 250 * MIB}.items():
         with (tmp_path / name).open("wb") as file:

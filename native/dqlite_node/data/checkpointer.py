@@ -121,14 +121,15 @@ class BaseKeeper:
     def _lent(self) -> int | None:
         """Return the first entry that stays for those who copy the files; None if nobody does.
 
-        They get as much of the newest log as the databases have. A reader that falls further behind
-        is slower than the writers, and would never finish.
+        They get what the base still lacks, which is much after an import, and as much again as the
+        databases have. A reader that falls further behind the base would never finish.
         """
         if not libdqlite.has_loans():
             return None
         room = max(self.base.size, min(LOAN_FACTOR * self.base.kept_log, MOST_HELD))
+        saved = self.base.mark.index
         for segment in reversed(closed_segments(self.directory)):
-            room -= segment.weight
+            room -= segment.weight if segment.last <= saved else 0
             if room <= 0:
                 return segment.first
         return 1

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
+import random
+import struct
 import threading
 from contextlib import closing, suppress
 from itertools import pairwise
@@ -11,9 +13,11 @@ from itertools import pairwise
 import pytest
 
 from dqlite_dbapi import Error, connect
+from dqlite_dbapi.wire.log import checksum
 from dqlite_node import LocalCluster, NodeError, NodeStartError
 from dqlite_node.data.base import Base
 from dqlite_node.data.base_reader import read_committed
+from dqlite_node.data.directory import read_cluster
 from dqlite_node.data.log import closed_segments, intact, open_segments
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.log_repair import repair_log
@@ -180,3 +184,47 @@ def test_a_large_write_that_was_acknowledged_is_cut(make_node):
         os.truncate(large, 5_000_000)
         with pytest.raises(NodeStartError, match=f"{large} is damaged"):
             member.start()
+
+
+@pytest.mark.parametrize("damage", [b"9", bytes(3 * 4096)], ids=["a byte", "blocks"])
+def test_damage_before_commits_that_were_not_noted(make_node, damage):
+    """A power cut can set `base/committed` back, and damage an earlier write."""
+    member = make_node()
+    with member, closing(connect(member.address, autocommit=True)) as connection:
+        connection.execute("CREATE TABLE t (a)")
+        for value in ("first", "payment", *range(8)):
+            connection.execute("INSERT INTO t VALUES (?)", [value])
+        wait_until(lambda: read_cluster(member.data_dir))
+        member.kill()
+        (member.data_dir / "base" / "committed").unlink(missing_ok=True)
+        path = open_segments(member.data_dir)[0]
+        with path.open("r+b") as file:
+            os.pwrite(file.fileno(), damage, file.read().index(b"payment"))
+        before = path.read_bytes()
+        with pytest.raises(NodeStartError, match=f"{path} is damaged"):
+            member.start()
+        assert path.read_bytes() == before
+    again = make_node(auto_recovery=True)
+    with again, closing(connect(again.address)) as connection:
+        assert connection.execute("SELECT a FROM t").fetchall() == [("first",)]
+
+
+def test_no_choice_of_lost_blocks_passes_for_damage(tmp_path):
+    """A follower that catches up writes several batches at once, each with many entries."""
+    chance, path = random.Random(1), tmp_path / "open-1"
+
+    def batch(count):
+        sizes = [8 * chance.randrange(1, 512 // count + 2) for _ in range(count)]
+        header = struct.pack("<Q", count) + b"".join(struct.pack("<QB3xI", 2, 1, n) for n in sizes)
+        data = chance.randbytes(sum(sizes))
+        return struct.pack("<II", checksum(header), checksum(data)) + header + data
+
+    for _ in range(500):
+        old = struct.pack("<Q", 1) + batch(1)
+        new = old + batch(chance.choice([1, 40, 600])) + batch(3)
+        states = [each.ljust(8 * 4096, b"\0") for each in (old, new)]
+        blocks = (chance.choice(states)[at : at + 4096] for at in range(0, 8 * 4096, 4096))
+        path.write_bytes(b"".join(blocks))
+        repair_log(tmp_path, 0, 1)
+        assert path.read_bytes().startswith(old)
+        assert new.startswith(path.read_bytes().rstrip(b"\0"))
