@@ -1,9 +1,11 @@
 """Copies a large database from the file in which a member keeps it, and from its log since then.
 
-For a DUMP, the member would need as much memory again, and answer nobody meanwhile. Here it gives
-one small part after the other. The file changes meanwhile, so the pages of all transactions since
-the file's state are written over it: the log has them whole. The parts of a large transaction are
-read a second time once it is known to be committed, so that none has to be kept.
+Unlike a DUMP, this has no limit of size, goes on after a lost connection, and does not end a member
+that has a damaged page. But it needs the log, so it gives way to a DUMP if that is long or was cut.
+
+The file changes meanwhile, so the pages of all transactions since the file's state are written over
+it: the log has them whole. The parts of a large transaction are read a second time once it is known
+to be committed, so that none has to be kept.
 """
 
 from __future__ import annotations
@@ -34,6 +36,13 @@ from dqlite_dbapi.wire.log import (
 _WHOLE = 1 << 62  #: an offset behind the end of each file
 _PAUSE = 0.05  #: seconds for an entry to be written to the member's disk
 _MAX_PAUSES = 200  #: for one entry, after which it counts as lost
+_MAX_LOG = 128 << 20  #: bytes of the log that the file may lack; with more, a DUMP is cheaper
+_MAX_DUMP = (32 << 30) - PAGE  #: bytes of a database that fit into the answer to a DUMP
+_CACHE = "SELECT dqlite_cache()"  #: members that lack it build that answer in memory
+
+
+class _LogCut(Exception):
+    """The member no longer has an entry that the copy needs."""
 
 
 class PagedSink(Protocol):
@@ -60,7 +69,7 @@ class FileDownload:
 
     def __init__(self, database: str, sink: PagedSink, tell: Callable[[int, int], object]) -> None:
         """`tell` is called with the bytes received so far, and those that are expected."""
-        self.received = 0  #: bytes of the database's file
+        self._received = 0  #: bytes of the database's file
         self._session: Session
         self._address = ""  # of the member that was asked last
         self._database = database
@@ -74,10 +83,14 @@ class FileDownload:
     def keep_only_of(self, address: str) -> None:
         """Begin again if another member was asked last: this one may lack what that one had."""
         if address != self._address:
-            self._oldest = None
+            self.start_over()
+
+    def start_over(self) -> None:
+        """Do not count on what the sink has."""
+        self._oldest = None
 
     def run(self, session: Session) -> Flow[bool]:
-        """Copy what is left; False if the member has no files of it, or none for this user."""
+        """Copy what is left; False if a DUMP has to do it, as for users who may read no files."""
         self._session, self._address = session, session.address
         try:
             yield from membership.begin_loan(session, self._loan)
@@ -106,32 +119,52 @@ class FileDownload:
         files = yield from membership.files(session)
         databases, index = state.get("databases", []), int(state.get("index", 0))
         closed = Segments.of(files).closed
+        backlog = sum(files[each.name] for each in closed if each.last > index)
+        if backlog > _MAX_LOG and (yield from self._streams_dump()):
+            return False
         if self._database in databases:
             name = f"base/{databases.index(self._database)}"
             if name not in files:  # it was removed just now
                 return False
             self._size = files[name]
             if self._oldest is None or not closed or closed[0].first > self._oldest + 1:
-                self._oldest, self.received, self._is_removed = index, 0, False
+                self._oldest, self._received, self._is_removed = index, 0, False
                 self._sink.begin(0)
             index = self._oldest = min(self._oldest, index)
-            yield from membership.read_file(session, name, self.received, _WHOLE, self._write)
+            yield from membership.read_file(session, name, self._received, _WHOLE, self._write)
         elif closed and closed[0].first <= index + 1:  # it is so new that the log has all of it
-            self._oldest, self.received, self._size, self._is_removed = None, 0, 0, True
+            self._oldest, self._received, self._size, self._is_removed = None, 0, 0, True
             self._sink.begin(0)
         else:
             return False
         last = (yield from membership.inspect(session)).entries
-        yield from self._apply(index + 1, last)
+        try:
+            yield from self._apply(index + 1, last)
+        except _LogCut:
+            if (yield from self._streams_dump()):
+                return False
+            raise OperationalError(
+                "the member has already deleted log entries that were written during the copy",
+                address=session.address,
+                hint="try again when there are fewer writes",
+            ) from None
         self._sink.resize(self._size)
         if self._is_removed:
             raise membership.unknown(session, self._database)
         return True
 
+    def _streams_dump(self) -> Flow[bool]:
+        """Whether the member can send the database piece by piece, from one version of it."""
+        try:
+            yield from membership.read_recent(self._session, _CACHE)
+        except NotSupportedError:
+            return False
+        return (yield from membership.size(self._session, self._database)) <= _MAX_DUMP
+
     def _write(self, piece: bytes) -> None:
-        self._sink.write(piece)
-        self.received += len(piece)
-        self._tell(min(self.received, self._size), self._size)
+        self._sink.patch(self._received, piece)  # an earlier attempt may have written elsewhere
+        self._received += len(piece)
+        self._tell(min(self._received, self._size), self._size)
 
     def names(self) -> Flow[dict[str, int]]:
         """See `LogFiles`."""
@@ -168,11 +201,7 @@ class FileDownload:
         for _ in range(_MAX_PAUSES):
             piece = yield from read_piece(self, first)
             if piece is None:
-                raise OperationalError(
-                    "the member has already deleted log entries that were written during the copy",
-                    address=self._session.address,
-                    hint="try again when there are fewer writes",
-                )
+                raise _LogCut
             found: list[Entry] = []
             for place, entries in piece.batches():
                 found += [each for each in entries if first <= each.index <= last]

@@ -6,40 +6,37 @@ Only one chunk is held at a time.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import NamedTuple, Protocol
 
 from dqlite_dbapi.backup.base_files import FileDownload, PagedSink
+from dqlite_dbapi.backup.sources import Sources, copy_state, difference_warning, lag_warning
 from dqlite_dbapi.errors import (
-    COPY_TOO_OLD,
-    DAMAGED_PAGE,
     Error,
     NoLeader,
     NotSupportedError,
     OperationalError,
     ProtocolViolation,
-    Timeout,
     from_failure,
 )
 from dqlite_dbapi.protocol import membership
-from dqlite_dbapi.protocol.effects import Flow, Limit, Race, Sleep
-from dqlite_dbapi.protocol.leader_search import WIDTH, LeaderSearch, MemberView
-from dqlite_dbapi.protocol.near import NearestMember, greet
+from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
+from dqlite_dbapi.protocol.leader_search import LeaderSearch, MemberView
+from dqlite_dbapi.protocol.near import greet, no_member_error
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import responses
-from dqlite_dbapi.wire.constants import Request, Response, Role
+from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.log import listed_pages
 from dqlite_dbapi.wire.requests import HEADER, encode
 from dqlite_dbapi.wire.values import U64
 
 _FILES = 2
-#: The leader itself gives copies up to this size in bytes: that takes it about a millisecond.
-_SMALL = 1 << 20
-#: From this size in bytes on, a member's own file is copied instead of asking for a DUMP.
+#: From this size in bytes on, a member's own file is tried before a DUMP: see `base_files`.
 _LARGE = 64 << 20
-#: Seconds that followers have to catch up, and between two looks at them.
-_CATCH_UP, _GLANCE = 2.0, 0.02
+_ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the source is chosen
+_NO_READ_INDEX = "the leader cannot confirm a linearizable copy, which needs dqlite-python 0.2.0"
+_NEEDS_QUORUM = "consistency=linearizable needs a quorum; leave it out to copy what a member has"
 _AGAIN = 0.2  #: seconds until a member whose connection was lost is asked again
 _LONGEST_NAME = 4096
 _LONGEST_FAILURE = 1 << 16
@@ -58,13 +55,13 @@ class Sink(PagedSink, Protocol):
 class Origin(NamedTuple):
     """Where a copy came from: the member, whether it led, and when it was asked (of the clock).
 
-    `may_lack_writes`: there was no leader to say what was committed.
+    `warnings`: why the copy may be old or wrong.
     """
 
     address: str
     is_leader: bool
     asked: float
-    may_lack_writes: bool = False
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass
@@ -75,6 +72,7 @@ class Fetch:
     `progress` is called with the bytes received so far and those of the whole answer.
     `needs_content`: a member sends an empty database for any name that a client has open, also one
     that was removed or never written. This makes it an unknown one.
+    `is_linearizable`: a majority has to confirm that the copy has all commits.
     """
 
     view: MemberView
@@ -86,34 +84,46 @@ class Fetch:
     patience: float
     progress: Callable[[int, int], object] | None = None
     needs_content: bool = False
+    is_linearizable: bool = False
 
     def __post_init__(self) -> None:
         self._file = FileDownload(self.database, self.sink, self._tell)
-        self._received = 0  # when `_goes_on` was asked last
+        self._received = 0  # bytes of a large copy, in the attempt that got furthest
+        self._has_advanced = False  # since `_goes_on` was asked
 
     def _tell(self, received: int, total: int) -> None:
+        if total >= _LARGE and received > self._received:
+            self._received, self._has_advanced = received, True
         if self.progress is not None:
             self.progress(received, total)
 
     def _goes_on(self) -> bool:
-        """After an error: whether something was received. Then there is as much time again."""
-        has_more = self._file.received > self._received
-        if has_more:
-            self._received = self._file.received
+        """After an error: whether a large copy got further. Then there is as much time again."""
+        has_advanced, self._has_advanced = self._has_advanced, False
+        if has_advanced:
             self.deadline = self.clock() + self.patience
-        return has_more
+        return has_advanced
 
     @property
     def left(self) -> float:
         """Seconds until the deadline, at least a little."""
         return max(self.deadline - self.clock(), 0.01)
 
-    def at(self, address: str) -> Flow[Origin]:
-        """Copy from one member, leader or not."""
+    def _sources(self, timeout: float = _ASK_TIMEOUT) -> Sources:
+        return Sources(self.view, self.database, self.clock, min(timeout, self.left / 2))
+
+    def at(self, address: str, *, checks_lag: bool = True) -> Flow[Origin]:
+        """Copy from one member, leader or not. `checks_lag`: compare it with the leader first."""
+        entries, warning = 0, ""
+        if self.is_linearizable:
+            _, entries, warning = yield from self._leader()
         while True:
             try:
                 session = yield from greet(address, self.clock, self.left)
-                return (yield from self._copy(session))
+                if entries:
+                    yield from self._sources(self.left).catch_up(session, entries)
+                lag = (yield from self._sources().check_lag(session)) if checks_lag else ""
+                return (yield from self._copy(session, lag or warning))
             except Error as error:
                 if not error.is_retryable:
                     raise
@@ -125,91 +135,69 @@ class Fetch:
         """Copy all that was committed before this call, from a follower if one has caught up.
 
         If that one fails, copy from the leader. Where no leader is found in half the time, copy
-        from any member.
+        from the member that has applied most.
         """
-        search = LeaderSearch(self.view, membership.greet, self.clock, self.random)
         attempts = 2
         while attempts:
+            follower = None
             try:
-                leader = yield from search.find(self.clock() + self.left / 2, self.left)
-                follower = (yield from self._follower(leader)) if attempts > 1 else None
-                return (yield from self._copy(follower or leader))
+                leader, _, warning = yield from self._leader()
+                follower = (yield from self._sources().follower(leader)) if attempts > 1 else None
+                return (yield from self._copy(follower or leader, warning))
             except Error as error:
-                if error.is_retryable and self._goes_on():
+                if self._goes_on() and error.is_retryable:
                     continue
-                is_damaged = error.code == DAMAGED_PAGE and attempts > 1  # the leader may have it
-                if not (error.is_retryable or is_damaged) or self.clock() >= self.deadline:
+                attempts = 0 if isinstance(error, NoLeader) else attempts - 1
+                may_go_on = error.is_retryable and (attempts or not self.is_linearizable)
+                if follower:
+                    self.deadline = self.clock() + self.patience
+                elif not may_go_on or self.clock() >= self.deadline:
                     raise
-                if isinstance(error, NoLeader):
-                    break
-                attempts -= 1
-        return (yield from self.nearest())._replace(may_lack_writes=True)
+        return (yield from self._newest())
 
-    def _follower(self, leader: Session) -> Flow[Session | None]:
-        """Return the first follower that has all that the leader has applied; None without one.
-
-        A leader that copies a large database does nothing else meanwhile, and may be replaced.
-        """
-        until = self.clock() + min(_CATCH_UP, self.left / 2)
+    def _leader(self) -> Flow[tuple[Session, int, str]]:
+        """Return the leader; for a linearizable copy also its confirmed entry, or a warning."""
+        search = LeaderSearch(self.view, membership.greet, self.clock, self.random)
+        if not self.is_linearizable:
+            return (yield from search.find(self.clock() + self.left / 2, self.left)), 0, ""
         while True:
             try:
-                entries, size = yield from membership.applied(leader, self.database)
-                break
-            except NotSupportedError:  # another program hosts it
-                return None
-            except OperationalError as error:
-                if error.code != COPY_TOO_OLD:
+                leader = yield from search.find(self.deadline, self.left)
+                entries = yield Aside(self._sources(self.left).read_index(leader.address))
+                return leader, entries or 0, "" if entries else _NO_READ_INDEX
+            except Error as error:
+                if not error.is_retryable:
                     raise
-                if self.clock() >= until:
-                    return None
-            yield Sleep(_GLANCE)
-        if size <= _SMALL:
-            return None
-        racing = tuple(
-            partial(self._caught_up, member.address, entries, until)
-            for member in leader.members
-            if member.role != Role.SPARE and member.address != leader.address
-        )
-        found = (yield Race(racing, WIDTH)) if racing else None
-        return found.value if found else None
+                if self.clock() >= self.deadline or isinstance(error, NoLeader):
+                    error.hint = "; ".join(filter(None, (error.hint, _NEEDS_QUORUM)))
+                    raise
+            yield Sleep(_AGAIN)
 
-    def _caught_up(self, address: str, entries: int, until: float) -> Flow[Session]:
-        """Wait until a member has applied so many `entries` of the log."""
-        session = yield from greet(address, self.clock, max(until - self.clock(), 0.01))
-        while not (yield from membership.has_applied(session, entries)):
-            if self.clock() >= until:
-                raise Timeout("the member has not caught up in time", address=address)
-            yield Sleep(_GLANCE)
-        return session
-
-    def nearest(self) -> Flow[Origin]:
-        """Copy from the nearest member; those that do not have the database are left out."""
-        nearest = NearestMember(self.view, self.clock)
-        while True:
-            session = yield from nearest.find(self.deadline)
-            self._file.keep_only_of(session.address)
+    def _newest(self) -> Flow[Origin]:
+        """Copy from the member that has applied most; those that fail are left out."""
+        errors: dict[str, Error] = {}
+        for address in (yield from self._sources().newest_first(errors)):
+            self._file.keep_only_of(address)
             try:
-                return (yield from self._copy(session))
+                session = yield from greet(address, self.clock, self.patience)
+                warning = yield from lag_warning(session, "there is no leader")
+                return (yield from self._copy(session, warning))
             except OperationalError as error:
-                nearest.errors[session.address] = error
-                if self.clock() >= self.deadline:
-                    raise
+                errors[address] = error
+        raise no_member_error(errors)
 
-    def _copy(self, session: Session) -> Flow[Origin]:
-        asked = self.clock()
+    def _copy(self, session: Session, warning: str) -> Flow[Origin]:
+        asked, is_large, warnings = self.clock(), False, [warning]
+        session.patience = self.patience
         yield Limit(self.patience)
-        if not (yield from self._copy_file(session)):
+        with suppress(NotSupportedError):  # another program hosts it
+            is_large = (yield from membership.size(session, self.database)) >= _LARGE
+            warnings.append(difference_warning((yield from copy_state(session)), session.address))
+        if not (is_large and (yield from self._file.run(session))):
+            self._file.start_over()
             yield from _Download(self, session).run()
-        return Origin(session.address, session.leader == session.address, asked)
-
-    def _copy_file(self, session: Session) -> Flow[bool]:
-        """Copy a large database from the member's own file, if it has one; whether it had."""
-        try:
-            if (yield from membership.size(session, self.database)) < _LARGE:
-                return False
-        except NotSupportedError:  # another program hosts it
-            return False
-        return (yield from self._file.run(session))
+        is_leader = session.leader == session.address
+        return Origin(session.address, is_leader, asked, tuple(filter(None, warnings)))
 
 
 def _has_content(header: bytes) -> bool:
@@ -271,8 +259,8 @@ class _Download:
         return chunk
 
     def _tell(self) -> None:
-        if self._fetch.progress is not None and self._total:
-            self._fetch.progress(self._received, self._total)
+        if self._total:
+            self._fetch._tell(self._received, self._total)
 
     def _exactly(self, size: int) -> Flow[bytes]:
         while len(self._held) < size:

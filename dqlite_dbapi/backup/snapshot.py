@@ -399,7 +399,8 @@ class Copying(NamedTuple):
     """The arguments of a copy: options of the cluster, name of the database, and the member.
 
     `address` None: a member that has everything. `timeout`: seconds to find one, and for which no
-    data may arrive. `progress` is called with received and total bytes.
+    data may arrive. `progress` is called with received and total bytes. `warns`: log why the
+    copy may be old or wrong.
     """
 
     options: Options
@@ -407,6 +408,7 @@ class Copying(NamedTuple):
     address: str | None = None
     timeout: float = 30.0
     progress: Progress | None = None
+    warns: bool = True
 
     def into(self, sink: Sink, *, needs_content: bool = False) -> Flow[Origin]:
         """Copy the database, by default with all that was committed before; see `Fetch`."""
@@ -437,15 +439,17 @@ class Copying(NamedTuple):
             self.timeout,
             self.progress,
             needs_content,
+            self.options.consistency == "linearizable",
         )
         try:
-            origin = yield from fetch.at(self.address) if self.address else fetch.complete()
+            origin = yield from (
+                fetch.at(self.address, checks_lag=self.warns) if self.address else fetch.complete()
+            )
         except NoLeader as error:
             error.hint = unreachable_hint(self.options) or error.hint
             raise
-        if origin.may_lack_writes:
-            text = "there is no leader: the copy of %r from %s may lack the newest writes"
-            _log.warning(text, self.database, origin.address)
+        for warning in origin.warnings if self.warns else ():
+            _log.warning("database %r: %s", self.database, warning)
         return origin
 
     def copied(self, origin: Origin, size: int) -> Copied:
