@@ -11,7 +11,13 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from dqlite_dbapi.backup.base_files import FileDownload, PagedSink
-from dqlite_dbapi.backup.sources import Sources, copy_state, difference_warning, lag_warning
+from dqlite_dbapi.backup.sources import (
+    ASK_TIMEOUT,
+    Sources,
+    copy_state,
+    difference_warning,
+    lag_warning,
+)
 from dqlite_dbapi.errors import (
     Error,
     NoLeader,
@@ -34,7 +40,6 @@ from dqlite_dbapi.wire.values import U64
 _FILES = 2
 #: From this size in bytes on, a member's own file is tried before a DUMP: see `base_files`.
 _LARGE = 64 << 20
-_ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the source is chosen
 _NO_READ_INDEX = "the leader cannot confirm a linearizable copy, which needs dqlite-python 0.2.0"
 _NEEDS_QUORUM = "consistency=linearizable needs a quorum; leave it out to copy what a member has"
 _AGAIN = 0.2  #: seconds until a member whose connection was lost is asked again
@@ -109,7 +114,7 @@ class Fetch:
         """Seconds until the deadline, at least a little."""
         return max(self.deadline - self.clock(), 0.01)
 
-    def _sources(self, timeout: float = _ASK_TIMEOUT) -> Sources:
+    def _sources(self, timeout: float = ASK_TIMEOUT) -> Sources:
         return Sources(self.view, self.database, self.clock, min(timeout, self.left / 2))
 
     def at(self, address: str, *, checks_lag: bool = True) -> Flow[Origin]:

@@ -21,12 +21,13 @@ from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
 from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.leader_search import WIDTH, MemberView
 from dqlite_dbapi.protocol.near import greet
-from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.times import show_moment
 from dqlite_dbapi.wire.constants import Request, Role
 from dqlite_dbapi.wire.requests import encode
 
+ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the source is chosen
 #: The leader itself gives copies up to this size in bytes: that takes it about a millisecond.
 _SMALL = 1 << 20
 _PAUSE = 0.02  #: seconds between two looks at a member that catches up
@@ -37,9 +38,15 @@ _DIFFERENCES = {
 }
 
 
+def source_state(member: Profile) -> CopyState:
+    """Return the state of a member's copy, whose disk may have lost writes before its start."""
+    is_unchecked = member.is_unchecked and member.copy_state == CopyState.CONFIRMED
+    return CopyState.UNCONFIRMED if is_unchecked else member.copy_state
+
+
 def can_replace_leader(follower: CopyState, leader: CopyState) -> bool:
     """Whether a follower's copy is as good a source as the leader's, which clients read."""
-    return follower <= min(leader, CopyState.UNCONFIRMED) and leader != CopyState.DISPUTED
+    return follower == CopyState.CONFIRMED and leader != CopyState.DISPUTED
 
 
 def difference_warning(state: CopyState, source: str) -> str:
@@ -66,7 +73,7 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
 
 def copy_state(session: Session) -> Flow[CopyState]:
     """Ask a member what it knows about its copy."""
-    return (yield from profile.read(session)).copy_state
+    return source_state((yield from profile.read(session)))
 
 
 @dataclass(frozen=True)
@@ -94,7 +101,7 @@ class Sources:
                     return None
             yield Sleep(_PAUSE)
         state = yield from copy_state(leader)
-        if size <= _SMALL and state != CopyState.DIFFERS:
+        if size <= _SMALL and state == CopyState.CONFIRMED:
             return None
 
         def compete(address: str) -> Flow[Session]:

@@ -33,6 +33,7 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "is_withheld": bool,
     "outvoted_in": lambda names: tuple(map(str, names)),
     "warning": str,
+    "is_unchecked": bool,
     "access": str,
     "users_revision": lambda number: None if number is None else int(number),
     "release": str,
@@ -73,7 +74,7 @@ class Profile:
     `is_undecided`: it has found that copies differ, and that no majority agrees. `abstains`: its
     copy is unconfirmed, and does not count towards a majority. `is_withheld`: its copy is known to
     differ. `outvoted_in`: the databases in which a majority has outvoted it. `warning`: a sentence
-    if its copy was not compared in time.
+    if its copy was not compared in time. `is_unchecked`: the comparison after its start is pending.
 
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
     does not report this. `users_revision`: the last change of the users that it knows; None without
@@ -100,6 +101,7 @@ class Profile:
     is_withheld: bool = False
     outvoted_in: tuple[str, ...] = ()
     warning: str = ""
+    is_unchecked: bool = False
 
     @property
     def copy_state(self) -> CopyState:

@@ -18,14 +18,21 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.archive.checked_copy import CheckedCopy
 from dqlite_node.archive.copy import Copy, Period, Reached, Survey
-from dqlite_node.archive.moments import NEWEST, Stamp
+from dqlite_node.archive.moments import NEWEST, Stamp, show_stamp
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base_reader import read_mark
 from dqlite_node.data.clock import Tick, Timeline, jumps_in
 from dqlite_node.data.history import CLOCK, LIMIT, WITH_SUMS, clock_of, landmarks
 from dqlite_node.data.history_room import BEFORE, LANDMARKS, REMOVED
 from dqlite_node.data.lineage import Source, last_tick
-from dqlite_node.data.log_reader import HISTORY, Files, LogReader, all_segments, read_part
+from dqlite_node.data.log_reader import (
+    HISTORY,
+    Files,
+    LocalFiles,
+    LogReader,
+    all_segments,
+    read_part,
+)
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.old_pages import NotKept, read_step
 from dqlite_node.data.part import Landmark, Part
@@ -37,6 +44,10 @@ SEE = "`dqlite-py history` shows how far back it reaches"
 _TORN = (
     "the log file %s ends in an incomplete write, as after a power cut; the result ends with entry"
     " %d (another member or the archive may have later ones)"
+)
+_ENDS = (
+    "the directory's log ends at %s, before the requested time %s; if the cluster committed"
+    " anything in between, the result lacks it"
 )
 _ATTEMPTS = 3
 _STEP = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{BEFORE}")
@@ -78,8 +89,14 @@ class _PassingOver(NamedTuple):
 class MemberHistory:
     """What a member can give back. `damage` has the errors of the files that it did without."""
 
-    def __init__(self, files: Files, ids: Callable[[], Iterable[int]] = tuple) -> None:
-        """`ids` returns those of the members and the founder of its cluster."""
+    def __init__(
+        self, files: Files, ids: Callable[[], Iterable[int]] = tuple, warnings: Iterable[str] = ()
+    ) -> None:
+        """`ids` returns those of the members and the founder of its cluster.
+
+        `warnings` are logged after a restore, unless they are empty.
+        """
+        self._warnings = list(filter(None, warnings))
         self._ids = ids
         self._files = files
         self.damage: list[FileDamaged] = []
@@ -106,6 +123,8 @@ class MemberHistory:
                     raise damage
                 self.damage.append(damage)
             copy.finish()
+        for warning in self._warnings:
+            _log.warning("%s", warning)
 
     def _attempt(
         self, until: int, checked: CheckedCopy, *, from_oldest: bool
@@ -119,14 +138,21 @@ class MemberHistory:
         except FileDamaged as damage:
             return damage
         copy.begin(mark.databases, Reached(mark.transaction, mark.at))
-        log = WholeLog(self._files, mark.index)
+        log, is_at_end = WholeLog(self._files, mark.index), False
         try:
-            all(checked.apply(each, until) for each in log)
+            is_at_end = all(checked.apply(each, until) for each in log)
         except FileDamaged as damage:
             if copy.reached.at != until:  # else whatever follows is later
                 raise _with_last_moment(damage, copy) from None
         if log.torn:
             _log.warning(_TORN, log.torn, log.last)
+        # Unlike a running member, a directory does not know how far the leader's log goes.
+        if (
+            is_at_end
+            and 0 < copy.reached.at < until < NEWEST
+            and isinstance(self._files, LocalFiles)
+        ):
+            _log.warning(_ENDS, *(show_stamp(copy.timeline, at) for at in (copy.reached.at, until)))
         try:
             checked.check(sorted(copy.databases))
         except FileDamaged as damage:

@@ -9,9 +9,16 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
-from dqlite_dbapi import Error, NodeInfo, NotSupportedError, Options, Role
+from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.backup.snapshot import beside
+from dqlite_dbapi.backup.sources import (
+    ASK_TIMEOUT,
+    can_replace_leader,
+    difference_warning,
+    source_state,
+)
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
+from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
@@ -22,8 +29,9 @@ from dqlite_node.archive.folder import Folder
 from dqlite_node.archive.member import SEE, TOO_OLD, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
-from dqlite_node.data.directory import Identity, generate_id, has_log
+from dqlite_node.data.directory import Identity, generate_id, has_log, read_identity
 from dqlite_node.data.file_client import FileClient
+from dqlite_node.data.finding import read_finding
 from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
 from dqlite_node.data.log import encode_members
@@ -32,7 +40,7 @@ from dqlite_node.data.manifest import check_not_mixed
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.recovery import make_alone
 from dqlite_node.data.restoring import restoring
-from dqlite_node.errors import ArchiveError
+from dqlite_node.errors import ArchiveError, NodeError
 
 T = TypeVar("T")
 NOTHING = "there was no database at that time"
@@ -85,14 +93,7 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
     if isinstance(source, str):
         folder = find_folder(Path(source))
         is_member = "://" not in source and (has_log(folder) or (folder / "info.yaml").exists())
-        if is_member:
-            yield [
-                MemberHistory(
-                    LocalFiles(folder, check_not_mixed(folder)), partial(cluster_ids, folder)
-                )
-            ]
-        else:
-            yield [Archive(source, key_file)]
+        yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
     with FileClient(source) as client:
         members = [each for each in client.cluster() if each.role != Role.SPARE]
@@ -102,12 +103,37 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
             least = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
             least = 0
+        states = {each.address: _follower_state(source, each.address) for each in members[:-1]}
+        states[leader] = source_state(client.profile(leader))
+
+        def rank(address: str) -> tuple[bool, bool, CopyState]:
+            is_first = address != leader and can_replace_leader(states[address], states[leader])
+            return not is_first, address != leader, states[address]
+
         yield [
             MemberHistory(
-                RemoteFiles(client, each.address, least), partial(_ids_at, client, leader)
+                RemoteFiles(client, address, least),
+                partial(_ids_at, client, leader),
+                [difference_warning(states[address], address)],
             )
-            for each in members
+            for address in sorted(states, key=rank)
         ]
+
+
+def _directory_history(folder: Path) -> MemberHistory:
+    warnings = [difference_warning(read_finding(folder).state, str(folder))]
+    with suppress(NodeError):  # a restore can do without that file
+        if (own := read_identity(folder)) and own.role == Role.SPARE:
+            warnings.append(f"{folder} belongs to a spare, so the result may lack newer commits")
+    files = LocalFiles(folder, check_not_mixed(folder))
+    return MemberHistory(files, partial(cluster_ids, folder), warnings)
+
+
+def _follower_state(options: Options, address: str) -> CopyState:
+    """Ask a member about its copy; one that is down must not hold up the restore."""
+    with suppress(Error), Client(options, timeout=ASK_TIMEOUT) as client:
+        return source_state(client.profile(address))
+    return CopyState.UNCONFIRMED
 
 
 def _ids_at(client: FileClient, address: str) -> list[int]:

@@ -50,10 +50,13 @@ class Verifier:
         settings: Settings,
         members: MemberList,
         is_level: Callable[[], bool],
-        publish: Callable[[Finding], None],
+        publish: Callable[[Finding, bool], None],
         stopping: threading.Event,
     ) -> None:
-        """`is_level`: whether the member runs and has caught up. `publish` gets each finding."""
+        """`is_level`: whether the member runs and has caught up.
+
+        `publish` gets each finding, and whether the first comparison is pending.
+        """
         self._directory = Path(settings.data_dir)
         self._settings = settings
         self._members = members
@@ -114,7 +117,7 @@ class Verifier:
 
     def _apply(self) -> None:
         libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=self.is_awaited)
-        self._publish(self.finding)
+        self._publish(self.finding, self.is_awaited or math.isinf(self._compared_at))
 
     def _store(self, finding: Finding) -> None:
         self.finding = finding

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dqlite_dbapi import NodeInfo, Role
+from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.util.durable import sync, sync_tree
 from dqlite_dbapi.util.layout import directory_of
 from dqlite_dbapi.util.times import show_moment
@@ -43,7 +44,7 @@ from dqlite_node.data.directory import (
     write_identity,
 )
 from dqlite_node.data.exchange import finish_exchange
-from dqlite_node.data.finding import Finding, write_finding
+from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.history import History
 from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import (
@@ -79,7 +80,7 @@ class Survivor:
     files whose end is lost. `differs`: the member has found that its copy differs from a majority.
     `obstacle`: damage to pages or log with which a member cannot start; "" for none.
     `damaged_segment`: damage to an older part of its log, which a start does not read.
-    `last_commit`: the stamp of its last transaction.
+    `last_commit`: the stamp of its last transaction. `state`: what was known about its copy.
     """
 
     directory: Path
@@ -91,12 +92,13 @@ class Survivor:
     obstacle: str = ""
     damaged_segment: str = ""
     last_commit: Tick = field(default_factory=Tick)
+    state: CopyState = CopyState.CONFIRMED
 
     @property
-    def rank(self) -> tuple[tuple[int, int], bool, bool, bool]:
+    def rank(self) -> tuple[tuple[int, int], bool, bool, int, bool]:
         """Greater for a better choice: the newest log counts most, since it has all writes."""
         is_whole = not self.obstacle and not self.damaged
-        return self.last, not self.differs, is_whole, not self.damaged_segment
+        return self.last, not self.differs, is_whole, -self.state, not self.damaged_segment
 
 
 class Recovery:
@@ -284,16 +286,18 @@ class Recovery:
                     f"{directory} has no intact data",
                     hint="choose another directory, or restore a backup into a new cluster",
                 )
+            replacement, state = read_replacement(copy), read_finding(copy).state
             return Survivor(
                 directory,
                 identity,
                 tuple(read_cluster(directory)),
                 (last[0] if last[0] > 1 else _highest_term(copy), last[1]),
                 damaged,
-                (replacement := read_replacement(copy)) is not None and replacement.differs,
+                state == CopyState.DIFFERS or (replacement is not None and replacement.differs),
                 about_original(obstacle or _damaged_pages(copy)),
                 about_original(_damaged_segment(copy)),
                 last_tick(LocalFiles(copy)),
+                state,
             )
 
     def _measure(
@@ -415,6 +419,8 @@ def describe(survivor: Survivor) -> str:
     who = f"member {survivor.identity.id} at {survivor.identity.address}"
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
     doubt = "; its copy differed from a majority of the voters" if survivor.differs else ""
+    if survivor.state == CopyState.DISPUTED:
+        doubt += "; its copy differed from another member's, and no majority decided"
     damage = "".join(f"; {it}" for it in (survivor.obstacle, survivor.damaged_segment) if it)
     at, offset = survivor.last_commit
     when = f", last commit {show_moment((at + (offset or 0)) / 1e6)}" if at else ""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sqlite3
+import time
 from contextlib import closing
 
 import pytest
@@ -10,7 +12,12 @@ from dqlite_dbapi import Client, OperationalError, Role, connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
+from dqlite_node.archive.restore import restore_file
+from dqlite_node.data.base import Base
+from dqlite_node.data.directory import read_identity
+from tests.support.forgery import forge
 from tests.support.leaders import wait_for_tokens, wait_until_level
+from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +32,39 @@ def copied(options, **arguments):
         return copy.execute("SELECT v FROM t").fetchone()[0]
 
 
-def test_a_spare_that_was_a_voter(caplog):
+def restored(source, folder):
+    restore_file(source, "app", folder / "restored.db", time.time())
+    with closing(sqlite3.connect(folder / "restored.db")) as copy:
+        return copy.execute("SELECT v FROM t").fetchone()[0]
+
+
+def test_copies_that_differ(caplog, tmp_path):
+    with LocalCluster(3, kept_log=1 << 20, network_latency_ms=200) as cluster:
+        execute(cluster, "CREATE TABLE t AS SELECT 'right' AS v; CREATE TABLE filler (b)")
+        execute(cluster, "INSERT INTO filler VALUES (zeroblob(400000));" * 4)
+        at = cluster.leader_index()
+        leader, forged, away = (cluster.members[(at + each) % 3] for each in range(3))
+        wait_until(lambda: Base(forged.data_dir).size > 400_000, 60)
+        forged.kill()
+        forge(forged.data_dir, b"right", b"wrong")
+        execute(cluster, "CREATE TABLE later (a)")  # so the forged member cannot win an election
+        away.kill()
+        forged.start()
+        options = parse(cluster.addresses, "app")
+        assert (copied(options), restored(options, tmp_path)) == ("right", "right")
+
+        wait_until(lambda: all("differ" in each.trouble for each in (leader, forged)), 60)
+        caplog.clear()
+        assert (copied(options), restored(options, tmp_path)) == ("right", "right")
+        assert caplog.text.count(f"the copy at {leader.address} differs") == 2
+        assert copied(options, address=forged.address) == "wrong"
+        assert f"the copy at {forged.address} differs" in caplog.text
+        forged.kill()
+        assert restored(str(forged.data_dir), tmp_path) == "wrong"
+        assert f"the copy at {forged.data_dir} differs" in caplog.text
+
+
+def test_a_spare_that_was_a_voter(caplog, tmp_path):
     with LocalCluster(3, network_latency_ms=100) as cluster, Client(cluster.addresses) as client:
         wait_for_tokens(cluster.addresses)
         at = cluster.leader_index()
@@ -39,6 +78,10 @@ def test_a_spare_that_was_a_voter(caplog):
         assert "may lack" not in caplog.text
         assert copied(options, address=spare.address, timeout=2) == "old"
         assert f"from {spare.address} may lack the newest writes" in caplog.text
+        wait_until(lambda: read_identity(spare.data_dir).role == Role.SPARE, 30)
+        assert restored(str(spare.data_dir), tmp_path) == "old"
+        assert "belongs to a spare" in caplog.text
+        assert "before the requested time" in caplog.text
         leader.kill()
         assert copied(options, timeout=2) == "new"
         assert f"no leader: the copy from {voter.address} may lack" in caplog.text
