@@ -16,6 +16,7 @@ from dqlite_dbapi import Client
 from dqlite_node import ClusterJoinError, Node, NodeStartError
 from dqlite_node.__main__ import cli
 from dqlite_node.data import recovery
+from dqlite_node.data.finding import Finding, write_finding
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.local_cluster import reserve_port
 from tests.support.crashes import crashes
@@ -207,6 +208,15 @@ def test_an_intact_directory_is_chosen_over_a_damaged_one(twins, pattern):
     assert str(path) in lines[0]
     assert " is damaged" in lines[0]
     assert " is damaged" not in lines[1]
+
+
+@pytest.mark.parametrize("flag", ["is_withheld", "is_undecided"])
+def test_a_directory_that_differs_is_the_second_choice(twins, flag):
+    lines = []
+    write_finding(twins[0], Finding("it differs", **{flag: True}))
+    with Recovery(twins, lines.append) as recovery:
+        assert recovery.prepare().directory == twins[1]
+    assert "its copy differed" in lines[0]
 
 
 @pytest.mark.parametrize(("pattern", "flags"), [("base/*", []), ("0*-*", ["--dry-run"])])
