@@ -21,7 +21,7 @@ from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
 from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.leader_search import WIDTH, MemberView
 from dqlite_dbapi.protocol.near import greet
-from dqlite_dbapi.protocol.profile import CopyState, Profile
+from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.times import show_moment
 from dqlite_dbapi.wire.constants import Request, Role
@@ -36,12 +36,6 @@ _DIFFERENCES = {
     CopyState.DISPUTED: "differs from another member's, and no majority decides",
     CopyState.DIFFERS: "differs from that of a majority of the voters",
 }
-
-
-def source_state(member: Profile) -> CopyState:
-    """Return the state of a member's copy, whose disk may have lost writes before its start."""
-    is_unchecked = member.is_unchecked and member.copy_state == CopyState.CONFIRMED
-    return CopyState.UNCONFIRMED if is_unchecked else member.copy_state
 
 
 def can_replace_leader(follower: CopyState, leader: CopyState) -> bool:
@@ -73,7 +67,7 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
 
 def copy_state(session: Session) -> Flow[CopyState]:
     """Ask a member what it knows about its copy."""
-    return source_state((yield from profile.read(session)))
+    return (yield from profile.read(session)).copy_state
 
 
 @dataclass(frozen=True)

@@ -44,16 +44,18 @@ class CopyState(IntEnum):
     """What is known about a member's copy (docs/reference/copies.md); lower is a better source."""
 
     CONFIRMED = 0  #: it was built from the log or has agreed with the others, and none differs
-    UNCONFIRMED = 1  #: it was taken from another member, and not compared with all others since
+    UNCONFIRMED = 1  #: not compared since it was taken from another member, or since a start
     DISPUTED = 2  #: copies differ, and no majority decides
     DIFFERS = 3  #: it was outvoted, so it is neither served nor copied
 
     @classmethod
-    def of(cls, *, is_withheld: bool, is_undecided: bool, abstains: bool) -> CopyState:
+    def of(cls, *, is_withheld: bool, is_undecided: bool, is_unconfirmed: bool) -> CopyState:
         """Return the state for the flags that members store and report: see `Profile`."""
         if is_withheld:
             return cls.DIFFERS
-        return cls.DISPUTED if is_undecided else cls.UNCONFIRMED if abstains else cls.CONFIRMED
+        if is_undecided:
+            return cls.DISPUTED
+        return cls.UNCONFIRMED if is_unconfirmed else cls.CONFIRMED
 
 
 @dataclass(frozen=True)
@@ -72,7 +74,7 @@ class Profile:
     about to. `first_voters`: how many voters it expects a new cluster to get. `is_founding`: it has
     bootstrapped its cluster, and makes applications wait until the others have joined.
     `is_undecided`: it has found that copies differ, and that no majority agrees. `abstains`: its
-    copy is unconfirmed, and does not count towards a majority. `is_withheld`: its copy is known to
+    copy is second-hand, and does not count towards a majority. `is_withheld`: its copy is known to
     differ. `outvoted_in`: the databases in which a majority has outvoted it. `warning`: a sentence
     if its copy was not compared in time. `is_unchecked`: the comparison after its start is pending.
 
@@ -107,7 +109,9 @@ class Profile:
     def copy_state(self) -> CopyState:
         """What the member knows about its copy of the databases."""
         return CopyState.of(
-            is_withheld=self.is_withheld, is_undecided=self.is_undecided, abstains=self.abstains
+            is_withheld=self.is_withheld,
+            is_undecided=self.is_undecided,
+            is_unconfirmed=self.abstains or self.is_unchecked,
         )
 
     def has_say(self, database: str) -> bool:

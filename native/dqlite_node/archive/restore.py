@@ -15,7 +15,6 @@ from dqlite_dbapi.backup.sources import (
     ASK_TIMEOUT,
     can_replace_leader,
     difference_warning,
-    source_state,
 )
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.protocol.profile import CopyState
@@ -104,7 +103,7 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         except NotSupportedError:  # another program hosts it
             least = 0
         states = {each.address: _follower_state(source, each.address) for each in members[:-1]}
-        states[leader] = source_state(client.profile(leader))
+        states[leader] = client.profile(leader).copy_state
 
         def rank(address: str) -> tuple[bool, bool, CopyState]:
             is_first = address != leader and can_replace_leader(states[address], states[leader])
@@ -132,7 +131,7 @@ def _directory_history(folder: Path) -> MemberHistory:
 def _follower_state(options: Options, address: str) -> CopyState:
     """Ask a member about its copy; one that is down must not hold up the restore."""
     with suppress(Error), Client(options, timeout=ASK_TIMEOUT) as client:
-        return source_state(client.profile(address))
+        return client.profile(address).copy_state
     return CopyState.UNCONFIRMED
 
 

@@ -117,7 +117,7 @@ class Verifier:
 
     def _apply(self) -> None:
         libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=self.is_awaited)
-        self._publish(self.finding, self.is_awaited or math.isinf(self._compared_at))
+        self._publish(self.finding, math.isinf(self._compared_at))
 
     def _store(self, finding: Finding) -> None:
         self.finding = finding
@@ -179,10 +179,9 @@ class Verifier:
                 found = self._rule_out_damage(client, listed, found)
         finding = conclude(found, address, voters, self.finding)
         is_certain = _difference(found, address) in (None, self._scrubbed)
-        self._keep(finding if is_certain else finding._replace(replacement=None), changes, found)
+        finding = finding if is_certain else finding._replace(replacement=None)
+        self._keep(finding, changes, found.entry, is_compared=was_compared(found, address, voters))
         self._obstacle = "; ".join(f"{each}: {why}" for each, why in found.skipped.items())
-        if was_compared(found, address, voters):
-            self._compared_at = time.monotonic()
         is_urgent = self.is_awaited or not is_certain
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
         return ends_wait(found, address, voters)
@@ -212,17 +211,21 @@ class Verifier:
                 self._scrubbed = _difference(found, address)
         return found
 
-    def _keep(self, finding: Finding, changes: int, found: Verification | None = None) -> None:
+    def _keep(
+        self, finding: Finding, changes: int, entry: int = 0, *, is_compared: bool = False
+    ) -> None:
         """Make `finding` the member's, unless its data has changed since it had `changes`.
 
-        `found`: the comparison, if there was one; new trouble is logged then.
+        `entry`: where copies were compared, if they were; new trouble is logged then.
         """
         with self._lock:
             if changes != self._changes:
                 return
-            if found is not None and finding.trouble not in ("", self.finding.trouble):
+            if is_compared:
+                self._compared_at = time.monotonic()
+            if entry and finding.trouble not in ("", self.finding.trouble):
                 address = self._settings.address
-                _log.error("member %s, at entry %d: %s", address, found.entry, finding.trouble)
+                _log.error("member %s, at entry %d: %s", address, entry, finding.trouble)
             self._store(finding)
 
 

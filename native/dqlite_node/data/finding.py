@@ -38,7 +38,9 @@ class Finding(NamedTuple):
     def state(self) -> CopyState:
         """The state of the copy."""
         return CopyState.of(
-            is_withheld=self.is_withheld, is_undecided=self.is_undecided, abstains=self.abstains
+            is_withheld=self.is_withheld,
+            is_undecided=self.is_undecided,
+            is_unconfirmed=self.abstains,
         )
 
 

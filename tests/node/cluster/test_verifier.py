@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from dqlite_dbapi import Client, Error, Role, connect, run_transaction
 from dqlite_dbapi.cli.main import cli
+from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.data.base import Base
@@ -380,5 +381,7 @@ def test_a_cluster_that_cannot_compare_serves_and_says_so(pair):
     voter.start()
     assert read_payment([voter.address]) == RIGHT
     wait_until(lambda: "has not been compared" in str(client.health(5).warnings), 60)
+    assert client.profile(voter.address).copy_state is CopyState.UNCONFIRMED
     standby.start()
+    wait_until(lambda: client.profile(voter.address).copy_state is CopyState.CONFIRMED, 60)
     wait_until(lambda: "has not been compared" not in str(client.health(5).warnings), 60)
