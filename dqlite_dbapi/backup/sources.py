@@ -18,10 +18,11 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
+from dqlite_dbapi.protocol.fan_out import FanOut
 from dqlite_dbapi.protocol.health import are_strangers
 from dqlite_dbapi.protocol.leader_search import WIDTH, MemberView
 from dqlite_dbapi.protocol.near import greet
-from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.times import show_moment
 from dqlite_dbapi.wire.constants import Request, Role
@@ -157,25 +158,27 @@ class Sources:
     def newest_first(self, errors: dict[str, Error]) -> Flow[list[str]]:
         """Return the members that answer, by how much they have applied.
 
-        It also asks those that other members list. `errors` gets one for each address.
+        It also asks those that other members list. `errors` gets those that do not answer.
         """
         ranks: dict[str, tuple[int, CopyState]] = {}
         # For each address, the list by which it is known. Another cluster may use it by now.
         known = dict.fromkeys(self.view.candidates(), self.view.members)
 
-        def ask(address: str) -> Flow[None]:
-            session = yield from greet(address, self.clock, self.timeout)
-            if are_strangers(known[address], session.members):
-                raise NotLeader("it belongs to another cluster", address=address)
+        def ask(session: Session) -> Flow[tuple[int, Profile]]:
+            if are_strangers(known[session.address], session.members):
+                raise NotLeader("it belongs to another cluster", address=session.address)
             entries = 0
             with suppress(NotSupportedError):  # another program hosts it
                 entries = (yield from membership.inspect(session)).entries
-            ranks[address] = -entries, (yield from copy_state(session))
-            for member in session.members:
-                known.setdefault(member.address, session.members)
-            raise NotLeader(address=address)  # a race ends with the first flow that returns
+            return entries, (yield from profile.read(session))
 
-        while new := [each for each in known if each not in errors]:
-            found = yield Race(tuple(partial(ask, each) for each in new), WIDTH)
-            errors.update(zip(new, found.errors, strict=True))
+        connect = partial(greet, clock=self.clock, patience=self.timeout)
+        while new := [each for each in known if each not in errors and each not in ranks]:
+            members = FanOut(new, connect, membership.leader, self.clock)
+            answers = yield from members.run(members.ask(ask, lambda _: False))
+            errors.update(members.errors)
+            for address, (entries, found) in answers.items():
+                ranks[address] = -entries, found.copy_state
+                for member in found.members:
+                    known.setdefault(member.address, found.members)
         return sorted(ranks, key=ranks.__getitem__)

@@ -135,7 +135,7 @@ def _follower_state(options: Options, address: str) -> CopyState:
     return CopyState.UNCONFIRMED
 
 
-def _ids_at(client: FileClient, address: str) -> list[int]:
+def _ids_at(client: Client, address: str) -> list[int]:
     """Return the ids of a running cluster's members and founder."""
     profile = client.profile(address)
     founder = [int(profile.origin["founder"])] if profile.origin else []

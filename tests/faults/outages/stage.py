@@ -27,6 +27,7 @@ OPTIONS = {"kept_log": 1 << 20, "min_free": 0, "restart": 0, "start_timeout": PA
 TABLES = ("rows", "padding", "aborted")
 
 _numbers = count(1)  # of rows; no number is used twice in a process
+_SILENT = logging.NullHandler()
 
 
 def content(number: int) -> bytes:
@@ -70,12 +71,15 @@ class Stage(logging.Handler):
 
     def __enter__(self) -> Stage:
         logging.getLogger("dqlite_node").setLevel(logging.INFO)
+        # The judge reads members that have just started, which is worth a warning to others.
+        logging.getLogger("dqlite_dbapi.snapshot").addHandler(_SILENT)
         logging.getLogger("dqlite_node").addHandler(self)
         return self
 
     def __exit__(self, *_exception: object) -> None:
         self.kill(*self.members)
         logging.getLogger("dqlite_node").removeHandler(self)
+        logging.getLogger("dqlite_dbapi.snapshot").removeHandler(_SILENT)
 
     # --- the recording ----------------------------------------------------------------------------
 
