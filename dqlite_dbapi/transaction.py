@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dqlite_dbapi.core.conditional import is_read_only
 from dqlite_dbapi.core.retry import Policy, keep_token
 from dqlite_dbapi.core.transaction import (
-    BEGIN_BY_MODE,
+    BLOCK_BEGIN_BY_MODE,
     DEFAULT_BEGIN,
     TransactionState,
     begin_mode,
@@ -119,7 +119,7 @@ class Transaction:
         self._is_outermost = self._state.state is TransactionState.IDLE
         if self._is_outermost:
             mode = "deferred" if is_read_only(self._executor) else self._mode
-            yield from self._executor.perform(BEGIN_BY_MODE[mode], ())
+            yield from self._executor.perform(BLOCK_BEGIN_BY_MODE[mode], ())
             self._state.blocks.append(self)
         elif self.savepoint_name is None:
             self.savepoint_name = f"dqlite_block_{len(self._state.blocks) + 1}"

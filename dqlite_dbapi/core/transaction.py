@@ -44,6 +44,12 @@ BEGIN_BY_MODE = {
     mode: lookup(BEGIN_CONCURRENT if mode == "concurrent" else f"BEGIN {mode}")
     for mode in BEGIN_MODES
 }
+#: The same for a block or function, which must be able to write what it has read. A concurrent one
+#: therefore takes the write lock as soon as it cannot be replayed.
+BLOCK_BEGIN_BY_MODE = {
+    **BEGIN_BY_MODE,
+    "concurrent": lookup(f"{BEGIN_CONCURRENT} /*or locked*/ TRANSACTION"),
+}
 #: The default of the argument `begin`.
 DEFAULT_BEGIN = DefaultText("immediate")
 
@@ -196,7 +202,7 @@ class Transaction:
             self.may_have_written = self.has_work = self.is_committing = False
             self.is_assumed, self.lost_commit = False, None
             self.has_write_lock = _LOCKS.search(statement.encoded) is not None
-            self.is_concurrent = statement.text == BEGIN_CONCURRENT
+            self.is_concurrent = statement.text.startswith(BEGIN_CONCURRENT)
         elif kind is Kind.WRITE:
             self.has_write_lock = self.is_open and not self.is_concurrent
         elif kind in (Kind.COMMIT, Kind.ROLLBACK):

@@ -18,7 +18,7 @@ class Concurrency(NamedTuple):
     clients. The recorded statements of all open transactions take `record_bytes` of memory.
 
     Counted since the member's start: `replays` of parked transactions, their `replayed_statements`,
-    and `conflicts`, which are replays in which a statement gave a different result.
+    and `conflicts`, which are transactions that have failed because of another one.
     """
 
     parked: int

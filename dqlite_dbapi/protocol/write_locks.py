@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dqlite_dbapi.errors import Busy, Error
 from dqlite_dbapi.protocol.effects import Flow, Sleep
@@ -15,6 +15,10 @@ _KNOWS = '"writers": true'  #: in the description of a member
 _ALL, _OF_ONE = "SELECT dqlite_writers()", "SELECT dqlite_writers(?)"
 _TERMINATE = "SELECT dqlite_terminate(?)"
 _PAUSE, _LASTING = 0.02, 0.1  # seconds
+_ADVICE = (
+    "with begin=concurrent, idle transactions let others write, but must be retried after a"
+    " conflict, as run_transaction does"
+)
 
 
 class WriteLock(NamedTuple):
@@ -54,31 +58,36 @@ def holders(session: Session, database: str | None = None) -> Flow[list[WriteLoc
     `NotSupportedError` if another program or an older version hosts the member.
     """
     question = (_ALL,) if database is None else (_OF_ONE, database)
-    return [
-        WriteLock(
-            each["database"],
-            each["session"],
-            each["address"],
-            each["ms"] / 1000,
-            None if each["idle_ms"] is None else each["idle_ms"] / 1000,
-            each["waiting"],
-            each["sql"],
-        )
-        for each in json.loads((yield from read_recent(session, *question)))
-    ]
+    return [_lock_of(each) for each in json.loads((yield from read_recent(session, *question)))]
 
 
-def name_holder(error: Busy, session: Session, database: str) -> Flow[None]:
+def _lock_of(found: dict[str, Any]) -> WriteLock:
+    return WriteLock(
+        found["database"],
+        found["session"],
+        found["address"],
+        found["ms"] / 1000,
+        None if found["idle_ms"] is None else found["idle_ms"] / 1000,
+        found["waiting"],
+        found["sql"],
+    )
+
+
+def name_holder(error: Busy, session: Session, database: str, is_concurrent: bool) -> Flow[None]:
     """Say in the hint who holds the lock. Programs compare the message, so that stays SQLite's.
 
-    Errors reach logs and end users, so the holder's statement is left out.
+    Errors reach logs and end users, so the holder's statement is left out. `is_concurrent`: the
+    caller has that option already.
     """
-    if _KNOWS in session.description:
-        for lock in (yield from holders(session, database)):
-            if lock.session != session.number:
-                error.hint = lock.describe()
-                if session.has_concurrent:
-                    error.hint += "; with begin=concurrent, idle transactions let others write"
+    if _KNOWS not in session.description:
+        return
+    for found in json.loads((yield from read_recent(session, _OF_ONE, database))):
+        if found["session"] != session.number:
+            error.hint = _lock_of(found).describe()
+            if reason := found.get("keeps_lock"):
+                error.hint += f"; its transaction cannot be parked, since {reason}"
+            elif session.has_concurrent and not is_concurrent:
+                error.hint += f"; {_ADVICE}"
 
 
 def terminate(session: Session, number: int) -> Flow[bool]:

@@ -23,6 +23,7 @@ from tests.support.plain import plain
 
 READ, ADD = "SELECT n FROM t WHERE id = 1", "UPDATE t SET n = n + 1 WHERE id = 1"
 INSERT = "INSERT INTO t (n) VALUES (7)"
+SLOW = "WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 700000) SELECT max(i) FROM n"
 PATIENT = {"busy_timeout": 60, "timeout": 120}
 
 
@@ -59,7 +60,7 @@ def test_a_read_begins_no_transaction(connect, other):
     assert (db.in_transaction, db.isolation_level) == (False, "")
 
 
-def test_a_connection_that_may_not_write_reads_a_hot_row(connect, other):
+def test_after_a_conflict_readers_of_that_row_need_no_lock(connect, other):
     db = connect(begin="concurrent")
     db.execute("BEGIN")
     db.execute(READ).fetchall()
@@ -67,7 +68,7 @@ def test_a_connection_that_may_not_write_reads_a_hot_row(connect, other):
     with pytest.raises(BusySnapshot):
         db.execute(INSERT)
     db.rollback()
-    db.execute("PRAGMA query_only = ON")
+    other.execute("BEGIN IMMEDIATE")
     db.execute("BEGIN")
     assert db.execute(READ).fetchall() == [(1,)]
 
@@ -79,12 +80,62 @@ def test_the_syntax_of_other_engines_is_an_error_that_names_the_option(connect, 
     assert "begin=concurrent" in caught.value.hint
 
 
-@pytest.mark.parametrize("first", ["BEGIN IMMEDIATE", "BEGIN DEFERRED", "CREATE TABLE u (id)"])
-def test_what_keeps_the_lock_in_spite_of_the_option(connect, other, first):
+@pytest.mark.parametrize(
+    ("first", "hint"),
+    [
+        (
+            "BEGIN IMMEDIATE",
+            "begin=concurrent, idle transactions let others write, but must be retr",
+        ),
+        ("BEGIN DEFERRED", "begin=concurrent"),
+        ("CREATE TABLE u (id)", "cannot be parked, since it has run DDL"),
+    ],
+)
+def test_what_keeps_the_lock_in_spite_of_the_option(connect, other, first, hint):
     db = connect(begin="concurrent")
     db.execute(first)
     db.execute(INSERT)
-    assert "begin=concurrent" in write_lock_error(other).hint
+    assert hint in write_lock_error(other).hint
+
+
+def test_the_option_is_not_recommended_to_who_has_it(connect, other):
+    other.execute("BEGIN IMMEDIATE")
+    with pytest.raises(dqlite_dbapi.Busy) as caught:
+        connect(begin="concurrent", busy_timeout=0.01).execute(ADD)
+    assert "write lock" in caught.value.hint
+    assert "begin=" not in caught.value.hint
+
+
+@pytest.mark.parametrize(
+    ("before", "reads"),
+    [
+        ("CREATE TEMP TABLE scratch (n)", []),
+        (READ, ["PRAGMA table_info(t)"]),
+        (READ, ["SELECT changes()"]),
+        (READ, [f"SELECT '{'x' * 15000}' AS x"] * 20),
+    ],
+)
+def test_a_block_that_cannot_be_replayed_locks_before_it_writes(other, before, reads):
+    with closing(dqlite_dbapi.connect(other.options, begin="concurrent", autocommit=True)) as db:
+        db.execute(before)
+        with db.transaction():
+            for sql in (READ, *reads):
+                assert db.execute(sql).fetchall()
+            write_lock_error(other)
+            db.execute(ADD)
+    assert numbers(other) == [1]
+
+
+@pytest.mark.parametrize("read", ["SELECT zeroblob(900000)", SLOW, "SELECT * FROM missing"])
+def test_a_block_writes_after_any_read_and_an_unrelated_commit(other, read):
+    db = dqlite_dbapi.connect(other.options, begin="concurrent")
+    with closing(db), db.transaction():
+        db.execute(READ).fetchall()
+        with suppress(dqlite_dbapi.OperationalError):
+            db.execute(read).fetchall()
+        other.execute(INSERT)
+        db.execute(ADD)
+    assert numbers(other) == [1, 7]
 
 
 @pytest.mark.parametrize("last", ["COMMIT", INSERT, "SELECT 1 FROM t"])

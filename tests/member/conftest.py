@@ -15,6 +15,7 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_node import LocalCluster, NodeCrashed
 from tests.support.compiler import CC
 from tests.support.large_pages import preload_for_pages
+from tests.support.parking import Writers
 from tests.support.raw import RawClient, Refused
 
 BUSY = 5
@@ -134,3 +135,10 @@ def raw(connect: Callable[..., RawClient]) -> RawClient:
     client.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, a)")
     client.execute("INSERT INTO t VALUES (1, 'x')")
     return client
+
+
+@pytest.fixture
+def writers(victim, database):
+    with Writers(victim.address, database) as clients:
+        yield clients
+    assert not victim.damage(database)

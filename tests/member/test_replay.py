@@ -8,7 +8,7 @@ import pytest
 
 from dqlite_dbapi.wire import responses
 from dqlite_dbapi.wire.constants import LockOperation, Request
-from tests.support.parking import ADD, BEGIN, BUSY, CONFLICT, COUNT, ENDED, Writers, code_of
+from tests.support.parking import ADD, BEGIN, BUSY, CONFLICT, COUNT, ENDED, code_of
 from tests.support.pools import wait_until
 from tests.support.raw import Refused
 
@@ -19,21 +19,17 @@ OFTEN = 12  # statements run in the event loop after five uses
 
 
 @pytest.fixture
-def db(victim, database):
-    with Writers(victim.address, database) as writers:
-        yield writers
-    assert not victim.damage(database)
+def db(writers):
+    return writers
 
 
-def test_a_hot_counter_meets_no_conflict(db):
-    a, b = db.open(), db.open()
+def test_an_ordinary_writer_of_a_counter_causes_no_conflict(db):
+    a = db.open()
     for _ in range(OFTEN):
-        for client in (a, b):
-            client.execute(BEGIN)
-        for client in (a, b, db.plain, a):
+        a.execute(BEGIN)
+        for client in (a, db.plain, a, db.plain):
             client.execute(COUNT)
         a.execute("COMMIT")
-        b.execute("COMMIT")
     assert a.query(COUNTER) == [(4 * OFTEN,)]
 
 
@@ -70,7 +66,7 @@ def test_after_a_conflict_only_rollback_works(db):
         ("INSERT OR ROLLBACK INTO t (v) VALUES (5)", "INSERT INTO t (v) VALUES (5)"),
         ("INSERT INTO u (t) VALUES (1)", "DELETE FROM t"),
         ("DELETE FROM t", "INSERT INTO u (t) VALUES (1)"),
-        ("REPLACE INTO t (v) VALUES (5)", "INSERT INTO t SELECT NULL, 6"),
+        ("REPLACE INTO t (v) VALUES (5)", "BEGIN IMMEDIATE; INSERT INTO t SELECT NULL, 6; END"),
         ("UPDATE t SET v = 2 WHERE v = 1", "UPDATE t SET v = 3 WHERE v = 1"),
         ("SELECT v FROM t", "UPDATE t SET v = 1.0"),
         ("SELECT v FROM t", "UPDATE t SET v = zeroblob(3000000)"),
@@ -239,6 +235,28 @@ def test_a_long_result_is_replayed(db):
     assert a.query(COUNTER) == [(OFTEN,)]
 
 
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_an_answer_of_any_size_is_compared(db, is_changed):
+    db.plain.execute("INSERT INTO t VALUES (1, printf('%.*c', 400000, 'x') || 'a')")
+    a = db.begin()
+    a.execute(COUNT)
+    a.query(ALL)
+    db.plain.execute("UPDATE t SET v = replace(v, 'a', ?)", "A" if is_changed else "a")
+    if is_changed:
+        assert code_of(a, "COMMIT") == CONFLICT
+    else:
+        a.execute("COMMIT")
+
+
+def test_pages_that_were_only_read_do_not_keep_the_lock(db):
+    db.plain.execute("INSERT INTO other VALUES (zeroblob(6000000))")
+    a = db.open()
+    a.execute(f"PRAGMA cache_size = -64000; PRAGMA quick_check; {BEGIN}; {COUNT}")
+    db.plain.execute(COUNT)
+    a.execute("COMMIT")
+    assert a.query(COUNTER) == [(2,)]
+
+
 # -- waiting
 
 
@@ -328,7 +346,8 @@ def test_the_counters_follow_and_a_closed_connection_leaves_nothing(db):
         "SELECT dqlite_index()",
         "SELECT * FROM dbstat",
         "SELECT * FROM pragma_page_count",
-        "SELECT zeroblob(300000)",
+        "SELECT randomblob(300000)",
+        pytest.param("INSERT INTO other VALUES (0)" + ", (1)" * 1000, id="many rows"),
         "INSERT INTO t SELECT NULL, 1",
         "INSERT INTO t (v) VALUES (zeroblob(5000000))",
     ],

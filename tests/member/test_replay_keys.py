@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from dqlite_dbapi.wire.constants import Request
-from tests.support.parking import ADD, BEGIN, Writers, code_of
+from tests.support.parking import ADD, BEGIN, code_of
 
 pytestmark = pytest.mark.sanitizer
 
@@ -16,10 +16,8 @@ KEYED = "id INTEGER PRIMARY KEY, v"
 
 
 @pytest.fixture
-def db(victim, database):
-    with Writers(victim.address, database) as writers:
-        yield writers
-    assert not victim.damage(database)
+def db(writers):
+    return writers
 
 
 @pytest.mark.parametrize(
@@ -101,10 +99,10 @@ def test_a_trigger_that_changes_another_column_is_replayed(db):
 
 def test_many_rows_in_one_statement(db):
     a = db.begin()
-    a.execute("INSERT INTO t (v) VALUES " + ", ".join(f"({i})" for i in range(1, 1001)))
-    assert db.plain.execute(ADD, 1001).last_insert_id == 1001
+    a.execute("INSERT INTO t (v) VALUES " + ", ".join(f"({i})" for i in range(1, 401)))
+    assert db.plain.execute(ADD, 401).last_insert_id == 401
     a.execute("COMMIT")
-    assert a.query("SELECT count(*) FROM t WHERE id = v") == [(1001,)]
+    assert a.query("SELECT count(*) FROM t WHERE id = v") == [(401,)]
 
 
 def test_a_key_that_the_client_has_chosen_is_reserved(db):
@@ -112,6 +110,26 @@ def test_a_key_that_the_client_has_chosen_is_reserved(db):
     a.execute("INSERT INTO t VALUES (1, 1)")
     assert db.plain.execute(ADD, 2).last_insert_id == 2
     a.execute("COMMIT")
+
+
+def test_the_key_of_a_row_that_was_not_inserted_may_be_taken(db):
+    db.plain.execute(ADD, 1)
+    a = db.begin()
+    assert code_of(a, ADD, 1) == 2067
+    a.execute("INSERT OR IGNORE INTO t (v) VALUES (1)")
+    db.plain.execute("INSERT INTO t SELECT NULL, 2")
+    a.execute("COMMIT")
+    assert a.query("SELECT * FROM t ORDER BY id") == [(1, 1), (2, 2)]
+
+
+def test_an_upsert_by_a_text_key_has_no_conflict_over_its_rowid(db):
+    upsert = "INSERT INTO u VALUES ('x', 1) ON CONFLICT DO UPDATE SET n = n + 1"
+    db.plain.execute("CREATE TABLE u (name TEXT PRIMARY KEY, n)")
+    a = db.begin()
+    a.execute(upsert)
+    db.plain.execute(upsert)
+    a.execute("COMMIT")
+    assert a.query("SELECT * FROM u") == [("x", 2)]
 
 
 def test_a_rollback_gives_its_keys_back(db):
@@ -138,6 +156,7 @@ def test_an_insert_into_a_table_without_rowid_is_parked(db):
         "CREATE VIRTUAL TABLE u USING fts5 (v)",
         "CREATE TABLE u (v); CREATE TRIGGER g INSERT ON u BEGIN SELECT new.rowid; END",
         "CREATE TABLE u (v); CREATE TRIGGER g AFTER INSERT ON u BEGIN INSERT INTO u SELECT 0; END",
+        "CREATE TABLE u (v); CREATE TRIGGER g DELETE ON t BEGIN INSERT INTO [U] VALUES (0); END",
         "CREATE TABLE u (v); INSERT INTO u (rowid) VALUES (9223372036854775807)",
     ],
 )

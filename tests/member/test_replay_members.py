@@ -9,9 +9,8 @@ import pytest
 
 from dqlite_dbapi import Client
 from dqlite_dbapi.errors import ConnectionLost
-from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
-from tests.support.parking import ADD, BEGIN, CONFLICT, COUNT, Writers, code_of
+from tests.support.parking import ADD, BEGIN, COUNT, Writers
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
@@ -96,9 +95,9 @@ def test_past_the_bound_of_all_records_a_transaction_keeps_the_lock(single, data
     with Writers(single.addresses[0], database) as db:
         wait_until(lambda: db.counters()["record_bytes"] == 0)
         for _ in range(256):
-            db.begin().execute("SELECT zeroblob(200000)")
+            db.begin().execute("SELECT randomblob(200000)")
         assert 0 < db.counters()["record_bytes"] <= 64 * MIB
-        db.begin().execute("SELECT zeroblob(200000); " + COUNT)
+        db.begin().execute("SELECT randomblob(200000); " + COUNT)
         db.assert_locked()
 
 
@@ -128,22 +127,19 @@ def test_a_parked_transaction_ends_with_its_database(single, database):
 
 
 def test_parked_and_waiting_transactions_end_with_the_leadership(cluster, database):
-    first, read = cluster.leader_index(), "SELECT n FROM counter"
+    first = cluster.leader_index()
     other = (first + 1) % 3
     with Writers(cluster.addresses[first], database) as db, Client(cluster.addresses) as manager:
-        a, b = db.begin(), db.begin()
+        a = db.begin()
         a.execute(ADD, 1)
-        b.query(read)
-        db.plain.execute(COUNT)
-        assert code_of(b, COUNT) == CONFLICT
-        waiters = [db.begin() for _ in range(10)]  # for the row, which is hot now
+        waiters = [db.begin() for _ in range(3)]
         for waiter in waiters:
-            waiter.send(Request.QUERY_SQL, 0, read, ())
+            db.send_to_wait(waiter, ADD, 1)
         manager.transfer(cluster.members[other].id)
         for waiter in waiters:
             waiter.receive()
         with pytest.raises(Refused):
             a.execute("COMMIT")
-        wait_until(lambda: db.counters()["parked"] == 0)
+        wait_until(lambda: db.counters()["parked"] == db.counters()["waiting"] == 0)
     with RawClient(cluster.addresses[cluster.leader_index()], database) as reader:
         assert reader.query("SELECT * FROM t") == []

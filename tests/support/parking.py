@@ -7,6 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from dqlite_dbapi.wire.constants import Request
+from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
 BEGIN = "BEGIN /*concurrent*/ DEFERRED"
@@ -48,6 +50,12 @@ class Writers(ExitStack):
         """Fail unless the holder keeps the lock."""
         assert code_of(self.open(_HASTY), "INSERT INTO other VALUES (0)") == BUSY
 
+    def send_to_wait(self, client: RawClient, sql: str, *params: object) -> None:
+        """Send a statement, and return when it waits for another concurrent transaction."""
+        before = self.counters()["waiting"]
+        client.send(Request.QUERY_SQL, 0, sql, params)
+        wait_until(lambda: self.counters()["waiting"] > before)
+
     def counters(self) -> dict[str, int]:
         """Return those of the member."""
         found: dict[str, int] = json.loads(self.ask_member("SELECT dqlite_concurrent()"))
@@ -58,6 +66,13 @@ class Writers(ExitStack):
         with RawClient(self.address) as client:
             found: str = client.read_copy("", sql, *params)[0][0]
         return found
+
+
+def rows_of(client: RawClient) -> list[tuple[object, ...]]:
+    """Return the answer to `send_to_wait`."""
+    found: list[tuple[object, ...]] = []
+    client.read_part(found)
+    return found
 
 
 def code_of(client: RawClient, sql: str, *params: object) -> int:

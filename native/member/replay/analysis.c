@@ -1,9 +1,11 @@
-/* Finds out whether a statement can be replayed, and what it becomes if the member has to choose its keys.
+/* Finds out whether a statement can be replayed, which tables it reads and writes, and what it becomes if the member has to choose its keys.
  *
- * The statement is compiled once more for that, while the authorizer tells what it uses. The connection keeps the result until the
+ * The statement is compiled once more, as an EXPLAIN, while the authorizer tells what it uses. The connection keeps the result until the
  * schema changes. Only threads of the pool do this work.
  */
 #include "inside.h"
+
+#define UNSAFE "it uses a function or a virtual table that cannot be replayed"
 
 enum {
 	MOST_KEPT = 64,             /* analyses of a connection */
@@ -15,17 +17,18 @@ static __thread struct {
 	bool is_unsafe;
 	char *table;        /* into which it inserts */
 	bool inserts_again; /* into that table, by a trigger */
+	bool is_upsert, counts_changes, names_rowid;
+	names written;      /* all tables */
 	names updated;      /* columns of that table, by triggers */
 } seen;
 
-static const char *text_at(sqlite3_stmt *row, int column)
+const char *text_at(sqlite3_stmt *row, int column)
 {
 	const char *text = (const char *)sqlite3_column_text(row, column);
 	return text == NULL ? "" : text;
 }
 
-/* Return whether `visit` has got all rows. */
-static bool each_row(sqlite3 *db, const char *sql, void (*visit)(sqlite3_stmt *row, void *arg), void *arg)
+bool each_row(sqlite3 *db, const char *sql, void (*visit)(sqlite3_stmt *row, void *arg), void *arg)
 {
 	sqlite3_stmt *query = NULL;
 	int rc = sql == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(db, sql, -1, &query, NULL);
@@ -42,11 +45,7 @@ static bool each_row(sqlite3 *db, const char *sql, void (*visit)(sqlite3_stmt *r
 static bool is_for_search(const char *function)
 {
 	static const char *const all[] = { "bm25", "highlight", "match", "matchinfo", "offsets", "snippet", NULL };
-	const char *const *name = all;
-	while (*name != NULL && strcmp(*name, function) != 0) {
-		name++;
-	}
-	return *name != NULL || begins_with(function, "fts5") || begins_with(function, "rtree");
+	return is_one_of(function, all) || begins_with(function, "fts5") || begins_with(function, "rtree");
 }
 
 static void note_function(sqlite3_stmt *row, void *catalog)
@@ -79,6 +78,7 @@ static void note_definition(sqlite3_stmt *row, void *known)
 	if (is_virtual || (begins_with(sql, "CREATE TRIGGER") && runs_before_insert(sql))) {
 		add_name(&catalog->unkeyed_tables, table);
 	}
+	find_insert_targets(sql, &catalog->trigger_tables);
 }
 
 /* Free the list from `*place` on. */
@@ -97,6 +97,10 @@ static void forget_tables(struct catalog *catalog)
 	free_analyses(&catalog->analyses);
 	free_names(&catalog->unsafe_tables);
 	free_names(&catalog->unkeyed_tables);
+	free_names(&catalog->trigger_tables);
+	for (struct written_table *t; (t = catalog->written_tables) != NULL; sqlite3_free(t)) {
+		catalog->written_tables = t->next;
+	}
 	catalog->has_tables = false;
 }
 
@@ -186,7 +190,14 @@ static void analyze_insert(struct connection *c, struct analysis *a)
 		bool is_whole = sqlite3_str_errcode(t.columns.of_key) == SQLITE_OK && sqlite3_str_errcode(t.columns.stored) == SQLITE_OK;
 		a->rewritten = is_whole ? rewrite_insert(a->text, &t.columns) : NULL;
 	}
-	a->is_replayable &= is_known && !t.has_unsafe_default && (!has_rowid || a->rewritten != NULL);
+	if (!is_known || t.has_unsafe_default) {
+		a->obstacle = UNSAFE;
+	} else if (has_rowid && (a->rewritten == NULL || has_name(catalog->trigger_tables, a->table))) {
+		a->obstacle = "the keys of one of its INSERTs cannot be reserved";
+	}
+	/* The client cannot tell whether an upsert has inserted, and has another key for its row. */
+	const struct written_table *table = describe_table(c, a->table);
+	a->hides_last_key = seen.is_upsert && table != NULL && table->primary_key != 0;
 	sqlite3_free(sql);
 	free_names(&t.columns.of_key);
 	free_names(&t.columns.stored);
@@ -203,6 +214,12 @@ static void observe(struct connection *c, int action, const char *a, const char 
 	} else if (action == SQLITE_READ || action == SQLITE_INSERT || action == SQLITE_UPDATE || action == SQLITE_DELETE) {
 		seen.is_unsafe |= has_name(catalog->unsafe_tables, a) || begins_with(a, "pragma_");
 	}
+	if ((action == SQLITE_INSERT || action == SQLITE_UPDATE || action == SQLITE_DELETE) && !has_name(seen.written, a)) {
+		add_name(&seen.written, a);
+	}
+	seen.is_upsert |= action == SQLITE_UPDATE && trigger == NULL && sqlite3_stricmp(a, seen.table) == 0;
+	seen.counts_changes |= action == SQLITE_FUNCTION && sqlite3_stricmp(b, "changes") == 0;
+	seen.names_rowid |= action == SQLITE_READ && sqlite3_stricmp(b, "ROWID") == 0;
 	if (action == SQLITE_INSERT && trigger == NULL && seen.table == NULL) {
 		seen.table = sqlite3_mprintf("%s", a);
 		seen.is_unsafe |= seen.table == NULL;
@@ -210,6 +227,19 @@ static void observe(struct connection *c, int action, const char *a, const char 
 		seen.inserts_again |= sqlite3_stricmp(a, seen.table) == 0;
 	} else if (action == SQLITE_UPDATE && trigger != NULL && sqlite3_stricmp(a, seen.table) == 0) {
 		add_name(&seen.updated, b);
+	}
+}
+
+/* The EXPLAIN of a write resets changes(). */
+static void analyze_footprint(struct connection *c, struct reads *reads, sqlite3_stmt *operations)
+{
+	*reads = (struct reads){ .is_incomplete = operations == NULL || seen.counts_changes, .names_rowid = seen.names_rowid };
+	if (!reads->is_incomplete) {
+		find_reads(operations, reads);
+	}
+	const char *written = sqlite3_str_value(seen.written);
+	for (int at = 0; at < sqlite3_str_length(seen.written); at += (int)strlen(written + at) + 1) {
+		reads->is_incomplete |= describe_table(c, written + at) == NULL;
 	}
 }
 
@@ -221,15 +251,19 @@ static struct analysis *new_analysis(struct connection *c, const char *text, boo
 	}
 	sqlite3_stmt *trial = NULL;
 	memset(&seen, 0, sizeof seen);
+	char *explain = sqlite3_mprintf("EXPLAIN %s", skip_blanks(text));
 	c->run->observer = observe;
-	int rc = sqlite3_prepare_v2(c->db, text, -1, &trial, NULL);
+	int rc = explain == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(c->db, explain, -1, &trial, NULL);
 	c->run->observer = NULL;
+	*a = (struct analysis){ .obstacle = rc == SQLITE_OK && !seen.is_unsafe ? NULL : UNSAFE, .table = seen.table };
+	analyze_footprint(c, &a->reads, trial);
 	sqlite3_finalize(trial);
-	*a = (struct analysis){ .is_replayable = rc == SQLITE_OK && !seen.is_unsafe, .table = seen.table };
+	sqlite3_free(explain);
 	strcpy(a->text, text);
 	if (rc == SQLITE_OK && a->table != NULL && !is_read) { /* an R-tree compiles INSERTs whenever it connects */
 		analyze_insert(c, a);
 	}
+	free_names(&seen.written);
 	free_names(&seen.updated);
 	if (c->code != 0) { /* it was cancelled, or memory is short */
 		free_analyses(&a);

@@ -3,9 +3,12 @@
 #define DQLITE_MEMBER_REPLAY_INSIDE_H
 
 #include "engine.h"
+#include "order.h"
 #include "replay.h"
 
-enum { MOST_TABLES = 32 }; /* in which a transaction reserves keys */
+#define TOO_LARGE "it is too large to replay"
+#define HAS_FAILED "one of its statements has failed, or was not read to its end"
+
 enum { NS_PER_MS = 1000000 };
 
 enum phase {
@@ -16,7 +19,7 @@ enum phase {
 	HAS_CONFLICT /* until the client sends ROLLBACK */
 };
 
-/* A statement in the record. Then come its values, their types, its text, and what it has generated and answered. */
+/* A statement in the record. Then come its values, their types, its text, and what it has generated, and the digest of its answer. */
 struct entry {
 	size_t size; /* with all that; 0 until the statement has ended */
 	size_t values_size, value_count, text_size;
@@ -29,6 +32,7 @@ struct record {
 	size_t size, room;
 	size_t complete; /* bytes of the statements that have ended as a replay can repeat it */
 	size_t at;       /* how far the replay is */
+	uint64_t digest; /* of what the running statement has answered */
 	bool differs;    /* the replay has got another answer */
 };
 
@@ -38,7 +42,9 @@ typedef sqlite3_str *names;
 /* What is known of a statement's text, for one schema. */
 struct analysis {
 	struct analysis *next;
-	bool is_replayable;
+	const char *obstacle; /* why it cannot be replayed; NULL if it can */
+	struct reads reads;
+	bool hides_last_key;  /* last_insert_rowid() tells nothing after it */
 	char *table;          /* into which it inserts, if it has `rewritten` */
 	char *rewritten;      /* the INSERT with keys that the member chooses; NULL without one */
 	sqlite3_stmt *lookup; /* of that table's keys */
@@ -52,16 +58,31 @@ struct catalog {
 	names unsafe_functions; /* that a replay must not call */
 	names unsafe_tables;    /* the same for virtual tables */
 	names unkeyed_tables;   /* whose keys the member cannot choose */
+	names trigger_tables;   /* into which triggers insert */
+	struct written_table *written_tables;
 	struct analysis *analyses;
 };
 
-/* The keys of new rows: see keys.c. */
+/* The keys of the running INSERT: see keys.c. */
 struct keys {
-	struct replay_state *next; /* whose transaction has reserved some, too */
-	int count;
-	struct { uint64_t table; sqlite3_int64 highest; } reserved[MOST_TABLES];
-	bool has_looked;           /* the running INSERT, for the highest key */
-	sqlite3_int64 highest;     /* INT64_MIN: there is none */
+	bool has_looked;            /* for the highest key */
+	sqlite3_int64 highest;      /* NO_KEY: there is none */
+	sqlite3_int64 first_chosen; /* ALL_KEYS: the member has chosen none */
+};
+
+/* The running request, and the state before it: see waits.c. */
+struct request {
+	struct request_call call; /* its `request` is NULL once the client has got an answer, or a part of one */
+	struct cursor body;
+	uint64_t first_word;      /* of that, which statements/many.c overwrites */
+	size_t record_size;
+	sqlite3_int64 last_key, changes;
+	bool was_concurrent;      /* the transaction */
+	bool has_run;             /* one of its statements */
+	bool has_released;        /* the locks of a transaction that it has ended */
+	bool is_refused;          /* its first statement, which has to wait */
+	enum wait_reason reason;
+	uint64_t lock;
 };
 
 /* Of the open concurrent transaction. */
@@ -69,6 +90,11 @@ struct transaction {
 	enum phase phase;
 	struct record record;
 	long long cost;      /* ns of processor time that its statements have taken */
+	long long delay;     /* ms, for which it has waited for transactions that kept the write lock */
+	sqlite3_int64 time;  /* that replayed statements get in place of an earlier one */
+	bool has_told_time;  /* so that a replay cannot change it */
+	bool is_immediate;   /* without the option, it would have taken the write lock at its BEGIN */
+	bool has_stopped_waiting; /* for other concurrent transactions, since one wait has lasted to its limit */
 	bool has_written;
 	bool was_parked;
 	bool is_long;        /* the event loop has given up its replay */
@@ -84,17 +110,21 @@ struct replay_state {
 	struct transaction transaction;
 	struct catalog catalog;
 	struct keys keys;
-	struct analysis *rewritten;     /* of the running statement, if that is a rewritten INSERT */
+	struct order order;
+	struct request request;
+	struct waiter *waiter;          /* NULL unless that request waits, or has waited */
+	struct analysis *analysis;      /* of the running statement; NULL without one */
+	bool is_rewritten;              /* that is a rewritten INSERT */
+	const char *_Atomic obstacle;   /* why the open transaction keeps the write lock, if it began as a concurrent one */
 	bool is_recorded;               /* the running statement is being recorded or replayed */
 	sqlite3_int64 time;             /* of that */
-	int row_locks;                  /* that it holds or waits for */
 	bool has_own_functions;         /* those of functions.c */
 	sqlite3_int64 repeated_changes; /* rows that replays have changed */
 	char conflict[sizeof ((struct connection *)NULL)->text]; /* the message of the last one */
 };
 
 extern struct counters {
-	atomic_llong parked, record_bytes;                     /* now */
+	atomic_llong parked, waiting, record_bytes;           /* now */
 	atomic_llong replays, replayed_statements, conflicts; /* since the start */
 } concurrent_counters;
 
@@ -111,6 +141,9 @@ static inline const char *text_of_entry(const struct entry *e)
 /* analysis.c */
 /* NULL if that fails, or would take long and this is the event loop. It lasts until the next call. */
 struct analysis *analyze(struct connection *c, sqlite3_stmt *statement);
+const char *text_at(sqlite3_stmt *row, int column);
+/* Return whether `visit` has got all rows. */
+bool each_row(sqlite3 *db, const char *sql, void (*visit)(sqlite3_stmt *row, void *arg), void *arg);
 void free_catalog(struct catalog *catalog);
 /* Of the version that the next statement will see. */
 uint32_t schema_cookie(struct connection *c);
@@ -124,9 +157,6 @@ int replace_functions(struct connection *c);
 int add_key_function(struct connection *c);
 /* The statement for `lookup`; NULL after an error. */
 sqlite3_stmt *compile_lookup(sqlite3 *db, const char *table, bool is_autoincrement);
-/* Whether the transaction of another connection has reserved keys of the table. */
-bool has_reserved_keys(struct connection *c, const char *table);
-void release_keys(struct replay_state *r);
 
 /* names.c */
 void add_name(names *list, const char *name);
@@ -134,12 +164,15 @@ bool has_name(names list, const char *name);
 void free_names(names *list);
 bool begins_with(const char *text, const char *start);
 uint64_t hash_of(const char *bytes, size_t size);
+uint64_t hash_of_name(const char *name);
 
 /* parking.c */
 /* Roll back, and leave an empty transaction open. */
 void empty_transaction(struct connection *c);
 /* Let only the record have the transaction. If that is not possible, return false; it is an ordinary one then. */
 bool park(struct connection *c);
+/* A transaction that has kept the write lock is about to pass it on. */
+void note_delay(struct connection *holder);
 
 /* record.c. In a replay, the last three compare with the record, or take from it. */
 void record_statement(struct connection *c, sqlite3_stmt *statement, const char *text);
@@ -148,11 +181,16 @@ void record_row(struct connection *c, sqlite3_stmt *statement);
 void record_end(struct connection *c, sqlite3_stmt *statement, int rc);
 /* The running statement has generated a value, such as a random one. */
 void record_value(struct connection *c, char kind, void *value, size_t size);
+/* Whether all records and footprints together may grow by so many bytes; whether one record is half full. */
+bool may_record(size_t more);
+bool is_half_full(const struct record *record);
 /* Whether the replay has to fail. */
 bool has_difference(const struct record *record);
 
 /* replay.c: run a parked transaction again. False if the event loop cannot; after a conflict, the running statement is refused. */
 bool replay(struct connection *c);
+/* Let all statements but ROLLBACK fail from now on. SQLite's transaction is empty. */
+void end_by_conflict(struct connection *c, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* rewrite.c */
 /* Of a table with a rowid. */
@@ -165,23 +203,45 @@ struct columns {
 char *rewrite_insert(const char *sql, const struct columns *columns);
 /* Whether a text of SQL has one of the names; whether a CREATE TRIGGER is for the time before an INSERT. */
 bool mentions(const char *sql, names list);
+bool mentions_name(const char *sql, const char *name);
 bool runs_before_insert(const char *sql);
+/* Add the tables into which a text inserts. */
+void find_insert_targets(const char *sql, names *tables);
+/* Whether a statement is an INSERT with VALUES; whether it has so many that the rewritten one would be slow. */
+bool inserts_values(const char *sql);
+bool inserts_many_rows(const char *sql);
 
-/* row_locks.c */
-/* That statement has got another answer in a replay. Any thread may call this. */
-void note_conflict(struct connection *c, const struct entry *e);
-/* The transaction has ended or failed, or the connection is being closed. */
-void release_rows(struct connection *c);
-
-/* transaction.c */
-void set_phase(struct connection *c, enum phase phase);
-/* The transaction is an ordinary one from now on, or from the end of its replay. */
-void keep_lock(struct connection *c);
-/* Free the record and the keys. */
-void end_concurrent(struct connection *c, enum phase next);
+/* statement.c */
 /* Decide whether a statement can be replayed, and replace an INSERT by the rewritten one. False if the event loop cannot. */
 bool choose_statement(struct connection *c, sqlite3_stmt **statement);
 /* The connection's statement for a text; NULL after an error, and in the event loop unless it was kept. */
 sqlite3_stmt *statement_for(struct connection *c, const char *sql);
+
+/* transaction.c */
+/* Give the connection this layer's part; NULL if that is not possible. */
+struct replay_state *replay_state_of(struct connection *c);
+/* Whether its names may mean something else than to other connections. */
+bool has_own_names(struct connection *c);
+void set_phase(struct connection *c, enum phase phase);
+/* Whether it was promised the write lock in case it cannot be replayed, and does not have it yet. */
+bool lacks_promised_lock(struct connection *c);
+/* The transaction is an ordinary one from now on, or from the end of its replay. `obstacle` tells users why. */
+void keep_lock(struct connection *c, const char *obstacle);
+/* The same, but one that lacks the lock keeps its record, which is complete, until it has that. */
+void stop_parking(struct connection *c, const char *obstacle);
+/* Free the record. */
+void end_concurrent(struct connection *c, enum phase next);
+/* Forget the transaction if SQLite has ended it. */
+void notice_end(struct connection *c);
+
+/* waits.c */
+/* Whether the statement that is about to run has to wait. If so it is refused, and its request runs again later. */
+bool waits_before(struct connection *c, enum wait_reason reason, uint64_t table);
+/* libdqlite has answered. Return whether the request has to wait, and runs again in place of that. */
+bool repeats_request(struct connection *c);
+/* The client gets the answer, or the connection is being closed. */
+void end_request(struct connection *c);
+/* Whether a request in its database waits with FOR_RESERVED_KEY. */
+bool has_waiter_for_keys(const struct connection *c);
 
 #endif

@@ -1,14 +1,7 @@
 /* Chooses the keys of new rows, so that none is given twice while transactions are parked, and a replay gets the same again. */
 #include "inside.h"
 
-#include <pthread.h>
-
 enum { HIGHEST, COUNTER, IS_TAKEN }; /* the columns of a lookup */
-#define NO_KEY INT64_MIN
-
-/* Of the list, and of what its transactions have reserved. */
-static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static struct replay_state *reservers;
 
 sqlite3_stmt *compile_lookup(sqlite3 *db, const char *table, bool is_autoincrement)
 {
@@ -25,82 +18,6 @@ sqlite3_stmt *compile_lookup(sqlite3 *db, const char *table, bool is_autoincreme
 	return lookup;
 }
 
-static sqlite3_int64 higher(sqlite3_int64 a, sqlite3_int64 b)
-{
-	return a > b ? a : b;
-}
-
-/* --- reservations --------------------------------------------------------------------------------- */
-
-static int place_of(const struct keys *keys, uint64_t table)
-{
-	int i = 0;
-	while (i < keys->count && keys->reserved[i].table != table) {
-		i++;
-	}
-	return i;
-}
-
-static void reserve(struct connection *c, const char *name, sqlite3_int64 key)
-{
-	struct keys *keys = &c->replay->keys;
-	uint64_t table = hash_of(name, strlen(name));
-	int i = place_of(keys, table);
-	if (i == MOST_TABLES) {
-		keep_lock(c);
-		return;
-	}
-	pthread_mutex_lock(&lock);
-	if (keys->count == 0) {
-		keys->next = reservers;
-		reservers = c->replay;
-		atomic_fetch_add(&c->view->store->reservers, 1);
-	}
-	keys->reserved[i].highest = i == keys->count ? key : higher(key, keys->reserved[i].highest);
-	keys->reserved[i].table = table;
-	keys->count += i == keys->count;
-	pthread_mutex_unlock(&lock);
-}
-
-void release_keys(struct replay_state *r)
-{
-	if (r->keys.count == 0) {
-		return;
-	}
-	pthread_mutex_lock(&lock);
-	struct replay_state **place = &reservers;
-	while (*place != r) {
-		place = &(*place)->keys.next;
-	}
-	*place = r->keys.next;
-	r->keys.count = 0;
-	atomic_fetch_sub(&r->connection->view->store->reservers, 1);
-	pthread_mutex_unlock(&lock);
-}
-
-/* By the transactions of other connections. */
-static sqlite3_int64 highest_reserved(struct connection *c, const char *name)
-{
-	uint64_t table = hash_of(name, strlen(name));
-	sqlite3_int64 highest = NO_KEY;
-	pthread_mutex_lock(&lock);
-	for (struct replay_state *r = reservers; r != NULL; r = r->keys.next) {
-		int i = place_of(&r->keys, table);
-		if (i < r->keys.count && r != c->replay && r->connection->view->store == c->view->store) {
-			highest = higher(highest, r->keys.reserved[i].highest);
-		}
-	}
-	pthread_mutex_unlock(&lock);
-	return highest;
-}
-
-bool has_reserved_keys(struct connection *c, const char *table)
-{
-	return highest_reserved(c, table) != NO_KEY;
-}
-
-/* --- while an INSERT runs ------------------------------------------------------------------------- */
-
 static sqlite3_int64 key_at(sqlite3_stmt *lookup, int column)
 {
 	return sqlite3_column_type(lookup, column) == SQLITE_NULL ? NO_KEY : sqlite3_column_int64(lookup, column);
@@ -113,27 +30,28 @@ static int choose_key(struct connection *c, const struct analysis *insert, sqlit
 	int rc = keys->has_looked ? SQLITE_ROW : sqlite3_step(insert->lookup);
 	if (!keys->has_looked && rc == SQLITE_ROW) {
 		sqlite3_int64 stored = higher(key_at(insert->lookup, HIGHEST), key_at(insert->lookup, COUNTER));
-		keys->highest = higher(keys->highest, higher(stored, highest_reserved(c, insert->table)));
+		keys->highest = higher(keys->highest, higher(stored, highest_reserved(c, hash_of_name(insert->table))));
 		keys->has_looked = true;
 	}
 	sqlite3_reset(insert->lookup);
 	*key = keys->highest == NO_KEY ? 1 : keys->highest == INT64_MAX ? NO_KEY : keys->highest + 1;
 	if (*key == NO_KEY) {
-		keep_lock(c);
+		keep_lock(c, "one of its tables has the highest possible key");
 	}
-	record_value(c, 'k', key, sizeof *key);
 	return rc;
 }
 
-/* A writer whose INSERT was not rewritten may have taken the key. OR REPLACE would delete its row. */
+/* The key of a row that was not inserted is not reserved, and a writer whose INSERT was not rewritten may take any. OR REPLACE would
+ * delete that writer's row. So the statement gets new keys from there on, and its answer differs if it inserts one.
+ */
 static int repeat_key(struct connection *c, const struct analysis *insert, sqlite3_int64 *key)
 {
 	record_value(c, 'k', key, sizeof *key);
 	sqlite3_bind_int64(insert->lookup, 1, *key);
 	int rc = sqlite3_step(insert->lookup);
-	c->replay->transaction.record.differs |= rc == SQLITE_ROW && sqlite3_column_int(insert->lookup, IS_TAKEN);
+	bool is_taken = rc == SQLITE_ROW && sqlite3_column_int(insert->lookup, IS_TAKEN);
 	sqlite3_reset(insert->lookup);
-	return rc;
+	return is_taken || c->replay->keys.has_looked ? choose_key(c, insert, key) : rc;
 }
 
 /* dqlite_key(value): the key of a new row for which the client has given that value. With NULL, SQLite chooses. */
@@ -141,10 +59,10 @@ static void key_for(sqlite3_context *context, int count, sqlite3_value **values)
 {
 	(void)count;
 	struct connection *c = sqlite3_user_data(context);
-	const struct analysis *insert = c->replay->rewritten;
+	const struct analysis *insert = c->replay->analysis;
 	sqlite3_int64 key = NO_KEY;
 	sqlite3_result_value(context, values[0]);
-	if (insert == NULL) {
+	if (!c->replay->is_rewritten) {
 		return;
 	}
 	if (sqlite3_value_numeric_type(values[0]) != SQLITE_NULL) { /* it converts a text as SQLite will */
@@ -155,14 +73,15 @@ static void key_for(sqlite3_context *context, int count, sqlite3_value **values)
 			sqlite3_result_error_code(context, rc);
 			return;
 		}
+		if (phase_of(c) == IS_RECORDING) {
+			record_value(c, 'k', &key, sizeof key);
+		}
 		if (key != NO_KEY) {
+			c->replay->keys.first_chosen = lower(c->replay->keys.first_chosen, key);
 			sqlite3_result_int64(context, key);
 		}
 	}
 	c->replay->keys.highest = higher(c->replay->keys.highest, key);
-	if (phase_of(c) == IS_RECORDING) {
-		reserve(c, insert->table, key);
-	}
 }
 
 int add_key_function(struct connection *c)

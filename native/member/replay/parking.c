@@ -2,9 +2,10 @@
 #include "inside.h"
 
 /* A holder may be idle for so many times as long as its replay would take. So replays add a bounded share to the time for which it
- * would have held the lock anyway, however many statements it has.
+ * would have held the lock anyway, however many statements it has. It may also be idle for as long as it has waited for transactions
+ * that keep the lock, or it would wait for those again before each statement.
  */
-enum { PATIENCE = 4, MOST_PATIENCE_MS = 50 };
+enum { PATIENCE = 4, MOST_PATIENCE_MS = 50, MAX_DELAY_MS = 500 };
 
 /* The open transaction keeps the limit for idle ones running, and is what the client expects. If SQLite cannot read a page for the
  * rollback, it drops its cache instead; so the event loop need not wait for the disk.
@@ -35,12 +36,26 @@ static bool defers_foreign_keys(struct connection *c)
 	return is_on;
 }
 
+/* The store gets pages when SQLite's cache is full. Pages that were only read do not count: the next commit would drop them anyway. */
+static bool has_many_pages(struct connection *c)
+{
+	if (is_large_transaction(c) && is_event_loop()) {
+		begin_freeing();
+		sqlite3_db_release_memory(c->db);
+		end_freeing();
+	}
+	return sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE && (changed_pages(c->view) > 0 || is_large_transaction(c));
+}
+
 bool park(struct connection *c)
 {
 	struct transaction *t = &c->replay->transaction;
-	bool is_large = changed_pages(c->view) > 0 || is_large_transaction(c); /* the store gets pages when SQLite's cache is full */
-	if (t->record.size != t->record.complete || is_large || (!t->was_parked && defers_foreign_keys(c))) {
-		keep_lock(c);
+	const struct order *o = &c->replay->order;
+	const char *obstacle = t->record.size != t->record.complete ? HAS_FAILED
+			       : has_many_pages(c) || o->held.table_count == MAX_TABLES ? TOO_LARGE
+			       : !t->was_parked && defers_foreign_keys(c) ? "its connection has PRAGMA defer_foreign_keys" : NULL;
+	if (obstacle != NULL) {
+		keep_lock(c, obstacle);
 		return false;
 	}
 	t->was_parked = true;
@@ -60,6 +75,18 @@ static void park_if_idle(struct raft_timer *timer)
 	}
 }
 
+void note_delay(struct connection *holder)
+{
+	const queue *waiting = &holder->leader->db->pending_queue;
+	long long held = now_ms() - holder->run->writing.since;
+	for (queue *link = waiting->next; held > 0 && link != waiting; link = link->next) {
+		struct connection *c = connection_for(QUEUE_DATA(link, struct exec, queue));
+		if (phase_of(c) != IS_ORDINARY) {
+			c->replay->transaction.delay += held;
+		}
+	}
+}
+
 /* By a timer even if the time is over, since libdqlite is in the middle of something. */
 void schedule_parking(struct connection *holder)
 {
@@ -67,7 +94,8 @@ void schedule_parking(struct connection *holder)
 	if (phase_of(holder) == IS_RECORDING && can_write_log()) {
 		long long patience = PATIENCE * r->transaction.cost / NS_PER_MS;
 		long long idle = now_ms() - atomic_load(&holder->run->writing.answered_at);
-		patience = patience < MOST_PATIENCE_MS ? patience : MOST_PATIENCE_MS;
+		bool would_reserve = !r->transaction.was_parked && has_waiter_for_keys(holder); /* that one would never get its turn */
+		patience = lower(patience, MOST_PATIENCE_MS) + (would_reserve ? MAX_DELAY_MS : lower(r->transaction.delay, MAX_DELAY_MS));
 		raft_timer_stop(member_raft(), &r->timer);
 		raft_timer_start(member_raft(), &r->timer, patience > idle ? (uint64_t)(patience - idle) : 0, 0, park_if_idle);
 	}

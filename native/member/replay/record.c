@@ -1,8 +1,10 @@
-/* The record of a concurrent transaction: its statements, their values, what they have generated, and their answers.
+/* The record of a concurrent transaction: its statements, their values, what they have generated, and a digest of each answer.
  *
  * A replay makes the same calls as the first run. What the one has appended, the other compares, byte by byte.
  */
 #include "inside.h"
+
+#include <sys/random.h>
 
 enum {
 	MOST_BYTES = 256 << 10,   /* of a record */
@@ -28,6 +30,17 @@ void free_record(struct record *record)
 	*record = (struct record){ 0 };
 }
 
+bool may_record(size_t more)
+{
+	long long all = atomic_load(&concurrent_counters.record_bytes) + (long long)more;
+	return all <= MOST_OF_ALL && all <= memory_for_statements() / SHARE_OF_MEMORY;
+}
+
+bool is_half_full(const struct record *record)
+{
+	return record->size > MOST_BYTES / 2;
+}
+
 /* SQLite's memory counts as the member's: see statements/memory.c. */
 static bool make_room(struct record *record, size_t size)
 {
@@ -35,11 +48,9 @@ static bool make_room(struct record *record, size_t size)
 	while (room < record->size + size && room <= MOST_BYTES) {
 		room *= 2;
 	}
-	long long more = (long long)(room - record->room), all = atomic_load(&concurrent_counters.record_bytes) + more;
-	bool is_allowed = room <= MOST_BYTES && all <= MOST_OF_ALL && all <= memory_for_statements() / SHARE_OF_MEMORY;
-	char *bytes = is_allowed ? sqlite3_realloc64(record->bytes, room) : NULL;
+	char *bytes = room <= MOST_BYTES && may_record(room - record->room) ? sqlite3_realloc64(record->bytes, room) : NULL;
 	if (bytes != NULL) {
-		atomic_fetch_add(&concurrent_counters.record_bytes, more);
+		atomic_fetch_add(&concurrent_counters.record_bytes, (long long)(room - record->room));
 		record->bytes = bytes;
 		record->room = room;
 	}
@@ -53,7 +64,7 @@ static void append(struct connection *c, const void *bytes, size_t size)
 		return;
 	}
 	if (bytes == NULL || (size > record->room - record->size && !make_room(record, size))) {
-		keep_lock(c);
+		keep_lock(c, TOO_LARGE);
 		return;
 	}
 	memcpy(record->bytes + record->size, bytes, size);
@@ -71,16 +82,35 @@ static void append_or_compare(struct connection *c, const void *bytes, size_t si
 	}
 }
 
-static void record_number(struct connection *c, char kind, sqlite3_int64 number)
+/* The secret keeps clients from finding two answers with one digest. */
+static uint64_t secret;
+
+__attribute__((constructor)) static void choose_secret(void)
 {
-	char bytes[1 + sizeof number] = { kind };
-	memcpy(bytes + 1, &number, sizeof number);
-	append_or_compare(c, bytes, sizeof bytes);
+	if (getrandom(&secret, sizeof secret, GRND_NONBLOCK) != sizeof secret) {
+		secret = mix_bits((uintptr_t)&secret);
+	}
 }
 
-static void record_text(struct connection *c, const char *text)
+static void digest_number(struct record *record, sqlite3_int64 number)
 {
-	append_or_compare(c, text, text == NULL ? 1 : strlen(text) + 1);
+	record->digest = mix_bits((record->digest + secret) ^ (uint64_t)number);
+}
+
+/* NULL: SQLite has no memory for the value. */
+static void digest_bytes(struct record *record, const void *bytes, size_t size)
+{
+	digest_number(record, (sqlite3_int64)size);
+	for (size_t at = 0; bytes != NULL && at < size; at += WORD) {
+		sqlite3_int64 word = 0;
+		memcpy(&word, (const char *)bytes + at, size - at < WORD ? size - at : WORD);
+		digest_number(record, word);
+	}
+}
+
+static void digest_text(struct record *record, const char *text)
+{
+	digest_bytes(record, text, text == NULL ? 0 : strlen(text));
 }
 
 void record_statement(struct connection *c, sqlite3_stmt *statement, const char *text)
@@ -106,7 +136,8 @@ void record_value(struct connection *c, char kind, void *value, size_t size)
 	if (!c->replay->is_recorded) {
 		return;
 	}
-	record_number(c, kind, (sqlite3_int64)size);
+	append_or_compare(c, &kind, 1);
+	append_or_compare(c, &size, sizeof size);
 	if (phase_of(c) == IS_REPLAYING && !record->differs && size <= record->size - record->at) {
 		memcpy(value, record->bytes + record->at, size);
 	}
@@ -115,19 +146,17 @@ void record_value(struct connection *c, char kind, void *value, size_t size)
 
 void record_row(struct connection *c, sqlite3_stmt *statement)
 {
+	struct record *record = &c->replay->transaction.record;
 	for (int i = 0; i < sqlite3_column_count(statement); i++) {
-		char type = (char)sqlite3_column_type(statement, i);
+		int type = sqlite3_column_type(statement, i);
+		digest_number(record, type);
 		if (type == SQLITE_TEXT || type == SQLITE_BLOB) {
-			int size = sqlite3_column_bytes(statement, i);
-			const void *bytes = size > MOST_BYTES ? NULL
-					    : type == SQLITE_TEXT ? sqlite3_column_text(statement, i) : sqlite3_column_blob(statement, i);
-			record_number(c, type, size);
-			append_or_compare(c, bytes, (size_t)size);
+			const void *bytes = type == SQLITE_TEXT ? sqlite3_column_text(statement, i) : sqlite3_column_blob(statement, i);
+			digest_bytes(record, bytes, (size_t)sqlite3_column_bytes(statement, i));
 		} else if (type == SQLITE_FLOAT) {
-			append_or_compare(c, &type, 1);
-			append_or_compare(c, &(double){ sqlite3_column_double(statement, i) }, sizeof(double));
+			digest_bytes(record, &(double){ sqlite3_column_double(statement, i) }, sizeof(double));
 		} else {
-			record_number(c, type, sqlite3_column_int64(statement, i));
+			digest_number(record, sqlite3_column_int64(statement, i));
 		}
 	}
 }
@@ -136,13 +165,15 @@ void record_row(struct connection *c, sqlite3_stmt *statement)
 void record_end(struct connection *c, sqlite3_stmt *statement, int rc)
 {
 	struct record *record = &c->replay->transaction.record;
-	record_number(c, 'e', rc);
-	record_text(c, rc == SQLITE_DONE ? "" : sqlite3_errmsg(c->db));
-	record_number(c, 'c', sqlite3_stmt_readonly(statement) ? 0 : sqlite3_changes64(c->db));
-	record_number(c, 'l', sqlite3_last_insert_rowid(c->db));
+	const struct analysis *a = c->replay->analysis;
+	digest_number(record, rc);
+	digest_text(record, rc == SQLITE_DONE ? "" : sqlite3_errmsg(c->db));
+	digest_number(record, sqlite3_stmt_readonly(statement) ? 0 : sqlite3_changes64(c->db));
+	digest_number(record, a != NULL && a->hides_last_key ? 0 : sqlite3_last_insert_rowid(c->db));
 	for (int i = 0; i < sqlite3_column_count(statement); i++) { /* the schema may change */
-		record_text(c, sqlite3_column_name(statement, i));
+		digest_text(record, sqlite3_column_name(statement, i));
 	}
+	append_or_compare(c, &record->digest, sizeof record->digest);
 	append(c, &(uint64_t){ 0 }, -record->size % WORD);
 	if (phase_of(c) == IS_RECORDING && c->code == 0 && (rc == SQLITE_DONE || (rc & 0xff) == SQLITE_CONSTRAINT)) {
 		((struct entry *)(record->bytes + record->complete))->size = record->size - record->complete;

@@ -4,6 +4,8 @@
  */
 #include "inside.h"
 
+#include <stdarg.h>
+
 #define CONFLICT_TEXT "could not serialize the transaction: "
 
 enum { MOST_HERE = 32 }; /* statements that the event loop replays */
@@ -32,7 +34,7 @@ static enum outcome run_entry(struct connection *c, const struct entry *e, sqlit
 	}
 	record->at = (size_t)(text_of_entry(e) + e->text_size - record->bytes);
 	record->differs = false;
-	c->replay->time = e->time;
+	c->replay->time = higher(e->time, c->replay->transaction.time);
 	sqlite3_set_last_insert_rowid(c->db, e->last_key);
 	c->run->handle = statement;
 	c->run->resumed_at = now_ms();
@@ -75,24 +77,53 @@ static enum outcome replay_all(struct connection *c, const struct entry **last)
 	return outcome;
 }
 
+/* A time that another commit has overtaken moves behind that one, unless an answer has told it. */
+static enum outcome replay_in_order(struct connection *c, const struct entry **last)
+{
+	struct transaction *t = &c->replay->transaction;
+	sqlite3_int64 before = t->time, later = t->has_told_time ? 0 : overtaking_time(c);
+	if (later == 0) {
+		return replay_all(c, last);
+	}
+	t->time = later + (later < system_time());
+	enum outcome outcome = replay_all(c, last);
+	if (outcome == IS_SAME) {
+		advance_times(c, t->time);
+		return outcome;
+	}
+	t->time = before;
+	if (outcome == IS_TOO_LONG || c->code != 0) {
+		return outcome;
+	}
+	t->has_told_time = true;
+	empty_transaction(c);
+	return replay_all(c, last);
+}
+
+void end_by_conflict(struct connection *c, const char *format, ...)
+{
+	va_list arguments;
+	va_start(arguments, format);
+	char *reason = sqlite3_vmprintf(format, arguments);
+	va_end(arguments);
+	c->code = 0;
+	refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "%s", reason == NULL ? "out of memory" : reason);
+	sqlite3_free(reason);
+	strcpy(c->replay->conflict, c->text); /* SQLAlchemy raises the error of the ROLLBACK TO that follows */
+	atomic_fetch_add(&concurrent_counters.conflicts, 1);
+	end_concurrent(c, HAS_CONFLICT);
+	end_footprint(c);
+}
+
 /* Any failure counts as a conflict. After another code, the client could not know what has become of its transaction. */
-static void end_by_conflict(struct connection *c, const struct entry *last)
+static void end_by_difference(struct connection *c, const struct entry *last)
 {
 	const char *text = last == NULL ? "BEGIN" : text_of_entry(last);
 	if (c->code == 0) {
-		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "another transaction has changed the result of: %s", text);
+		end_by_conflict(c, "another transaction has changed the result of: %s", text);
 	} else {
-		char reason[sizeof c->text];
-		strcpy(reason, c->text);
-		c->code = 0;
-		refuse(c, SQLITE_BUSY_SNAPSHOT, CONFLICT_TEXT "its replay has failed (%s) at: %s", reason, text);
+		end_by_conflict(c, "its replay has failed (%s) at: %s", c->text, text);
 	}
-	strcpy(c->replay->conflict, c->text); /* SQLAlchemy raises the error of the ROLLBACK TO that follows */
-	if (last != NULL) {
-		note_conflict(c, last);
-	}
-	atomic_fetch_add(&concurrent_counters.conflicts, 1);
-	end_concurrent(c, HAS_CONFLICT);
 }
 
 bool replay(struct connection *c)
@@ -105,7 +136,7 @@ bool replay(struct connection *c)
 	sqlite3_int64 changes = sqlite3_total_changes64(c->db);
 	set_phase(c, IS_REPLAYING);
 	t->cost = 0;
-	enum outcome outcome = replay_all(c, &last);
+	enum outcome outcome = replay_in_order(c, &last);
 	c->replay->repeated_changes += sqlite3_total_changes64(c->db) - changes;
 	c->commit->answer.tells = TELLS_PAGES;
 	if (outcome != IS_SAME) {
@@ -118,9 +149,9 @@ bool replay(struct connection *c)
 	}
 	atomic_fetch_add(&concurrent_counters.replays, 1);
 	if (outcome == DIFFERS && (c->code & 0xff) != SQLITE_INTERRUPT) { /* a cancelled one stays parked */
-		end_by_conflict(c, last);
+		end_by_difference(c, last);
 	} else if (outcome == IS_SAME && t->is_last_replay) {
-		keep_lock(c);
+		keep_lock(c, c->replay->obstacle);
 	}
 	return true;
 }

@@ -5,24 +5,29 @@
 #include "functions/functions.h"
 #include "statements/parking.h"
 
-/* transaction.c */
-/* For `parking_callbacks` and `statement_callbacks`. */
+/* statement.c: for `parking_callbacks`. */
 bool needs_replay(struct connection *c, sqlite3_stmt *statement);
 bool prepare_to_run(struct connection *c, sqlite3_stmt **statement);
+
+/* transaction.c */
+/* For `parking_callbacks` and `statement_callbacks`. */
 void note_compile_error(struct connection *c);
 int step_and_record(struct connection *c, sqlite3_stmt *statement);
-/* The others are for the event loop. The connection gets an answer; it is closed. */
-void note_response(struct connection *c);
+/* The others are for the event loop. libdqlite has an answer; false if the request waits, and gets another one later. */
+bool accepts_response(struct connection *c);
 void free_replay_state(struct connection *c);
 /* Whether the connection has an open transaction that only its record has. */
 bool is_parked(const struct connection *c);
+/* Why its concurrent transaction keeps the write lock; NULL if it has none that does. */
+const char *parking_obstacle(const struct connection *c);
 /* dqlite_concurrent(): a JSON object with the counters. */
 void describe_concurrent(sqlite3_context *context, int count, sqlite3_value **values);
 
-/* parking.c: for `parking_callbacks`. */
+/* order.c and parking.c: for `parking_callbacks`. */
+void note_overtaking(struct connection *c);
 void schedule_parking(struct connection *holder);
 
-/* row_locks.c; for the event loop */
+/* waits.c; for the event loop */
 /* A request that `pass` is about to give to libdqlite, with the other fields as its arguments. */
 struct request_call {
 	struct gateway *gateway;
@@ -33,8 +38,8 @@ struct request_call {
 	int (*pass)(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer,
 		    void (*respond)(struct handle *request, int status, uint8_t type, uint8_t schema));
 };
-/* Whether it has to wait for a hot row. If so, the call is made again later, or the request fails. */
-bool waits_for_row(struct connection *c, const struct request_call *call);
+/* Keep what it takes to make that call again. */
+void keep_request(struct connection *c, const struct request_call *call);
 void cancel_row_wait(sqlite3_int64 session);
 /* The client has gone. */
 void drop_row_wait(struct gateway *g);

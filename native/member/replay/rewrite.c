@@ -9,7 +9,8 @@
 
 #include <ctype.h>
 
-enum { MOST_NAME = 255, NO_KEY = -1, TWO_KEYS = -2 };
+enum { MAX_ROWS = 500 }; /* SQLite has a fast way for rows of constants, which a function rules out */
+enum { MOST_NAME = 255, NO_PLACE = -1, TWO_KEYS = -2 };
 
 /* --- tokens --------------------------------------------------------------------------------------- */
 
@@ -51,17 +52,23 @@ static bool is_word(const char *at, const char *word)
 	return begins_with(at, word) && !is_in_word(at[strlen(word)]);
 }
 
-/* Whether the token, with or without quotes, is one of the names. */
-static bool is_listed(const char *at, names list)
+/* Copy the token without its quotes. */
+static const char *unquoted(const char *at, char name[MOST_NAME + 1])
 {
-	char name[MOST_NAME + 1], quote = closing_quote(*at);
+	char quote = closing_quote(*at);
 	size_t size = 0;
 	const char *end = end_of_token(at) - (quote != '\0');
 	for (at += quote != '\0'; at < end && size < MOST_NAME; at += *at == quote ? 2 : 1) {
 		name[size++] = *at;
 	}
 	name[size] = '\0';
-	return has_name(list, name);
+	return name;
+}
+
+static bool is_listed(const char *at, names list)
+{
+	char name[MOST_NAME + 1];
+	return has_name(list, unquoted(at, name));
 }
 
 bool mentions(const char *sql, names list)
@@ -71,6 +78,51 @@ bool mentions(const char *sql, names list)
 		at = next_token(at);
 	}
 	return *at != '\0';
+}
+
+bool mentions_name(const char *sql, const char *name)
+{
+	names list = NULL;
+	add_name(&list, name);
+	bool is_so = mentions(sql, list);
+	free_names(&list);
+	return is_so;
+}
+
+void find_insert_targets(const char *sql, names *tables)
+{
+	char name[MOST_NAME + 1];
+	for (const char *at = skip_blanks(sql); *at != '\0'; at = next_token(at)) {
+		if (is_word(at, "INTO")) {
+			at = next_token(at);
+			at = *next_token(at) == '.' ? next_token(next_token(at)) : at;
+			add_name(tables, unquoted(at, name));
+		}
+	}
+}
+
+/* The word with which the rows of an INSERT begin; WITH also if that begins the statement. */
+static const char *find_rows(const char *at)
+{
+	while (*at != '\0' && !is_word(at, "VALUES") && !is_word(at, "DEFAULT") && !is_word(at, "SELECT") && !is_word(at, "WITH")) {
+		at = next_token(at);
+	}
+	return at;
+}
+
+bool inserts_values(const char *sql)
+{
+	const char *rows = find_rows(skip_blanks(sql));
+	return is_word(rows, "VALUES") || is_word(rows, "DEFAULT");
+}
+
+bool inserts_many_rows(const char *sql)
+{
+	int rows = 0;
+	for (const char *at = find_rows(skip_blanks(sql)); *at != '\0' && rows <= MAX_ROWS; at = next_token(at)) {
+		rows += *at == '(';
+	}
+	return rows > MAX_ROWS;
 }
 
 bool runs_before_insert(const char *sql)
@@ -110,17 +162,17 @@ static void insert_at(struct text *t, const char *at, const char *addition)
 static int rewrite_columns(struct text *t, const char **at, names of_key)
 {
 	const char *first = *at + 1;
-	int key_place = NO_KEY, place = 0;
+	int key_place = NO_PLACE, place = 0;
 	do {
 		*at = next_token(*at);
 		if (is_listed(*at, of_key)) {
-			key_place = key_place == NO_KEY ? place : TWO_KEYS;
+			key_place = key_place == NO_PLACE ? place : TWO_KEYS;
 		}
 		place++;
 		*at = end_of_item(*at);
 	} while (**at == ',');
 	*at = next_token(*at);
-	if (key_place == NO_KEY) {
+	if (key_place == NO_PLACE) {
 		insert_at(t, first, "_rowid_, ");
 	}
 	return key_place;
@@ -140,7 +192,7 @@ static void add_columns(struct text *t, const char *at, names stored)
 static const char *rewrite_row(struct text *t, const char *at, int key_place)
 {
 	int place = 0;
-	if (key_place == NO_KEY) {
+	if (key_place == NO_PLACE) {
 		insert_at(t, at + 1, KEY_FUNCTION "(NULL), ");
 	}
 	do {
@@ -164,7 +216,7 @@ static const char *rewrite_rows(struct text *t, const char *at, const struct col
 	}
 	if (*at == '(') {
 		key_place = rewrite_columns(t, &at, columns->of_key);
-	} else if (key_place == NO_KEY) {
+	} else if (key_place == NO_PLACE) {
 		add_columns(t, at, columns->stored);
 	}
 	if (key_place == TWO_KEYS || !is_word(at, "VALUES")) {
@@ -182,8 +234,7 @@ char *rewrite_insert(const char *sql, const struct columns *columns)
 	if (!is_word(at, "INSERT") && !is_word(at, "REPLACE")) {
 		return NULL;
 	}
-	while (*at != '\0' && *at != '(' && !is_word(at, "VALUES") && !is_word(at, "DEFAULT") && !is_word(at, "SELECT") &&
-	       !is_word(at, "WITH")) {
+	for (const char *rows = find_rows(at); at < rows && *at != '(';) {
 		at = next_token(at);
 	}
 	struct text t = { sqlite3_str_new(NULL), sql };

@@ -24,8 +24,9 @@ static void respond(struct handle *request, int status, uint8_t type, uint8_t sc
 		pass_on(request, status, type, schema);
 	} else {
 		struct connection *c = connection_of(leader->conn);
-		note_response(c);
-		answer_in_time(c, request, status, type, schema, pass_on);
+		if (c->replay == NULL || accepts_response(c)) {
+			answer_in_time(c, request, status, type, schema, pass_on);
+		}
 	}
 }
 
@@ -38,9 +39,8 @@ static void respond_to_many(struct handle *request, int status, uint8_t type, ui
 int pass_to_libdqlite(struct gateway *g, struct handle *request, int type, int schema, struct buffer *buffer, handle_cb cb)
 {
 	struct connection *c = g->leader == NULL ? NULL : connection_of(g->leader->conn);
-	if (c != NULL && c->replay != NULL &&
-	    waits_for_row(c, &(struct request_call){ g, request, type, schema, buffer, cb, pass_to_libdqlite })) {
-		return 0;
+	if (c != NULL && meets_concurrent(c)) {
+		keep_request(c, &(struct request_call){ g, request, type, schema, buffer, cb, pass_to_libdqlite });
 	}
 	if (c != NULL) {
 		c->run->is_query = type == QUERY_SQL;

@@ -22,6 +22,7 @@ __attribute__((constructor)) static void set_callbacks(void)
 		.needs_replay = needs_replay,
 		.before_statement = prepare_to_run,
 		.note_compile_error = note_compile_error,
+		.before_commit = note_overtaking,
 		.ask_for_lock = schedule_parking,
 	};
 	statement_callbacks = (struct statement_callbacks){

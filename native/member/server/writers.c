@@ -86,6 +86,9 @@ static void append_holder(sqlite3_str *out, const struct connection *c, const st
 	append_json(out, peer_address(c->socket));
 	sqlite3_str_appendall(out, ",\"sql\":");
 	append_json(out, may_see(caller, c) ? c->run->writing.last : "");
+	const char *obstacle = parking_obstacle(c);
+	sqlite3_str_appendall(out, ",\"keeps_lock\":");
+	append_json(out, obstacle == NULL ? "" : obstacle);
 	sqlite3_str_appendf(out, ",\"session\":%lld,\"ms\":%lld,\"waiting\":%d,\"idle_ms\":", c->session, now - c->run->writing.since,
 			    count_waiting(c->leader->db));
 	if (c->leader->pending > 0 && !atomic_load(&c->waits)) {

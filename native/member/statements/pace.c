@@ -78,7 +78,7 @@ void forget_measuring(void)
 	pthread_mutex_unlock(&lock);
 }
 
-static bool is_one_of(const char *name, const char *const *names)
+bool is_one_of(const char *name, const char *const *names)
 {
 	while (*names != NULL && strcmp(name, *names) != 0) {
 		names++;

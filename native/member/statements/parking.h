@@ -16,12 +16,17 @@ extern struct parking_callbacks {
 	bool (*before_statement)(struct connection *c, sqlite3_stmt **statement);
 	/* A statement could not be compiled. That is an answer, too, but no record has it. */
 	void (*note_compile_error)(struct connection *c);
+	/* SQLite is about to commit. */
+	void (*before_commit)(struct connection *c);
 	/* Another connection waits for the write lock that this one holds. */
 	void (*ask_for_lock)(struct connection *holder);
 } parking_callbacks;
 
 /* memory.c: the bytes that all statements may take together. */
 long long memory_for_statements(void);
+
+/* pace.c: `names` ends with NULL. */
+bool is_one_of(const char *name, const char *const *names);
 
 /* run.c: as libdqlite's bind__params(); it also notes where the values are. */
 int bind_values(struct connection *c, sqlite3_stmt *statement, struct tuple_decoder *decoder);
@@ -45,7 +50,7 @@ void note_waiter(struct connection *c);
 /* Whether concurrent transactions can matter to a statement. If not, it runs as if there were none. */
 static inline bool meets_concurrent(struct connection *c)
 {
-	return c->replay != NULL || atomic_load_explicit(&c->view->store->reservers, memory_order_relaxed) > 0;
+	return c->replay != NULL || atomic_load_explicit(&c->view->store->concurrent, memory_order_relaxed) > 0;
 }
 
 #endif

@@ -312,10 +312,19 @@ void fix_time(sqlite3_int64 time)
 	fixed_time = time;
 }
 
+static __thread sqlite3_int64 told_time;
+
+sqlite3_int64 take_told_time(void)
+{
+	sqlite3_int64 time = told_time;
+	told_time = 0;
+	return time;
+}
+
 static int tell_time(sqlite3_vfs *vfs, sqlite3_int64 *now)
 {
 	(void)vfs;
-	*now = fixed_time != 0 ? fixed_time : system_time();
+	*now = told_time = fixed_time != 0 ? fixed_time : system_time();
 	return SQLITE_OK;
 }
 

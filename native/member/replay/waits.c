@@ -1,0 +1,270 @@
+/* Lets a request wait for another concurrent transaction. All but waits_before() runs in the event loop.
+ *
+ * Which rows a statement changes is known only when it has run. So its answer is dropped, its transaction is parked without it, and
+ * libdqlite gets the request again later. A wait only avoids a conflict: when its time is over, the request goes on without the lock.
+ */
+#include "common/wire.h"
+#include "inside.h"
+
+#include <stdlib.h>
+
+enum { MAX_WAIT_MS = 5000 }; /* nor longer than half of the time for which the client lets a statement wait */
+
+/* It keeps its place in the list until the request is answered. */
+struct waiter {
+	struct raft_timer timer; /* the first field, so that its callback finds the others */
+	struct waiter *next;
+	struct connection *connection; /* NULL if its database was closed while it waited */
+	struct request_call call;
+	enum wait_reason reason;
+	uint64_t lock;   /* 0: it only has to run again */
+	long long since; /* ms */
+	bool is_waiting; /* else libdqlite has the request */
+};
+
+static struct waiter *waiters;
+
+/* The ms that are left for a wait of the running request. */
+static long long time_left(const struct connection *c, enum wait_reason reason)
+{
+	const struct waiter *w = c->replay->waiter;
+	unsigned patience = c->run->patience != 0 ? c->run->patience : c->leader->db->config->busy_timeout;
+	long long limit = lower(patience / 2, reason == FOR_EARLIER_KEY ? BRIEF_WAIT_MS : MAX_WAIT_MS);
+	return c->replay->transaction.has_stopped_waiting ? 0 : limit - (w == NULL ? 0 : now_ms() - w->since);
+}
+
+static bool has_to_wait(struct connection *c, enum wait_reason reason, uint64_t table)
+{
+	struct request *q = &c->replay->request;
+	q->reason = reason;
+	q->lock = time_left(c, reason) > 0 ? needed_lock(c, reason, table) : 0;
+	return q->lock != 0;
+}
+
+bool waits_before(struct connection *c, enum wait_reason reason, uint64_t table)
+{
+	struct request *q = &c->replay->request;
+	q->is_refused = q->call.request != NULL && !q->has_run && (reason == FOR_WRITE_LOCK || has_to_wait(c, reason, table));
+	if (q->is_refused) {
+		refuse(c, SQLITE_BUSY, "database is locked");
+	}
+	return q->is_refused;
+}
+
+bool has_waiter_for_keys(const struct connection *c)
+{
+	const struct waiter *w = waiters;
+	while (w != NULL && (w->reason != FOR_RESERVED_KEY || w->connection == NULL || w->connection->view->store != c->view->store)) {
+		w = w->next;
+	}
+	return w != NULL;
+}
+
+/* --- the queue ------------------------------------------------------------------------------------ */
+
+static void resume(struct raft_timer *timer);
+
+/* By a timer, since libdqlite may be in the middle of something. Without memory for one, the request would never be answered. */
+static void resume_in(struct waiter *w, long long ms)
+{
+	raft_timer_stop(member_raft(), &w->timer);
+	if (!is_member_stopping() && raft_timer_start(member_raft(), &w->timer, (uint64_t)higher(ms, 0), 0, resume) != 0 && w->connection != NULL) {
+		shutdown(w->connection->socket, SHUT_RDWR);
+	}
+}
+
+static bool is_next(const struct waiter *w)
+{
+	const struct waiter *first = waiters;
+	while (first->lock != w->lock || first->connection == NULL || first->connection->view->store != w->connection->view->store) {
+		first = first->next;
+	}
+	return w->lock == 0 || (first == w && holder_of(w->connection, w->lock) == NULL);
+}
+
+static void wake_waiters(void)
+{
+	for (struct waiter *w = waiters; w != NULL; w = w->next) {
+		if (w->is_waiting && (w->connection == NULL || is_next(w))) {
+			resume_in(w, 0);
+		}
+	}
+}
+
+static void remove_waiter(struct waiter *w)
+{
+	struct waiter **place = &waiters;
+	while (*place != w) {
+		place = &(*place)->next;
+	}
+	*place = w->next;
+	if (w->connection != NULL) {
+		w->connection->replay->waiter = NULL;
+		w->connection->run->waited = 0;
+	}
+	atomic_fetch_sub(&concurrent_counters.waiting, 1);
+	raft_timer_stop(member_raft(), &w->timer);
+	free(w);
+	wake_waiters();
+}
+
+static void fail(struct waiter *w, unsigned code, const char *text)
+{
+	struct request_call call = w->call;
+	if (w->connection != NULL) {
+		statement_rests(w->connection, false);
+	}
+	remove_waiter(w);
+	call.respond(call.request, 0, (uint8_t)write_failure(call.buffer, code, text), 0);
+}
+
+static void resume(struct raft_timer *timer)
+{
+	struct waiter *w = (struct waiter *)timer;
+	struct connection *c = w->connection;
+	struct request_call call = w->call;
+	struct conn *client = call.request->data;
+	raft_timer_stop(member_raft(), timer);
+	if (c == NULL || is_gone(c)) {
+		fail(w, SQLITE_IOERR_NOT_LEADER, "not leader");
+		return;
+	}
+	w->is_waiting = false;
+	c->replay->transaction.has_stopped_waiting = phase_of(c) != IS_ORDINARY && time_left(c, FOR_ROW) <= 0;
+	c->run->waited = (unsigned)(now_ms() - w->since);
+	statement_rests(c, false);
+	note_request();
+	note_stream(client->transport.stream);
+	if (call.pass(call.gateway, call.request, call.type, call.schema, call.buffer, call.respond) != 0) {
+		conn__stop(client); /* as for any request that cannot be decoded */
+	}
+}
+
+/* A brief wait ends by itself. */
+static bool is_deadlocked(const struct waiter *start)
+{
+	const struct waiter *w = start;
+	for (long long left = concurrent_counters.waiting; left > 0 && w != NULL && w->is_waiting && w->reason != FOR_EARLIER_KEY; left--) {
+		struct connection *holder = holder_of(w->connection, w->lock);
+		w = holder == NULL ? NULL : holder->replay->waiter;
+		if (w == start) {
+			return true;
+		}
+	}
+	return false;
+}
+
+/* NULL without memory. */
+static struct waiter *waiter_for(struct connection *c)
+{
+	struct waiter **place = &waiters;
+	while (*place != c->replay->waiter) {
+		place = &(*place)->next;
+	}
+	if (*place == NULL && (*place = malloc(sizeof **place)) != NULL) {
+		**place = (struct waiter){ .connection = c, .call = c->replay->request.call, .since = now_ms() };
+		atomic_fetch_add(&concurrent_counters.waiting, 1);
+	}
+	return c->replay->waiter = *place;
+}
+
+/* --- a request and its answer --------------------------------------------------------------------- */
+
+void keep_request(struct connection *c, const struct request_call *call)
+{
+	struct replay_state *r = replay_state_of(c);
+	if (r == NULL || call->gateway->req != NULL) { /* an INTERRUPT for the running request */
+		return;
+	}
+	r->request = (struct request){
+		.call = *call,
+		.body = call->request->cursor,
+		.was_concurrent = phase_of(c) != IS_ORDINARY,
+		.record_size = r->transaction.record.complete,
+		.last_key = sqlite3_last_insert_rowid(c->db),
+		.changes = sqlite3_total_changes64(c->db) - r->repeated_changes,
+	};
+	if (r->request.body.cap >= WORD) {
+		memcpy(&r->request.first_word, r->request.body.p, WORD);
+	}
+}
+
+/* Put the connection and the request back as they were. The transaction is parked, or nothing has run. */
+static void undo_request(struct connection *c)
+{
+	struct replay_state *r = c->replay;
+	const struct request *q = &r->request;
+	if (q->has_run) {
+		r->transaction.record.size = r->transaction.record.complete = q->record_size;
+		r->repeated_changes = sqlite3_total_changes64(c->db) - q->changes;
+		sqlite3_set_last_insert_rowid(c->db, q->last_key);
+		clear_footprint(&r->order.pending);
+	}
+	q->call.request->cursor = q->body;
+	memcpy((char *)q->body.p, &q->first_word, WORD);
+	buffer__reset(q->call.buffer);
+	buffer__advance(q->call.buffer, WORD); /* the header */
+}
+
+bool repeats_request(struct connection *c)
+{
+	struct request *q = &c->replay->request;
+	bool is_whole = q->call.request != NULL && q->call.gateway->req == NULL; /* else the answer has several parts */
+	bool can_undo = q->has_run && q->was_concurrent && !q->has_released && phase_of(c) == IS_RECORDING;
+	if (!is_whole || c->leader->close_cb != NULL || atomic_load(&c->ends) != GOES_ON ||
+	    !(q->is_refused || (can_undo && (has_to_wait(c, FOR_ROW, 0) || has_to_wait(c, FOR_DEPENDENT, 0))))) {
+		return false;
+	}
+	struct waiter *w = waiter_for(c);
+	if (w == NULL || (phase_of(c) == IS_RECORDING && !park(c) && q->has_run)) {
+		return false;
+	}
+	undo_request(c);
+	w->reason = q->reason;
+	w->lock = sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_NONE ? q->lock : 0;
+	w->is_waiting = true;
+	if (is_deadlocked(w)) {
+		end_by_conflict(c, "deadlock: it and another transaction wait for each other, at: %s", c->run->writing.last);
+		w->lock = 0;
+	}
+	atomic_store(&c->run->idle_since, 0);
+	resume_in(w, time_left(c, w->reason));
+	wake_waiters();
+	return true;
+}
+
+void end_request(struct connection *c)
+{
+	struct waiter *w = c->replay->waiter;
+	c->replay->request.call.request = NULL;
+	if (w != NULL && w->is_waiting) { /* its database is being closed */
+		w->connection = NULL;
+		wake_waiters();
+	} else if (w != NULL) {
+		remove_waiter(w);
+	} else if (c->replay->request.has_released) {
+		wake_waiters();
+	}
+}
+
+void cancel_row_wait(sqlite3_int64 session)
+{
+	struct waiter *w = waiters;
+	while (w != NULL && (!w->is_waiting || w->connection == NULL || w->connection->session != session)) {
+		w = w->next;
+	}
+	if (w != NULL) {
+		fail(w, MEMBER_ENDED, CANCELLED_TEXT);
+	}
+}
+
+void drop_row_wait(struct gateway *g)
+{
+	struct waiter *w = waiters;
+	while (w != NULL && (!w->is_waiting || w->call.gateway != g)) {
+		w = w->next;
+	}
+	if (w != NULL) {
+		remove_waiter(w);
+	}
+}

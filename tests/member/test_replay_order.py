@@ -1,0 +1,132 @@
+"""Keys and times follow the order of commits where transactions depend on each other."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.parking import ADD, BEGIN, CONFLICT, COUNT, code_of, rows_of
+from tests.support.pools import wait_until
+
+pytestmark = pytest.mark.sanitizer
+
+PAY = "INSERT INTO t (v) VALUES (? + (SELECT v FROM t ORDER BY id DESC LIMIT 1))"
+FIRST, SECOND = "INSERT INTO t (v) VALUES (1)", "INSERT INTO t (v) VALUES (2)"
+SCAN, NOTHING = "SELECT count(*) FROM t WHERE v > 5", "SELECT 1"
+STAMP = "UPDATE counter SET n = julianday()"
+
+
+def test_a_running_balance_has_all_payments(writers):
+    writers.plain.execute(ADD, 100)
+    a, b = writers.begin(), writers.begin()
+    a.execute(PAY, 10)
+    writers.send_to_wait(b, PAY, 20)
+    a.execute("COMMIT")
+    rows_of(b)
+    b.execute("COMMIT")
+    assert a.query("SELECT * FROM t ORDER BY id") == [(1, 100), (2, 110), (3, 130)]
+
+
+def test_rows_that_count_their_predecessors_get_distinct_numbers(writers):
+    count = "SELECT count(*) FROM t WHERE id < ?"
+    a, b = writers.begin(), writers.begin()
+    first, second = a.execute(FIRST).last_insert_id, b.execute(SECOND).last_insert_id
+    writers.send_to_wait(b, count, second)
+    assert a.query(count, first) == [(0,)]
+    a.execute("COMMIT")
+    assert rows_of(b) == [(1,)]
+    b.execute("COMMIT")
+
+
+def test_the_earlier_key_commits_first_although_it_came_later_to_the_row(writers):
+    a, b = writers.begin(), writers.begin()
+    for client, sql in ((a, FIRST), (b, SECOND), (b, COUNT), (a, COUNT)):
+        client.execute(sql)
+    writers.send_to_wait(b, "COMMIT")
+    a.execute("COMMIT")
+    rows_of(b)
+    assert a.query("SELECT n FROM counter") == [(2,)]
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE", BEGIN])
+@pytest.mark.parametrize(
+    ("before", "other", "after"),
+    [
+        (COUNT, COUNT, NOTHING),
+        (NOTHING, COUNT, COUNT),
+        (NOTHING, COUNT, f"PRAGMA foreign_keys; {COUNT}"),
+        (SCAN, NOTHING, NOTHING),
+        (NOTHING, NOTHING, SCAN),
+        (NOTHING, SCAN, NOTHING),
+        (NOTHING, NOTHING, "SELECT v FROM t WHERE id = 2"),
+        (NOTHING, "SELECT v FROM t WHERE id = 1", NOTHING),
+        (NOTHING, "INSERT INTO other VALUES (1)", "SELECT * FROM other"),
+    ],
+)
+def test_a_key_that_a_dependent_commit_overtakes_is_a_conflict(
+    writers, begin, before, other, after
+):
+    a = writers.begin()
+    a.execute(f"{before}; {FIRST}")
+    writers.plain.execute(f"{begin}; {other}; {SECOND}; COMMIT")
+    if after != NOTHING:
+        a.execute(after)
+    assert code_of(a, "COMMIT") == CONFLICT
+    assert writers.plain.query("SELECT v FROM t") == [(2,)]
+
+
+def test_more_rows_than_a_footprint_holds_count_as_the_whole_table(writers):
+    rows = "WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9000)"
+    writers.plain.execute(f"{rows} INSERT INTO other SELECT i FROM n")
+    a = writers.begin()
+    a.execute(f"UPDATE other SET n = 0 WHERE rowid = 9000; {FIRST}")
+    writers.plain.execute(f"BEGIN; UPDATE other SET n = 1; {SECOND}; COMMIT")
+    assert code_of(a, "COMMIT") == CONFLICT
+
+
+def test_independent_inserts_commit_in_any_order(writers):
+    writers.plain.execute(
+        "CREATE TABLE child (t REFERENCES t DEFERRABLE INITIALLY DEFERRED);"
+        "INSERT INTO t (v) VALUES (0)"
+    )
+    a = writers.begin()
+    key = a.execute(FIRST).last_insert_id
+    writers.plain.execute(f"BEGIN; {SECOND}; INSERT INTO child VALUES (3); COMMIT; {COUNT}")
+    a.execute("INSERT INTO child VALUES (?)", key)
+    a.execute("UPDATE t SET v = ? WHERE id = ?", 99, key)
+    assert [a.query("SELECT v FROM t WHERE id = ?", each) for each in (1, key)] == [[(0,)], [(99,)]]
+    a.execute(f"{COUNT}; COMMIT")
+
+
+@pytest.mark.parametrize("order", ["id", "rowid"])
+def test_a_hidden_key_counts_only_if_a_statement_names_it(writers, order):
+    writers.plain.execute("CREATE TABLE u (id TEXT PRIMARY KEY)")
+    a = writers.begin()
+    a.execute(f"INSERT INTO u VALUES ('a'); SELECT id FROM u WHERE id < 'b' ORDER BY {order}")
+    writers.plain.execute("INSERT INTO u VALUES ('b')")
+    if order == "rowid":
+        assert code_of(a, "COMMIT") == CONFLICT
+    else:
+        a.execute("COMMIT")
+
+
+def stamp_later(writers, sql):
+    now = writers.plain.query("SELECT julianday()")
+    wait_until(lambda: writers.plain.query("SELECT julianday()") > now)
+    return writers.plain.query(f"{sql} RETURNING n")
+
+
+def test_the_time_of_a_row_does_not_go_back(writers):
+    a = writers.begin()
+    a.execute(STAMP)
+    earlier = stamp_later(writers, STAMP)
+    a.execute("COMMIT")
+    assert a.query("SELECT n FROM counter") >= earlier
+
+
+def test_a_time_that_was_told_stays_or_is_a_conflict(writers):
+    a = writers.begin()
+    told = a.query(f"{STAMP} RETURNING n")
+    stamp_later(writers, "INSERT INTO other VALUES (julianday())")
+    assert a.query("SELECT n FROM counter") == told
+    stamp_later(writers, STAMP)
+    assert code_of(a, "COMMIT") == CONFLICT

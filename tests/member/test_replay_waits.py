@@ -1,0 +1,143 @@
+"""Concurrent writers of one row or unique value wait for each other (replay/waits.c)."""
+
+from __future__ import annotations
+
+import pytest
+
+from dqlite_dbapi.wire.constants import Request
+from tests.support.parking import ADD, BEGIN, CONFLICT, COUNT, ENDED, code_of, rows_of
+from tests.support.pools import wait_until
+from tests.support.raw import Refused
+
+pytestmark = pytest.mark.sanitizer
+
+NEXT = f"{COUNT} RETURNING n"
+
+
+def test_writers_of_a_row_take_turns_in_order(writers):
+    clients = [writers.open() for _ in range(3)]
+    for done in range(0, 24, 3):  # statements run in the event loop after five uses
+        for client in clients:
+            client.execute(BEGIN)
+        assert clients[0].query(NEXT) == [(done + 1,)]
+        for client in clients[1:]:
+            writers.send_to_wait(client, NEXT)
+        writers.park()
+        clients[0].execute("COMMIT")
+        for number, client in enumerate(clients[1:], done + 2):
+            assert rows_of(client) == [(number,)]
+            client.execute("COMMIT")
+    assert clients[1].query("SELECT total_changes()") == [(8,)]
+
+
+@pytest.mark.parametrize(
+    ("table", "second"),
+    [
+        ("(a UNIQUE, b)", "'x', 2"),
+        ("(a TEXT PRIMARY KEY, b)", "'x', 2"),
+        ("(a, b INTEGER PRIMARY KEY)", "'y', 1"),
+        ("(g AS (1), a, b, UNIQUE (b, a))", "'x', 1.0"),
+        ("(a, b PRIMARY KEY) WITHOUT ROWID", "'y', 1"),
+        ("(a UNIQUE COLLATE NOCASE, b)", "'X', 2"),
+        ("(a, b); CREATE UNIQUE INDEX i ON u (lower(a))", "'X', 2"),
+    ],
+)
+def test_the_second_writer_of_a_unique_value_meets_the_constraint(writers, table, second):
+    writers.plain.execute(f"CREATE TABLE u {table}")
+    a, b = writers.begin(), writers.begin()
+    a.execute("INSERT INTO u (a, b) VALUES ('x', 1)")
+    b.execute("SAVEPOINT s")
+    writers.send_to_wait(b, f"INSERT INTO u (a, b) VALUES ({second})")
+    a.execute("COMMIT")
+    with pytest.raises(Refused, match="UNIQUE constraint failed"):
+        rows_of(b)
+    b.execute("ROLLBACK TO s")
+    assert b.query("SELECT a, b FROM u") == [("x", 1)]
+    b.execute("COMMIT")
+
+
+def test_other_rows_and_values_cause_no_wait(writers):
+    writers.plain.execute(
+        "CREATE VIRTUAL TABLE words USING fts5 (v); CREATE TRIGGER g AFTER INSERT ON t BEGIN"
+        " INSERT INTO words VALUES (new.v); INSERT INTO other VALUES (1); END;"
+        "INSERT INTO t (v) VALUES (1), (2)"
+    )
+    clients, before = [writers.begin(), writers.begin()], writers.counters()["replays"]
+    for key, client in enumerate(clients, 1):
+        client.execute("UPDATE t SET v = -v WHERE id = ?", key)
+        client.execute("INSERT INTO t (v) VALUES (NULL), (?)", key + 10)
+        client.execute("SAVEPOINT s")
+    clients[1].execute("COMMIT")
+    assert writers.counters()["replays"] == before  # which each wait would end with
+    clients[0].execute("COMMIT")
+
+
+def test_many_rows_of_one_request_are_applied_once(writers):
+    a, b = writers.begin(), writers.begin()
+    a.execute(COUNT)
+    b.execute(ADD, 1)
+    b.send(Request.EXEC_MANY, 2, "UPDATE counter SET n = n + ?", (10, 100))
+    wait_until(lambda: writers.counters()["waiting"])
+    a.execute("COMMIT")
+    b.read()
+    b.execute("COMMIT")
+    assert a.query("SELECT n, v FROM counter, t") == [(111, 1)]
+
+
+def test_a_deadlock_is_a_conflict(writers):
+    a, b = writers.begin(), writers.begin()
+    a.execute(COUNT)
+    b.execute(ADD, 1)
+    writers.send_to_wait(a, ADD, 1)
+    with pytest.raises(Refused, match="deadlock") as caught:
+        b.execute(COUNT)
+    assert caught.value.code == code_of(b, "COMMIT") == CONFLICT
+    rows_of(a)
+    a.execute("COMMIT")
+    assert a.query("SELECT n, v FROM counter, t") == [(1, 1)]
+
+
+def test_after_its_time_a_request_goes_on_without_the_lock(writers):
+    a, b = writers.begin(), writers.begin(patience=200)
+    a.execute(COUNT)
+    writers.park()
+    b.execute(COUNT)
+    b.execute("COMMIT")
+    a.execute("COMMIT")
+    assert a.query("SELECT n FROM counter") == [(2,)]
+
+
+def test_a_cancelled_statement_is_not_committed_later(writers):
+    a, b = writers.begin(), writers.open()
+    ((session,),) = b.query("SELECT dqlite_session()")
+    a.execute(COUNT)
+    b.execute(BEGIN)
+    b.execute(ADD, 1)
+    writers.send_to_wait(b, NEXT)
+    writers.ask_member("SELECT dqlite_cancel(?)", session)
+    with pytest.raises(Refused) as caught:
+        rows_of(b)
+    assert caught.value.code == ENDED
+    b.execute("COMMIT")
+    assert b.query("SELECT n, v FROM counter, t") == [(0, 1)]
+
+
+def test_clients_may_go_while_they_hold_or_wait(writers):
+    clients = [writers.begin() for _ in range(4)]
+    clients[0].execute(COUNT)
+    for client in clients[1:]:
+        writers.send_to_wait(client, NEXT)
+    for client in reversed(clients[:-1]):
+        client.close()
+    assert rows_of(clients[-1]) == [(1,)]
+    assert writers.counters()["waiting"] == 0
+
+
+@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN", BEGIN])
+def test_an_insert_with_select_waits_for_reserved_keys(writers, begin):
+    a, b = writers.begin(), writers.open()
+    a.execute(ADD, 1)
+    b.execute(begin)
+    writers.send_to_wait(b, 'INSERT INTO main."T" (v) SELECT 2 RETURNING id')
+    a.execute("COMMIT")
+    assert rows_of(b) == [(2,)]
