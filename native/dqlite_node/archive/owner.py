@@ -70,12 +70,12 @@ class Ownership:
 
     def check(self, newest: Generation) -> bool:
         """Raise NotOwner unless the leader may write; return whether only an operator allows it."""
-        cluster, owned = self._peers.cluster(), _owned(newest)
-        reason = self._objection(cluster, owned) if owned else ""
+        owned = _owned(newest)
+        reason = self._objection(owned) if owned else ""
         if reason:
             self._peers.confirm_leadership()  # a deposed leader lacks the newest entries, too
             remedy = "Give this cluster an archive of its own; or, if it is the one in use,"
-            self._refuse_unless_assigned(newest, cluster, f"{reason}. {remedy}")
+            self._refuse_unless_assigned(newest, self._peers.cluster(), f"{reason}. {remedy}")
         self._refusal, self._expires, self._pause = "", 0.0, MIN_PAUSE
         return bool(reason)
 
@@ -92,7 +92,19 @@ class Ownership:
 
     def is_owner(self, generation: Generation) -> bool:
         """Whether a generation records this cluster as its writer."""
-        return _has_written(self._peers.cluster(), generation)
+        cluster, term = self._peers.cluster(), generation.term
+        if not (term and cluster.is_among(term.cluster.ids) and term.cluster.is_among(cluster.ids)):
+            return False
+        # Clusters whose members are numbered by hand have the same ids.
+        has_address = not term.addresses or set(term.addresses) & set(self._peers.addresses())
+        return bool(cluster.founder or has_address)
+
+    def _was_owner(self, generation: Generation) -> bool:
+        while generation.previous is not None:
+            generation = generation.previous
+            if self.is_owner(generation):
+                return True
+        return False
 
     def _refuse_unless_assigned(self, newest: Generation, cluster: Cluster, text: str) -> None:
         archive, key = newest.contents, self._settings.archive_key
@@ -110,16 +122,16 @@ class Ownership:
         self._pause = min(2 * self._pause, MAX_PAUSE)
         raise NotOwner(self._refusal)
 
-    def _objection(self, cluster: Cluster, owned: Generation) -> str:
+    def _objection(self, owned: Generation) -> str:
         """Return why the cluster may not write, as what follows "the archive"; "" if it may."""
         origin = self._peers.origin()
-        if _has_written(cluster, owned):
+        if self.is_owner(owned):
             has_end = self._has_end(owned)
             # An older copy does not become the owner by cutting its log.
             if has_end or (has_end is None and not self._refusal):
                 return ""
             return f"has commits up to {_show_end(owned)} that this copy of the cluster lacks"
-        if owned.term and _was_owner(cluster, owned):
+        if owned.term and self._was_owner(owned):
             return "was taken over by another cluster"
         if not self._follows(origin, owned):
             return _lag(origin, owned) or "belongs to another cluster"
@@ -180,19 +192,6 @@ def _owned(generation: Generation | None) -> Generation | None:
     while generation and (generation.start is None or generation.is_superseded):
         generation = generation.previous
     return generation
-
-
-def _has_written(cluster: Cluster, generation: Generation) -> bool:
-    term = generation.term
-    return bool(term and cluster.is_among(term.cluster.ids) and term.cluster.is_among(cluster.ids))
-
-
-def _was_owner(cluster: Cluster, generation: Generation) -> bool:
-    while generation.previous is not None:
-        generation = generation.previous
-        if _has_written(cluster, generation):
-            return True
-    return False
 
 
 def _source(origin: Origin | None, owned: Generation) -> Source | None:

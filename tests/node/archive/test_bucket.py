@@ -22,6 +22,7 @@ from dqlite_node import LocalCluster
 from dqlite_node.archive import bucket as bucket_module
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.bucket import Bucket
+from dqlite_node.archive.owner import assign
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import (
@@ -134,7 +135,7 @@ def test_a_large_content_on_a_slow_line(monkeypatch):
 
 @pytest.mark.programs
 def test_a_cluster_in_a_bucket(bucket, tmp_path, eventually):
-    """Another member takes over, and each moment can be restored."""
+    """Another member takes over, each moment can be restored, and the owner can change."""
     with LocalCluster(3, archive=bucket) as cluster:
         begin(cluster.addresses)
         moment = insert(cluster.addresses, 30)
@@ -145,6 +146,13 @@ def test_a_cluster_in_a_bucket(bucket, tmp_path, eventually):
     assert len(numbers(tmp_path / "then")) == 30
     check_chain(bucket)
     assert Archive(bucket).check() > 0
+    with LocalCluster(1, archive=bucket) as other:
+        begin(other.addresses)
+        insert(other.addresses, 1)
+        eventually(lambda: "belongs to another cluster" in other.members[0].trouble)
+        for member_id in (77, other.members[0].id):
+            assign(Archive(bucket), member_id)
+        eventually(lambda: last_number(bucket, tmp_path / "then") == 1)
 
 
 @pytest.mark.release
