@@ -62,8 +62,9 @@ class FanOut:
             except Error as error:  # raising it would not end the race
                 return error
 
-        flows = (outcome, *(partial(self._serve, address) for address in self._members))
-        found: T | Error = (yield Race(flows, len(flows))).value
+        flows: list[Callable[[], Flow[Any]]] = [outcome]
+        flows += [partial(self._serve, address) for address in self._members]
+        found: T | Error = (yield Race(tuple(flows), len(flows))).value
         if isinstance(found, Error):
             raise found
         return found

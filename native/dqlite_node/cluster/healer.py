@@ -11,7 +11,7 @@ import os
 import time
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from itertools import chain, groupby, islice
 from pathlib import Path
@@ -267,7 +267,9 @@ class Healer:
         """Yield the other members that answer, and belong to this cluster."""
         members = self._members
         for address in self._others():
-            with RepairClient(address, timeout=TIMEOUT, **self._settings.client_options) as client:
+            with closing(
+                RepairClient(address, timeout=TIMEOUT, **self._settings.client_options)
+            ) as client:
                 try:
                     peer = client.profile(address)
                 except Error:

@@ -10,7 +10,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from dqlite_dbapi import Error, NodeInfo, Role, Verification
@@ -171,7 +171,7 @@ class Verifier:
             timeout = max(self._give_up - time.monotonic(), RETRY) if self.is_awaited else TIMEOUT
             addresses = members.preferred(address, *members.addresses)
             options = self._settings.client_options
-            with PeerClient(addresses, timeout=LEADER_TIMEOUT, **options) as client:
+            with closing(PeerClient(addresses, timeout=LEADER_TIMEOUT, **options)) as client:
                 if members.is_other_cluster(listed := client.cluster()):
                     raise ClusterError("another cluster answers at the members' addresses")
                 voters = {each.address for each in listed if each.role == Role.VOTER}

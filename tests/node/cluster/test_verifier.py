@@ -292,7 +292,7 @@ def test_an_outvoted_leader_ends_its_connections_even_if_it_cannot_step_down():
         fill(cluster.addresses, cluster.members)
         member = cluster.members[cluster.leader_index()]
         (member.data_dir / "copy").write_text("a user's file, which prevents the new copy")
-        with closing(connect(cluster.addresses, "app", connect_timeout=1)) as db:
+        with closing(connect(cluster.addresses, "app", connect_timeout=2, timeout=2)) as db:
             forge(member.data_dir, RIGHT, WRONG)
 
             def is_refused():
