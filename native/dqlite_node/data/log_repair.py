@@ -6,26 +6,19 @@ No entry goes that the member has acknowledged: what cannot be such a leftover i
 from __future__ import annotations
 
 import os
-import re
-from collections import Counter
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_dbapi import Role
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_dbapi.wire.log import read_batches, read_transaction
-from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.directory import read_cluster, read_identity
 from dqlite_node.data.log import closed_segments, intact, open_segments
-from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.snapshots import newest_snapshot
-from dqlite_node.data.whole_log import SegmentEnd, list_open
+from dqlite_node.data.torn_write import may_be_torn
 
 _VERSION = (1).to_bytes(8, "little")  #: the first bytes of a segment
-#: Matches where a segment would begin whose first batch has one entry, as a leader's batches have.
-_BEFORE_BATCH = re.compile(rb"(?=.{16}\x01\x00{7})", re.DOTALL)
 
 _log = get_logger("dqlite_node")
 
@@ -41,12 +34,11 @@ class _Torn(NamedTuple):
 
     def is_damaged(self) -> bool:
         """Whether no interrupted write explains it."""
-        directory, content = self.path.parent, read_whole(self.path)
-        if SegmentEnd(self.path.name, content, list_open(LocalFiles(directory))).is_damaged:
-            return True
-        # A follower may get many committed entries in one write. A sole member commits only what
-        # its own disk has.
-        return _is_alone(directory) and _shows_commit(memoryview(content)[self.size :])
+        own, members = read_identity(self.path.parent), read_cluster(self.path.parent)
+        voters = [each.id for each in members if each.role == Role.VOTER]
+        is_sole_voter = own is not None and voters == [own.id]
+        start = max(self.size, len(_VERSION))
+        return not may_be_torn(read_whole(self.path), start, is_sole_voter=is_sole_voter)
 
 
 def repair_log(
@@ -81,24 +73,6 @@ def repair_log(
     if closed and closed[-1].last < saved and not count:
         for segment in closed:  # as libdqlite does when a leader has sent it a snapshot
             segment.path.unlink()
-
-
-def _is_alone(directory: Path) -> bool:
-    own, members = read_identity(directory), read_cluster(directory)
-    return own is not None and [(each.id, each.role) for each in members] == [(own.id, Role.VOTER)]
-
-
-def _shows_commit(rest: memoryview) -> bool:
-    """Whether the intact batches behind a broken one show that it was committed.
-
-    A leader writes the next transaction of a database only when the last one is committed.
-    """
-    commits = Counter[str]()
-    for match in _BEFORE_BATCH.finditer(rest):
-        _, entries = next(read_batches(rest[match.start() :], 0, checksum), (0, []))
-        transactions = filter(None, map(read_transaction, entries))
-        commits.update(each.database for each in transactions if each.pages and each.commits)
-    return any(count > 1 for count in commits.values())
 
 
 def _lost(directory: Path, first: int, last: int) -> Exception:

@@ -7,7 +7,6 @@ are seen to reach an entry that the member is known to have had.
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -25,8 +24,6 @@ AT_ONCE = 1 << 23  #: bytes of pages that are yielded at a time
 PATIENCE = 5.0  #: seconds for a running member to write an entry that it has applied
 PAUSE = 0.05  #: seconds between two looks at a segment that may be being written
 _HEADER = 16  #: bytes at the beginning of a batch: its checksums, and its number of entries
-#: What follows for each entry: its term, its kind, three unused bytes, and its size.
-_ENTRY_HEADERS = re.compile(rb"(?:.{4}\x00{4}[\x01-\x03].{7})+", re.DOTALL)
 _SECTOR, _BLOCK = 512, 4096  #: bytes that any disk writes as a whole, and that most do
 
 
@@ -107,11 +104,11 @@ class WholeLog:
                     held = []
             if self.last >= self._until:
                 return
-            opened = list_open(self._files)
+            opened = self._list_open()
             piece = piece_of(self._files, self.last + 1, find=all_segments, checksum=checksum)
             if piece is None or piece.last is not None or _last_entry(piece) > self.last:
                 continue  # the member has written or closed it meanwhile
-            end = SegmentEnd(piece.name, piece.content, opened)
+            end = _End(piece, opened)
             if end.is_clean and self.last >= self._least:
                 return
             may_come = self._on_disk <= self.last < self._least and time.monotonic() < deadline
@@ -129,15 +126,13 @@ class WholeLog:
                 self.torn = piece.name  # a write that never ended, and so was not acknowledged
                 return
 
-
-def list_open(files: Files) -> dict[str, _OpenSegment]:
-    """Return the open segments by their names, in order."""
-    sizes, found = files.names(), {}
-    for name in all_segments(sizes).opened:
-        with suppress(FileNotFoundError):  # it was closed meanwhile
-            version = files.read(name, 0, VERSION_SIZE)[:VERSION_SIZE]
-            found[name] = _OpenSegment(sizes[name], any(version))
-    return found
+    def _list_open(self) -> dict[str, _OpenSegment]:
+        sizes, found = self._files.names(), {}
+        for name in all_segments(sizes).opened:
+            with suppress(FileNotFoundError):  # it was closed meanwhile
+                version = self._files.read(name, 0, VERSION_SIZE)[:VERSION_SIZE]
+                found[name] = _OpenSegment(sizes[name], any(version))
+        return found
 
 
 def lost_entries(files: Files, first: int, last: int, opened: Sequence[str] = ()) -> FileDamaged:
@@ -150,23 +145,24 @@ def _last_entry(piece: Piece) -> int:
     return piece.place.entry + intact(piece.content, checksum)[1] - 1
 
 
-class SegmentEnd:
+class _End:
     """What an open segment has behind its intact entries, beginning with `batch`.
 
     `is_clean`: only zeros. `is_damaged`: a batch that no interrupted write can explain.
     """
 
-    def __init__(self, segment: str, content: bytes, opened: Mapping[str, _OpenSegment]) -> None:
-        """`opened`: all open segments, in order, as they were before `content` was read."""
+    def __init__(self, piece: Piece, opened: Mapping[str, _OpenSegment]) -> None:
+        """`opened`: all open segments, in order, as they were before `piece` was read."""
+        content = piece.content
         start = intact(content, checksum)[0]
         end = batch_end(content, start, checksum)
         self.batch = content[start : end or start + _HEADER]
         self.is_clean = len(content.rstrip(b"\0")) <= max(start, VERSION_SIZE)
-        later = list(dropwhile(lambda name: name != segment, opened))[1:]
+        later = list(dropwhile(lambda name: name != piece.name, opened))[1:]
         if end > len(content):
             # libdqlite makes them ahead, all of one size; only a large write makes one longer.
-            sizes = (each.size for name, each in opened.items() if name != segment)
-            is_torn = min(sizes, default=end) <= len(content)
+            sizes = (each.size for name, each in opened.items() if name != piece.name)
+            is_torn = len(content) % _SECTOR == 0 and min(sizes, default=end) <= len(content)
         else:
             is_torn = _lacks_sectors(content, start, end)
         is_last = not any(opened[name].is_begun for name in later)
@@ -184,11 +180,8 @@ def _lacks_sectors(content: bytes, start: int, end: int) -> bool:
         return not content[first:last].strip(b"\0")
 
     second = (start // _SECTOR + 1) * _SECTOR
-    if not end:  # the header of many entries has several sectors, too
-        listed = _ENTRY_HEADERS.match(content, start + _HEADER)
-        end = max(listed.end() + _HEADER if listed else 0, second + 1)
-    last = (end - 1) // _SECTOR * _SECTOR
-    blocks = range((start // _BLOCK + 1) * _BLOCK, end, _BLOCK)
+    last = (end - 1) // _SECTOR * _SECTOR if end else second
+    blocks = range((start // _BLOCK + 1) * _BLOCK, end or second + 1, _BLOCK)
     return (
         is_empty(start, min(second, start + _HEADER))
         or is_empty(last, None)

@@ -12,12 +12,12 @@ from itertools import pairwise
 
 import pytest
 
-from dqlite_dbapi import Error, connect
-from dqlite_dbapi.wire.log import checksum
+from dqlite_dbapi import Error, NodeInfo, Role, connect
 from dqlite_node import LocalCluster, NodeError, NodeStartError
+from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base import Base
 from dqlite_node.data.base_reader import read_committed
-from dqlite_node.data.directory import read_cluster
+from dqlite_node.data.directory import Identity, read_cluster, write_cluster, write_identity
 from dqlite_node.data.log import closed_segments, intact, open_segments
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.log_repair import repair_log
@@ -209,22 +209,67 @@ def test_damage_before_commits_that_were_not_noted(make_node, damage):
         assert connection.execute("SELECT a FROM t").fetchall() == [("first",)]
 
 
-def test_no_choice_of_lost_blocks_passes_for_damage(tmp_path):
-    """A follower that catches up writes several batches at once, each with many entries."""
+def batch_of(*contents):
+    header = struct.pack("<Q", len(contents))
+    header += b"".join(struct.pack("<QB3xI", 2, 1, len(each)) for each in contents)
+    data = b"".join(contents)
+    return (
+        struct.pack("<II", checksum(memoryview(header)), checksum(memoryview(data))) + header + data
+    )
+
+
+def commit(chance, database=b"app"):
+    """Return an entry with one page, which has sectors of zeros, as most pages have."""
+    page = chance.randbytes(100) + chance.randbytes(chance.randrange(100, 2500)).rjust(3996, b"\0")
+    return struct.pack("<BB6x8sQ4x?3xIHHQ", 1, 2, database, 10**15, True, 1, 4096, 0, 2) + page
+
+
+def list_members(directory, other_role):
+    write_identity(directory, Identity(1, "db1:9001", int(Role.VOTER)))
+    members = [
+        NodeInfo(1, "db1:9001", Role.VOTER, False),
+        NodeInfo(2, "db2:9001", other_role, False),
+    ]
+    write_cluster(directory, members)
+
+
+@pytest.mark.parametrize("other_role", [Role.VOTER, Role.STANDBY], ids=["follower", "sole voter"])
+def test_no_choice_of_lost_sectors_passes_for_damage(tmp_path, other_role):
+    """A follower writes many commits at once, a sole voter one of each database."""
     chance, path = random.Random(1), tmp_path / "open-1"
-
-    def batch(count):
-        sizes = [8 * chance.randrange(1, 512 // count + 2) for _ in range(count)]
-        header = struct.pack("<Q", count) + b"".join(struct.pack("<QB3xI", 2, 1, n) for n in sizes)
-        data = chance.randbytes(sum(sizes))
-        return struct.pack("<II", checksum(header), checksum(data)) + header + data
-
-    for _ in range(500):
-        old = struct.pack("<Q", 1) + batch(1)
-        new = old + batch(chance.choice([1, 40, 600])) + batch(3)
-        states = [each.ljust(8 * 4096, b"\0") for each in (old, new)]
-        blocks = (chance.choice(states)[at : at + 4096] for at in range(0, 8 * 4096, 4096))
-        path.write_bytes(b"".join(blocks))
+    list_members(tmp_path, other_role)
+    for _ in range(400):
+        old = struct.pack("<Q", 1) + batch_of(bytes(8 * chance.randrange(1, 65)))
+        names = [b"app"] * 3 if other_role == Role.VOTER else [b"a", b"b", b"c"]
+        batches = [batch_of(commit(chance, name)) for name in names]
+        batches.insert(chance.randrange(4), batch_of(*[bytes(8)] * chance.choice([1, 40, 600])))
+        new = old + b"".join(batches[: chance.randint(1, 4)])
+        states = [each.ljust(8 * 4096, b"\0") for each in (new, old)]
+        size, lost = chance.choice([512, 512, 4096]), chance.choice([0.05, 0.5])
+        sectors = (states[chance.random() < lost][i : i + size] for i in range(0, 8 * 4096, size))
+        length = chance.choice([None, None, chance.randrange(len(old), len(new))])
+        path.write_bytes(b"".join(sectors)[:length])
         repair_log(tmp_path, 0, 1)
         assert path.read_bytes().startswith(old)
         assert new.startswith(path.read_bytes().rstrip(b"\0"))
+
+
+@pytest.mark.parametrize(
+    ("other_role", "at", "damage", "later"),
+    [
+        (Role.STANDBY, 4096, bytes(64), 1),
+        (Role.STANDBY, 8, bytes(504), 2),
+        (Role.VOTER, 4150, b"\xa5", 1),
+        (Role.VOTER, 24, b"\xa5", 0),
+    ],
+    ids=["sole voter", "its header", "a follower's byte", "the last header"],
+)
+def test_what_no_interrupted_write_explains(tmp_path, other_role, at, damage, later):
+    chance = random.Random(1)
+    list_members(tmp_path, other_role)
+    batches = (batch_of(commit(chance)) for _ in range(1 + later))
+    content = bytearray(struct.pack("<Q", 1) + b"".join(batches) + bytes(4096))
+    content[at : at + len(damage)] = damage
+    (tmp_path / "open-1").write_bytes(content)
+    with pytest.raises(NodeStartError, match="open-1 is damaged"):
+        repair_log(tmp_path, 0, 0)
