@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import secrets
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -11,12 +12,13 @@ import pytest
 from click.testing import CliRunner
 
 import dqlite_dbapi
-from dqlite_dbapi import BusySnapshot, Client, ConnectionPool
+from dqlite_dbapi import BusySnapshot, Client, ConnectionPool, aio
 from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.cli.status import table_lines
 from dqlite_dbapi.cli.status_server import page
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
 from dqlite_dbapi.protocol import concurrency
+from dqlite_dbapi.protocol.backoff import StatementRetries
 from dqlite_node import LocalCluster
 from tests.support.locks import write_lock_error
 from tests.support.plain import plain
@@ -356,6 +358,28 @@ def test_a_savepoint_without_the_lock_fails_its_transaction(connect, other, sql)
             assert caught.value.is_retryable
         db.rollback()
         assert (numbers(db), db.locks) == ([0], {"job"})
+
+
+def test_a_task_that_is_cancelled_between_two_attempts_commits_nothing(other, monkeypatch):
+    def cancel_in_pause(*_):
+        asyncio.current_task().cancel()
+        return 1
+
+    async def work():
+        db = await aio.connect(other.options, begin="concurrent", busy_timeout=0.05)
+        await db.execute("SAVEPOINT s")
+        await db.execute(ADD)
+        other.execute("BEGIN IMMEDIATE")
+        with pytest.raises(asyncio.CancelledError):
+            await db.execute("ROLLBACK TO s")
+        other.execute("ROLLBACK")
+        with pytest.raises(dqlite_dbapi.OperationalError):
+            await db.commit()
+        await db.close()
+
+    monkeypatch.setattr(StatementRetries, "busy_pause", cancel_in_pause)
+    asyncio.run(work())
+    assert numbers(other) == [0]
 
 
 def test_a_commit_that_is_cancelled_while_it_waits_is_not_stored_later(other):

@@ -193,7 +193,7 @@ def test_a_full_text_index_stays_whole(db):
         " BEGIN INSERT INTO words (rowid, v) VALUES (new.id, new.v); END"
     )
     a, search = db.begin(), "SELECT rowid FROM words WHERE words MATCH ? ORDER BY 1"
-    a.execute(ADD, "red fox")
+    a.execute("INSERT INTO t VALUES (1, 'red fox')")  # an automatic key would be overtaken
     assert a.query(search, "fox") == [(1,)]
     db.plain.execute(ADD, "red hen")
     a.execute("COMMIT")

@@ -74,6 +74,45 @@ def test_a_key_that_a_dependent_commit_overtakes_is_a_conflict(
     assert writers.plain.query("SELECT v FROM t") == [(2,)]
 
 
+@pytest.mark.parametrize(
+    "value",
+    [
+        "CASE WHEN 'x' IN (SELECT who FROM u) THEN 1 END",
+        "CASE WHEN 'x' NOT IN (SELECT who FROM u) THEN 1 END",
+        "'x' IN (SELECT who FROM u)",
+        "(SELECT count(*) FROM words)",
+    ],
+)
+def test_a_read_without_a_scan_of_the_table_counts(writers, value):
+    writers.plain.execute(
+        "CREATE TABLE u (who TEXT NOT NULL, v); CREATE INDEX i ON u (who);"
+        "CREATE VIRTUAL TABLE words USING fts5 (who);"
+        "CREATE TRIGGER g AFTER INSERT ON u BEGIN INSERT INTO words VALUES (new.who); END"
+    )
+    a = writers.begin()
+    for client in (a, writers.plain):
+        client.execute(f"INSERT INTO u VALUES ('x', {value})")
+    assert code_of(a, "COMMIT") == CONFLICT
+
+
+@pytest.mark.parametrize("when", ["", "DEFERRABLE INITIALLY DEFERRED"])
+def test_the_check_of_a_foreign_key_is_no_read(writers, when):
+    writers.plain.execute(f"CREATE TABLE child (v REFERENCES t (v) {when})")
+    a = writers.begin()
+    a.execute(f"{FIRST}; INSERT INTO child VALUES (1)")
+    writers.plain.execute(f"BEGIN; {SECOND}; INSERT INTO child VALUES (2); COMMIT")
+    a.execute("COMMIT")
+    assert a.query("SELECT v FROM child") == [(1,), (2,)]
+
+
+def test_an_ordinary_select_without_tables_begins_no_snapshot(writers):
+    a = writers.begin()
+    a.execute(FIRST)
+    writers.plain.execute("BEGIN; SAVEPOINT s; SELECT datetime()")
+    a.execute("COMMIT")
+    assert writers.plain.execute(COUNT).rows_affected == 1
+
+
 def test_more_rows_than_a_footprint_holds_count_as_the_whole_table(writers):
     rows = "WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9000)"
     writers.plain.execute(f"{rows} INSERT INTO other SELECT i FROM n")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from dqlite_dbapi.wire.constants import Request
@@ -97,6 +99,21 @@ def test_a_deadlock_is_a_conflict(writers):
     assert a.query("SELECT n, v FROM counter, t") == [(1, 1)]
 
 
+def test_a_deadlock_with_the_second_holder_of_a_row_is_a_conflict(writers):
+    writers.plain.execute("INSERT INTO other VALUES (0)")
+    first, second, waiter = writers.begin(), writers.begin(), writers.begin()
+    first.execute(ADD, 1)
+    second.execute(ADD, 2)
+    second.execute(COUNT)
+    first.execute(COUNT)
+    waiter.execute("UPDATE other SET n = 1")
+    writers.send_to_wait(second, "UPDATE other SET n = 2")
+    writers.send_to_wait(waiter, COUNT)
+    first.execute("COMMIT")
+    with pytest.raises(Refused, match="deadlock"):
+        list(map(rows_of, (second, waiter)))  # either may be the one
+
+
 def test_after_its_time_a_request_goes_on_without_the_lock(writers):
     a, b = writers.begin(), writers.begin(patience=200)
     a.execute(COUNT)
@@ -105,6 +122,76 @@ def test_after_its_time_a_request_goes_on_without_the_lock(writers):
     b.execute("COMMIT")
     a.execute("COMMIT")
     assert a.query("SELECT n FROM counter") == [(2,)]
+
+
+def test_nobody_waits_for_a_transaction_that_cannot_commit(writers):
+    a, b = writers.begin(), writers.begin()
+    a.execute(f"{COUNT}; {ADD}", 1)
+    writers.plain.execute(f"BEGIN; {COUNT}; {ADD}; COMMIT", 2)
+    before = writers.counters()["replays"]
+    b.execute(COUNT)
+    b.execute(ADD, 3)
+    assert writers.counters()["replays"] == before  # which each wait would end with
+
+
+def test_a_blocked_waiter_does_not_hold_up_one_with_an_earlier_key(writers):
+    holder, early, late, keyless = (writers.begin() for _ in range(4))
+    holder.execute(COUNT)
+    early.execute(ADD, 1)
+    early.execute("SELECT 1")  # so `late` may take its next step
+    late.execute(ADD, 2)
+    for client in (late, keyless, early):
+        writers.send_to_wait(client, COUNT)
+    holder.execute("COMMIT")
+    rows_of(early)
+    assert writers.counters()["waiting"] == 1
+
+
+def test_keys_have_one_order_in_all_tables(writers):
+    a, b = writers.open(), writers.open()
+
+    def keeps_the_order():  # unless this process pauses for longer than `b` waits
+        for client in (a, b):
+            client.execute(f"{BEGIN}; {ADD}", None)
+        for client in (b, a):
+            client.send(Request.QUERY_SQL, 0, "INSERT INTO other VALUES (0) RETURNING rowid", ())
+            writers.counters()
+        keys = rows_of(a) + rows_of(b)
+        for client in (a, b):
+            client.execute("ROLLBACK")
+        return keys == [(1,), (2,)]
+
+    wait_until(lambda: all(keeps_the_order() for _ in range(3)))
+
+
+def test_a_commit_whose_client_has_gone_is_not_stored_later(writers):
+    a = writers.begin()
+    a.execute(COUNT)
+    writers.plain.execute("BEGIN IMMEDIATE")
+    a.send(Request.EXEC_SQL, 0, "COMMIT", ())
+    a.close()
+    writers.plain.execute("ROLLBACK")
+    assert writers.begin().query(NEXT) == [(1,)]
+
+
+def test_after_a_long_wait_for_the_lock_a_transaction_is_not_parked_at_once(writers):
+    a = writers.open()
+
+    def waits_only_once():  # unless this process pauses for as long as `a` has waited
+        a.execute(f"{BEGIN}; {COUNT}")
+        writers.plain.execute("BEGIN IMMEDIATE")
+        before = writers.counters()["replays"]
+        a.send(Request.EXEC_SQL, 0, COUNT, ())
+        time.sleep(0.4)
+        writers.plain.execute("COMMIT")
+        a.read()
+        writers.plain.send(Request.EXEC_SQL, 0, COUNT, ())
+        time.sleep(0.06)  # more than the cost of any replay allows
+        a.execute("COMMIT")
+        writers.plain.read()
+        return writers.counters()["replays"] == before + 1
+
+    wait_until(waits_only_once)
 
 
 def test_a_cancelled_statement_is_not_committed_later(writers):

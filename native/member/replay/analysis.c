@@ -17,7 +17,7 @@ static __thread struct {
 	bool is_unsafe;
 	char *table;        /* into which it inserts */
 	bool inserts_again; /* into that table, by a trigger */
-	bool is_upsert, counts_changes, names_rowid;
+	bool is_upsert, counts_changes, names_rowid, reads_virtual;
 	names written;      /* all tables */
 	names updated;      /* columns of that table, by triggers */
 } seen;
@@ -72,6 +72,9 @@ static void note_definition(sqlite3_stmt *row, void *known)
 	struct catalog *catalog = known;
 	const char *table = text_at(row, 0), *sql = text_at(row, 1);
 	bool is_virtual = begins_with(sql, "CREATE VIRTUAL");
+	if (is_virtual) {
+		add_name(&catalog->virtual_tables, table);
+	}
 	if (is_virtual && sqlite3_strlike("% USING fts%", sql, 0) != 0 && sqlite3_strlike("% USING rtree%", sql, 0) != 0) {
 		add_name(&catalog->unsafe_tables, table);
 	}
@@ -97,6 +100,7 @@ static void forget_tables(struct catalog *catalog)
 	free_analyses(&catalog->analyses);
 	free_names(&catalog->unsafe_tables);
 	free_names(&catalog->unkeyed_tables);
+	free_names(&catalog->virtual_tables);
 	free_names(&catalog->trigger_tables);
 	for (struct written_table *t; (t = catalog->written_tables) != NULL; sqlite3_free(t)) {
 		catalog->written_tables = t->next;
@@ -219,6 +223,7 @@ static void observe(struct connection *c, int action, const char *a, const char 
 	}
 	seen.is_upsert |= action == SQLITE_UPDATE && trigger == NULL && sqlite3_stricmp(a, seen.table) == 0;
 	seen.counts_changes |= action == SQLITE_FUNCTION && sqlite3_stricmp(b, "changes") == 0;
+	seen.reads_virtual |= action == SQLITE_READ && trigger == NULL && has_name(catalog->virtual_tables, a);
 	seen.names_rowid |= action == SQLITE_READ && sqlite3_stricmp(b, "ROWID") == 0;
 	if (action == SQLITE_INSERT && trigger == NULL && seen.table == NULL) {
 		seen.table = sqlite3_mprintf("%s", a);
@@ -230,10 +235,10 @@ static void observe(struct connection *c, int action, const char *a, const char 
 	}
 }
 
-/* The EXPLAIN of a write resets changes(). */
+/* The EXPLAIN of a write resets changes(). No footprint tells who inserts into a virtual table. */
 static void analyze_footprint(struct connection *c, struct reads *reads, sqlite3_stmt *operations)
 {
-	*reads = (struct reads){ .is_incomplete = operations == NULL || seen.counts_changes, .names_rowid = seen.names_rowid };
+	*reads = (struct reads){ .is_incomplete = operations == NULL || seen.counts_changes || seen.reads_virtual, .names_rowid = seen.names_rowid };
 	if (!reads->is_incomplete) {
 		find_reads(operations, reads);
 	}

@@ -102,7 +102,6 @@ void merge_footprint(struct footprint *into, const struct footprint *from)
 	add_time(into, from->first_time);
 	add_time(into, from->last_time);
 	into->names_rowid |= from->names_rowid;
-	into->changes_after_insert |= from->changes_after_insert;
 	into->is_incomplete |= from->is_incomplete;
 }
 

@@ -29,7 +29,6 @@ struct footprint {
 	size_t lock_count, room;
 	sqlite3_int64 first_time, last_time; /* that its statements have asked for; 0 if none has */
 	bool names_rowid;                    /* so hidden keys count, too */
-	bool changes_after_insert;           /* it has changed a row after it was given a key */
 	bool is_incomplete;                  /* it may have read and changed anything */
 };
 

@@ -58,6 +58,7 @@ struct catalog {
 	names unsafe_functions; /* that a replay must not call */
 	names unsafe_tables;    /* the same for virtual tables */
 	names unkeyed_tables;   /* whose keys the member cannot choose */
+	names virtual_tables;
 	names trigger_tables;   /* into which triggers insert */
 	struct written_table *written_tables;
 	struct analysis *analyses;
@@ -80,6 +81,7 @@ struct request {
 	bool was_concurrent;      /* the transaction */
 	bool has_run;             /* one of its statements */
 	bool has_released;        /* the locks of a transaction that it has ended */
+	bool wakes_others;        /* that wait with FOR_EARLIER_KEY */
 	bool is_refused;          /* its first statement, which has to wait */
 	enum wait_reason reason;
 	uint64_t lock;

@@ -84,6 +84,7 @@ void end_footprint(struct connection *c)
 	clear_footprint(&o->pending);
 	forget_overtakers(&o->by_key);
 	forget_overtakers(&o->by_time);
+	o->requests = 0;
 	o->is_followed = false;
 	c->replay->request.has_released = true;
 	watch_writes(c, false);
@@ -167,10 +168,11 @@ sqlite3_int64 highest_reserved(struct connection *c, uint64_t table)
 
 /* --- what a request has to wait for --------------------------------------------------------------- */
 
-/* Nobody waits for the rows of a transaction with later keys, which has to commit later. */
+/* Nobody waits for the rows of a transaction with later keys, which has to commit later; nor for one that cannot commit. */
 static bool holds_against(const struct order *holder, const struct order *o, uint64_t lock)
 {
-	return lock != 0 && (lock == holder->lock || (has_lock(&holder->held, lock) && !has_later_key(&holder->held, &o->held)));
+	return lock != 0 && !holder->by_key.is_dependent &&
+	       (lock == holder->lock || (has_lock(&holder->held, lock) && !has_later_key(&holder->held, &o->held)));
 }
 
 struct connection *holder_of(struct connection *c, uint64_t lock)
@@ -201,13 +203,13 @@ static uint64_t lock_against(const struct order *o, struct replay_state *r, enum
 	if (reason == FOR_DEPENDENT) {
 		waits = follows(o, other) && (are_dependent(&o->held, &other->held) || are_dependent(&o->pending, &other->held));
 	} else if (reason == FOR_EARLIER_KEY) {
-		waits = o->held.changes_after_insert && follows(o, other) && !has_later_key(&other->held, &o->held) &&
-			now_ms() - atomic_load(&r->connection->run->writing.answered_at) < BRIEF_WAIT_MS;
+		bool is_behind = other->requests <= o->requests && now_ms() - r->connection->run->writing.answered_at < BRIEF_WAIT_MS;
+		waits = (is_behind || other->is_resuming) && follows(o, other) && !has_later_key(&other->held, &o->held);
 	} else {
 		const struct table_use *use = find_table(&other->held, table);
 		waits = use != NULL && use->first_chosen != ALL_KEYS;
 	}
-	return waits ? other->lock : 0;
+	return waits && holds_against(other, o, other->lock) ? other->lock : 0;
 }
 
 uint64_t needed_lock(struct connection *c, enum wait_reason reason, uint64_t table)

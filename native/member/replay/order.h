@@ -40,6 +40,8 @@ struct order {
 	struct footprint pending; /* of the running request. Other connections use only the fields below */
 	struct footprint held;    /* of the requests that were answered */
 	struct overtakers by_key, by_time;
+	atomic_int requests;      /* that have run, from the first one that was given a key */
+	atomic_bool is_resuming;  /* the last of those has waited, and is about to run again */
 	uint64_t lock;            /* on the transaction itself; 0 unless it is listed */
 	struct replay_state *next;
 };

@@ -39,14 +39,20 @@ static void add_read(sqlite3 *db, struct reads *reads, struct read read)
 void find_reads(sqlite3_stmt *operations, struct reads *reads)
 {
 	static const char *const opens[] = { "OpenRead", "OpenWrite", "ReopenIdx", NULL };
-	static const char *const scans[] = { "Count", "Last", "Rewind", "SeekGE", "SeekGT", "SeekLE", "SeekLT", NULL };
+	static const char *const scans[] = { "Count", "Last", "NotFound", "Rewind", "SeekGE", "SeekGT", "SeekLE", "SeekLT", NULL };
+	static const char *const failures[] = { "FkCounter", "Halt", NULL };
 	int roots[MAX_CURSORS] = { 0 }, skipped_to = 0, rc;
+	int probed = 0;             /* the index of a Found: for IN, unless the failure of a constraint follows */
 	struct read lookup = { 0 }; /* what a SeekRowid would read with the register `loaded` */
 	for (int loaded = 0; (rc = sqlite3_step(operations)) == SQLITE_ROW;) {
 		const char *name = text_at(operations, OPERATION);
 		int address = sqlite3_column_int(operations, ADDRESS), p1 = sqlite3_column_int(operations, P1);
 		int p2 = sqlite3_column_int(operations, P2), p3 = sqlite3_column_int(operations, P3);
 		bool is_lookup = strcmp(name, "SeekRowid") == 0;
+		if (probed != 0 && !is_one_of(name, failures)) {
+			add_read(sqlite3_db_handle(operations), reads, (struct read){ .root = probed, .key = ALL_KEYS });
+		}
+		probed = strcmp(name, "Found") == 0 ? roots[p1 % MAX_CURSORS] : 0;
 		if (address == 0) { /* the program of a trigger begins */
 			memset(roots, 0, sizeof roots);
 			skipped_to = 0;

@@ -77,7 +77,7 @@ static void run_unrecorded(struct connection *c, sqlite3_stmt *statement, const 
 {
 	if (lacks_promised_lock(c) && !writes(c, statement) && waits_before(c, FOR_WRITE_LOCK, 0)) {
 		stop_parking(c, obstacle);
-	} else {
+	} else if (phase_of(c) != IS_RECORDING || !waits_before(c, FOR_EARLIER_KEY, 0)) { /* it cannot wait later */
 		keep_lock(c, obstacle);
 	}
 }
@@ -89,7 +89,8 @@ static bool choose_by_analysis(struct connection *c, sqlite3_stmt **statement)
 	if (a != NULL && a->obstacle != NULL) {
 		run_unrecorded(c, *statement, a->obstacle);
 	}
-	if (a != NULL && a->rewritten != NULL && (phase_of(c) != IS_ORDINARY || highest_reserved(c, hash_of_name(a->table)) != NO_KEY)) {
+	if (c->code == 0 && a != NULL && a->rewritten != NULL &&
+	    (phase_of(c) != IS_ORDINARY || highest_reserved(c, hash_of_name(a->table)) != NO_KEY)) {
 		is_ready = use_rewritten(c, a, statement);
 	}
 	if (!is_ready && !is_event_loop()) {
@@ -133,8 +134,14 @@ static bool waits_for_keys(struct connection *c, sqlite3_stmt *statement)
 
 static bool waits_to_commit(struct connection *c, sqlite3_stmt *statement)
 {
-	return phase_of(c) == IS_RECORDING && (statement_actions(c, statement) & ACTION_COMMIT) != 0 &&
-	       (waits_before(c, FOR_DEPENDENT, 0) || waits_before(c, FOR_EARLIER_KEY, 0));
+	return phase_of(c) == IS_RECORDING && (statement_actions(c, statement) & ACTION_COMMIT) != 0 && waits_before(c, FOR_DEPENDENT, 0);
+}
+
+/* For an INSERT, and the BEGIN IMMEDIATE of FOR UPDATE. Other writes have to run first, since they may change only their own rows. */
+static bool waits_for_earlier_keys(struct connection *c, sqlite3_stmt *statement)
+{
+	return phase_of(c) != IS_ORDINARY && (statement_actions(c, statement) & (ACTION_INSERT | ACTION_TRANSACTION)) != 0 &&
+	       writes(c, statement) && waits_before(c, FOR_EARLIER_KEY, 0);
 }
 
 /* False if the event loop cannot roll back. A transaction that only reads has the place of its snapshot in the order. */
@@ -155,7 +162,14 @@ static bool prepare(struct connection *c, sqlite3_stmt **statement)
 		refuse(c, SQLITE_BUSY_SNAPSHOT, "%s", c->replay->conflict);
 		return true;
 	}
+	if (is_parked(c) && (statement_actions(c, *statement) & ACTION_COMMIT) != 0 && is_gone(c)) { /* while it waited for the lock */
+		refuse(c, MEMBER_ENDED, "the client has disconnected");
+		return true;
+	}
 	begin_footprint(c);
+	if (waits_for_earlier_keys(c, *statement)) {
+		return true;
+	}
 	if (phase_of(c) == IS_RECORDING && has_to_begin_again(c, *statement)) {
 		park(c);
 	}
@@ -179,9 +193,10 @@ bool prepare_to_run(struct connection *c, sqlite3_stmt **statement)
 		r->is_rewritten = false;
 		notice_end(c);
 	}
-	bool is_single_read = sqlite3_get_autocommit(c->db) && sqlite3_stmt_readonly(*statement);
+	/* The analysis of a statement without tables would begin a snapshot, and the first write might fail for that. */
+	bool is_unrelated = sqlite3_stmt_readonly(*statement) && (sqlite3_get_autocommit(c->db) || !reads_tables(c, *statement));
 	bool matters = phase_of(c) != IS_ORDINARY || (r != NULL && r->order.is_followed) ||
-		       (atomic_load(&c->view->store->concurrent) > 0 && !is_single_read && replay_state_of(c) != NULL);
+		       (atomic_load(&c->view->store->concurrent) > 0 && !is_unrelated && replay_state_of(c) != NULL);
 	if (!matters || ignores_transaction(c, *statement) || atomic_load(&c->commit->is_removed)) { /* then run.c refuses it */
 		return true;
 	}

@@ -24,6 +24,12 @@ struct waiter {
 
 static struct waiter *waiters;
 
+/* Whether the request has got past the wait for earlier keys, and waited for something else since. */
+static bool is_counted(const struct waiter *w)
+{
+	return w != NULL && w->reason != FOR_EARLIER_KEY;
+}
+
 /* The ms that are left for a wait of the running request. */
 static long long time_left(const struct connection *c, enum wait_reason reason)
 {
@@ -37,13 +43,15 @@ static bool has_to_wait(struct connection *c, enum wait_reason reason, uint64_t 
 {
 	struct request *q = &c->replay->request;
 	q->reason = reason;
-	q->lock = time_left(c, reason) > 0 ? needed_lock(c, reason, table) : 0;
+	bool may_wait = time_left(c, reason) > 0 && !(reason == FOR_EARLIER_KEY && is_counted(c->replay->waiter));
+	q->lock = may_wait ? needed_lock(c, reason, table) : 0;
 	return q->lock != 0;
 }
 
 bool waits_before(struct connection *c, enum wait_reason reason, uint64_t table)
 {
 	struct request *q = &c->replay->request;
+	q->reason = reason;
 	q->is_refused = q->call.request != NULL && !q->has_run && (reason == FOR_WRITE_LOCK || has_to_wait(c, reason, table));
 	if (q->is_refused) {
 		refuse(c, SQLITE_BUSY, "database is locked");
@@ -51,10 +59,15 @@ bool waits_before(struct connection *c, enum wait_reason reason, uint64_t table)
 	return q->is_refused;
 }
 
+static bool is_in_database(const struct waiter *w, const struct connection *c)
+{
+	return w->connection != NULL && w->connection->view->store == c->view->store;
+}
+
 bool has_waiter_for_keys(const struct connection *c)
 {
 	const struct waiter *w = waiters;
-	while (w != NULL && (w->reason != FOR_RESERVED_KEY || w->connection == NULL || w->connection->view->store != c->view->store)) {
+	while (w != NULL && (w->reason != FOR_RESERVED_KEY || !is_in_database(w, c))) {
 		w = w->next;
 	}
 	return w != NULL;
@@ -73,19 +86,49 @@ static void resume_in(struct waiter *w, long long ms)
 	}
 }
 
+/* A brief wait ends by itself. */
+static bool is_deadlocked(const struct waiter *start)
+{
+	const struct waiter *w = start;
+	for (long long left = concurrent_counters.waiting; left > 0 && w != NULL && w->is_waiting && w->reason != FOR_EARLIER_KEY; left--) {
+		struct connection *holder = holder_of(w->connection, w->lock);
+		w = holder == NULL ? NULL : holder->replay->waiter;
+		if (w == start) {
+			return true;
+		}
+	}
+	return false;
+}
+
+/* Of two waiters for one row, only the one with later keys than its holder may be blocked. */
+static bool is_blocked(const struct waiter *w)
+{
+	return w->is_waiting && holder_of(w->connection, w->lock) != NULL;
+}
+
+/* A row may have several holders, so the end of one can reveal a deadlock. The request then runs again, and meets it. */
 static bool is_next(const struct waiter *w)
 {
+	if (w->reason == FOR_EARLIER_KEY && w->lock != 0) {
+		return needed_lock(w->connection, FOR_EARLIER_KEY, 0) == 0;
+	}
+	if (is_blocked(w)) {
+		return w->reason == FOR_ROW && is_deadlocked(w);
+	}
 	const struct waiter *first = waiters;
-	while (first->lock != w->lock || first->connection == NULL || first->connection->view->store != w->connection->view->store) {
+	while (first != w && (first->lock != w->lock || !is_in_database(first, w->connection) || is_blocked(first))) {
 		first = first->next;
 	}
-	return w->lock == 0 || (first == w && holder_of(w->connection, w->lock) == NULL);
+	return w->lock == 0 || first == w;
 }
 
 static void wake_waiters(void)
 {
 	for (struct waiter *w = waiters; w != NULL; w = w->next) {
-		if (w->is_waiting && (w->connection == NULL || is_next(w))) {
+		if (w->connection == NULL) {
+			resume_in(w, 0);
+		} else if (w->is_waiting && is_next(w)) {
+			w->connection->replay->order.is_resuming = is_counted(w);
 			resume_in(w, 0);
 		}
 	}
@@ -100,6 +143,7 @@ static void remove_waiter(struct waiter *w)
 	*place = w->next;
 	if (w->connection != NULL) {
 		w->connection->replay->waiter = NULL;
+		w->connection->replay->order.is_resuming = false;
 		w->connection->run->waited = 0;
 	}
 	atomic_fetch_sub(&concurrent_counters.waiting, 1);
@@ -140,29 +184,20 @@ static void resume(struct raft_timer *timer)
 	}
 }
 
-/* A brief wait ends by itself. */
-static bool is_deadlocked(const struct waiter *start)
-{
-	const struct waiter *w = start;
-	for (long long left = concurrent_counters.waiting; left > 0 && w != NULL && w->is_waiting && w->reason != FOR_EARLIER_KEY; left--) {
-		struct connection *holder = holder_of(w->connection, w->lock);
-		w = holder == NULL ? NULL : holder->replay->waiter;
-		if (w == start) {
-			return true;
-		}
-	}
-	return false;
-}
-
-/* NULL without memory. */
+/* NULL without memory. A wait for earlier keys gives no place in the list, since those have to come first. */
 static struct waiter *waiter_for(struct connection *c)
 {
+	struct waiter *last = c->replay->waiter;
+	long long since = last == NULL ? now_ms() : last->since;
+	if (last != NULL && !is_counted(last)) {
+		remove_waiter(last);
+	}
 	struct waiter **place = &waiters;
 	while (*place != c->replay->waiter) {
 		place = &(*place)->next;
 	}
 	if (*place == NULL && (*place = malloc(sizeof **place)) != NULL) {
-		**place = (struct waiter){ .connection = c, .call = c->replay->request.call, .since = now_ms() };
+		**place = (struct waiter){ .connection = c, .call = c->replay->request.call, .since = since };
 		atomic_fetch_add(&concurrent_counters.waiting, 1);
 	}
 	return c->replay->waiter = *place;
@@ -206,16 +241,32 @@ static void undo_request(struct connection *c)
 	buffer__advance(q->call.buffer, WORD); /* the header */
 }
 
+static bool waits_after_run(struct connection *c)
+{
+	bool has_new_locks = c->replay->order.pending.lock_count > 0;
+	return (has_new_locks && has_to_wait(c, FOR_EARLIER_KEY, 0)) || has_to_wait(c, FOR_ROW, 0) || has_to_wait(c, FOR_DEPENDENT, 0);
+}
+
+/* Transactions with later keys may now go as far as this one. */
+static void count_request(struct replay_state *r)
+{
+	if (r->request.call.request != NULL && !is_counted(r->waiter) && (has_chosen_keys(&r->order.held) || has_chosen_keys(&r->order.pending))) {
+		r->order.requests++;
+		r->request.wakes_others = true;
+	}
+}
+
 bool repeats_request(struct connection *c)
 {
 	struct request *q = &c->replay->request;
 	bool is_whole = q->call.request != NULL && q->call.gateway->req == NULL; /* else the answer has several parts */
 	bool can_undo = q->has_run && q->was_concurrent && !q->has_released && phase_of(c) == IS_RECORDING;
-	if (!is_whole || c->leader->close_cb != NULL || atomic_load(&c->ends) != GOES_ON ||
-	    !(q->is_refused || (can_undo && (has_to_wait(c, FOR_ROW, 0) || has_to_wait(c, FOR_DEPENDENT, 0))))) {
-		return false;
+	bool waits = is_whole && c->leader->close_cb == NULL && atomic_load(&c->ends) == GOES_ON &&
+		     (q->is_refused || (can_undo && waits_after_run(c)));
+	if (!waits || q->reason != FOR_EARLIER_KEY) {
+		count_request(c->replay);
 	}
-	struct waiter *w = waiter_for(c);
+	struct waiter *w = waits ? waiter_for(c) : NULL;
 	if (w == NULL || (phase_of(c) == IS_RECORDING && !park(c) && q->has_run)) {
 		return false;
 	}
@@ -223,6 +274,7 @@ bool repeats_request(struct connection *c)
 	w->reason = q->reason;
 	w->lock = sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_NONE ? q->lock : 0;
 	w->is_waiting = true;
+	c->replay->order.is_resuming = false;
 	if (is_deadlocked(w)) {
 		end_by_conflict(c, "deadlock: it and another transaction wait for each other, at: %s", c->run->writing.last);
 		w->lock = 0;
@@ -242,7 +294,7 @@ void end_request(struct connection *c)
 		wake_waiters();
 	} else if (w != NULL) {
 		remove_waiter(w);
-	} else if (c->replay->request.has_released) {
+	} else if (c->replay->request.has_released || c->replay->request.wakes_others) {
 		wake_waiters();
 	}
 }

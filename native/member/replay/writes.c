@@ -92,7 +92,6 @@ static void note_old_row(struct connection *c, const struct written_table *t, sq
 		struct table_use *use = use_table(&o->pending, t->hash);
 		use->has_changes = true;
 		use->has_more_rows |= lock == 0 || !add_lock(&o->pending, lock);
-		o->pending.changes_after_insert |= has_chosen_keys(&o->held);
 	}
 }
 

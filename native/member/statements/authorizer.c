@@ -333,7 +333,7 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	case SQLITE_FUNCTION:
 		return authorize_function(c, b);
 	default:
-		c->run->work |= WORK_ROWS;
+		c->run->work |= action == SQLITE_READ ? WORK_ROWS | WORK_TABLES : WORK_ROWS;
 		return SQLITE_OK;
 	}
 }

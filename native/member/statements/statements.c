@@ -123,6 +123,12 @@ bool ends_transaction(struct connection *c, sqlite3_stmt *handle)
 	return s != NULL && s->work == WORK_TRANSACTION;
 }
 
+bool reads_tables(struct connection *c, sqlite3_stmt *handle)
+{
+	struct statement *s = *find(c, handle);
+	return s != NULL && (s->work & WORK_TABLES) != 0;
+}
+
 void note_schema_change(struct connection *c, sqlite3_stmt *handle)
 {
 	bool changes = (statement_actions(c, handle) & ACTION_OTHER) != 0 && !sqlite3_stmt_readonly(handle);

@@ -128,8 +128,8 @@ extern struct statement_callbacks {
 
 /* authorizer.c */
 #define ONLY_SELECT_TEXT "only a single SELECT can read this member's copy"
-/* What a statement has to do. Of these, only the last can take long. */
-enum { WORK_CONSTANTS = 1, WORK_TRANSACTION = 4, WORK_ROWS = 8 };
+/* What a statement has to do. Of these, only the last two can take long. */
+enum { WORK_CONSTANTS = 1, WORK_TRANSACTION = 4, WORK_ROWS = 8, WORK_TABLES = 16 };
 int authorize(void *connection, int action, const char *a, const char *b, const char *schema,
 	      const char *trigger);
 /* The running statement wants to write, or could have, although it was taken for one that only reads. */
@@ -242,6 +242,7 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 bool is_large(struct connection *c, sqlite3_stmt *handle);
 /* Whether it is BEGIN, COMMIT, SAVEPOINT or the like. */
 bool ends_transaction(struct connection *c, sqlite3_stmt *handle);
+bool reads_tables(struct connection *c, sqlite3_stmt *handle);
 /* SQLite may have to read the schema for the connection's next statement. */
 void forget_paces(struct connection *c);
 /* LONG if the statement was not measured. */
