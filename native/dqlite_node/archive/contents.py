@@ -7,6 +7,7 @@ docs/explanation/archive.md says why it is so.
 | `generation/N` | where the generation begins |
 | `N/term/TERM-STAMP` | the cluster that has written it in this term, and what precedes it |
 | `N/owner` | a member of the cluster to which an operator has assigned the generation |
+| `N/claim` | a successor asks whether the owner is gone; one that runs removes it |
 | `N/log/FIRST` | a part of the log, from entry FIRST on; the next one begins where it ends |
 | `N/landmarks/FIRST` | the large changes in that part |
 | `N/clock/STAMP` | a jump of the clock before the transaction with this stamp |
@@ -43,7 +44,7 @@ FARTHER = 8
 _GENERATION = re.compile("[0-9]{6}")
 _NAME = re.compile(
     r"generation/\d{6}|\d{6}/(?:(?:log|landmarks|checksums)/\d{16}|clock/\d{20}|term/\d{16}-\d{20}"
-    r"|base/\d{16}(?:-[0-9a-f]{8})?|data/[^/]+/\d+-\d{6,}|owner)",
+    r"|base/\d{16}(?:-[0-9a-f]{8})?|data/[^/]+/\d+-\d{6,}|owner|claim)",
     re.ASCII,
 )
 
@@ -298,6 +299,11 @@ def part_name(generation: int, first: int) -> str:
 def owner_name(generation: int) -> str:
     """Return the name of the object that assigns a generation to a cluster."""
     return f"{generation:06}/owner"
+
+
+def claim_name(generation: int) -> str:
+    """Return the name of the object by which a successor asks for a generation's owner."""
+    return f"{generation:06}/claim"
 
 
 def index_of(name: str) -> int:

@@ -4,7 +4,8 @@ The owner is the cluster that has written the newest generation. A cluster may w
 
 1. it is the owner, and its data is no older copy that lacks the archive's last transaction; or
 2. it was made from the owner's data by a restore, a recovery or a move to another address, the
-   owner has archived nothing since, and none of the owner's members has answered with a leader; or
+   owner has archived nothing since, and the owner does not run: none of its members answers with a
+   leader, and it does not remove a claim from the archive; or
 3. an operator has assigned the next generation to it.
 """
 
@@ -14,7 +15,7 @@ import time
 from contextlib import suppress
 
 from dqlite_dbapi.util.escaping import shell_words
-from dqlite_node.archive.contents import Cluster, Contents, owner_name
+from dqlite_node.archive.contents import Cluster, Contents, claim_name, owner_name
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.moments import show_stamp
 from dqlite_node.archive.peers import Peers
@@ -27,6 +28,8 @@ from dqlite_node.settings import Settings
 
 #: Seconds for which a refusal stands before the archive is read again; they double each time.
 MIN_PAUSE, MAX_PAUSE = 1.0, 60.0
+#: Seconds between two looks of the owner for a claim, and for which a successor waits for that.
+CLAIM_INTERVAL, CLAIM_TIMEOUT = 1.0, 2.5
 
 
 class NotOwner(ArchiveError):
@@ -41,6 +44,12 @@ def assign(archive: Contents, member_id: int) -> None:
     archive.put_owner(newest.number + 1, member_id)
     if isinstance(archive.store, FolderStore):
         archive.store.keep_user(owner_name(newest.number + 1), f"{newest.number:06}")
+
+
+def reject_claim(archive: Contents, generation: int) -> None:
+    """Show a successor that the owner still runs; the archive may be all that both can reach."""
+    if archive.store.read(claim_name(generation)) is not None:
+        archive.store.remove([claim_name(generation)])
 
 
 def source_of(archive: Contents) -> Source:
@@ -62,6 +71,7 @@ class Ownership:
         self._generation = self._assignee = 0  # the next generation then, and whose it was
         self._expires, self._pause = 0.0, MIN_PAUSE  # of the refusal (monotonic)
         self._seen_at: dict[Cluster, str] = {}  # owners that ran; silence later proves nothing
+        self.claim_deadline = 0.0  #: when the first wait for the owner ends (monotonic)
 
     def repeat_refusal(self, archive: Contents) -> None:
         """Raise a recent NotOwner again, unless an operator has acted. It costs one request."""
@@ -137,10 +147,26 @@ class Ownership:
             return _lag(origin, owned) or "belongs to another cluster"
         if (term := owned.term) is None:
             return ""
-        if leader := self._seen_at.get(term.cluster) or self._peers.leader_of(term):
-            self._seen_at[term.cluster] = leader
-            return f"belongs to another cluster, which was seen running at {leader}"
+        leader = self._seen_at.get(term.cluster) or self._peers.leader_of(term)
+        # Leaders that record no addresses do not look for claims either.
+        if leader or (term.addresses and self._is_claim_rejected(owned)):
+            where = self._seen_at[term.cluster] = leader or ", ".join(term.addresses)
+            return f"belongs to another cluster, which was seen running at {where}"
         return ""
+
+    def _is_claim_rejected(self, owned: Generation) -> bool:
+        """Store a claim, and wait for the owner to remove it."""
+        store, name = owned.contents.store, claim_name(owned.number)
+        owned.contents.put(name, b"{}")
+        if isinstance(store, FolderStore):
+            store.keep_user(name, f"{owned.number:06}")
+        deadline = time.monotonic() + CLAIM_TIMEOUT
+        self.claim_deadline = self.claim_deadline or deadline
+        while time.monotonic() < deadline:
+            time.sleep(CLAIM_TIMEOUT / 10)
+            if store.read(name) is None:
+                return True
+        return False
 
     def _follows(self, origin: Origin | None, owned: Generation) -> bool:
         """Whether the cluster was made from the owner's data, after all that is archived."""

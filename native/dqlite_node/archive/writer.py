@@ -20,7 +20,7 @@ from dqlite_node.archive.checksums import ChecksumWriter, Progress
 from dqlite_node.archive.contents import Contents, Place, Previous, Start, Term, part_name
 from dqlite_node.archive.generation import JUMPS, Generation
 from dqlite_node.archive.moments import now
-from dqlite_node.archive.owner import NotOwner, Ownership
+from dqlite_node.archive.owner import CLAIM_INTERVAL, NotOwner, Ownership, reject_claim
 from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
@@ -79,7 +79,9 @@ class ArchiveWriter:
         self._has_checked = False  # whether it was recovered behind the archive
         self._has_led = False
         self._is_stopping = False
-        self._flushed = threading.Event()
+        self._flushed = threading.Event()  # until it is set, a follower writes too
+        self._flushed.set()
+        self._is_log_replaced = False  # since the step began
         self._seems_lost = False  # at the last look, the archive lacked something that it needs
         self._has_told = False  # that this member writes now
         self._task = PeriodicTask(
@@ -87,6 +89,12 @@ class ArchiveWriter:
             self._step,
             self._note_failure,
             log_prefix=f"member {settings.address}: the archive failed",
+        )
+        self._claims = PeriodicTask(  # not in a step, since `archive_interval` may be long
+            "archive claims",
+            self._reject_claim,
+            lambda _: RETRY,
+            log_prefix=f"member {settings.address} cannot look for claims to the archive",
         )
         self._upkeep = Upkeep(settings, keeper, lambda: self._place)
         self._checksums = ChecksumWriter(settings, self._peers, lambda: self._progress)
@@ -105,6 +113,7 @@ class ArchiveWriter:
         if self._location:
             self._upkeep.start()
             self._checksums.start()
+            self._claims.start()
             self._task.start()
 
     def objection(self, origin: Origin) -> str:
@@ -145,17 +154,35 @@ class ArchiveWriter:
         if is_in_time and self._place is not None and self._looked < self._last_entry():
             is_in_time = self._flush()
         self._task.stop()
+        self._claims.stop()
         if is_running and self._has_led and (self._reason or not is_in_time):
             _log.warning(
                 "member %s stops before the archive has all commits, unless another member stores"
                 " them: %s", self._settings.address, self._reason or "the store is too slow",
             )  # fmt: skip
 
+    def begin_flush(self) -> None:
+        """Store what is committed by now, in the background, also if the member does not lead."""
+        if self._location:
+            self._flushed = threading.Event()
+            self._task.wake()
+
+    def release_log(self) -> None:
+        """Wait briefly for `begin_flush`, and end it: a copy is about to replace the log."""
+        self._flushed.wait(FINISH)
+        self._flushed.set()
+        self._is_log_replaced = True
+
     def _flush(self) -> bool:
         """Wait for a step that stores all that is committed by now, or fails; False if none has."""
-        self._flushed = threading.Event()
-        self._task.wake()
-        return self._flushed.wait(FINISH)
+        self.begin_flush()
+        self._flushed.wait(FINISH)
+        return self._flushed.wait(self._ownership.claim_deadline + FINISH - time.monotonic())
+
+    def _reject_claim(self) -> float:
+        if self._recorded and not self._refusal and libdqlite.leads():
+            reject_claim(self._open(), self._recorded[0])
+        return CLAIM_INTERVAL
 
     @property
     def trouble(self) -> str:
@@ -164,9 +191,8 @@ class ArchiveWriter:
             return ""
         if self._refusal:
             return f"nothing is archived: {self._refusal}"
-        is_late = time.monotonic() - self._complete_at > max(
-            LATE, 2 * self._settings.archive_interval
-        )
+        waited = time.monotonic() - max(self._complete_at, self._ownership.claim_deadline)
+        is_late = waited > max(LATE, 2 * self._settings.archive_interval)
         place = self._place
         if is_late and place is not None and not self._upkeep.has_base(place):
             return self._upkeep.trouble or (
@@ -184,6 +210,7 @@ class ArchiveWriter:
         return self._upkeep.trouble
 
     def _step(self) -> float:
+        self._is_log_replaced = False
         pause, term, flushed = TICK, libdqlite.led_term(), self._flushed
         is_deposed, self._is_follower = bool(self._term) and not term, not term
         if term != self._term:  # others may have led, even if this member seems to lead all along
@@ -192,7 +219,8 @@ class ArchiveWriter:
             self._peers.forget_log()
             if term:
                 self._place = self._progress = None
-        if term or is_deposed or self._is_stopping:  # there may be no next leader to store the rest
+        # There may be no next leader to store the rest, or none that has it.
+        if term or is_deposed or self._is_stopping or not flushed.is_set():
             last = self._last_entry()
             pause = self._write()
             is_done = self._looked >= last if self._place else self._is_left_to_leader
@@ -219,7 +247,9 @@ class ArchiveWriter:
 
     def _last_entry(self) -> int:
         """Return the last entry to store. A follower's disk may have others under later numbers."""
-        return libdqlite.stored() if self._is_follower else libdqlite.committed()
+        if self._is_follower:  # libdqlite does not run yet in a member that starts far behind
+            return libdqlite.stored() or self._keeper.base.mark.index
+        return libdqlite.committed()
 
     def _write(self) -> float:
         """Store what is committed; return the seconds until the next time."""
@@ -238,6 +268,9 @@ class ArchiveWriter:
                              "log entries were deleted before they were archived")  # fmt: skip
                 place = self._begin(archive, place.generation + 1, self._own_end())
                 continue
+            if self._is_log_replaced:  # an open segment may have been read under wrong numbers
+                place = None
+                break
             if last == self._looked:
                 self._place = place
                 return TICK  # the rest is not on disk yet

@@ -41,6 +41,7 @@ def make_writer(make_node, folder, log, monkeypatch):
     monkeypatch.setattr(libdqlite, "committed", lambda: log.index)
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
     monkeypatch.setattr(writer_module, "MOST_LARGE", 8 * PAGE)
+    monkeypatch.setattr("dqlite_node.archive.owner.CLAIM_TIMEOUT", 0)
 
     def make():
         keeper = BaseKeeper(settings, threading.Event())

@@ -70,6 +70,31 @@ def test_a_deposed_leader_stores_what_is_committed_on_its_disk(
     assert restored(Archive(str(folder)), NEWEST) == files
 
 
+@pytest.mark.parametrize("is_in_time", [True, False])
+def test_a_member_stores_its_history_before_a_copy(
+    log, folder, make_writer, monkeypatch, is_in_time
+):
+    """It has started far behind, so libdqlite does not run."""
+    leader, follower, read = make_writer(), make_writer(), Peers.read
+    write(log, leader)
+    before, archived = log.files, log.index
+    log.commit("app", 2)
+    log.close()
+    follow(follower._keeper.base, log)
+
+    def read_late(peers, after, *limits):
+        if after >= archived and not is_in_time:
+            follower.release_log()
+        return read(peers, after, *limits)
+
+    monkeypatch.setattr(Peers, "read", read_late)
+    monkeypatch.setattr("dqlite_node.archive.writer.FINISH", 0)
+    follower.begin_flush()
+    for _ in range(2):
+        lead(follower, monkeypatch, 0)
+    assert restored(Archive(str(folder)), NEWEST) == (log.files if is_in_time else before)
+
+
 def test_a_time_after_the_end(log, folder, make_writer, caplog):
     write(log, make_writer())
     for stamp, warns in ((log.stamp, False), (NEWEST, False), (log.stamp + 10**6, True)):

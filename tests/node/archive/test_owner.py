@@ -18,6 +18,7 @@ from dqlite_node import App, Node
 from dqlite_node.__main__ import cli
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.contents import Cluster
+from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.owner import NotOwner, assign
 from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.restore import restore_member
@@ -134,6 +135,19 @@ def test_rehearsals_while_production_is_idle(sites, production, eventually):
     assert set(sites.path.glob("archive/*/log/*")) == parts
     follow_advice(production)
     eventually(lambda: sites.archived() == 20)
+
+
+def test_a_rehearsal_that_cannot_reach_an_idle_production(sites, production, folder, eventually):
+    archive = Archive(sites.archive, sites.key)
+    term = Generation(archive, 1).term
+    archive.put_term(1, term._replace(number=term.number + 1, addresses=(sites.address("far"),)))
+    sites.restore("rehearsal")
+    rehearsal = sites.start("rehearsal")
+    eventually(lambda: f"running at {sites.address('far')}" in rehearsal.trouble)
+    sites.insert("production", 5)
+    eventually(lambda: sites.archived() == 15)
+    assert archive.generations() == [1]
+    assert not list(folder.glob("*/claim"))
 
 
 def test_going_back_from_a_directory_but_not_with_an_old_restore(sites, production, eventually):

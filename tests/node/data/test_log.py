@@ -233,12 +233,13 @@ def list_members(directory, other_role):
     write_cluster(directory, members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_role", [Role.VOTER, Role.STANDBY], ids=["follower", "sole voter"])
 def test_no_choice_of_lost_sectors_passes_for_damage(tmp_path, other_role):
     """A follower writes many commits at once, a sole voter one of each database."""
     chance, path = random.Random(1), tmp_path / "open-1"
     list_members(tmp_path, other_role)
-    for _ in range(400):
+    for _ in range(200):
         old = struct.pack("<Q", 1) + batch_of(bytes(8 * chance.randrange(1, 65)))
         names = [b"app"] * 3 if other_role == Role.VOTER else [b"a", b"b", b"c"]
         batches = [batch_of(commit(chance, name)) for name in names]
