@@ -52,3 +52,9 @@ def test_wrong_outcomes_are_found():
     assert check([operation(increment("a", 0))], "", 0).lost == ["a"]
     assert check([operation(increment("a", 0), increment("b", 1))], "ab", 2).duplicated == ["a"]
     assert check([operation(increment("a", 0), outcome=FAIL)], "a", 1).anomalies
+
+
+def test_of_an_attempt_without_a_place_only_the_outcome_counts():
+    history = [operation(increment("a", 5)), operation(increment("b", 5), outcome=FAIL)]
+    findings = check_serial_order(history, SCHEMA, {"a": None, "b": None}, {READ: [(0,)]})
+    assert findings == ([], [], ["b has failed, but is stored"])

@@ -47,17 +47,21 @@ def answer(cursor: Any, sql: str, rows: Sequence[Sequence[Any]]) -> Any:
 def check_serial_order(
     operations: Sequence[Operation],
     schema: Sequence[str],
-    places: Mapping[str, int],
+    places: Mapping[str, int | None],
     stored: Mapping[str, list[tuple[Any, ...]]],
 ) -> Findings:
-    """`places`: of the attempts that are stored, by name. `stored`: the last answers to queries."""
+    """`places`: of the attempts that are stored, by name. `stored`: the last answers to queries.
+
+    An attempt whose place is None is not repeated: only its outcome is checked.
+    """
     findings = Findings([], [], [])
     committed: list[tuple[int, Operation, Attempt]] = []
     for operation in operations:
         for attempt in operation.value:
             is_last = attempt is operation.value[-1]
             if attempt.name in places:
-                committed.append((places[attempt.name], operation, attempt))
+                if (place := places[attempt.name]) is not None:
+                    committed.append((place, operation, attempt))
                 if not is_last:
                     findings.duplicated.append(attempt.name)
                 elif operation.outcome == FAIL:

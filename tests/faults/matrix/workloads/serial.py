@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
 from dqlite_dbapi import Connection, Error, NotSupportedError, OperationalError, run_transaction
 from dqlite_dbapi.core.transaction import is_already_open
-from tests.faults.matrix.checkers import Findings
+from tests.faults.matrix.checkers import Findings, invariants
 from tests.faults.matrix.checkers.serial_order import (
     REFUSED,
     Attempt,
@@ -21,6 +23,7 @@ from tests.faults.matrix.checkers.serial_order import (
 from tests.faults.matrix.history import FAIL, Operation
 from tests.faults.matrix.workloads.base import Workload
 from tests.faults.matrix.workloads.clients import PATIENCE
+from tests.faults.matrix.workloads.dependent import KINDS, Dependent
 
 ACCOUNTS, NAMES, WORDS = 40, 120, 30
 SCHEMA = (
@@ -44,12 +47,17 @@ SCHEMA = (
     " INSERT INTO words (rowid, body) VALUES (new.id, new.body); END",
     "CREATE TRIGGER gone AFTER DELETE ON parent BEGIN DELETE FROM words WHERE rowid = old.id; END",
 )
+#: The rows that have to be those of SQLite in the end.
 TABLES = (
-    *("clock", "places", "owner", "account", "parent", "child", "audit", "luck", "tally", "note"),
-    *("words", "sqlite_sequence"),
+    *("clock", "owner", "account", "parent", "child", "audit", "luck", "tally", "note"),
+    *("words", "places WHERE n IS NOT NULL", "sqlite_sequence WHERE name = 'parent'"),
 )
 #: How transactions begin without `run_transaction`; a plain BEGIN follows the connection's option.
 BEGINS = ("BEGIN",) * 10 + ("BEGIN IMMEDIATE", "BEGIN DEFERRED")
+SHORT_TIMEOUT = 0.2  #: the `busy_timeout` of some clients, in seconds
+PHASE = 20  #: operations for which all clients do the same kind of work, so that they collide
+#: Runs the statements of a transaction.
+Job = Callable[[Connection[Any], Attempt, random.Random], None]
 
 
 class Work:
@@ -71,7 +79,7 @@ class Work:
             self._anything()
 
     def take_place(self) -> None:
-        """Store the place in the order of commits. No answer shows it, so it causes no conflict."""
+        """Store the place in the order of commits. All that do so depend on each other."""
         self.do("UPDATE clock SET n = n + 1")
         self.do("INSERT INTO places SELECT ?, n FROM clock", self._attempt.name)
 
@@ -98,9 +106,13 @@ class Work:
         (self._for_update if rare else self._chance.choice(actions))()
 
     def _as_told(self, table: str, *rows: Sequence[object]) -> None:
-        """Have SQLite store the keys and values that the member has chosen in the last step."""
+        """Have SQLite store the keys and values that the member has chosen in the last step.
+
+        Keys may have gaps, but no earlier commit may have a higher one.
+        """
         marks = ", ".join("?" * len(rows[0]))
         self._attempt.steps[-1] = Step(f"INSERT INTO {table} VALUES ({marks})", rows, len(rows))
+        self._attempt.steps.append(Step(f"SELECT id FROM {table} WHERE id > ?", [rows[-1][:1]], []))
 
     def _account(self) -> int:
         return self._chance.randrange(ACCOUNTS)
@@ -177,52 +189,90 @@ class Work:
         self._lost_update()
 
 
+def with_place(action: Callable[[Work], object]) -> Job:
+    """Return a job that SQLite will repeat."""
+
+    def job(connection: Connection[Any], attempt: Attempt, chance: random.Random) -> None:
+        work = Work(connection, attempt, chance)
+        action(work)
+        work.take_place()
+
+    return job
+
+
+def without_place(action: Callable[[Dependent], object]) -> Job:
+    """Return a job that the invariants will judge. Its name shows whether it has committed."""
+
+    def job(connection: Connection[Any], attempt: Attempt, chance: random.Random) -> None:
+        connection.execute("INSERT INTO places VALUES (?, NULL)", (attempt.name,))
+        action(Dependent(connection, chance))
+
+    return job
+
+
+@contextmanager
+def holding_write_lock(connection: Connection[Any]) -> Iterator[None]:
+    """Hold the write lock during the block, if it can be had."""
+    with suppress(OperationalError):
+        connection.execute("BEGIN IMMEDIATE")
+    try:
+        yield
+    finally:
+        with suppress(OperationalError):
+            connection.rollback()
+
+
+#: The job of each phase.
+JOBS = [job for kind in KINDS for job in (with_place(Work.mix), without_place(kind))]
+
+
 class SerialWorkload(Workload):
-    """Each answer is the one that SQLite gives if the transactions run in the order of commits."""
+    """Answers and rows are those of transactions that run one by one, in the order of commits."""
 
     name = "serial"
-    schema = SCHEMA
+    schema = SCHEMA + invariants.SCHEMA
+    _busy_timeouts = itertools.cycle((5.0, 5.0, 5.0, SHORT_TIMEOUT))
 
     def make_client(self) -> Connection[Any]:
-        """Connect with the option."""
-        return self.target.connect(begin="concurrent")
+        """Connect with the option. Every fourth client soon stops waiting for rows and the lock."""
+        return self.target.connect(begin="concurrent", busy_timeout=next(self._busy_timeouts))
 
     def step(self, process: int, client: Connection[Any], chance: random.Random) -> None:
         """Run a transaction in one of the ways that programs have, or two under a named lock."""
-        kind = chance.random()
+        kind, job = chance.random(), JOBS[len(self.history) // PHASE % len(JOBS)]
         if kind < 0.01:
-            self._retried(process, client, "migration", Work.migrate)
+            self._retried(process, client, "migration", with_place(Work.migrate))
         elif kind < 0.04:
             self._under_named_lock(process, client)
-        elif kind < 0.1:
-            self._retried(process, client, "ordinary", Work.mix, begin="immediate")
+        elif kind < 0.05:
+            self._beside_long_writer(process, client, chance)
+        elif kind < 0.11:
+            self._retried(process, client, "ordinary", job, begin="immediate")
         elif kind < 0.5:
-            self._retried(process, client, "run_transaction", Work.mix)
+            self._retried(process, client, "run_transaction", job)
         else:
-            self._once(process, client, chance.choice(BEGINS), commits=kind < 0.97)
+            self._once(process, client, chance.choice(BEGINS), job, commits=kind < 0.97)
 
     def judge(self) -> Findings:
-        """Repeat everything on SQLite."""
+        """Check the invariants, and repeat on SQLite all that has a place."""
         queries = [f"SELECT * FROM {table} ORDER BY 1" for table in TABLES]
         places = dict(self.stored("SELECT * FROM places"))
         stored = {query: self.stored(query) for query in queries}
-        return check_serial_order(self.history.operations, SCHEMA, places, stored)
+        findings = check_serial_order(self.history.operations, SCHEMA, places, stored)
+        findings.anomalies.extend(invariants.check_invariants(self.stored))
+        return findings
 
     def is_excused(self, error: BaseException) -> bool:
         """No fault makes SQLite reject a statement."""
         return isinstance(error, OperationalError) and error.code != 1
 
-    def _run(
-        self, process: int, attempts: list[Attempt], job: Callable[[Work], object], client: Any
-    ) -> Attempt:
+    def _run(self, process: int, attempts: list[Attempt], job: Job, client: Any) -> Attempt:
         attempts.append(Attempt(f"{process}-{self.next_number(process)}", []))
-        work = Work(client, attempts[-1], self.randoms[process])
-        job(work)
-        work.take_place()
+        job(client, attempts[-1], self.randoms[process])
         return attempts[-1]
 
     def _retried(
-        self, process: int, client: Any, name: str, job: Callable[[Work], object], **options: Any
+        self, process: int, client: Any, name: str, job: Job, **options: Any
     ) -> Attempt | None:
         """Return the attempt that has committed; None after an error."""
         attempts: list[Attempt] = []
@@ -230,14 +280,16 @@ class SerialWorkload(Workload):
         run = partial(run_transaction, client, function, deadline=PATIENCE, **options)
         return self.attempt(process, name, attempts, run)
 
-    def _once(self, process: int, client: Connection[Any], begin: str, *, commits: bool) -> None:
+    def _once(
+        self, process: int, client: Connection[Any], begin: str, job: Job, *, commits: bool
+    ) -> None:
         attempts: list[Attempt] = []
         started = time.monotonic()
 
         def run() -> None:
             try:
                 client.execute(begin)
-                self._run(process, attempts, Work.mix, client)
+                self._run(process, attempts, job, client)
                 if commits:
                     client.commit()
             finally:
@@ -254,6 +306,31 @@ class SerialWorkload(Workload):
             ended = time.monotonic()
             self.history.record(Operation(process, begin, attempts, started, ended, FAIL))
 
+    def _beside_long_writer(self, process: int, writer: Any, chance: random.Random) -> None:
+        """Let `writer` hold the lock until a program's COMMIT or ROLLBACK TO fails; it goes on."""
+        locked = partial(holding_write_lock, writer)
+        options = {"begin": "concurrent", "autocommit": False, "busy_timeout": SHORT_TIMEOUT}
+
+        def run(attempts: list[Attempt], midway: Any, at_commit: Any) -> None:
+            job = without_place(partial(Dependent.transfer, midway=midway))
+            try:
+                self._run(process, attempts, job, program)
+            except Error:
+                program.rollback()
+                raise
+            try:
+                with at_commit():
+                    program.commit()
+            except Error as error:  # without a rollback: the next transaction, or another commit
+                if error.is_ambiguous or chance.random() < 0.7:
+                    raise
+                program.commit()
+
+        with closing(self.target.connect(**options)) as program:
+            for blocks in (chance.sample((locked, nullcontext), 2), (nullcontext, nullcontext)):
+                attempts: list[Attempt] = []
+                self.attempt(process, "no rollback", attempts, partial(run, attempts, *blocks))
+
     def _under_named_lock(self, process: int, client: Connection[Any]) -> None:
         """Write a name in one transaction, and read it in the next: it must be the same."""
         mine = f"{process}-{self.next_number(process)}"
@@ -261,8 +338,8 @@ class SerialWorkload(Workload):
         read = partial(Work.do, sql="SELECT name FROM owner")
         try:
             with client.lock("owner", timeout=1.0):
-                first = self._retried(process, client, "named lock", write)
-                second = first and self._retried(process, client, "named lock", read)
+                first = self._retried(process, client, "named lock", with_place(write))
+                second = first and self._retried(process, client, "named lock", with_place(read))
         except NotSupportedError:  # another program's member leads
             return
         if second and second.steps[0].answer != [(mine,)]:
