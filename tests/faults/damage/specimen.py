@@ -10,13 +10,13 @@ from dqlite_node.data.history import MOST_COPIED
 from tests.faults.life.files import kinds_in
 from tests.faults.life.model import Moment
 from tests.faults.life.restores import command
-from tests.faults.life.site import Setup, Site
+from tests.faults.life.site import OPEN, Setup, Site
 from tests.faults.matrix.rig import PATIENCE
 from tests.faults.small import SMALL_PARTS
 from tests.support.pools import wait_until
 
 #: Without other members, nothing can mend or hide damage.
-SETUP = Setup(hosts=1)
+SETUP = Setup(hosts=1, security=OPEN)
 _OFTEN = 1e-6  #: an `archive_keep` with which the archive gets a base at each look
 
 

@@ -12,7 +12,7 @@ from collections import Counter
 from pathlib import Path
 
 from tests.faults.lanes import in_lanes
-from tests.faults.life.judge import EXACT, REFUSED, WRONG
+from tests.faults.life.judge import EXACT, REFUSED, WARNED, WRONG
 from tests.faults.life.life import Result, live
 from tests.faults.life.plans import FAULTS, STEPS_IN_ROUND, Plan, quick
 from tests.support.privileges import has_privileges
@@ -45,7 +45,7 @@ def _plans(given: argparse.Namespace, report: Path) -> list[Plan]:
 
 
 def _outcomes(counts: Counter[str]) -> str:
-    moments = ", ".join(f"{counts[each]} {each}" for each in (EXACT, REFUSED, WRONG))
+    moments = ", ".join(f"{counts[each]} {each}" for each in (EXACT, REFUSED, WARNED, WRONG))
     return f"{counts['steps']} steps; moments: {moments}"
 
 

@@ -8,13 +8,14 @@ from contextlib import suppress
 from random import Random
 from typing import Any, TypeVar
 
-from dqlite_dbapi import Connection, Error, connect
+from dqlite_dbapi import Client, Connection, Error, connect
 from dqlite_dbapi.snapshot import restore
 from tests.faults.life.model import Model, Statement, run
 from tests.faults.matrix.rig import PATIENCE, Rig
 
 T = TypeVar("T")
 NAMES, TICKS = ("a", "b", "c"), "ticks"
+LEDGER = "ledger"  #: the database in which disks lose writes
 KEYS = 120  #: rows in a table, at most
 _FULL = 13  #: SQLITE_FULL
 #: How often each method of `Application` is the work of a step.
@@ -95,6 +96,14 @@ class Application:
         with suppress(Error), self.connection(TICKS).lock("job", timeout=1):
             pass
 
+    def fill_log(self) -> None:
+        """Write to a database that the model lacks, so that earlier commits reach the files."""
+        statements = (
+            "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v)",
+            "REPLACE INTO t VALUES (1, randomblob(400000))",
+        )
+        patiently(lambda: run(self.connection("filler"), statements))
+
     def _table(self, name: str, chance: Random) -> str:
         if not self._model.tables(name):  # the same name and schema version, but other columns
             column = f"b{chance.getrandbits(32)}"
@@ -152,7 +161,7 @@ class Application:
 
     def drop(self, name: str, _chance: Random) -> None:
         """Remove the database."""
-        with self._rig.client() as client:
+        with Client(self._rig.addresses, timeout=5.0, **self._rig.options) as client:
             patiently(lambda: client.drop_database(name, missing_ok=True))
         self._model.drop(name)
 

@@ -6,6 +6,7 @@ import re
 import time
 from dataclasses import dataclass, field
 
+from tests.faults.life.application import LEDGER
 from tests.faults.life.files import Damage
 from tests.faults.life.model import Moment
 from tests.faults.matrix.rig import Host
@@ -15,6 +16,8 @@ COPIED = "has copied|joins as a new member|history in .* starts over"
 _TOO_OLD = "does not reach back"
 _GAP = "has a gap|lacks a copy"
 _REMOVED = "is missing in the archive"  #: while the restore was reading
+_DIFFERS = "differ|not been compared"
+_ENDED = "before the requested time"
 _UNREACHABLE = "exit status 3|lacks the newest"
 
 
@@ -30,6 +33,7 @@ class Causes:
     damage: list[Damage] = field(default_factory=list)
     repaired: list[Damage] = field(default_factory=list)
     gaps: list[tuple[float, float]] = field(default_factory=list)  #: in which entries were lost
+    may_differ: set[str] = field(default_factory=set)  #: members that may lack a write, this round
     expired: float = 0.0  #: until when the trial has removed contents of the archive
     disk_full: float = 0.0  #: when a disk was last full
     founded: float = 0.0  #: since when the members have the same past as the model
@@ -48,14 +52,24 @@ class Causes:
         self.repaired.append(damage)
 
     def was_damaged(self, message: str) -> bool:
-        """Whether a message names the file that was damaged last, or follows from its damage.
-
-        Members compare their copies by the stored checksums of the pages.
-        """
+        """Whether a message names the file that was damaged last."""
         last = self.damage or self.repaired[-1:]
-        if "its copy differs" in message and any(each.name.endswith(".sums") for each in last):
-            return True
         return any(each.is_named_in(message) for each in last)
+
+    def has_lost_write(self, message: str) -> bool:
+        """Whether a lost write explains an alarm. A right copy must never count as outvoted."""
+        if "copies differ" in message:
+            return bool(self.may_differ)
+        return "copy differs" in message and any(f"member {e}" in message for e in self.may_differ)
+
+    def in_warning(self, name: str, warning: str, *, may_be_late: bool) -> str:
+        """Return why a restore may give other rows of a database, with this warning.
+
+        `may_be_late`: the source need not have the moment yet.
+        """
+        if name == LEDGER and self.may_differ and re.search(_DIFFERS, warning):
+            return "a lost write"
+        return "the archive's end" if may_be_late and re.search(_ENDED, warning) else ""
 
     def in_archive(self, moment: Moment, refusal: str, location: str) -> str:
         """Return why the archive need not give a moment."""

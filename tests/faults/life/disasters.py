@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import shutil
 import time
+from contextlib import suppress
 from random import Random
 
+from dqlite_dbapi import Error
 from tests.faults.life.application import NAMES
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.restores import command
-from tests.faults.matrix.rig import Host
+from tests.faults.matrix.rig import PATIENCE, Host
+from tests.support.pools import wait_until
 
 
 class Disaster(SiteFault):
@@ -22,7 +25,11 @@ class Disaster(SiteFault):
         self.rig.together(Host.pause, [n for n in self.rig.present if self.rig.hosts[n].is_up])
         for host in self.rig.members:
             host.kill() if host.is_up else None
-            host.wipe() if host is not but else None
+            self.lose_disk(host) if host is not but else None
+
+    def lose_disk(self, host: Host) -> None:
+        """Take the data from a host that is down."""
+        host.wipe()
 
     def write_in_vain(self) -> None:
         """Note a moment that the archive keeps, but that the new cluster will not have."""
@@ -90,10 +97,23 @@ class Recover(Disaster):
 
 
 class RecoverBehind(Recover):
-    """The same with a survivor that lacks the last commits."""
+    """The same with a survivor that lacks the last commits. It waits until the operator agrees."""
 
     name = "recover behind"
 
     def before(self, survivor: Host) -> None:
+        self._survivor = survivor
         survivor.kill()
         self.write_in_vain()
+
+    def heal(self) -> None:
+        def is_waiting() -> bool:
+            with suppress(Error), self.rig.client() as client:
+                return "assign-archive" in client.profile(self._survivor.address).trouble
+            return False
+
+        self._survivor.start()
+        wait_until(is_waiting, PATIENCE, 0.2, lambda: "no word of the archive's newer commits")
+        words = [*self.site.archive.words, self._survivor.node.id]
+        self.begin_again("dqlite_node", "assign-archive", *words)
+        super().heal()

@@ -26,6 +26,9 @@ class SiteFault(Fault):
         self.site, self.causes = site, causes
         self._checked = site.model.moments[-1]  # the archive has all commits up to it
 
+    def prepare(self) -> None:
+        """Do what has to come before the steps of the round, such as writes to the model."""
+
     def repair(self) -> None:
         """Undo what had to last until the checks of the round were done."""
 

@@ -7,15 +7,15 @@ from random import Random
 
 from dqlite_dbapi import Error
 from dqlite_dbapi.snapshot import dump
-from tests.faults.life.application import NAMES, TICKS, patiently
+from tests.faults.life.application import LEDGER, NAMES, TICKS, patiently
 from tests.faults.life.causes import Causes
 from tests.faults.life.model import Content, Moment, read, read_file
 from tests.faults.life.restores import Source
-from tests.faults.life.site import Site
+from tests.faults.life.site import OPEN, Site
 from tests.faults.matrix.rig import PATIENCE, Host
 from tests.support.pools import wait_until
 
-EXACT, REFUSED, WRONG = "restored exactly", "refused", "wrong"
+EXACT, REFUSED, WARNED, WRONG = "restored exactly", "refused", "warned", "wrong"
 BY_COMMAND = 0.04  #: the share of the restores that run `dqlite-py`
 _RECENT = 15  #: moments
 _NO_DATABASE = 1002
@@ -34,10 +34,14 @@ class Judge:
     def look(self, chance: Random) -> None:
         """Restore an earlier moment, whatever else is going on."""
         # A restore from members takes many connections, and so much longer with TLS.
-        if chance.random() > (0.1 if self._site.setup.tls else 0.35):
-            self._from_archive(_pick(self._site.model.moments[: self._archived], chance), chance)
-        else:
+        share = 0.35 if self._site.setup.security == OPEN else 0.15
+        moments = self._site.model.moments
+        if chance.random() < (0.7 if self._causes.may_differ else share):
             self._from_cluster(_pick(self._since_founding(), chance), chance)
+        elif chance.random() < 0.25:
+            self._from_archive(moments[-1], chance)
+        else:
+            self._from_archive(_pick(moments[: self._archived], chance), chance)
 
     def check(self, chance: Random, *, reads_all: bool) -> None:
         """Compare everything, while the cluster is well and nothing is written.
@@ -83,15 +87,21 @@ class Judge:
 
     def _restore(self, source: Source, kind: str, moment: Moment, chance: Random) -> str:
         """Restore one of the databases, and count the result; return the message of a refusal."""
-        name = chance.choice([*NAMES, TICKS])
-        found, refusal = source.restore(name, moment, by_command=chance.random() < BY_COMMAND)
-        if not refusal and found == moment.contents.get(name):
+        name = LEDGER if self._causes.may_differ else chance.choice([*NAMES, TICKS, LEDGER])
+        by_command = chance.random() < BY_COMMAND
+        found, refusal, warning = source.restore(name, moment, by_command=by_command)
+        if refusal:
+            return refusal
+        may_be_late = source is self._site.archive and moment.number >= self._archived
+        if found == moment.contents.get(name):
             self._counts.update([EXACT, f"{EXACT} from {kind}"])
-        elif not refusal:
+        elif cause := self._causes.in_warning(name, warning, may_be_late=may_be_late):
+            self._counts.update([WARNED, f"{WARNED} of {cause}"])
+        else:
             self._counts[WRONG] += 1
-            what = self._site.model.describe(name, found)
-            self._findings.append(f"{source.url} gives {what} for {name} at {moment}")
-        return refusal
+            what = f"{self._site.model.describe(name, found)} for {name} at {moment}"
+            self._findings.append(f"{source.url} gives {what}: {warning or 'no warning'}")
+        return ""
 
     def _refused(self, source: object, moment: Moment, refusal: str, cause: str) -> None:
         self._counts.update([REFUSED, f"{REFUSED} for {cause or 'no reason'}"])
@@ -124,7 +134,7 @@ class Judge:
                 self._wait_for_copy(host, name, wanted)
 
     def _wait_for_copy(self, host: Host, name: str, wanted: Content) -> None:
-        path, found = self._site.store.folder.with_name("dump.db"), list[Content]()
+        path, found = self._site.folder / "dump.db", list[Content]()
 
         def is_right() -> bool:
             try:

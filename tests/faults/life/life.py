@@ -62,6 +62,8 @@ def live(plan: Plan) -> Result:
             for number, name in enumerate(islice(plan.deal(), plan.rounds), 1):
                 life.round(name, is_last=number == plan.rounds)
                 troubles[:] = [each for each in troubles if not causes.was_damaged(each)]
+                troubles[:] = [each for each in troubles if not causes.has_lost_write(each)]
+                causes.may_differ.clear()
                 if FAULTS[name].breaks_disks:
                     crashed[:] = [each for each in crashed if GAVE_UP not in each]
                     troubles.clear()
@@ -99,6 +101,8 @@ class Life:
             possible = [each for each in _BESIDE if is_possible(each, self._seed)]
             faults.append(self._fault(chance.choice(possible), chance))
         self._say(f"round: {' and '.join(each.name for each in faults)}")
+        if isinstance(first, SiteFault):
+            first.prepare()
         try:
             if isinstance(first, Disaster):
                 self._strike(first)
@@ -125,9 +129,7 @@ class Life:
         self._check(reads_all=False)
         _suffer(disaster)
         # The archive of a new cluster counts from its first commit on, once it has a base.
-        self._site.application.small(TICKS, self._chance("first"))
-        self._site.wait_archived()
-        self._site.model.note()
+        self._site.commit_to_archive(self._chance("first"))
         for _ in range(STEPS_IN_ROUND // 2):
             self._step()
 
@@ -139,9 +141,11 @@ class Life:
             for _ in range(STEPS_IN_ROUND):
                 self._step()
                 wait(pending, pauses.uniform(0.0, 0.5))
-            while wait(pending, 0.4).not_done:
+            while wait(pending, 1.0 if self._causes.may_differ else 0.4).not_done:
                 self._site.application.small(TICKS, ticks)
                 self._site.model.note()
+                if self._causes.may_differ:
+                    self._judge.look(ticks)
         for each in pending:
             each.result()
         self._site.rig.wait_well()

@@ -7,8 +7,8 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from tests.faults.life import disasters, faults
-from tests.faults.life.site import Setup
+from tests.faults.life import disasters, faults, lost_writes, second_clusters
+from tests.faults.life.site import CERTIFICATES, Setup
 from tests.faults.matrix.faults import FAULTS as MATRIX
 from tests.faults.matrix.faults import Fault
 
@@ -23,6 +23,9 @@ _OWN = (
     faults.ArchiveGap, faults.Expiry, faults.FlipInArchive, faults.CutInArchive,
     faults.FlipInDirectory, faults.CutInDirectory, faults.RemovedReturns,
     disasters.Restore, disasters.RestoreEarlier, disasters.Recover, disasters.RecoverBehind,
+    lost_writes.LostWrite, lost_writes.LostWriteAllRestart, lost_writes.LostWriteMemberAway,
+    lost_writes.LostWriteNewMember,
+    second_clusters.UnrelatedCluster, second_clusters.PracticeRestore, second_clusters.OldSiteBoots,
 )  # fmt: skip
 FAULTS: dict[str, type[Fault]] = {
     each.name: each for each in (*(MATRIX[name] for name in _OF_MATRIX), *_OWN)
@@ -59,7 +62,7 @@ class Plan(NamedTuple):
 def is_possible(fault: str, seed: int) -> bool:
     """Whether the setup of a seed has what a fault needs."""
     setup = Setup.of(seed)
-    has = {"disks": True, "bucket": setup.bucket, "certificates": setup.tls}
+    has = {"disks": True, "bucket": setup.bucket, "certificates": setup.security == CERTIFICATES}
     return all(has[each] for each in FAULTS[fault].needs)
 
 

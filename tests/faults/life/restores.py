@@ -6,8 +6,11 @@ import logging
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from logging.handlers import BufferingHandler
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlencode
@@ -26,18 +29,37 @@ _NO_DATABASE = "there was no database"
 
 
 class Outcome(NamedTuple):
-    """What a restore has given, or the message with which it has refused."""
+    """What a restore has given and warned of, or the message with which it has refused."""
 
     content: Content = None
     refusal: str = ""
+    warning: str = ""
 
 
 def command(module: str, *words: object) -> str:
     """Run `python -m MODULE`; return its error message, or "" if it succeeds."""
+    return _run(module, *words).refusal
+
+
+def _run(module: str, *words: object) -> Outcome:
     line = [sys.executable, "-m", module, *map(str, words)]
     done = subprocess.run(line, capture_output=True, text=True, timeout=4 * PATIENCE, check=False)
     assert "Traceback" not in done.stderr, f"{line}: {done.stderr}"
-    return f"exit status {done.returncode}: {done.stderr.strip()}" if done.returncode else ""
+    if done.returncode:
+        return Outcome(refusal=f"exit status {done.returncode}: {done.stderr.strip()}")
+    return Outcome(warning=done.stderr.strip())
+
+
+@contextmanager
+def _warnings() -> Iterator[list[logging.LogRecord]]:
+    """Give a list that grows with each warning that this thread logs."""
+    handler, thread = BufferingHandler(sys.maxsize), threading.get_ident()
+    handler.addFilter(lambda record: record.thread == thread and record.levelno >= logging.WARNING)
+    logging.root.addHandler(handler)
+    try:
+        yield handler.buffer
+    finally:
+        logging.root.removeHandler(handler)
 
 
 @dataclass(frozen=True)
@@ -70,13 +92,17 @@ class Source:
             path = Path(folder, "then.db")
             if by_command:
                 flags = ["--at", moment.time, "--database", name]
-                refusal = command("dqlite_dbapi", "restore", *self.words, path, *flags)
+                outcome = _run("dqlite_dbapi", "restore", *self.words, path, *flags)
             else:
-                refusal = self._call(restore_file, name, path, moment.at)
-            if not refusal:
-                return Outcome(read_file(path))
-            assert not path.exists(), f"a restore that failed has left a file: {refusal}"
-            return Outcome() if _NO_DATABASE in refusal else Outcome(refusal=refusal)
+                with _warnings() as logged:
+                    refusal = self._call(restore_file, name, path, moment.at)
+                outcome = Outcome(None, refusal, "; ".join(each.getMessage() for each in logged))
+            if not outcome.refusal:
+                return outcome._replace(content=read_file(path))
+            assert not path.exists(), f"a restore that failed has left a file: {outcome.refusal}"
+            if _NO_DATABASE in outcome.refusal:
+                return Outcome(warning=outcome.warning + outcome.refusal)
+            return outcome
 
     def restore_all(self, name: str, moment: Moment) -> Outcome:
         """Make the directory of a new member, and read one database from that."""

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 from typing import NamedTuple
+from unittest.mock import patch
 
 from dqlite_dbapi import Error
-from tests.faults.life.application import Application
+from tests.faults.life import bucket
+from tests.faults.life.application import TICKS, Application
 from tests.faults.life.model import Model
 from tests.faults.life.restores import Source
 from tests.faults.life.stores import ObjectStore, Volume
@@ -18,17 +22,21 @@ from tests.faults.matrix.rig import PATIENCE, Host, Rig, running_rig
 from tests.faults.small import MIB, SMALL_MEMORY, SMALL_PARTS
 from tests.support.pools import wait_until
 
+SECRET, CERTIFICATES, OPEN = "secret", "certificates", "open"
 DAY = 86400.0
 DISK = 384 * MIB
 OPTIONS = {"kept_history": 24 * MIB, "archive_interval": 0.2, "network_latency_ms": 30}
 
 
 class Setup(NamedTuple):
-    """How a cluster is run. `keep`: seconds for which its archive can be restored."""
+    """How a cluster is run. `keep`: seconds for which its archive can be restored.
+
+    `security`: with `SECRET`, the application logs in as an ordinary user.
+    """
 
     hosts: int = 3
     bucket: bool = False
-    tls: bool = False
+    security: str = SECRET
     encrypted: bool = False
     keep: float = DAY
 
@@ -36,13 +44,15 @@ class Setup(NamedTuple):
     def of(cls, seed: int) -> Setup:
         """Return the setup of a seed; neighbouring seeds differ."""
         keep = 20.0 if seed % 4 in (0, 1) else DAY
-        return cls(3 + (seed % 7 == 1), seed % 2 == 0, seed % 3 == 0, seed % 5 == 2, keep)
+        security = {3: CERTIFICATES, 4: OPEN, 6: CERTIFICATES}.get(seed % 9, SECRET)
+        return cls(3 + (seed % 7 == 1), seed % 2 == 0, security, seed % 5 == 2, keep)
 
 
 @dataclass
 class Site:
     """All that a trial acts on."""
 
+    folder: Path
     setup: Setup
     rig: Rig
     store: Volume | ObjectStore
@@ -54,6 +64,12 @@ class Site:
         """Start the hosts that are down, and wait until the cluster is well; see `Rig.trouble`."""
         self.rig.together(Host.start, self.rig.present)
         self.rig.wait_well(expected=expected)
+
+    def commit_to_archive(self, chance: Random) -> None:
+        """Commit, wait until the archive has that, and note the moment."""
+        self.application.small(TICKS, chance)
+        self.wait_archived()
+        self.model.note()
 
     def wait_archived(self) -> None:
         """Wait until the leader says that the archive has all commits."""
@@ -69,7 +85,8 @@ class Site:
             told.append(health.warnings)
             return any(each.archive_age == 0 for each in health.members)
 
-        wait_until(is_complete, PATIENCE, 0.1, lambda: f"the archive stays behind: {told[-1]}")
+        pause = self.rig.poll_interval
+        wait_until(is_complete, PATIENCE, pause, lambda: f"the archive stays behind: {told[-1]}")
 
 
 @contextmanager
@@ -82,19 +99,28 @@ def running_site(folder: Path, setup: Setup, seed: int) -> Iterator[Site]:
     archive = Source(store.location, str(key) if setup.encrypted else None)
     options = {"archive": archive.url, "archive_key": archive.key, "archive_keep": setup.keep / DAY}
     options |= SMALL_MEMORY | OPTIONS
-    needs = ("disks", "certificates") if setup.tls else ("disks",)
+    needs = ("disks", "certificates") if setup.security == CERTIFICATES else ("disks",)
     with ExitStack() as stack:
+        stack.enter_context(patch.dict(os.environ, _environment(setup), clear=True))
         rig = stack.enter_context(
             running_rig(
                 folder, SMALL_PARTS, count=setup.hosts, founders=0, needs=needs, disk_size=DISK,
                 **options,
             )
         )  # fmt: skip
-        if isinstance(store, ObjectStore):
-            stack.enter_context(store.serving(rig))
+        stack.enter_context(store.serving(rig))
         rig.present = list(range(setup.hosts))
         model = Model()
         application = stack.enter_context(closing(Application(rig, model)))
-        site = Site(setup, rig, store, archive, model, application)
+        site = Site(folder, setup, rig, store, archive, model, application)
         site.start()
+        rig.add_user()
         yield site
+
+
+def _environment(setup: Setup) -> dict[str, str]:
+    """Return variables with which members and commands know only the trial's bucket and secret."""
+    unwanted = ("AWS_", "DQLITE_SECRET")
+    others = {name: value for name, value in os.environ.items() if not name.startswith(unwanted)}
+    secret = {"DQLITE_SECRET": secrets.token_hex(32)} if setup.security == SECRET else {}
+    return others | bucket.ENVIRONMENT | secret

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
-from unittest.mock import patch
 
 from tests.faults.life import bucket
 from tests.faults.matrix.rig import Rig
@@ -27,6 +25,10 @@ class Volume:
         link.symlink_to("nowhere" if trouble else self.folder.name)
         link.replace(self.location)
 
+    def serving(self, _rig: Rig) -> AbstractContextManager[None]:
+        """Do nothing, since all hosts see the folder."""
+        return nullcontext()
+
 
 class ObjectStore:
     """A bucket, with a server on the loopback interface of each host and of the clients."""
@@ -43,10 +45,8 @@ class ObjectStore:
 
     @contextmanager
     def serving(self, rig: Rig) -> Iterator[None]:
-        """Run the servers, and let this process and those that it starts know of no other."""
-        others = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+        """Run the servers for the hosts of a rig, and for this thread."""
         with ExitStack() as stack:
-            stack.enter_context(patch.dict(os.environ, others | bucket.ENVIRONMENT, clear=True))
             for place in (nullcontext(), *map(rig.inside, range(len(rig.hosts)))):
                 with place:
                     server = stack.enter_context(bucket.Server(self._bucket))

@@ -197,6 +197,11 @@ class Rig:
         return self.rotation.clients.files.client_options if self.rotation else self.login
 
     @property
+    def poll_interval(self) -> float:
+        """Seconds between two requests for the status; logins take much processor time."""
+        return 0.6 if "DQLITE_SECRET" in os.environ else 0.1
+
+    @property
     def pasts(self) -> list[str]:
         """The places from which databases can be restored: the archive, and each host's history."""
         archive = [self.node_options["archive"]] if "archive" in self.node_options else []
@@ -206,6 +211,12 @@ class Rig:
         """A cluster client that knows all hosts, with the rights of a member."""
         options = self.rotation.members.files.client_options if self.rotation else {}
         return Client(self.addresses, timeout=timeout, **options)
+
+    def add_user(self) -> None:
+        """Let clients log in as an ordinary user, if the members have a secret."""
+        if "DQLITE_SECRET" in os.environ:
+            with self.client(READY) as client:
+                self.login = {"user": "matrix", "password": client.add_user("matrix")}
 
     def leader(self) -> int:
         """Number of the host that leads; waits for one."""
@@ -263,7 +274,7 @@ class Rig:
         while trouble := self.trouble(expected=expected):
             if monotonic() > deadline:
                 raise NotWell(f"not well after {timeout:g} s: {trouble}")
-            sleep(0.1)
+            sleep(self.poll_interval)
 
     def close(self) -> None:
         """Undo what is done to links and stop all hosts."""
@@ -325,7 +336,5 @@ def running_rig(
             rig.together(Host.start, rig.present)
             rig.together(Host.ready, rig.present)
             rig.wait_well()
-            if "DQLITE_SECRET" in os.environ:
-                with rig.client(READY) as client:
-                    rig.login = {"user": "matrix", "password": client.add_user("matrix")}
+            rig.add_user()
         yield rig
