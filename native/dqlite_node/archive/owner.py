@@ -7,6 +7,8 @@ The owner is the cluster that has written the newest generation. A cluster may w
    owner has archived nothing since, and the owner does not run: none of its members answers with a
    leader, and it does not remove a claim from the archive; or
 3. an operator has assigned the next generation to it.
+
+An owner whose recorded members were all replaced while the store was away is treated as in 2.
 """
 
 from __future__ import annotations
@@ -175,6 +177,8 @@ class Ownership:
             return True
         if owned.term is None and not _last_transaction(owned)[1]:  # neither ids nor a stamp
             return self._has_end(owned) is not False
+        if origin is None and owned.term and self._peers.has_replaced(owned.term):
+            return self._has_end(owned) is not False  # the store was away during the replacements
         # Moves and earlier releases leave no such record, so the log has to show it. A transaction
         # that the owner has only inherited does not: two restores from one cluster both have it.
         is_first = owned.previous is None

@@ -8,7 +8,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
-from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, NotSupportedError, Role
+from dqlite_dbapi import (
+    AuthenticationError,
+    Client,
+    Error,
+    NodeInfo,
+    NotSupportedError,
+    Role,
+    connect,
+)
+from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.verification import Checksums, Comparison
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_dbapi.wire.responses import ListedMember
@@ -64,6 +73,19 @@ class Peers:
             with self._client() as client:
                 values = client.profile(self._settings.address).origin
             return Origin.of(values) if values else None
+
+    def has_replaced(self, term: Term) -> bool:
+        """Whether the members of a record were this cluster's, and have all been replaced since."""
+        if not set(self.cluster().members).isdisjoint(term.cluster.members):
+            return False
+        own = self._settings
+        options = {"connect_timeout": ANSWER_TIMEOUT, **own.client_options}
+        # Members note each other there, and never delete a row. A lone member has no such table.
+        with closing(connect(own.address, MEMBERS_DATABASE, **options)) as connection:
+            if not connection.execute("PRAGMA table_info(address)").fetchall():
+                return False
+            rows = connection.execute("SELECT member, value FROM address").fetchall()
+        return any(int(each) in term.cluster.members and at in term.addresses for each, at in rows)
 
     def leader_of(self, term: Term) -> str:
         """Return where the cluster of a record still runs beside this one; "" if it is not seen."""

@@ -7,12 +7,13 @@ import re
 import secrets
 import shlex
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import asdict
 
 import pytest
 from click.testing import CliRunner
 
+from dqlite_dbapi import Client, connect
 from dqlite_dbapi.cli.main import cli as client_cli
 from dqlite_node import App, Node
 from dqlite_node.__main__ import cli
@@ -23,6 +24,7 @@ from dqlite_node.archive.owner import NotOwner, assign
 from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.moment import NEWEST
+from dqlite_node.data.base import Base
 from dqlite_node.data.lineage import RESTORED, Origin
 from dqlite_node.local_cluster import reserve_port
 from tests.node.archive.test_archive import PATIENT_STOP, SOON, begin, insert, last_number
@@ -208,3 +210,33 @@ def test_the_last_assignment_counts(log, folder, make_writer):
 def test_the_origin_of_an_earlier_release_has_no_sources():
     origin = Origin.begin(RESTORED, 7, [5], [])
     assert Origin.of({k: v for k, v in asdict(origin).items() if k != "sources"}) == origin
+
+
+def test_owner_goes_on_after_all_members_were_replaced_without_the_store(sites, folder, eventually):
+    first = sites.start("first", App, kept_log=1 << 20)
+    first.ready(60)
+    begin([first.address])
+    sites.insert("first", 10)
+    eventually(lambda: sites.archived() == 10)
+    away = folder.rename(folder.with_name("away"))
+    sites.insert("first", 10)
+    with Client(first.address) as client, closing(connect(first.address, "filler")) as filler:
+        entry = client.inspect().entries
+        filler.execute("CREATE TABLE t (a)")
+
+        def is_checkpointed():
+            filler.execute("INSERT INTO t VALUES (randomblob(500000))")
+            filler.commit()
+            return Base(sites.path / "first").mark.index > entry
+
+        eventually(is_checkpointed)
+    second = sites.start("second", App, cluster=[first.address])
+    second.ready(60)
+    eventually((sites.path / "second/tokens.yaml").exists)
+    first_id = first.node.id
+    first.close()
+    with Client(second.address, timeout=60) as client:
+        client.remove(first_id)
+    away.rename(folder)
+    sites.insert("second", 10)
+    eventually(lambda: sites.archived() == 30)
