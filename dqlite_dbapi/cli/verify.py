@@ -23,7 +23,8 @@ def _sentences(found: Verification) -> Iterator[str]:
             f"{address} has not checked all its pages for damage: raise --timeout, or upgrade it if"
             " it runs 0.2.0"
         )
-    outcome = "" if found.undecided else "; it replaces its copy automatically"
+    has_source = not found.undecided and len(found.differing) < len(found.compared)
+    outcome = "; it replaces its copy automatically" if has_source else ""
     for address, names in found.differing.items():
         yield f"{address} differs from a majority of the voters in {name_databases(names)}{outcome}"
     if found.undecided:

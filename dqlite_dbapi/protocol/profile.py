@@ -34,6 +34,7 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "outvoted_in": lambda names: tuple(map(str, names)),
     "warning": str,
     "is_unchecked": bool,
+    "is_suspect": bool,
     "access": str,
     "users_revision": lambda number: None if number is None else int(number),
     "release": str,
@@ -77,6 +78,7 @@ class Profile:
     copy is second-hand, and does not count towards a majority. `is_withheld`: its copy is known to
     differ. `outvoted_in`: the databases in which a majority has outvoted it. `warning`: a sentence
     if its copy was not compared in time. `is_unchecked`: the comparison after its start is pending.
+    `is_suspect`: its copy has differed since a start, so it avoids leading until that is decided.
 
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
     does not report this. `users_revision`: the last change of the users that it knows; None without
@@ -104,6 +106,7 @@ class Profile:
     outvoted_in: tuple[str, ...] = ()
     warning: str = ""
     is_unchecked: bool = False
+    is_suspect: bool = False
 
     @property
     def copy_state(self) -> CopyState:

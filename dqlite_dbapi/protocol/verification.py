@@ -78,11 +78,11 @@ class Verification:
         """Return a sentence about the `undecided` databases that says what to do."""
         groups = next(iter(self.undecided.values()))
         holders = "; ".join(", ".join(group) for group in groups)
-        remedy = (
-            f"bring back or upgrade {', '.join(self.skipped)}"
-            if self.skipped
-            else "compare their rows and choose the copy to keep; stop a member that differs from"
-            " it, move its directory away and start it again"
+        remedy = f"bring back or upgrade {', '.join(self.skipped)}, or " if self.skipped else ""
+        remedy += (
+            "compare their rows and choose the copy to keep. For the leader's, stop a member that"
+            " differs from it, move its directory away and start it again; for another, recover"
+            " the cluster from it. Until then, writes can overwrite the right copy"
         )
         return (
             f"the copies differ in {name_databases(self.undecided)} ({holders}), and no majority of"

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from dqlite_dbapi import Profile, Verification
 from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.protocol.verification import UNSUPPORTED, is_majority, name_databases
@@ -53,6 +55,7 @@ def _conclude_difference(
         is_withheld=is_withheld,
         abstains=before.abstains or len(outvoted) > MAX_OUTVOTED,
         outvoted_in=outvoted[:MAX_OUTVOTED],
+        is_suspect=before.is_suspect,
     )
     if found.undecided:  # a new copy would be a second vote for whatever its source has there
         trouble = f"{_STILL}; " * is_withheld + found.describe_undecided()
@@ -92,12 +95,32 @@ def ends_wait(found: Verification, address: str, voters: set[str]) -> bool:
     return is_decided or voters.isdisjoint(missing)
 
 
-def is_suspect(finding: Finding, *, has_started: bool) -> bool:
-    """Whether a member should give its leadership to another one.
+def is_suspect(
+    found: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
+) -> bool:
+    """Whether a member whose dispute began with its start should let another voter lead.
 
-    Disks lose writes in power cuts, so in a dispute the one that `has_started` just now gives way.
+    Disks lose writes in power cuts. That is no proof, so it never makes a member replace its copy.
     """
-    return finding.is_withheld or (finding.is_undecided and has_started)
+    others = voters.intersection(found.compared) - {address}
+    is_alone = any((address,) in groups for groups in found.undecided.values())
+    return is_alone and any(may_lead(profile(each)) for each in others)
+
+
+def may_lead(peer: Profile) -> bool:
+    """Whether nothing is known against a member's copy that should keep it from leading."""
+    return not peer.is_withheld and not peer.is_suspect
+
+
+def gains_say(
+    found: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
+) -> bool:
+    """Whether a second-hand copy agrees with a majority of confirmed ones, whoever is away."""
+    agreeing = {*found.compared} - {*found.differing}
+    if found.undecided or address not in agreeing:
+        return False
+    others = (agreeing & voters) - {address}
+    return is_majority((a for a in others if profile(a).copy_state is CopyState.CONFIRMED), voters)
 
 
 def is_source(peer: Profile, address: str) -> bool:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 
-from dqlite_dbapi import Client, Error, Role
+from dqlite_dbapi import Client, Error, Health, MemberHealth, Profile, Role
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
+from dqlite_node.cluster.copy_rules import may_lead
 from dqlite_node.cluster.role_keeper import FailureDetector
 from dqlite_node.cluster.roles import Assignment, MemberState
 
 HEALTH_TIMEOUT = 1.0  #: seconds to answer: a member that takes longer is no good successor
 PATIENCE = 3.0  #: seconds to wait for a voter that has just been started
+COMPARISON_TIMEOUT = 6.0  #: seconds to wait for the first comparison of a sole voter's successor
 TICK = 0.05
 
 _log = get_logger("dqlite_node")
@@ -26,13 +29,15 @@ def hand_over(client: Client, member_id: int, *, with_role: bool = True) -> None
     has just restarted accepts the offer too late. With an offer to another voter as well there
     would be two candidates in one term, which has crashed members.
     """
-    states = _look(client)
+    health = client.health(HEALTH_TIMEOUT)
+    states, members = _states(health), {each.id: each for each in health.members}
     leads = any(state.is_leader and state.id == member_id for state in states)
     successors = roles.successors(states, member_id) if with_role else []
     has_successor = False
     # The role changes after leadership, unless nobody else could lead: then the vote comes first.
     if leads and not any(_is_other_voter(state, member_id) for state in states):
-        has_successor = any(_try_assign(client, step) for step in successors)
+        compared = (it for it in successors if _passes_comparison(client, it.id, members[it.id]))
+        has_successor = any(_try_assign(client, step) for step in compared)
     if leads:
         new_leader = _find_new_leader(client, member_id)
         leads = new_leader is None or not _try_transfer(client, new_leader)
@@ -40,8 +45,24 @@ def hand_over(client: Client, member_id: int, *, with_role: bool = True) -> None
         client.assign(member_id, Role.SPARE)
 
 
-def _look(client: Client) -> list[MemberState]:
-    return FailureDetector(0).states(client.health(HEALTH_TIMEOUT))
+def _states(health: Health) -> list[MemberState]:
+    return FailureDetector(0).states(health)
+
+
+def _profile(client: Client, address: str) -> Profile:
+    with suppress(Error):
+        return client.profile(address)
+    return Profile()
+
+
+def _passes_comparison(client: Client, member_id: int, member: MemberHealth) -> bool:
+    """Let a sole voter's successor compare its copy now, since later it has the only one."""
+    if member.role == Role.SPARE and not _try_assign(client, Assignment(member_id, Role.STANDBY)):
+        return False
+    deadline = time.monotonic() + COMPARISON_TIMEOUT
+    while (peer := _profile(client, member.address)).is_unchecked and time.monotonic() < deadline:
+        time.sleep(TICK)
+    return may_lead(peer)
 
 
 def _is_other_voter(state: MemberState, member_id: int) -> bool:
@@ -52,11 +73,14 @@ def _find_new_leader(client: Client, member_id: int) -> int | None:
     """Return a voter that can lead; waits a little for one that has just been started."""
     deadline = time.monotonic() + PATIENCE
     while True:
-        states = _look(client)
-        found = roles.possible_leaders(states, member_id)
+        health = client.health(HEALTH_TIMEOUT)
+        states, addresses = _states(health), {each.id: each.address for each in health.members}
+        for candidate in roles.possible_leaders(states, member_id):
+            if may_lead(_profile(client, addresses[candidate])):
+                return candidate
         has_other_voter = any(_is_other_voter(state, member_id) for state in states)
-        if found or not has_other_voter or time.monotonic() > deadline:
-            return found[0] if found else None
+        if not has_other_voter or time.monotonic() > deadline:
+            return None
         time.sleep(TICK)
 
 

@@ -17,7 +17,14 @@ from dqlite_dbapi import Error, NodeInfo, Role, Verification
 from dqlite_dbapi.protocol.verification import Scrub
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
-from dqlite_node.cluster.copy_rules import conclude, conclude_as_spare, ends_wait, was_compared
+from dqlite_node.cluster.copy_rules import (
+    conclude,
+    conclude_as_spare,
+    ends_wait,
+    gains_say,
+    is_suspect,
+    was_compared,
+)
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.base import Base
@@ -30,11 +37,16 @@ from dqlite_node.settings import Settings
 FIRST_INTERVAL, INTERVAL = 3.0, 15.0
 MAX_WAIT = 5.0  #: seconds for the first comparison, from when the member leads or has caught up
 POLL, RETRY = 0.01, 0.2  #: seconds between checks whether that can begin, and between attempts
+MAX_REFUSAL = 30.0  #: seconds for which a suspect leader refuses clients, so that another one leads
 MAX_AGE = 120.0  #: seconds without a comparison, after which the status warns
 LEADER_TIMEOUT = 2.0  #: seconds
 TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
 #: Seconds to rule out damage: before a difference is reported, and before a copy is replaced.
 SHORT_SCRUB, LONG_SCRUB = 2.0, 6 * 3600.0
+_DISPUTE_ENDED = (
+    "its copy is no longer disputed; unless you or a majority chose a copy, the leader's data has"
+    " overwritten the difference, and may be the wrong data (docs/how-to/verify.md)"
+)
 
 _log = get_logger("dqlite_node")
 
@@ -82,9 +94,34 @@ class Verifier:
         """A sentence if the copy was not compared in time, else ""."""
         if self.is_awaited or time.monotonic() < self._compared_at + MAX_AGE:
             return ""
-        when = "since its start" if math.isinf(self._compared_at) else f"for over {MAX_AGE:g} s"
+        when = "since its start" if self.is_unchecked else f"for over {MAX_AGE:g} s"
         why = self._obstacle or "the comparison is still running"
         return f"its copy has not been compared with the others {when}: {why}"
+
+    @property
+    def is_unchecked(self) -> bool:
+        """Whether the copy has not been compared since the member started, or took it."""
+        return math.isinf(self._compared_at)
+
+    @property
+    def refuses_clients(self) -> bool:
+        """Whether the member opens no database if it leads."""
+        return self.finding.is_withheld or self.is_awaited or self._gives_way
+
+    def review_leadership(self) -> bool:
+        """Return whether the member should hand over its leadership now; call it regularly.
+
+        One whose copy is only suspect serves if nobody has taken over after `MAX_REFUSAL`.
+        """
+        now, leads = time.monotonic(), libdqlite.leads()
+        with self._lock:
+            self._leads_since = min(self._leads_since, now) if leads else math.inf
+            self._apply()
+            return leads and (self.finding.is_withheld or self._gives_way)
+
+    @property
+    def _gives_way(self) -> bool:
+        return self.finding.is_suspect and time.monotonic() < self._leads_since + MAX_REFUSAL
 
     @contextmanager
     def changing_data(self) -> Iterator[None]:
@@ -110,14 +147,16 @@ class Verifier:
         self.is_awaited = len(self._members.ids) > 1 and _has_base(self._directory)
         self._compared_at = -math.inf if self.is_awaited else time.monotonic()
         self._give_up = math.inf  # when the wait ends (monotonic)
+        self._leads_since = math.inf  # monotonic
         self._obstacle = ""  # why the last attempt has not compared the copy
         self._scrubbed: object = None  # the difference that is known to be no damage
         self._interval = FIRST_INTERVAL
         self._apply()
 
     def _apply(self) -> None:
-        libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=self.is_awaited)
-        self._publish(self.finding, math.isinf(self._compared_at))
+        is_awaited = self.is_awaited or (self._gives_way and not self.finding.is_withheld)
+        libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=is_awaited)
+        self._publish(self.finding, self.is_unchecked)
 
     def _store(self, finding: Finding) -> None:
         self.finding = finding
@@ -129,7 +168,9 @@ class Verifier:
     def _step(self) -> float:
         changes, leads = self._changes, libdqlite.leads()
         roles = {each.address: each.role for each in self._members.members}
-        if not leads and roles.get(self._settings.address) == Role.SPARE:
+        # The stored role is seconds old, and a spare that was promoted may be about to lead.
+        has_log = leads or (self.is_awaited and libdqlite.lag() is not None)
+        if not has_log and roles.get(self._settings.address) == Role.SPARE:
             voters = {address for address, role in roles.items() if role == Role.VOTER}
             self._keep(conclude_as_spare(voters, self.finding), changes)
             if not self.is_awaited:
@@ -164,7 +205,8 @@ class Verifier:
     def _compare(self, changes: int) -> bool:
         """Compare once and keep the finding; return whether another attempt would tell no more."""
         address, members = self._settings.address, self._members
-        found, voters, is_hasty = Verification(0, (address,)), {address}, False
+        found, voters = Verification(0, (address,)), {address}
+        before = self.finding
         if members.addresses:
             is_hasty = self.is_awaited and math.isinf(self._give_up)
             self._give_up = min(self._give_up, time.monotonic() + MAX_WAIT)
@@ -177,14 +219,28 @@ class Verifier:
                 voters = {each.address for each in listed if each.role == Role.VOTER}
                 found = client.compare(listed, timeout, majority_with=address if is_hasty else "")
                 found = self._rule_out_damage(client, listed, found)
-        finding = conclude(found, address, voters, self.finding)
+                before = self._weigh_peers(client, found, voters)
+        finding = conclude(found, address, voters, before)
         is_certain = _difference(found, address) in (None, self._scrubbed)
         finding = finding if is_certain else finding._replace(replacement=None)
         self._keep(finding, changes, found.entry, is_compared=was_compared(found, address, voters))
         self._obstacle = "; ".join(f"{each}: {why}" for each, why in found.skipped.items())
-        is_urgent = self.is_awaited or not is_certain
+        is_urgent = self.is_awaited or finding.is_suspect or not is_certain
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
         return ends_wait(found, address, voters)
+
+    def _weigh_peers(self, client: PeerClient, found: Verification, voters: set[str]) -> Finding:
+        """Return the last finding, updated where it depends on the states of the other copies."""
+        address, finding = self._settings.address, self.finding
+        if self.is_unchecked and found.undecided and not finding.is_undecided:
+            finding = finding._replace(is_suspect=True)
+        with suppress(Error):  # the next comparison asks again
+            if finding.is_suspect and was_compared(found, address, voters):
+                is_still = is_suspect(found, address, voters, client.profile)
+                finding = finding._replace(is_suspect=is_still)
+            if finding.abstains and gains_say(found, address, voters, client.profile):
+                finding = finding._replace(abstains=False)
+        return finding
 
     def _rule_out_damage(
         self, client: PeerClient, listed: list[NodeInfo], found: Verification
@@ -223,8 +279,10 @@ class Verifier:
                 return
             if is_compared:
                 self._compared_at = time.monotonic()
+            address = self._settings.address
+            if self.finding.is_undecided and not finding.trouble:
+                _log.warning("member %s, at entry %d: %s", address, entry, _DISPUTE_ENDED)
             if entry and finding.trouble not in ("", self.finding.trouble):
-                address = self._settings.address
                 _log.error("member %s, at entry %d: %s", address, entry, finding.trouble)
             self._store(finding)
 

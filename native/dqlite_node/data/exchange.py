@@ -16,7 +16,7 @@ from dqlite_dbapi.wire.log import Entry, read_entries
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base import Base
 from dqlite_node.data.damage import damaged, read_whole
-from dqlite_node.data.directory import log_files
+from dqlite_node.data.directory import link_aside, log_files
 from dqlite_node.data.log import (
     METADATA,
     closed_segments,
@@ -34,12 +34,20 @@ _NEXT = "next"
 _OLD_IS_THERE = "old-data"  #: a file in `next` until the old data is gone
 
 
-def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = False) -> bool:
+def exchange(
+    directory: Path,
+    copy: Path,
+    committed: int,
+    *,
+    is_damaged: bool = False,
+    keeps_old: bool = False,
+) -> bool:
     """Let a copied folder take the place of a member's data; False if the member has more.
 
     `committed`: the last entry that the copied member knew to be committed.
     Others may count on each entry that this member has: without them it must not go on.
     `is_damaged`: its data is of no use, so one that has more adds its later entries to the copy.
+    `keeps_old`: the old data is put aside, not deleted.
     """
     saved = _saved(directory)
     if is_damaged:  # libdqlite has not read this log yet
@@ -53,6 +61,8 @@ def exchange(directory: Path, copy: Path, committed: int, *, is_damaged: bool = 
     (copy / _OLD_IS_THERE).touch()
     sync_tree(copy)
     check_not_foreign(directory / _NEXT)
+    if keeps_old:
+        link_aside(directory)
     copy.rename(directory / _NEXT)
     finish_exchange(directory)
     return True

@@ -14,7 +14,8 @@ from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_node.data.replacement import Replacement
 
 _FILE = "base/finding"
-_FLAGS = ("is_withheld", "is_undecided", "abstains")
+_FLAGS = ("is_withheld", "is_undecided", "abstains", "is_suspect")
+_ADDED = {"outvoted_in": (), "is_suspect": False}  #: not in files of 0.2.0
 
 
 class Finding(NamedTuple):
@@ -24,7 +25,8 @@ class Finding(NamedTuple):
     read or copy it, and the member must not lead. `replacement`: it has to be replaced.
     `is_undecided`: copies differ, and no majority agrees. `abstains`: the data was taken from
     another member, so its agreement with that one proves nothing. `outvoted_in`: the databases in
-    which a majority has outvoted it. `cluster.copy_rules` decides all of these.
+    which a majority has outvoted it. `is_suspect`: in a dispute, it should not lead.
+    `cluster.copy_rules` decides all of these.
     """
 
     trouble: str = ""
@@ -33,6 +35,7 @@ class Finding(NamedTuple):
     is_undecided: bool = False
     abstains: bool = False
     outvoted_in: tuple[str, ...] = ()
+    is_suspect: bool = False
 
     @property
     def state(self) -> CopyState:
@@ -47,10 +50,10 @@ class Finding(NamedTuple):
 def read_finding(directory: Path) -> Finding:
     """Return the stored finding, without `replacement`, which only a new comparison may ask for."""
     try:
-        found = json.loads((directory / _FILE).read_bytes())
-        is_withheld, is_undecided, abstains = (bool(found[name]) for name in _FLAGS)
-        outvoted = tuple(map(str, found.get("outvoted_in", ())))
-        return Finding(str(found["trouble"]), is_withheld, None, is_undecided, abstains, outvoted)
+        found = _ADDED | json.loads((directory / _FILE).read_bytes())
+        flags = {name: bool(found[name]) for name in _FLAGS}
+        outvoted = tuple(map(str, found["outvoted_in"]))
+        return Finding(str(found["trouble"]), replacement=None, outvoted_in=outvoted, **flags)
     except FileNotFoundError:
         return Finding()
     except (OSError, ValueError, TypeError, KeyError):

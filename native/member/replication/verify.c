@@ -58,7 +58,7 @@ void member_restrict_copy(int is_withheld, int is_awaited)
 const char *copy_restriction(void)
 {
 	if (awaits_comparison) {
-		return "this member has just started, and is comparing its copy with those of the others";
+		return "this member has restarted, and waits for the others to confirm its copy";
 	}
 	return withholds ? WITHHELD_TEXT : NULL;
 }

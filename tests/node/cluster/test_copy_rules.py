@@ -7,7 +7,14 @@ import pytest
 from dqlite_dbapi import Profile, Verification
 from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.protocol.verification import UNSUPPORTED, judge
-from dqlite_node.cluster.copy_rules import conclude, ends_wait, finding_of_copy, is_source
+from dqlite_node.cluster.copy_rules import (
+    conclude,
+    ends_wait,
+    finding_of_copy,
+    gains_say,
+    is_source,
+    is_suspect,
+)
 from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.replacement import Replacement
 
@@ -115,3 +122,18 @@ def test_a_started_member_waits_only_for_a_voter_that_can_decide():
     assert not ends_wait(compared(b="x", c="x"), "a", {*"abc"})
     assert ends_wait(Verification(1, ("a",), dict.fromkeys("bc", UNSUPPORTED)), "a", {*"abc"})
     assert ends_wait(Verification(1, ("a",), {"s": "it is down"}), "a", {"a"})
+
+
+def test_a_started_member_is_suspect_only_if_it_is_alone_and_another_voter_may_lead():
+    dispute = compared(a="y", b="x")
+    assert is_suspect(dispute, "a", {*"abc"}, lambda _: Profile())
+    assert not is_suspect(dispute, "a", {*"abc"}, lambda _: Profile(is_suspect=True))
+    assert not is_suspect(dispute, "a", {"a"}, lambda _: Profile())
+    assert not is_suspect(compared(a="y", b="x", s="y"), "a", {*"abc"}, lambda _: Profile())
+
+
+def test_only_confirmed_copies_give_a_new_one_a_say_while_a_standby_is_away():
+    found = Verification(1, tuple("abc"), {"s": "it is down"})
+    assert gains_say(found, "a", {*"abc"}, lambda _: Profile())
+    assert not gains_say(found, "a", {*"abc"}, lambda at: Profile(abstains=at == "b"))
+    assert not gains_say(compared(a="y", b="x", c="x"), "a", {*"abc"}, lambda _: Profile())

@@ -27,3 +27,15 @@ def test_it_keeps_its_data_and_says_why_if_the_copy_fails(tmp_path):
     assert "the disk is too small" in replacer.trouble
     replacer.tick(None, is_serving=True)
     assert replacer.trouble == ""
+
+
+def test_a_restart_while_it_copies_for_damage_goes_on_with_that(tmp_path, monkeypatch):
+    monkeypatch.setattr("dqlite_node.cluster.replacer.DAMAGE_TIMEOUT", 0)
+    write_cluster(tmp_path, [NodeInfo(2, OTHER, Role.VOTER, False)])
+    settings, attempts = Settings(OWN, OWN, str(tmp_path), None, 1), []
+    running = Replacer(settings, MemberList(settings), attempts.append)
+    running.tick(damage := Replacement("its log is damaged"), is_serving=True)
+    Replacer(settings, MemberList(settings), attempts.append).tick(None, is_serving=False)
+    assert attempts == [damage, damage]
+    running.tick(None, is_serving=True)  # the damage has passed
+    assert read_replacement(tmp_path) is None

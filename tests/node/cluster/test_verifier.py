@@ -17,6 +17,7 @@ from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.data.base import Base
 from dqlite_node.data.finding import Finding, read_finding, write_finding
+from dqlite_node.data.log import closed_segments
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
 from tests.support.forgery import forge
 from tests.support.hosts import Hosts
@@ -154,6 +155,13 @@ def test_nothing_is_replaced_until_a_majority_agrees(three):
     groups = json.loads(done.stdout)["undecided"]["app"]
     assert sorted(groups) == sorted([[forged.address], [right.address]])
     execute(cluster.addresses, "CREATE TABLE it_still_serves (a)", database="visits")
+    wait_until(lambda: read_finding(forged.data_dir).is_suspect)
+    right.kill()  # this start does not make it the suspect
+    right.start()
+    assert read_payment(cluster.addresses) == RIGHT
+    with suppress(Error):
+        client.transfer(forged.id)
+    assert read_payment(cluster.addresses) == RIGHT
     assert not any(map(is_replaced, cluster.members))
     away.start()
     wait_until(lambda: is_replaced(forged) and is_well(client), 120)
@@ -234,11 +242,9 @@ def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
         assert not is_replaced(standby)
 
 
-@pytest.mark.release
-def test_a_member_with_a_damaged_log_takes_a_new_copy(three, caplog):
-    cluster, client = three
-    member = cluster.members[(cluster.leader_index() + 1) % 3]
-    execute(cluster.addresses, "CREATE TABLE later AS SELECT 'pay 2000' AS what", "VACUUM")
+def damage_log(addresses, member):
+    """Change an entry in the log of a running member, and write until it reads that entry."""
+    execute(addresses, "CREATE TABLE later AS SELECT 'pay 2000' AS what", "VACUUM")
 
     def find():
         with suppress(FileNotFoundError):  # the segment before it is being closed
@@ -252,7 +258,14 @@ def test_a_member_with_a_damaged_log_takes_a_new_copy(three, caplog):
         file.seek(file.read().index(b"pay 2000"))
         file.write(WRONG)
     grow = ["INSERT INTO filler VALUES (zeroblob(300000))"] * 3
-    execute(cluster.addresses, *grow, database="filler")
+    execute(addresses, *grow, database="filler")
+
+
+@pytest.mark.release
+def test_a_member_with_a_damaged_log_takes_a_new_copy(three, caplog):
+    cluster, client = three
+    member = cluster.members[(cluster.leader_index() + 1) % 3]
+    damage_log(cluster.addresses, member)
     wait_until(lambda: "has copied all databases" in caplog.text, 90)
     wait_until(lambda: is_well(client), 60)
     assert "is damaged" in caplog.text
@@ -331,10 +344,14 @@ def test_a_source_is_compared_with_the_leader_before_it_is_copied():
 
 
 @pytest.fixture
-def pair(caplog):
-    """A voter and a standby, which compare often and check their pages only on request."""
+def pair(caplog, request):
+    """A voter and a standby, which compare often and check their pages only on request.
+
+    The parameter, if there is one, has more constants.
+    """
     caplog.set_level(logging.INFO, "dqlite_node")
     constants = {"cluster.verifier.INTERVAL": 0.5, "process.scrubber.FIRST_REST": 600}
+    constants |= getattr(request, "param", {})
     with (
         LocalCluster(2, launcher=with_constants(constants), **OPTIONS) as cluster,
         Client(cluster.addresses, timeout=60) as client,
@@ -385,3 +402,77 @@ def test_a_cluster_that_cannot_compare_serves_and_says_so(pair):
     standby.start()
     wait_until(lambda: client.profile(voter.address).copy_state is CopyState.CONFIRMED, 60)
     wait_until(lambda: "has not been compared" not in str(client.health(5).warnings), 60)
+
+
+@pytest.mark.parametrize("pair", [{"cluster.verifier.MAX_AGE": 1}], indirect=True)
+def test_the_status_names_a_copy_that_was_not_compared_for_long(pair):
+    _, standby, client = pair
+    standby.kill()
+    wait_until(lambda: f"for over 1 s: {standby.address}" in str(client.health(5).warnings), 60)
+
+
+@pytest.mark.parametrize("pair", [{"cluster.verifier.FIRST_INTERVAL": 600}], indirect=True)
+def test_a_page_that_only_its_source_vouches_for_costs_the_copy_its_say(pair):
+    voter, _, client = pair
+    repairs = [flip_bit(voter, ""), flip_bit(voter, ".sums")]
+    assert client.verify().is_verified
+    assert all(is_repaired() for is_repaired in repairs)
+    assert read_finding(voter.data_dir).abstains
+
+
+def test_a_disputed_copy_is_kept_when_its_member_falls_behind(pair, caplog):
+    voter, standby, _ = pair
+    forge(voter.data_dir, RIGHT, WRONG)
+    wait_until(lambda: all("the copies differ" in each.trouble for each in (voter, standby)), 60)
+    standby.kill()
+    last = Base(standby.data_dir).last_entry
+
+    def is_behind():
+        execute([voter.address], "UPDATE filler SET b = randomblob(300000)", database="filler")
+        return any(each.first > last + 1 for each in closed_segments(voter.data_dir)[:1])
+
+    wait_until(is_behind, 60, pause=0.1)
+    standby.start()
+    wait_until(lambda: "no longer disputed" in caplog.text, 60)
+    old = Base(standby.data_dir / "older-copy")
+    assert RIGHT in (old.folder / str(old.mark.places["app"])).read_bytes()
+
+
+@pytest.mark.release
+def test_a_sole_voter_does_not_give_up_its_data_for_an_older_copy(pair):
+    voter, standby, client = pair
+    client.assign(standby.id, Role.SPARE)
+    damage_log([voter.address], voter)
+    wait_until(lambda: "waiting to take a new copy" in voter.trouble, 60)
+    assert read_payment([voter.address]) == RIGHT
+
+
+@pytest.mark.release
+def test_a_rolling_restart_of_two_does_not_hand_over_to_a_wrong_copy(tmp_path):
+    with ExitStack() as stack:
+        hosts = Hosts(2, tmp_path, stack, **OPTIONS)
+        apps = hosts.start()
+        fill(hosts.addresses, apps)
+        first = hosts.leader()
+        apps[first].close()
+        forge(apps[first].data_dir, RIGHT, WRONG)
+        hosts.start([first])
+        apps[1 - first].close()
+        hosts.start([1 - first])
+        assert read_payment(hosts.addresses) == RIGHT
+
+
+@pytest.mark.release
+def test_two_suspects_do_not_wait_for_each_other(three):
+    cluster, _ = three
+    for member in cluster.members:
+        member.kill()
+    forge(cluster.members[0].data_dir, RIGHT, WRONG, "other")
+    for member in cluster.members[:2]:
+        finding = Finding("the copies differ", is_undecided=True, is_suspect=True)
+        write_finding(member.data_dir, finding)
+        member.start()
+    wait_until(
+        lambda: not all(read_finding(it.data_dir).is_suspect for it in cluster.members[:2]), 60
+    )
+    assert read_payment(cluster.addresses) == RIGHT
