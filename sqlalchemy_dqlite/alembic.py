@@ -61,8 +61,7 @@ class DqliteImpl(SchemaImpl):
     def tracking(self, table: str, options: Any) -> AbstractContextManager[None]:
         """Let the migration's `BatchTracker` follow a change of a table."""
         assert self.connection is not None  # noqa: S101 - offline runs do not get here
-        supervisor = DriverConnection(self.connection).supervise()
-        return supervisor.tracker.batch(table, options, is_in_run=supervisor.is_running)
+        return DriverConnection(self.connection).supervise().tracker.batch(table, options)
 
     def before_rebuild(self, table: str) -> None:
         """Raise `CommandError` if dropping the old table would delete or change rows of others."""

@@ -225,14 +225,16 @@ def is_in_connect() -> bool:
     return _is_called_by(import_module("sqlalchemy.engine").Connection.__init__)
 
 
-def is_begun_by_sqlalchemy() -> bool:
-    """In `Connection.begin()`: whether autobegin or the `begin()` of an engine has called it."""
+def caller_of_begin() -> str:
+    """In `Connection.begin()`: "autobegin", "engine" for `engine.begin()`, or "program"."""
     if caller := attrgetter("f_back.f_back")(inspect.currentframe()):
-        return bool(caller.f_globals.get("__name__") == "sqlalchemy.engine.base")
+        if caller.f_globals.get("__name__") != "sqlalchemy.engine.base":
+            return "program"
+        return "engine" if caller.f_code.co_name == "begin" else "autobegin"
     # With asyncio it is the first function of a greenlet, and the callers are in the parent.
     begin = import_module("sqlalchemy.ext.asyncio").AsyncEngine.begin.__wrapped__.__code__
     callers = traceback.walk_stack(import_module("greenlet").getcurrent().parent.gr_frame)
-    return any(frame.f_code is begin for frame, _ in callers)
+    return "engine" if any(frame.f_code is begin for frame, _ in callers) else "program"
 
 
 def is_in_with(connection: Connection) -> bool:

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from inspect import isawaitable
+from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi import ProgrammingError
@@ -22,9 +23,10 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import Connection
 
 _runs: ContextVar[tuple[OpenRun, ...]] = ContextVar("dqlite_runs", default=())
+_of_all_threads: list[OpenRun] = []
 
 
-@dataclass
+@dataclass(eq=False)
 class OpenRun:
     """A run of migrations that has not ended."""
 
@@ -34,7 +36,8 @@ class OpenRun:
     is_in_callers_transaction: bool  #: whether env.py or its caller is going to end the transaction
     #: Prepares for a statement of another connection, or with None for unknown ones.
     admit: Callable[[Statement | None], None]
-    has_ended: bool = False  #: a task that a revision has started keeps its context
+    warn: Callable[[str], None]  #: logs that the named connection misses the run's changes, if any
+    thread: int = field(default_factory=get_ident)
     #: Makes the commit that an `autocommit_block()` has put off, in the caller's transaction.
     commit_for_block: Callable[[], None] | None = None
 
@@ -42,17 +45,18 @@ class OpenRun:
     def entered(self) -> Iterator[None]:
         """Let `run_on_database_of` find this run, in the block."""
         token = _runs.set((*_runs.get(), self))
+        _of_all_threads.append(self)
         try:
             yield
         finally:
-            self.has_ended = True
+            _of_all_threads.remove(self)  # a task that a revision has started keeps its context
             _runs.reset(token)
 
 
 def run_on_database_of(driver: Any) -> OpenRun | None:
     """Return the innermost run on the database of a connection of the driver, if there is one."""
     for run in reversed(_runs.get()):
-        if not run.has_ended and _database(run.driver) == _database(driver):
+        if run in _of_all_threads and _database(run.driver) == _database(driver):
             return run
     return None
 
@@ -67,15 +71,22 @@ def note_second_connection(driver: Any, sql: str | None = None, *, locks: bool =
 
     `locks`: `sql` takes the write lock even if it only reads.
     """
+    # That may be the application at its usual work, so it must neither commit nor fail the run.
+    for each in tuple(_of_all_threads):
+        is_other = each.thread != get_ident() and driver.executor.supervisor is None
+        if is_other and _database(each.driver) == _database(driver):
+            each.warn("a connection in another thread")
     run = run_on_database_of(driver)
     if run is None or run.driver.executor is driver.executor:
         return
     was_open = run.driver.in_transaction
     if run.commit_for_block is not None:
         run.commit_for_block()
-    if (sql is None or locks or Kind.READ in driver.executor.implied) and run.driver.in_transaction:
+    if run.thread != get_ident():
+        return
+    if sql is None or locks or Kind.READ in driver.executor.implied:
         run.admit(None)
-    if sql is not None and run.driver.in_transaction:
+    if sql is not None:
         with suppress(ProgrammingError):  # the statement itself is going to raise it
             run.admit(classify(sql))
     if was_open and not run.driver.in_transaction:

@@ -20,7 +20,7 @@ from . import internals
 if TYPE_CHECKING:
     from sqlalchemy.pool import ConnectionPoolEntry, PoolResetState
 
-_log = get_logger("sqlalchemy_dqlite.pool")
+_LOGGER = "sqlalchemy_dqlite.pool"  # made at first use: `fileConfig` disables those that exist
 #: The head of a statement that changes the stored schema, without any values.
 _DDL = re.compile(
     r"(?:\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*((?:CREATE|ALTER|DROP)\s+(?!TEMP)\w[^(']{0,80})",
@@ -42,13 +42,13 @@ class Connection(engine.Connection):
     SQLAlchemy then ends its transaction without calling the dialect, even in `rollback()`.
     """
 
-    #: Whether the program has begun the transaction itself, and so can roll it back as a dry run.
-    is_begun_by_program = False
+    #: Who has begun the transaction: see `internals.caller_of_begin`.
+    begun_by = "autobegin"
 
     def begin(self) -> engine.RootTransaction:
         """Begin a transaction, and note who has asked for it."""
         transaction = super().begin()
-        self.is_begun_by_program = not internals.is_begun_by_sqlalchemy()
+        self.begun_by = internals.caller_of_begin()
         return transaction
 
     def _commit_impl(self) -> None:
@@ -73,7 +73,7 @@ def warn_of_lost_ddl(driver: Any) -> None:
     """Warn before a rollback that undoes DDL, unless the program has called `rollback()`."""
     sql, serial = _last_ddl.pop(driver, ("", 0))
     if sql and serial == driver.executor.transaction.serial and not internals.is_in_rollback():
-        _log.warning(
+        get_logger(_LOGGER).warning(
             "a connection was closed without a commit, so its DDL is rolled back (%s); call"
             " commit() or use engine.begin(), or add autocommit=-1 to the URL to store DDL at"
             " once, as sqlite3 does",
@@ -96,7 +96,7 @@ def close_if_in_transaction(driver: Any, entry: ConnectionPoolEntry) -> None:
     Unlike a rollback, that does not wait for the member and cannot fail.
     """
     if needs_rollback(driver):
-        _log.warning(
+        get_logger(_LOGGER).warning(
             "a connection was returned to the pool in a transaction, and is closed to roll that"
             " back; call commit() or rollback() first, or leave pool_reset_on_return at its default"
         )

@@ -16,8 +16,8 @@ from weakref import WeakSet
 from sqlalchemy import event
 
 from .. import internals
+from ..schema_changes.log import log
 from .connection import DriverConnection
-from .lock import log
 
 if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
@@ -68,7 +68,7 @@ def leave_to_caller(context: MigrationContext, connection: Connection) -> bool:
 def may_be_dry_run(connection: Connection) -> bool:
     """Whether the caller has begun its transaction in a way that suggests a later rollback."""
     return (
-        getattr(connection, "is_begun_by_program", True)
+        getattr(connection, "begun_by", "program") == "program"
         or connection.get_transaction() in _left
         or connection.in_nested_transaction()
     )

@@ -60,7 +60,7 @@ class DriverConnection:
         connection, raw = self._connection, self.raw
         supervisor: MigrationSupervisor | None = raw.executor.supervisor
         if supervisor is None:
-            tracker = BatchTracker(self.run, connection.dialect)
+            tracker = BatchTracker(self.run, self.run_steps, connection.dialect)
             supervisor = raw.executor.supervisor = MigrationSupervisor(raw.executor, tracker)
             reset = partial(_reset, raw, supervisor, is_async=connection.dialect.is_async)
             internals.on_return_to_pool(connection, reset)

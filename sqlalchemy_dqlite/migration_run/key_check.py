@@ -14,8 +14,9 @@ from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.sql import quoted
 
-from .lock import log
-from .schema import Effects, Schema
+from ..schema_changes.effects import Effects
+from ..schema_changes.log import log
+from .schema import Schema
 
 #: Numbers of rows without a parent, by child table, parent table and values of the key.
 Orphans = Counter[tuple[str, str, tuple[str, ...]]]

@@ -21,10 +21,10 @@ from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Busy, Error, LockLost, NotSupportedError, OperationalError, Timeout
 from dqlite_dbapi.sql.own_tables import MIGRATION_LOCK_TABLE
-from dqlite_dbapi.util.escaping import get_logger
+
+from ..schema_changes.log import log
 
 #: Below Alembic's, as the files that `alembic init` writes switch off all other loggers.
-log = get_logger("alembic.runtime.migration.dqlite")
 #: Of the named lock, and of the table with the lease.
 NAME = MIGRATION_LOCK_TABLE
 _LEASE_SECONDS = 60

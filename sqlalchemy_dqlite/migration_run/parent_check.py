@@ -8,19 +8,20 @@ key. SQLite's own check finds nothing wrong then. `parent_log` has the SQL.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.supervision import Steps
-from dqlite_dbapi.sql import quoted, single_tokens
+from dqlite_dbapi.sql import Statement, quoted, single_tokens
 from dqlite_dbapi.sql.ddl import ROWID_NAMES
 
+from ..schema_changes.effects import Effects, direct_effects
 from .parent_log import PREFIX, ParentLog
 from .references import Reference, read_reference
-from .schema import Effects, ForeignKey, Schema
+from .schema import ForeignKey, Schema
 
-#: The first of these columns that a table has identifies its rows, if it has no duplicates.
-_NAME_COLUMNS = ("code", "slug", "name", "title")
+#: The first of these columns without duplicates or numbers identifies a row. `{}`: its table.
+_NAME_COLUMNS = ("code", "slug", "username", "email", "name", "{}_name", "title", "label")
 _OBJECTS = f"SELECT name FROM sqlite_temp_master WHERE type = ? AND name GLOB '{PREFIX}*'"
 _MAX_NAMED_KEYS = 10
 
@@ -32,6 +33,7 @@ class ParentCheck:
         self._executor = executor
         self._logs: list[ParentLog] = []
         self._renames: dict[str, list[str]] = defaultdict(list)  # of tables and columns
+        self._copied: set[str] = set()  # the parent tables whose keys a statement has copied
         # Until `suspend`:
         self._references: dict[ForeignKey, Reference | None] = {}
         self._with_triggers: set[ParentLog] = set()
@@ -41,10 +43,8 @@ class ParentCheck:
         if wants_keys and effects.words & {"DELETE", "REPLACE", "UPDATE"}:
             for key in schema.keys_to(effects.tables) + schema.keys_of(effects.tables):
                 reference = yield from self._reference(schema, key)
-                is_new = all(log.original != reference for log in self._logs)
-                if reference is not None and is_new and _may_separate(reference, effects):
-                    identities = yield from _identities(reference)
-                    self._logs.append(ParentLog(len(self._logs), reference, identities))
+                if reference is not None and _may_separate(reference, effects):
+                    yield from self._log_of(reference)
         for log in self._logs:
             key = log.original.key
             is_written = effects.tables.intersection(self._aliases(key.child, key.parent))
@@ -56,6 +56,39 @@ class ParentCheck:
                 is_deferred = key.child in schema.deferring or self._executor.defers_keys
                 triggers = log.triggers(is_recording=is_recording, is_deferred=is_deferred)
                 yield from self._execute(triggers)
+
+    def before_copy_or_drop(
+        self, read_schema: Callable[[], Steps[Schema]], statement: Statement
+    ) -> Steps[None]:
+        """Log the rows of a dropped table as deleted, unless a copy with their keys replaces it."""
+        is_drop = statement.verb == "DROP"
+        if not (
+            is_drop
+            or (statement.verb in ("INSERT", "CREATE") and "SELECT" in statement.text.upper())
+        ):
+            return
+        schema, targets = (yield from read_schema()), direct_effects(statement.text).tables
+        names = {token.name for token in single_tokens(statement.text)}
+        for key in schema.keys_to(targets - self._copied if is_drop else names - targets):
+            reference = yield from self._reference(schema, key)
+            if reference is None or key.child in targets:
+                continue
+            if is_drop:
+                log = yield from self._log_of(reference)
+                yield from self._execute([*log.tables(), log.free_all()])
+            elif "*" in names or names >= set(reference.parent_key):
+                self._copied.add(key.parent)
+        if is_drop:
+            self._copied -= targets
+
+    def _log_of(self, reference: Reference) -> Steps[ParentLog]:
+        for log in self._logs:
+            if log.original == reference:
+                return log
+        self._logs.append(
+            ParentLog(len(self._logs), reference, (yield from _identities(reference)))
+        )
+        return self._logs[-1]
 
     def note_rename(self, alter_table: str) -> None:
         """Remember the new name that an ALTER TABLE gives to a table or a column, if any."""
@@ -152,12 +185,18 @@ def _identities(reference: Reference) -> Steps[list[tuple[str, ...]]]:
         # A number, such as a position, is as likely to be used again as the key.
         if not key <= set(unique) and reference.texts & (set(unique) - key)
     ]
-    name = next((name for name in _NAME_COLUMNS if name in reference.columns), None)
-    if name is not None and not found:
-        table = quoted(reference.key.parent)
-        if not (yield f"SELECT 1 FROM main.{table} GROUP BY {name} HAVING count(*) > 1 LIMIT 1"):
-            found.append((name,))
-    return found
+    if found:
+        return found
+    table = reference.key.parent
+    for name in (each.format(table.removesuffix("s")) for each in _NAME_COLUMNS):
+        if name in key and reference.texts >= key:
+            break  # the key itself names the row
+        if name in reference.columns and not (
+            yield f"SELECT 1 FROM main.{quoted(table)} GROUP BY {quoted(name)}"
+            f" HAVING count(*) > 1 OR typeof({quoted(name)}) = 'integer' LIMIT 1"
+        ):
+            return [(name,)]
+    return []
 
 
 def _describe(schema: Schema, key: ForeignKey, rows: list[tuple[str, int]]) -> str:

@@ -50,6 +50,15 @@ class ParentLog:
         for number, (table, columns) in enumerate(indexes):
             yield f"CREATE INDEX IF NOT EXISTS temp.{table}{number} ON {table} ({columns})"
 
+    def free_all(self) -> str:
+        """Return the statement that logs all parents as deleted."""
+        reference = self.original
+        values = ", ".join(_of("p", [*reference.parent_key, *reference.columns]))
+        return (
+            f"INSERT INTO {self._freed} ({', '.join([*self._k, *self._v.values()])})"
+            f" SELECT {values} FROM main.{quoted(reference.key.parent)} AS p"
+        )
+
     def triggers(self, *, is_recording: bool, is_deferred: bool) -> Iterator[str]:
         """Yield the statements that create the triggers.
 
@@ -169,7 +178,7 @@ class ParentLog:
         if self.columns:
             ways.append(agree(stable or self.columns, "IS"))
         is_natural = self.original.texts >= set(self.original.parent_key) and not self._identities
-        if is_inserted and (is_natural or not self.columns):
+        if is_inserted and (is_natural or not self.original.columns):
             ways = ["1"]
         # The `+` keeps SQLite from searching by the NULL, which all deleted rows share.
         return f"+{freed}.n0 ISNULL AND ({' OR '.join(ways) or 0})"

@@ -21,9 +21,10 @@ from dqlite_dbapi.sql import classify
 from .. import internals
 from ..open_runs import OpenRun, note_second_connection, run_on_database_of
 from ..schema_changes.dependents import Dependents
+from ..schema_changes.log import log
 from . import callers_transaction
 from .connection import DriverConnection, run_on
-from .lock import MigrationLock, log
+from .lock import MigrationLock
 from .second_connections import SecondConnections
 
 if TYPE_CHECKING:
@@ -49,6 +50,10 @@ class Run:
         self._raw = self._driver.raw
         self._supervisor = self._driver.supervise()
         self._is_external = internals.is_in_external_transaction(context)
+        #: Whether a statement before `configure()` has begun the caller's transaction.
+        self._is_autobegun = (
+            self._is_external and getattr(connection, "begun_by", "") == "autobegin"
+        )
         outer = run_on_database_of(self._raw)
         #: The run of another history on this database, if one of its revisions has started ours.
         self._outer = outer if outer and outer.version_table != context.version_table else None
@@ -56,8 +61,15 @@ class Run:
         self._theirs = connection.get_transaction()
         if internals.own_transaction(context) is None and not self._is_external:
             self._theirs = None  # begun by a statement after `configure()`
-        admit = SecondConnections(self._supervisor, self._run).admit
-        self._open = OpenRun(connection, self._raw, context.version_table, self._is_external, admit)
+        second = SecondConnections(self._supervisor, self._run)
+        self._open = OpenRun(
+            connection,
+            self._raw,
+            context.version_table,
+            self._is_external,
+            second.admit,
+            second.warn,
+        )
         if outer is not None and self._supervisor.is_running:
             self._open = outer
         self._dependents: Dependents | None = None
@@ -76,6 +88,9 @@ class Run:
         _hear_our_loggers()
         supervisor.may_be_dry_run = self._is_external and callers_transaction.may_be_dry_run(
             self._connection
+        )
+        supervisor.may_be_rolled_back = self._is_autobegun or bool(
+            context.opts.get("transactional_ddl") and not self._commits_each
         )
         plan, callbacks = internals.hooks_of(context)
         assert plan is not None  # noqa: S101 - as Alembic does
@@ -190,7 +205,6 @@ class Run:
             if self._dependents is None and not step.info.is_stamp:
                 self._dependents = Dependents(self._supervisor.tracker)
             self._supervisor.progress.begin(step.short_log)
-            self._supervisor.tracker.begin_revision()
             yield step
             if self._commits_each:  # Alembic has not, if the revision ended its transaction
                 self._connection.commit()
@@ -215,6 +229,12 @@ class Run:
             self._run(self._supervisor.finish())
         except IntegrityError as error:
             raise DBAPIError.instance("PRAGMA foreign_key_check", None, error, Error) from error
+        if (
+            self._is_autobegun
+            and self._supervisor.is_like_sqlite
+            and not self._supervisor.has_committed
+        ):
+            self._theirs = self._connection.get_transaction()  # a revision may have rolled back
         if self._theirs is None or self._connection.get_transaction() is not self._theirs:
             self._connection.commit()
         elif not (self._is_external and self._supervisor.has_committed):
@@ -262,7 +282,6 @@ class Run:
             self._explain_second_connection(error)
         if supervisor.progress.has_stored:
             log.warning("the run has failed; %s", supervisor.progress.summary())
-            supervisor.tracker.warn_of_suspended()
         if not supervisor.is_running:
             return
         if not raw.closed:
@@ -306,7 +325,7 @@ def _hear_our_loggers() -> None:
     Alembic's env.py reads alembic.ini, and `logging` then disables all loggers that the file does
     not name, for the rest of the process.
     """
-    ours = ("dqlite_dbapi", "dqlite_node", "sqlalchemy_dqlite")
+    ours = ("dqlite_dbapi", "dqlite_node", "sqlalchemy_dqlite", log.name)
     for name in list(logging.root.manager.loggerDict):
         if name.startswith(ours):
             logging.getLogger(name).disabled = False

@@ -11,16 +11,13 @@ from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.sql import Kind, Statement, tokens
 from dqlite_dbapi.sql.names import fold
 
+from ..schema_changes.effects import Effects, direct_effects
+
 _DEFINITIONS = "SELECT type, tbl_name, sql FROM sqlite_master WHERE type <> 'index'"
 _KEYS = (
     'SELECT child.name, key.id, key."table", key.on_delete, key.on_update, key."from", key."to"'
     " FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key"
     " WHERE child.type = 'table' ORDER BY child.name, key.id, key.seq"
-)
-#: Words after which a statement may name the table that it changes.
-_BEFORE_TARGET = frozenset(
-    {"INTO", "UPDATE", "TABLE", "VIEW", "EXISTS", "TO"}
-    | {"ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE"}
 )
 #: Without these words, a statement only adds rows, so it breaks no key that refers to its table.
 _REMOVES = frozenset({"UPDATE", "DELETE", "REPLACE", "DROP", "ALTER"})
@@ -36,14 +33,6 @@ class ForeignKey(NamedTuple):
     parent_columns: tuple[str, ...]  #: empty for the primary key
     acts_on_delete: bool  #: whether that is CASCADE, SET NULL or SET DEFAULT
     acts_on_update: bool
-
-
-class Effects(NamedTuple):
-    """What a statement and its triggers may do."""
-
-    tables: set[str]  #: that they may change
-    words: set[str]  #: their keywords, such as DELETE
-    columns: set[str]  #: that they may assign
 
 
 class Schema:
@@ -141,21 +130,3 @@ def may_change_rows(statement: Statement) -> bool:
         has_values = "DEFAULT" in words or "AS" in words
         return ("RENAME", "TO") in pairwise(words) or ("REFERENCES" in words and has_values)
     return words[:2] in (["DROP", "TABLE"], ["DROP", "VIEW"])
-
-
-def direct_effects(sql: str) -> Effects:
-    """Return what `sql` may do without its triggers."""
-    found = list(tokens(sql))
-    effects = Effects(set(), set(), set())
-    for position, (token, following) in enumerate(pairwise(found)):
-        word = token.upper
-        if word == "REPLACE" and following.text.startswith("("):
-            continue  # the function
-        effects.words.add(word)
-        if word in _BEFORE_TARGET or (word == "FROM" and found[position - 1].upper == "DELETE"):
-            rest = found[position + 2 : position + 4]
-            is_qualified = len(rest) > 1 and rest[0].text == "."
-            effects.tables.add((rest[1] if is_qualified else following).name)
-        elif "SET" in effects.words and (word == "SET" or token.text == "(" or "," in token.text):
-            effects.columns.add(following.name)
-    return effects

@@ -14,7 +14,7 @@ from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.core.transaction import may_change_data
 from dqlite_dbapi.sql import Kind, Statement
 
-from .lock import log
+from ..schema_changes.log import log
 from .supervisor import MigrationSupervisor
 
 _USE_BIND = "use op.get_bind(), as in Session(bind=op.get_bind())"
@@ -27,23 +27,26 @@ class SecondConnections:
     def __init__(self, supervisor: MigrationSupervisor, run: Callable[[Steps[None]], None]) -> None:
         self._supervisor = supervisor
         self._run = run
-        self._has_warned = False
+        self._warned_of: set[str] = set()
 
     def admit(self, statement: Statement | None) -> None:
         """Commit, warn or raise `CommandError` before a statement; None: any may follow."""
-        self._run(self._admit(statement))
+        if self._supervisor.concerns_other_connections:
+            self._run(self._admit(statement))
 
     def _admit(self, statement: Statement | None) -> Steps[None]:
         supervisor = self._supervisor
         if statement is None or statement.kind is Kind.BEGIN:
             if supervisor.is_like_sqlite and supervisor.obstacle_to_commit is None:
-                yield from supervisor.commit_early("uses a second connection")
+                yield from supervisor.commit_early("uses a second connection", for_writer=True)
             else:
-                self._warn()
+                self.warn()
         elif statement.is_read:
             yield from self._admit_read(statement)
         elif may_change_data(statement) and supervisor.is_like_sqlite:
-            yield from supervisor.commit_early("writes through a second connection")
+            yield from supervisor.commit_early(
+                "writes through a second connection", for_writer=True
+            )
         elif may_change_data(statement):  # it gets `Busy`, which the revision might swallow
             supervisor.fail("could not write through a second connection", _USE_BIND)
 
@@ -52,10 +55,12 @@ class SecondConnections:
         names = (yield from supervisor.read_schema()).names_in(statement.text)
         if supervisor.is_like_sqlite:
             reflects = statement.pragma or any(name.startswith(_CATALOGS) for name in names)
-            if names & (unseen.rows | unseen.definitions) or (reflects and unseen.has_ddl):
+            # Without the commit, a new column or table causes an error, but no old rows.
+            is_altered = names & unseen.definitions and supervisor.obstacle_to_commit is None
+            if names & unseen.rows or is_altered or (reflects and unseen.has_ddl):
                 yield from supervisor.commit_early("reads through a second connection")
-            elif names & unseen.revisions_rows:  # which SQLite would not show either
-                self._warn()
+            elif names & (unseen.revisions_rows | unseen.definitions):
+                self.warn()
         elif statement.pragma is None and (tables := ", ".join(sorted(names & unseen.rows))):
             raise CommandError(
                 supervisor.fail(
@@ -64,14 +69,12 @@ class SecondConnections:
                 )
             )
         else:
-            self._warn()
+            self.warn()
 
-    def _warn(self) -> None:
+    def warn(self, who: str = "a second connection") -> None:
+        """Log once that `who` misses the run's changes, if it has any. Any thread may call this."""
         unseen = self._supervisor.uncommitted
-        if (unseen.rows or unseen.revisions_rows or unseen.has_ddl) and not self._has_warned:
-            self._has_warned = True
-            log.warning(
-                "a revision uses a second connection, which does not see what the migration has"
-                " changed so far: %s",
-                _USE_BIND,
-            )
+        if (unseen.rows or unseen.revisions_rows or unseen.has_ddl) and who not in self._warned_of:
+            self._warned_of.add(who)
+            message = "%s does not see what the migration has changed so far: in a revision, %s"
+            log.warning(message, who, _USE_BIND)

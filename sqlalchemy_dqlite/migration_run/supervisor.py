@@ -29,13 +29,15 @@ from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
+from ..schema_changes.effects import direct_effects
+from ..schema_changes.log import log
 from ..schema_changes.refusals import SWITCH, follows_sqlite, is_strict, refuse
 from ..schema_changes.tracker import BatchTracker
 from .key_check import KeyCheck
-from .lock import NAME, MigrationLock, log
+from .lock import NAME, MigrationLock
 from .parent_check import ParentCheck
 from .progress import Progress, Uncommitted
-from .schema import Schema, direct_effects, may_change_rows
+from .schema import Schema, may_change_rows
 
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
@@ -72,6 +74,7 @@ class MigrationSupervisor:
         self.enforces_keys: bool | None = None
         self.is_like_sqlite = follows_sqlite(tracker.dialect)
         self.may_be_dry_run = False  #: whether the run's caller holds a transaction or savepoint
+        self.may_be_rolled_back = False  #: whether env.py has asked for one in another way
         self._executor = executor
         self._transaction = executor.transaction
         self._lock: MigrationLock | None = None
@@ -127,6 +130,7 @@ class MigrationSupervisor:
         if self._has_savepoint:
             yield f"RELEASE {_REVISION}"
         self.uncommitted.rows |= self.uncommitted.revisions_rows
+        self.tracker.is_shared = False
         self.progress.end()
         self._must_be_kept |= bool(self.progress.pending)
 
@@ -166,6 +170,9 @@ class MigrationSupervisor:
             if self._executor.session.is_connected:
                 if lock is not None and lock.has_lease:
                     yield from lock.remove_lease_alone()
+                if self.has_committed:
+                    with suppress(Error):
+                        yield from self.tracker.resume()
                 yield from self._restore_keys()
                 self._aside = aside
                 with suppress(Error):
@@ -191,22 +198,38 @@ class MigrationSupervisor:
     # -- revisions that were written for SQLite
 
     @property
-    def obstacle_to_commit(self) -> str | None:
-        """What `commit_early` must not commit, if anything."""
+    def concerns_other_connections(self) -> bool:
+        """Whether another connection may need a commit before its statement."""
+        return self._transaction.is_open or self.tracker.needs_sharing
+
+    @property
+    def obstacle_to_commit(self) -> tuple[str, str] | None:
+        """What `commit_early` must not commit, if anything, and the remedy."""
+        remedy = "run it outside of begin() and begin_nested(), or try it on a copy"
+        theirs = "a transaction of env.py or its caller, which may be a dry run"
         if self._is_in_programs_savepoint:
-            return "a savepoint"
-        if self.may_be_dry_run and not self.has_committed:
-            return "a transaction of env.py or its caller, which may be a dry run"
+            return "a savepoint", remedy
+        if self.has_committed:
+            return None
+        if self.may_be_dry_run:
+            return theirs, remedy
+        if self.may_be_rolled_back and is_strict(self.tracker.dialect):
+            return theirs, (
+                "call connection.commit() before context.configure() and omit transactional_ddl,"
+                " or add strict_migrations=false to the URL if this is no dry run"
+            )
         return None
 
-    def commit_early(self, reason: str) -> Steps[None]:
+    def commit_early(self, reason: str, *, for_writer: bool = False) -> Steps[None]:
         """Commit the work so far, or raise `CommandError`. `reason`: what the revision does."""
         self._require_whole()
         if obstacle := self.obstacle_to_commit:
-            what = f"{reason}, so the run has to commit, but it is in {obstacle}"
-            remedy = "run it outside of begin() and begin_nested(), or try it on a copy"
-            raise CommandError(self.fail(what, remedy))
+            what = f"{reason}, so the run has to commit, but it is in {obstacle[0]}"
+            raise CommandError(self.fail(what, obstacle[1]))
         try:
+            if for_writer and self.tracker.needs_sharing:
+                yield from self._enter()
+                yield from self.tracker.share()
             yield from self._commit()
         except Error as error:
             self.fail(f"{reason}, and the commit for that failed: {error}", "remove the cause")
@@ -352,6 +375,8 @@ class MigrationSupervisor:
         if is_bare:
             self._is_explicit, self._is_savepoint = True, not is_alone
         try:
+            if self.progress.current is not None:
+                yield from self.tracker.suspend()
             if statement.kind is Kind.WRITE and (begins or self._begins_itself):
                 yield from self._begin_as_sqlite()
             yield from self._before_change(statement)
@@ -381,6 +406,8 @@ class MigrationSupervisor:
                 yield from self._check.before(schema, effects, is_strict=bool(self.enforces_keys))
             if is_write and not self._are_keys_on:
                 yield from self._parents.before_write(schema, effects, wants_keys=self._wants_keys)
+        if self._wants_keys and not (self._are_keys_on or self.tracker.is_own):
+            yield from self._parents.before_copy_or_drop(self.read_schema, statement)
         if statement.kind in _CHANGES and not is_write:
             unseen.has_ddl = self._has_ddl_in_savepoint = True
             unseen.definitions.update(direct_effects(statement.text).tables)
@@ -398,6 +425,7 @@ class MigrationSupervisor:
 
     def _forget_schema(self, *, after_rollback: bool = False) -> Steps[None]:
         self._schema = None
+        self.tracker.has_suspended &= not after_rollback
         yield from self._parents.suspend(after_rollback=after_rollback)
 
     def _ends_transaction(self, statement: Statement) -> bool:
@@ -472,6 +500,8 @@ class MigrationSupervisor:
             yield from self._check_parents()
             if checks and not can_wait:
                 yield from self._check_keys()
+            if self.tracker.kept and not self.tracker.is_shared:
+                yield from self.tracker.resume()
             if self._lock is not None and self._serial is not None:
                 yield from self._lock.renew()
             yield "COMMIT"
@@ -501,7 +531,7 @@ class MigrationSupervisor:
             self._serial = self._vacuum = self._aside = None
             self._is_savepoint = self._is_explicit = self._must_be_kept = False
             self._schema, self._parents = None, ParentCheck(self._executor)
-            self.uncommitted = Uncommitted()
+            self.uncommitted, self.tracker.has_suspended = Uncommitted(), False
         if transaction.state is TransactionState.IDLE:
             yield from self._set_keys(on=self._wants_keys)
 

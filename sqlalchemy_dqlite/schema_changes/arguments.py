@@ -14,17 +14,15 @@ from sqlalchemy.exc import SAWarning
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index
 from dqlite_dbapi.sql.names import fold, normalized, unquoted
-from dqlite_dbapi.util.escaping import get_logger
 
 from .. import internals
 from . import compiled, restated
 from .change import Change
 from .columns import Operation
+from .log import log
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
-
-_log = get_logger("alembic.runtime.migration.dqlite")
 
 
 def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Definition, list[Index]]:
@@ -132,7 +130,7 @@ def _override_constraints(table: Definition, plain: Definition, wanted: Definiti
             is_meant = restated.is_same_key(old, column, key) and key.name in (None, old.name)
             if is_meant and old not in wanted.constraints:
                 table.exchange(old)
-                _log.warning("in %s, reflect_args removes %s", table.name, key.text)
+                log.warning("in %s, reflect_args removes %s", table.name, key.text)
 
 
 def left_out(

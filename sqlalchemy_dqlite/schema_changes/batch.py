@@ -13,7 +13,6 @@ from dqlite_dbapi import errors
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Column, Definition, Index
 from dqlite_dbapi.sql.names import fold, names_in
-from dqlite_dbapi.util.escaping import get_logger
 
 from .. import internals
 from . import arguments, copy_effects, in_place, keywords
@@ -24,6 +23,7 @@ from .columns import NoSuchIndexError, Operation
 from .dependents import is_refusal
 from .in_place import NeedsRebuildError, Step
 from .kept import kept_clauses, kept_objects
+from .log import log
 from .names import apply_convention
 from .rebuild import rebuild
 from .refusals import SWITCH, follows_sqlite, is_strict
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
     from .impl import SchemaImpl
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 #: Refusals of ADD COLUMN that are about the rows, so that a rebuild would fail too.
 _FINAL = ("Cannot add a NOT NULL column", "CHECK constraint failed", "NOT NULL constraint failed")
 
@@ -206,7 +205,7 @@ class Batch:
                     f"cannot change {self._name} in place: ALTER TABLE cannot {reason}."
                     f" {self._remedy}"
                 ) from None
-            _log.info("rebuilding %s, since ALTER TABLE cannot %s", self._name, reason)
+            log.info("rebuilding %s, since ALTER TABLE cannot %s", self._name, reason)
             return False
         return True
 
@@ -296,7 +295,7 @@ class Batch:
         objects = self._catalog.objects("index", "trigger", table=self._name)
         kept = [*kept_clauses(change, is_copy=copy is not None), *kept_objects(objects, copy)]
         if kept:
-            _log.info(
+            log.info(
                 "the batch of %s keeps what Alembic's rebuild loses on SQLite: %s",
                 self._name,
                 "; ".join(kept),
@@ -317,7 +316,7 @@ def _warn_of_stale_indexes(
         return
     for found in catalog.virtual_tables_on(old.name):
         if has_new_rowids or any(fold(name) in names_in(found.sql) for name in converted):
-            _log.warning(
+            log.warning(
                 "the rebuild of %s changes rowids or values that %s may have indexed. For a"
                 " full-text table, run next: INSERT INTO %s(%s) VALUES ('rebuild')",
                 old.name,
@@ -335,7 +334,7 @@ def _warn_of_unused(options: BatchOperationsImpl) -> None:
     names = ("table_args", "table_kwargs", "reflect_args", "partial_reordering")
     unused = [name for name in names if getattr(options, name)]
     if unused:
-        _log.warning(
+        log.warning(
             'the batch of %s ignores %s, as in Alembic: pass recreate="always"',
             options.table_name,
             ", ".join(unused),

@@ -14,19 +14,18 @@ from sqlalchemy.types import TypeEngine, to_instance
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
 from dqlite_dbapi.sql.names import fold, items, normalized, parentheses, unquoted, with_names
-from dqlite_dbapi.util.escaping import get_logger
 
 from .. import internals
 from . import compiled, keywords, restated
 from .columns import Columns, Operation, Slot
 from .conversion import Conversions
+from .log import log
 from .names import default_names, postgresql_names, remember
 from .refusals import follows_sqlite, refuse
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 _CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
 
 
@@ -231,7 +230,7 @@ class Change:
             if check not in self.added and (is_enum or was_enum or (is_changed and was_boolean)):
                 self.table.exchange(check)
                 if not getattr(kind, "create_constraint", False):
-                    _log.warning("%s is dropped with the column's former type", check.text)
+                    log.warning("%s is dropped with the column's former type", check.text)
 
     # -- constraints
 
@@ -398,7 +397,7 @@ class Change:
         column = f"{self.table.name}.{gone[min(used & gone.keys())]}"
         if not may_go:
             refuse(self._dialect, f"cannot drop {column}: {what} uses it", "Drop that first")
-        _log.warning("%s is dropped with %s", what, column)
+        log.warning("%s is dropped with %s", what, column)
 
 
 def _key_without(key: Clause, gone: dict[str, str]) -> list[Clause]:

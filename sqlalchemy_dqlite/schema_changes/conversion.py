@@ -15,7 +15,6 @@ from sqlalchemy.types import TypeEngine, to_instance
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import ROWID_NAMES, Clause, Column, Definition
 from dqlite_dbapi.sql.names import fold, is_double_quoted, literal, normalized, replaced, unquoted
-from dqlite_dbapi.util.escaping import get_logger
 
 from ..defaults import translated
 from . import compiled
@@ -23,9 +22,9 @@ from . import conversion_sql as sql
 from .catalog import Catalog
 from .conversion_leftovers import warn_of_default, warn_of_values
 from .conversion_rules import ColumnType, Kind, by_affinity, forced, lossless_copy, rule
+from .log import log
 from .refusals import follows_sqlite, is_strict, refuse
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 _REMEDY = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
 _UTC_REMEDY = "For times with an offset, add timezone=utc to the URL, which converts them"
 _UUID_LENGTH = 36  # with hyphens
@@ -191,7 +190,7 @@ class _Check:
             refuse(self._dialect, f"{failure}{found}, which would not survive", remedy)
         elif unfit:
             message = "%s keeps values that do not fit %s, such as %s; update them"
-            _log.warning(message, self._place, step.after.declared, unfit)
+            log.warning(message, self._place, step.after.declared, unfit)
         self._warn()
         # Only a trigger can RAISE, but the error of a bad JSON path quotes that path.
         fail = f"json_extract('0', {literal(failure)} || quote(v))"
@@ -231,16 +230,14 @@ class _Check:
         problem = f"postgresql_using={self._step.postgresql_using!r} has no effect on dqlite"
         remedy = "Add dqlite_using, with the same conversion in SQLite's SQL"
         if follows_sqlite(self._dialect):
-            _log.warning("%s: %s, as on SQLite", self._place, problem)
+            log.warning("%s: %s, as on SQLite", self._place, problem)
             return
         found = self._first("v IS NOT NULL") or self._first("1")
         if found is not None or self._catalog.connection is None:
             example = "" if found is None else f", which has the value {found}"
             refuse(self._dialect, f"cannot convert {self._place}{example}: {problem}", remedy)
             return
-        _log.warning(
-            "%s: %s, so this fails if the table has rows. %s", self._place, problem, remedy
-        )
+        log.warning("%s: %s, so this fails if the table has rows. %s", self._place, problem, remedy)
 
     def _warn(self) -> None:
         """Log what the new type is meant to do, with a value."""
@@ -248,7 +245,7 @@ class _Check:
         if self._kinds == (Kind.UUID, Kind.TEXT):
             has_room = (getattr(stores, "length", None) or _UUID_LENGTH) >= _UUID_LENGTH
             if has_room and (found := self._first("length(v) = 32")) is not None:
-                _log.warning(
+                log.warning(
                     "%s keeps UUIDs such as %s without hyphens. If the program looks them up"
                     " with hyphens, add those with dqlite_using or an UPDATE",
                     self._place,
@@ -258,7 +255,7 @@ class _Check:
     def warn_of_new_keys(self) -> None:
         """Log that SQLite makes up a key where an INTEGER PRIMARY KEY gets NULL."""
         if self._first("v IS NULL") is not None:
-            _log.warning("%s gets a new number in each row where it would be NULL", self._place)
+            log.warning("%s gets a new number in each row where it would be NULL", self._place)
 
 
 def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) -> bool:

@@ -12,13 +12,11 @@ from sqlalchemy.types import TypeEngine
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Column
 from dqlite_dbapi.sql.names import literal
-from dqlite_dbapi.util.escaping import get_logger
 
 from . import conversion_sql as sql
 from .catalog import Catalog
 from .conversion_rules import ColumnType, Kind, rule
-
-_log = get_logger("alembic.runtime.migration.dqlite")
+from .log import log
 
 
 def warn_of_values(
@@ -36,7 +34,7 @@ def warn_of_values(
     values = f"SELECT {quoted(column.name)} AS v FROM {catalog.qualified(table)}"
     for (found,) in catalog.rows(f"SELECT {sql.SHOWN} FROM ({values}) WHERE {condition} LIMIT 1"):
         message = "%s.%s has values that its %s cannot read, such as %s; update them"
-        _log.warning(message, table, column.name, name, sql.shown(found))
+        log.warning(message, table, column.name, name, sql.shown(found))
 
 
 def warn_of_default(catalog: Catalog, table: str, column: Column, after: ColumnType) -> None:
@@ -53,4 +51,4 @@ def warn_of_default(catalog: Catalog, table: str, column: Column, after: ColumnT
             message = (
                 "%s.%s has the default %s, which is not a valid %s; give it another server_default"
             )
-            _log.warning(message, table, column.name, default, after.declared)
+            log.warning(message, table, column.name, default, after.declared)

@@ -14,15 +14,13 @@ from dqlite_dbapi.errors import OperationalError
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Column, Definition
 from dqlite_dbapi.sql.names import fold, unquoted
-from dqlite_dbapi.util.escaping import get_logger
 
 from . import compiled
 from .catalog import Catalog
 from .change import Change
 from .columns import Operation
+from .log import log
 from .refusals import SWITCH, is_strict
-
-_log = get_logger("alembic.runtime.migration.dqlite")
 
 
 def is_stray_index(name: object) -> bool:
@@ -103,7 +101,7 @@ def remove_added_again(
             if is_strict(dialect):
                 error = OperationalError(f"duplicate column name: {name}", hint=f"{loss}. {SWITCH}")
                 raise sa.exc.OperationalError(f"ALTER TABLE {table.name}", None, error)
-            _log.warning("%s", loss)
+            log.warning("%s", loss)
         table.columns.remove(column)
 
 
@@ -114,7 +112,7 @@ def drop_unnamed_checks(change: Change, reflect_args: Sequence[Any]) -> None:
     for check, column in list(change.table.clauses("CHECK")):
         if check.name is None and check not in change.added and column not in change.new_columns:
             change.table.exchange(check)
-            _log.warning("%s loses %s, as on SQLite", change.table.name, check.text)
+            log.warning("%s loses %s, as on SQLite", change.table.name, check.text)
 
 
 def warn_of_unused_defaults(catalog: Catalog, change: Change) -> None:
@@ -124,7 +122,7 @@ def warn_of_unused_defaults(catalog: Catalog, change: Change) -> None:
         is_meant = isinstance(item.server_default, sa.DefaultClause) and item.default is None
         is_unused = is_meant and column in table.columns and not column.find("DEFAULT")
         if is_unused and catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} LIMIT 1"):
-            _log.warning(
+            log.warning(
                 "%s.%s is NULL in the existing rows, as on SQLite: to fill it, remove its"
                 " server_default in a later batch",
                 table.name,
@@ -138,7 +136,7 @@ def warn_of_omitted_columns(catalog: Catalog, copy: Definition, stored: Definiti
         is_lost = copy.column(column.name) is None and not column.find("AS")
         if is_lost and _has_values(catalog, stored.name, column.name):
             message = "%s.%s is dropped with its values, since copy_from lacks it"
-            _log.warning(message, stored.name, column.name)
+            log.warning(message, stored.name, column.name)
 
 
 def _has_values(catalog: Catalog, table: str, column: str) -> bool:

@@ -16,13 +16,12 @@ from typing import Any, NamedTuple
 from dqlite_dbapi.errors import Error, NotSupportedError, ProgrammingError
 from dqlite_dbapi.sql import Token, quoted, single_tokens
 from dqlite_dbapi.sql.names import closing, fold, is_double_quoted, names_in, replaced, unquoted
-from dqlite_dbapi.util.escaping import get_logger
 
+from .log import log
 from .refusals import follows_sqlite, refuse
 from .tracker import BatchTracker
 from .triggers import MARK
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
 _NO_COLUMN = re.compile(r"no such column: (.*)", re.DOTALL)
 _MOST_NAMED = 20  # broken objects in one message
@@ -62,8 +61,12 @@ class Dependents:
         Otherwise the present schema is what the next call compares with. Suspended triggers are
         resumed first.
         """
-        if self._tracker.has_kept or any(MARK in each.sql for each in self._objects.values()):
-            self._tracker.resume()
+        if (
+            self._tracker.kept
+            or self._tracker.paused
+            or any(MARK in each.sql for each in self._objects.values())
+        ):
+            self._tracker.finish()
         self._compare()
 
     def _compare(self) -> None:
@@ -102,7 +105,7 @@ class Dependents:
             return has_worked
         if has_worked:
             message = "the migration breaks %s %s (%s): drop it, or create it again"
-            _log.warning(message, found.kind, found.name, reason)
+            log.warning(message, found.kind, found.name, reason)
         return False
 
     def _try(self, found: _Object) -> set[str]:

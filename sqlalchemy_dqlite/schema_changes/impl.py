@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import DDL, PrimaryKeyConstraint, TextClause
 from sqlalchemy.schema import CreateIndex
 
-from dqlite_dbapi.util.escaping import get_logger
-
 from .. import internals
 from ..other_dialects import warn_of_options
 from .autogenerate import AutogenerateImpl
@@ -18,6 +16,7 @@ from .batch import Batch
 from .catalog import Verbatim
 from .columns import Operation
 from .copy_effects import is_stray_index
+from .log import log
 from .recreated import offline_drop
 from .refusals import follows_sqlite
 
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
     from sqlalchemy import Column, Constraint, Index, Table
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 _LIBRARIES = ("alembic.ddl.", "sqlalchemy_dqlite.")
 _CALLED_BY_REBUILD = {
     *("prep_table_for_batch", "cast_for_batch_migrate", "create_index"),
@@ -70,7 +68,7 @@ class SchemaImpl(AutogenerateImpl):
         for each in self._added_with_column:
             if follows_sqlite(self.dialect) and internals.is_type_bound(each):
                 message = "%s.%s gets no CHECK for its type, as on SQLite: add it in a batch"
-                _log.warning(message, table_name, column.name)
+                log.warning(message, table_name, column.name)
             else:
                 operations.append(Operation("add_constraint", (each,), {}))
         Batch(self, table_name, kw.get("schema"), operations).run()
@@ -125,7 +123,7 @@ def _calls_overrides(batch: BatchOperationsImpl) -> bool:
     if batch.recreate != "always" and not batch.impl.requires_recreate_in_batch(batch):
         return bool(overridden)
     if unused := sorted(overridden | (names & _CALLED_BY_REBUILD)):
-        _log.warning(
+        log.warning(
             "the batch of %s does not call %s of %s. Make such changes outside the batch",
             batch.table_name,
             ", ".join(unused),

@@ -7,12 +7,10 @@ from collections.abc import Sequence
 from alembic.util import CommandError
 from sqlalchemy.engine import Dialect
 
-from dqlite_dbapi.util.escaping import get_logger
-
 from .columns import Operation
+from .log import log
 from .refusals import follows_sqlite, refuse
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 _PLACE = ("insert_before", "insert_after")
 #: SQLite stores no comments, so these operations have nothing to do.
 COMMENTS = ("create_table_comment", "drop_table_comment", "create_column_comment")
@@ -74,4 +72,4 @@ def check(dialect: Dialect, table: str, operations: Sequence[Operation]) -> None
                 )
                 continue
             remedy = _IGNORED.get(keyword, "Remove it, or make that change with op.execute()")
-            _log.warning("%s has no effect in %s() of %s. %s", keyword, method, table, remedy)
+            log.warning("%s has no effect in %s() of %s. %s", keyword, method, table, remedy)

@@ -48,15 +48,15 @@ class Creation:
         return self.kind == "trigger" or Index(self.name, self.sql).has_expression
 
 
-def replacing(old: Creation | None, new: Creation) -> Steps[None]:
-    """Run the program's statement `new`, in place of `old` if there is one."""
+def replacing(old: Creation | None, new: Creation, step: str | None = PROCEED) -> Steps[None]:
+    """Run `step`, which creates `new`, in place of `old` if there is one."""
     if old is None:
-        yield PROCEED
+        yield step
         return
     yield "SAVEPOINT dqlite_replace"
     try:
         yield f"DROP {new.kind.upper()} {quoted(new.schema or 'main')}.{quoted(old.name)}"
-        yield PROCEED
+        yield step
     except Error:
         with suppress(Error):  # the error may have ended the transaction
             yield "ROLLBACK TO dqlite_replace"

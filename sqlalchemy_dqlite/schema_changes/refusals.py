@@ -6,9 +6,8 @@ from typing import Any
 
 from alembic.util import CommandError
 
-from dqlite_dbapi.util.escaping import get_logger
+from .log import log
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 SWITCH = "If you cannot edit the revision, add strict_migrations=false to the URL to run it anyway"
 
 
@@ -26,4 +25,4 @@ def refuse(dialect: Any, problem: str, remedy: str) -> None:
     """Raise `CommandError`; with `strict_migrations=false`, log the problem and return."""
     if is_strict(dialect):
         raise CommandError(f"{problem}. {remedy}. {SWITCH}")
-    _log.warning("strict_migrations=false overrides this error: %s", problem)
+    log.warning("strict_migrations=false overrides this error: %s", problem)

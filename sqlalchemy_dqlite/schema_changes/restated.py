@@ -11,9 +11,8 @@ from itertools import dropwhile, groupby
 
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.names import fold, unquoted
-from dqlite_dbapi.util.escaping import get_logger
 
-_log = get_logger("alembic.runtime.migration.dqlite")
+from .log import log
 
 
 def used_by(clause: Clause, column: Column | None = None) -> set[str]:
@@ -39,8 +38,8 @@ def remove_keys(table: Definition, new: Clause, added: Collection[Clause]) -> No
     for old, column in list(table.clauses("UNIQUE", "FOREIGN")):
         if old.name is None and old not in added and is_same_key(old, column, new):
             table.exchange(old)
-            log = _log.info if _actions(old) == _actions(new) else _log.warning
-            log("in %s, %s replaces %s", table.name, new.text, old.text)
+            report = log.info if _actions(old) == _actions(new) else log.warning
+            report("in %s, %s replaces %s", table.name, new.text, old.text)
 
 
 def _actions(key: Clause) -> list[str]:
@@ -59,7 +58,7 @@ def remove_checks(
         if old.name is None and not is_new and used and is_replaced(used):
             table.exchange(old)
             if all(old.meaning != clause.meaning for clause in added):
-                _log.warning("in %s, %s replaces %s", table.name, by, old.text)
+                log.warning("in %s, %s replaces %s", table.name, by, old.text)
 
 
 def remove_widened(table: Definition, new: Clause, added: Collection[Clause]) -> None:
@@ -68,7 +67,7 @@ def remove_widened(table: Definition, new: Clause, added: Collection[Clause]) ->
     for old, _ in list(table.clauses("CHECK")):
         if old.name is None and old not in added and _alternatives(old) < sides:
             table.exchange(old)
-            _log.warning("in %s, %s replaces %s", table.name, new.text, old.text)
+            log.warning("in %s, %s replaces %s", table.name, new.text, old.text)
 
 
 def _alternatives(check: Clause) -> set[tuple[str, ...]]:

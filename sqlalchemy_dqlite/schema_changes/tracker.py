@@ -1,7 +1,9 @@
 """Keeps what batches preserve, and Alembic's rebuild loses, from changing rows unnoticed.
 
 A revision for SQLite counts on its triggers being gone after a batch: it fills a column, and then
-creates them again. With the dialects named `sqlite`, they are suspended until the run ends.
+creates them again. With the dialects named `sqlite`, they are suspended until the run ends, but
+only inside its transactions, so that they keep firing for other clients.
+
 Otherwise they fire, and the revision is told so when it creates one again.
 """
 
@@ -21,13 +23,13 @@ from dqlite_dbapi.core.supervision import PROCEED, Steps
 from dqlite_dbapi.errors import IntegrityError, OperationalError
 from dqlite_dbapi.sql import Kind, Statement, quoted
 from dqlite_dbapi.sql.names import fold, names_in
-from dqlite_dbapi.util.escaping import get_logger
 
 from . import triggers
+from .effects import direct_effects
+from .log import log
 from .recreated import Creation, creation, namesake, replacing
 from .refusals import SWITCH, follows_sqlite, is_strict, refuse
 
-_log = get_logger("alembic.runtime.migration.dqlite")
 _TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' ORDER BY rowid"
 _VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage = 0"
 
@@ -35,25 +37,32 @@ _VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpag
 class BatchTracker:
     """Follows the batches and writes of one migration. All names in it are folded.
 
-    `run` returns the rows of a statement on the migration's connection.
+    `run` returns the rows of a statement on the migration's connection; `run_steps` runs steps.
     """
 
-    def __init__(self, run: Callable[[str], list[Any]], dialect: Dialect) -> None:
+    def __init__(
+        self,
+        run: Callable[[str], list[Any]],
+        run_steps: Callable[[Steps[None]], None],
+        dialect: Dialect,
+    ) -> None:
+        self._run_steps = run_steps
         self.run = run
         self.dialect = dialect
         self.changed_tables: set[str] = set()  #: by an operation, in a batch or not
         #: The triggers that would be gone on SQLite, by name.
         self.kept: dict[str, Creation] = {}
-        self.has_kept = False  #: whether `kept` has ever had any
+        self.paused: set[str] = set()  #: the triggers that were suspended since `finish`
+        self.has_suspended = False  #: whether `suspend` is in effect in the open transaction
+        self.is_shared = False  #: whether commits leave it in effect, for a second connection
         self._rebuilt: set[str] = set()  # the tables that Alembic would have rebuilt
         self._copied: set[str] = set()  # those of them with `copy_from`
         self._writes: dict[str, set[str]] = defaultdict(set)  # by table, their words and names
         self._added: list[Creation] = []  # the new triggers that replace none
-        self._resumed: set[str] = set()
-        self._is_own = False  # whether statements are ours, and not the revision's
+        self.is_own = False  #: whether statements are ours, and not the revision's
 
     @contextmanager
-    def batch(self, table: str, options: Any, *, is_in_run: bool) -> Iterator[None]:
+    def batch(self, table: str, options: Any) -> Iterator[None]:
         """Enclose the statements that change a table.
 
         `options` has the arguments of `batch_alter_table` if Alembic would rebuild it, else None.
@@ -66,49 +75,68 @@ class BatchTracker:
                 self._copied.add(table)
             if all(fold(each.table) != table for each in self.kept.values()):
                 self._writes.pop(table, None)  # these fire the triggers on SQLite too
-        suspends = is_in_run and follows_sqlite(self.dialect)
-        with self._own_statements():
-            # A renamed column has to reach the UPDATE OF of a suspended trigger too.
-            names = self._resume(self._triggers(table)) if suspends else set()
+        if self.paused:  # a renamed column has to reach the UPDATE OF of a suspended trigger too
+            self._run_steps(self.resume(table))
+        self.is_own = True
+        try:
             yield
-            if rebuilds:
-                found = {fold(each.name): each for each in self._triggers(table)}
-                self.kept |= found
-                self.has_kept |= bool(found)
-                names |= found.keys()
-            if suspends:
-                self._suspend(names)
+        finally:
+            self.is_own = self.has_suspended = self.is_shared = False
+        if rebuilds:
+            found = _parsed(self.run(_TRIGGERS))
+            self.kept |= {fold(each.name): each for each in found if fold(each.table) == table}
 
-    def begin_revision(self) -> None:
-        """Suspend the triggers again that were resumed for the commit of the last revision."""
-        names, self._resumed = self._resumed, set()
-        with self._own_statements():
-            self._suspend(names)
+    def suspend(self) -> Steps[None]:
+        """Suspend the kept triggers, but none that keeps a full-text table in step."""
+        if self.has_suspended or self.is_own or not (self.kept and follows_sqlite(self.dialect)):
+            return
+        virtual = {fold(name) for (name,) in (yield _VIRTUAL)}
+        for each in _parsed((yield _TRIGGERS)):
+            if fold(each.name) in self.kept and not virtual & direct_effects(each.sql).tables:
+                yield from self._redefine(each, triggers.suspended(triggers.resumed(each.sql)))
+        self.has_suspended = True
 
-    def resume(self) -> None:
-        """Let all suspended triggers fire again, also those of an earlier run that has failed."""
-        found = self._triggers()
-        for each in [each for each in found if triggers.is_suspended(each.sql)]:
-            if triggers.may_fire(triggers.resumed(each.sql), self._writes[fold(each.table)]):
-                _log.warning(
+    @property
+    def needs_sharing(self) -> bool:
+        """Whether a second connection would fire triggers that are gone on SQLite."""
+        return bool(self.kept) and follows_sqlite(self.dialect) and not self.is_shared
+
+    def share(self) -> Steps[None]:
+        """Let the commits of this revision store the triggers as suspended."""
+        yield from self.suspend()
+        self.is_shared = True
+        if names := [each.name for each in self.kept.values() if triggers.is_suspended(each.sql)]:
+            log.warning(
+                "a batch loses these triggers on SQLite, so they now fire for no connection: %s."
+                " If this run is killed, they stay suspended until a run succeeds",
+                ", ".join(names),
+            )
+
+    def resume(self, table: str | None = None) -> Steps[None]:
+        """Let the suspended triggers fire again, also those of an earlier run that was killed."""
+        self.has_suspended = self.is_shared = False
+        for each in _parsed((yield _TRIGGERS)):
+            if triggers.is_suspended(each.sql) and table in (None, fold(each.table)):
+                yield from self._redefine(each, triggers.resumed(each.sql))
+
+    def finish(self) -> None:
+        """Resume the triggers, and warn of those that have missed writes or are now doubled."""
+        self._run_steps(self.resume())
+        for name, each in self.kept.items():
+            if name in self.paused and self._may_have_fired(each):
+                log.warning(
                     "trigger %s has not fired for the migration's writes to %s, since a batch"
                     " loses it on SQLite. It fires again from now on",
                     each.name,
                     each.table,
                 )
-        with self._own_statements():
-            self._resumed |= self._resume(found)
+        self.paused = set()
         added, self._added = self._added, []
         for new, old in product(added, self.kept.values()):
             is_alike = triggers.verb(new.sql) == triggers.verb(old.sql)
             if is_alike and fold(new.table) == fold(old.table) and fold(new.name) not in self.kept:
                 message = "trigger %s, which a batch loses on SQLite, fires beside the new %s"
-                _log.warning(message, old.name, new.name)
-
-    def warn_of_suspended(self) -> None:
-        """Log the triggers that a run may leave suspended, which has failed after a commit."""
-        if names := [each.name for each in self.kept.values() if triggers.is_suspended(each.sql)]:
-            _log.warning("these triggers may not fire until a run succeeds: %s", ", ".join(names))
+                log.warning(message, old.name, new.name)
 
     def execute(self, statement: Statement) -> Steps[None]:
         """Run a statement of the program that may change rows or tables."""
@@ -116,17 +144,17 @@ class BatchTracker:
         if new is not None:
             yield from self._create(new)
             return
-        if statement.verb == "DROP" and not self._is_own:
+        if statement.verb == "DROP" and not self.is_own:
             self._note_drop(names_in(statement.text))
-        if statement.verb == "ALTER" and not self._is_own:
+        if statement.verb == "ALTER" and not self.is_own:
             yield from self._alter()
             return
-        is_write = statement.kind is Kind.WRITE and not self._is_own
-        tables = triggers.written_tables(statement.text) if is_write else set()
+        is_write = statement.kind is Kind.WRITE and not self.is_own
+        tables = direct_effects(statement.text).tables if is_write else set()
         try:
             yield PROCEED
         except IntegrityError as error:
-            is_kept = self._rebuilt & tables or (self._rebuilt and self._is_own)
+            is_kept = self._rebuilt & tables or (self._rebuilt and self.is_own)
             if is_kept and follows_sqlite(self.dialect) and error.message.startswith("CHECK"):
                 error.hint = f"if this CHECK has no name, a batch loses it on SQLite. {SWITCH}"
             raise
@@ -153,7 +181,7 @@ class BatchTracker:
     def give_up(self, name: str, reason: str) -> str:
         """Log that a kept trigger is broken, and return the statement that drops it."""
         message = "trigger %s no longer works (%s), and is dropped as on SQLite: %s"
-        _log.warning(message, name, reason, triggers.resumed(self.kept.pop(fold(name)).sql))
+        log.warning(message, name, reason, triggers.resumed(self.kept.pop(fold(name)).sql))
         return f"DROP TRIGGER main.{quoted(name)}"
 
     def _note_drop(self, names: set[str]) -> None:
@@ -171,7 +199,7 @@ class BatchTracker:
 
     def _create(self, new: Creation) -> Steps[None]:
         old = yield from namesake(new)
-        if new.kind == "trigger" and not self._is_own:
+        if new.kind == "trigger" and not self.is_own:
             old = old or (yield from self._twin(new))
             name = fold((old or new).name)
             # The revision may have dropped the kept trigger, with IF EXISTS, just before.
@@ -187,9 +215,9 @@ class BatchTracker:
                 raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
         yield from replacing(old, new)
         if old is not None and old.meaning != new.meaning:
-            _log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
-        elif old is not None and not (self._is_own and new.kind == "trigger"):
-            _log.info("the new %s %s replaces an equal one", new.kind, new.name)
+            log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
+        elif old is not None:
+            log.info("the new %s %s replaces an equal one", new.kind, new.name)
 
     def _twin(self, new: Creation) -> Steps[Creation | None]:
         """Return the kept trigger that `new` restores under another name."""
@@ -197,7 +225,7 @@ class BatchTracker:
             if old.meaning == new.meaning and fold(old.name) != fold(new.name):
                 if fold(old.name) in self.kept or triggers.is_suspended(old.sql):
                     return old
-                _log.warning("trigger %s equals %s, so both fire: drop one", new.name, old.name)
+                log.warning("trigger %s equals %s, so both fire: drop one", new.name, old.name)
         return None
 
     def _require_not_fired(self, old: Creation) -> Steps[None]:
@@ -209,41 +237,16 @@ class BatchTracker:
             f" so it was in force for the migration's writes to {old.table}"
         )
         remedy = "Drop the trigger before these writes"
-        if fold(old.table) not in triggers.written_tables(old.sql):
-            _log.warning("%s. %s, if it must not fire for them", problem, remedy)
+        if fold(old.table) not in direct_effects(old.sql).tables:
+            log.warning("%s. %s, if it must not fire for them", problem, remedy)
         elif (yield f"SELECT 1 FROM {quoted(old.table)} LIMIT 1"):
             refuse(self.dialect, problem, remedy)
 
-    def _triggers(self, table: str | None = None) -> list[Creation]:
-        return [each for each in _parsed(self.run(_TRIGGERS)) if table in (None, fold(each.table))]
-
-    def _suspend(self, names: set[str]) -> None:
-        """Suspend triggers, but none that keeps a full-text table in step with its content."""
-        if not names:
-            return
-        virtual = {fold(name) for (name,) in self.run(_VIRTUAL)}
-        for each in self._triggers():
-            if fold(each.name) in names and not virtual & triggers.written_tables(each.sql):
-                self._redefine(each, triggers.suspended(triggers.resumed(each.sql)))
-
-    def _resume(self, found: list[Creation]) -> set[str]:
-        chosen = [each for each in found if triggers.is_suspended(each.sql)]
-        for each in chosen:
-            self._redefine(each, triggers.resumed(each.sql))
-        return {fold(each.name) for each in chosen}
-
-    def _redefine(self, trigger: Creation, sql: str) -> None:
-        self.run(sql)  # `execute` lets it replace its namesake, atomically
-        self.kept[fold(trigger.name)] = replace(trigger, sql=sql)
-        self.has_kept = True
-
-    @contextmanager
-    def _own_statements(self) -> Iterator[None]:
-        self._is_own = True
-        try:
-            yield
-        finally:
-            self._is_own = False
+    def _redefine(self, old: Creation, sql: str) -> Steps[None]:
+        new = self.kept[fold(old.name)] = replace(old, sql=sql)
+        self.paused.add(fold(old.name))
+        if new != old:
+            yield from replacing(old, new, sql)
 
 
 def _parsed(rows: list[Any]) -> list[Creation]:

@@ -51,16 +51,3 @@ def may_fire(sql: str, names: set[str]) -> bool:
     first, *rest = (fold(unquoted(token)) for token in _event(sql))
     has_verb = first in names or (first == "insert" and "into" in names)
     return has_verb and (not rest or not names.isdisjoint(rest[1:]))
-
-
-def written_tables(sql: str) -> set[str]:
-    """Return the folded names of the tables that a statement or the body of a trigger writes."""
-    tokens = single_tokens(sql)
-    words = [token.upper or token.text for token in tokens]
-    found = set()
-    for at, word in enumerate(words):
-        if word in ("INTO", "UPDATE") or words[at - 1 : at + 1] == ["DELETE", "FROM"]:
-            name = at + (3 if words[at + 1 : at + 2] == ["OR"] else 1)
-            name += 2 if words[name + 1 : name + 2] == ["."] else 0
-            found |= {fold(unquoted(token)) for token in tokens[name : name + 1]}
-    return found

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import pytest
@@ -12,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 import dqlite_dbapi
-from tests.support.migrations import configure, run_revisions
+from tests.support.migrations import configure, output, run_revisions
 from tests.support.recipes import begin_by_oneself
 
 pytestmark = pytest.mark.slow
@@ -204,6 +205,65 @@ def test_a_dry_run_fails_and_is_not_committed(db, revision, begin, is_early):
         with pytest.raises(CommandError, match="nothing was migrated"):
             context.run_migrations()
     assert rows(db) == [(1, 5)]
+
+
+@pytest.mark.parametrize("revision", [reads, swallowing(writes), seeds_twice])
+def test_a_dry_run_that_a_statement_has_begun_is_not_committed(db, revision):
+    with db.connect() as connection:
+        connection.exec_driver_sql("SELECT 1")
+        with suppress(CommandError):
+            run_revisions(connection, [cents, revision])
+        connection.rollback()
+    assert rows(db) == [(1, 5)]
+
+
+@blocking
+def test_the_operator_can_say_that_it_is_no_dry_run(db, make_engine):
+    with pytest.raises(CommandError, match=r"dry run.*strict_migrations=false"):
+        run(db, cents, reads, transactional_ddl=True)
+    with make_engine("&strict_migrations=false").connect() as connection:
+        connection.exec_driver_sql("SELECT 1")
+        run_revisions(connection, [cents, reads], transactional_ddl=True)
+    assert rows(db) == [(1, 510)]
+
+
+@blocking
+def test_a_callers_transaction_may_read_the_old_columns_of_a_table(db):
+    with db.connect() as connection, connection.begin():
+        run_revisions(connection, [lambda op: op.execute("ALTER TABLE items ADD stars"), reads])
+    assert rows(db) == [(1, 15, None)]
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite"])
+def test_a_read_in_another_thread_is_logged(db, caplog):
+    with ThreadPoolExecutor() as pool:
+        run(db, cents, lambda _: pool.submit(rows, db).result())
+    assert "a connection in another thread does not see" in caplog.text
+
+
+@pytest.mark.parametrize("scheme", ["dqlite"])
+def test_a_keyword_of_a_trigger_is_no_changed_table(db):
+    trigger = "CREATE TRIGGER x AFTER UPDATE ON items BEGIN SELECT RAISE(ABORT, '') WHERE 0; END"
+    run(db, lambda op: op.execute(trigger), cents, lambda _: rows(db, "other a, other b ON 1"))
+    assert rows(db) == [(1, 500)]
+
+
+@blocking
+@pytest.mark.parametrize("setup", ["", "logging.basicConfig()", "dictConfig({'version': 1})"])
+def test_a_warning_is_printed_once_however_logging_is_configured(db, setup):
+    printed = output(f"""
+        import logging, sqlalchemy_dqlite.alembic
+        from logging.config import dictConfig
+        from {__name__} import cents, reads, run
+        sys.stderr = sys.stdout
+        {setup}
+        db = sa.create_engine({db.url.render_as_string(False)!r}, poolclass=sa.NullPool)
+        with db.connect() as connection:
+            connection.exec_driver_sql("DROP TABLE other")
+        run(db, cents, reads)
+    """)
+    assert "its DDL is rolled back" in printed[0]
+    assert ["has committed its work" in line for line in printed[1:]] == [True]
 
 
 def test_the_transaction_of_an_engine_is_no_dry_run(db):

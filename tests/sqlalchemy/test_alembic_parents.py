@@ -29,6 +29,15 @@ CREATE TABLE c (n PRIMARY KEY, a, b, FOREIGN KEY (a, b) REFERENCES p ON DELETE C
     WITHOUT ROWID;
 INSERT INTO p VALUES (1, 2, 'old'), (1, 3, 'other'); INSERT INTO c VALUES (1, 1, 2);
 """
+NEW = "CREATE TABLE new (id INTEGER PRIMARY KEY, name TEXT, note TEXT);"
+REPLACE_TABLE = "DROP TABLE roles; ALTER TABLE new RENAME TO roles;"
+STAFF = "INSERT INTO roles (name) VALUES ('staff');"
+NAMED = """
+CREATE TABLE kinds ({} PRIMARY KEY, {}, note);
+CREATE TABLE c (k REFERENCES kinds ON DELETE CASCADE);
+INSERT INTO kinds VALUES (1, 'guest', 'old'); INSERT INTO c VALUES (1); DELETE FROM kinds;
+INSERT INTO kinds VALUES (1, '{}', 'new');
+"""
 BEFORE = [(10, "staff"), (11, "guest"), (12, "guest")]
 
 
@@ -85,6 +94,13 @@ def test_the_error_names_the_rows_and_the_remedy(db):
         [DELETE, rebuild, ADMIN],
         [DELETE, ADMIN, "COMMIT"],
         [SWAP],
+        [rebuild, "DROP TABLE roles", NEW.replace("new", "roles"), STAFF, ADMIN],
+        [NEW, "INSERT INTO new (name) SELECT name FROM roles ORDER BY 1", REPLACE_TABLE],
+        [
+            "ALTER TABLE roles ADD code; UPDATE roles SET code = id",
+            "REPLACE INTO roles VALUES (2, 'admin', NULL, 2)",
+        ],
+        [NAMED.format("id TEXT", "kind_name", "admin")],
         ["UPDATE roles SET note = 1, rowid = rowid - 1", ADMIN],
         ["UPDATE roles SET (note, id) = (1, id - 1)", ADMIN],
         ["REPLACE INTO roles VALUES (2, 'admin', NULL)"],
@@ -119,6 +135,23 @@ def test_another_parent_fails_the_run(db, revisions):
     "revisions",
     [
         [DELETE, GUEST],
+        [NEW, REPLACE_TABLE, STAFF, GUEST],
+        [
+            NEW,
+            "INSERT INTO new SELECT id, 0, name FROM roles",
+            REPLACE_TABLE,
+            "UPDATE roles SET name = note",
+        ],
+        [
+            "DROP TABLE roles",
+            NEW.replace("new", "roles"),
+            GUEST,
+            STAFF,
+            "UPDATE grants SET role = 3 - role",
+        ],
+        ["ALTER TABLE roles ADD code", "REPLACE INTO roles VALUES (2, 'guest', NULL, 'g')"],
+        [NAMED.format("id INTEGER", "label", "guest")],
+        [NAMED.format("code TEXT", "name", "visitor")],
         [DELETE, rebuild, GUEST, rebuild],
         [DELETE, "ALTER TABLE roles DROP COLUMN note", GUEST],
         ["REPLACE INTO roles VALUES (2, 'guest', 'a new note')"],

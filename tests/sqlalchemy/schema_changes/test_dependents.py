@@ -30,7 +30,7 @@ def watch(connection, sent=None):
             sent.append(sql)
         return connection.execute(sql).fetchall()
 
-    return Dependents(BatchTracker(run, DqliteDialect()))
+    return Dependents(BatchTracker(run, None, DqliteDialect()))
 
 
 @pytest.mark.parametrize(

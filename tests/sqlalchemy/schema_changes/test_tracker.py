@@ -6,6 +6,7 @@ import pytest
 import sqlalchemy as sa
 from alembic.util import CommandError
 
+from sqlalchemy_dqlite.schema_changes.triggers import suspended
 from tests.support.migrations import run_revisions
 
 STAMP = "CREATE TRIGGER stamp AFTER UPDATE OF a ON t BEGIN UPDATE t SET n = n + 1; END"
@@ -61,10 +62,56 @@ def test_a_trigger_fires_again_after_the_run(site, commits_each, caplog):
     assert "trigger stamp has not fired" in caplog.text
 
 
-def test_the_next_run_resumes_the_triggers_of_a_failed_one(site, caplog):
+def fill_by_second_connection(op):
+    with op.get_bind().engine.begin() as second:
+        second.exec_driver_sql(FILL)
+
+
+def in_block(*steps):
+    def block(op):
+        with op.get_context().autocommit_block():
+            revision(*steps)(op)
+
+    return block
+
+
+@pytest.mark.parametrize("step", ["COMMIT", in_block(FILL, FILL)])
+def test_a_commit_stores_no_suspended_trigger(site, step):
+    seen = []
+    site.migrate(revision(rebuild, FILL, step, lambda _: seen.append(site.sql("stamp")), FILL))
+    assert seen == [STAMP]
+    assert stamps(site) == (0, 1)
+
+
+def test_a_trigger_stays_suspended_after_a_rollback(site):
+    site.migrate(
+        revision(
+            "SAVEPOINT s",
+            rebuild,
+            FILL,
+            "ROLLBACK TO s",
+            "RELEASE s",
+            rebuild,
+            FILL,
+            "ROLLBACK",
+            FILL,
+            STAMP,
+        )
+    )
+    assert stamps(site) == (0, 1)
+
+
+@pytest.mark.parametrize("scheme", ["sqlite+dqlite", "sqlite+aiodqlite"])
+@pytest.mark.parametrize("fill", [fill_by_second_connection, in_block(fill_by_second_connection)])
+def test_a_failed_run_resumes_what_it_suspended_for_a_second_connection(site, fill, caplog):
     with pytest.raises(sa.exc.OperationalError, match="nothing"):
-        site.migrate(revision(rebuild, "COMMIT", "DROP TABLE nothing_"))
-    assert "may not fire until a run succeeds: stamp" in caplog.text
+        site.migrate(revision(rebuild, fill, "DROP TABLE nothing_"))
+    assert "fire for no connection: stamp" in caplog.text
+    assert stamps(site) == (0, 1)
+
+
+def test_the_next_run_resumes_the_triggers_of_a_killed_one(site):
+    site.script(f"DROP TRIGGER stamp; {suspended(STAMP)}")
     site.migrate(revision(FILL))
     assert stamps(site) == (0, 1)
 

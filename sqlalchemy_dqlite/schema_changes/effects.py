@@ -1,0 +1,44 @@
+"""Tells from the text of a statement or a trigger what it may change. All names are folded."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import NamedTuple
+
+from dqlite_dbapi.sql import tokens
+
+#: Words after which a statement may name the table that it changes.
+_BEFORE_TARGET = frozenset(
+    {"INTO", "UPDATE", "TABLE", "VIEW", "EXISTS", "TO"}
+    | {"ROLLBACK", "ABORT", "REPLACE", "FAIL", "IGNORE"}
+)
+#: Keywords that may follow them instead, as in a trigger's UPDATE ON.
+_NO_TARGET = frozenset({"ON", "OF", "OR", "SET", "INTO", "IF"})
+
+
+class Effects(NamedTuple):
+    """What a statement and its triggers may do."""
+
+    tables: set[str]  #: that they may change
+    words: set[str]  #: their keywords, such as DELETE
+    columns: set[str]  #: that they may assign
+
+
+def direct_effects(sql: str) -> Effects:
+    """Return what `sql` may do without its triggers."""
+    found = list(tokens(sql))
+    effects = Effects(set(), set(), set())
+    for position, (token, following) in enumerate(pairwise(found)):
+        word = token.upper
+        if word == "REPLACE" and following.text.startswith("("):
+            continue  # the function
+        effects.words.add(word)
+        if following.kind not in ("word", "quoted", "string") or following.upper in _NO_TARGET:
+            continue
+        if word in _BEFORE_TARGET or (word == "FROM" and found[position - 1].upper == "DELETE"):
+            rest = found[position + 2 : position + 4]
+            is_qualified = len(rest) > 1 and rest[0].text == "."
+            effects.tables.add((rest[1] if is_qualified else following).name)
+        elif "SET" in effects.words and (word == "SET" or token.text == "(" or "," in token.text):
+            effects.columns.add(following.name)
+    return effects
