@@ -18,7 +18,7 @@ from dqlite_dbapi.sql.ddl import ROWID_NAMES
 from ..schema_changes.effects import Effects, direct_effects
 from .parent_log import PREFIX, ParentLog
 from .references import Reference, read_reference
-from .schema import ForeignKey, Schema
+from .schema import ForeignKey, Schema, may_change_rows
 
 #: The first of these columns without duplicates or numbers identifies a row. `{}`: its table.
 _NAME_COLUMNS = ("code", "slug", "username", "email", "name", "{}_name", "title", "label")
@@ -34,6 +34,7 @@ class ParentCheck:
         self._logs: list[ParentLog] = []
         self._renames: dict[str, list[str]] = defaultdict(list)  # of tables and columns
         self._copied: set[str] = set()  # the parent tables whose keys a statement has copied
+        self._dropped: set[str] = set()
         # Until `suspend`:
         self._references: dict[ForeignKey, Reference | None] = {}
         self._with_triggers: set[ParentLog] = set()
@@ -61,7 +62,7 @@ class ParentCheck:
         self, read_schema: Callable[[], Steps[Schema]], statement: Statement
     ) -> Steps[None]:
         """Log the rows of a dropped table as deleted, unless a copy with their keys replaces it."""
-        is_drop = statement.verb == "DROP"
+        is_drop = statement.verb == "DROP" and may_change_rows(statement)
         if not (
             is_drop
             or (statement.verb in ("INSERT", "CREATE") and "SELECT" in statement.text.upper())
@@ -75,11 +76,12 @@ class ParentCheck:
                 continue
             if is_drop:
                 log = yield from self._log_of(reference)
-                yield from self._execute([*log.tables(), log.free_all()])
+                yield from self._execute([*log.tables(), *log.free_all()])
             elif "*" in names or names >= set(reference.parent_key):
                 self._copied.add(key.parent)
         if is_drop:
             self._copied -= targets
+            self._dropped |= targets
 
     def _log_of(self, reference: Reference) -> Steps[ParentLog]:
         for log in self._logs:
@@ -112,6 +114,8 @@ class ParentCheck:
         """Describe the rows that have another parent, and remove the logs."""
         found = []
         for log in self._logs:
+            if {log.original.key.child, log.original.key.parent} <= self._dropped:
+                continue  # the revision has written all rows on both sides
             if (yield from self._prepare(schema, log)) and (rows := (yield log.query())):
                 found.append(_describe(schema, log.reference.key, rows))
         yield from self.suspend()

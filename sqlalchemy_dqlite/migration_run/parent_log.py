@@ -50,14 +50,17 @@ class ParentLog:
         for number, (table, columns) in enumerate(indexes):
             yield f"CREATE INDEX IF NOT EXISTS temp.{table}{number} ON {table} ({columns})"
 
-    def free_all(self) -> str:
-        """Return the statement that logs all parents as deleted."""
+    def free_all(self) -> Iterator[str]:
+        """Yield the statements that log all parents as deleted."""
         reference = self.original
         values = ", ".join(_of("p", [*reference.parent_key, *reference.columns]))
-        return (
+        yield (
             f"INSERT INTO {self._freed} ({', '.join([*self._k, *self._v.values()])})"
             f" SELECT {values} FROM main.{quoted(reference.key.parent)} AS p"
         )
+        # The children that have new keys by now are meant for the table that follows.
+        last = f"SELECT max(rowid) FROM {self._freed}"
+        yield f"UPDATE {self._assigned} SET since = ({last}) WHERE k0 NOTNULL"
 
     def triggers(self, *, is_recording: bool, is_deferred: bool) -> Iterator[str]:
         """Yield the statements that create the triggers.

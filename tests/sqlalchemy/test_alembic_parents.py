@@ -31,6 +31,7 @@ INSERT INTO p VALUES (1, 2, 'old'), (1, 3, 'other'); INSERT INTO c VALUES (1, 1,
 """
 NEW = "CREATE TABLE new (id INTEGER PRIMARY KEY, name TEXT, note TEXT);"
 REPLACE_TABLE = "DROP TABLE roles; ALTER TABLE new RENAME TO roles;"
+RENUMBER = "INSERT INTO new (name) SELECT name FROM roles ORDER BY 1"
 STAFF = "INSERT INTO roles (name) VALUES ('staff');"
 NAMED = """
 CREATE TABLE kinds ({} PRIMARY KEY, {}, note);
@@ -95,7 +96,7 @@ def test_the_error_names_the_rows_and_the_remedy(db):
         [DELETE, ADMIN, "COMMIT"],
         [SWAP],
         [rebuild, "DROP TABLE roles", NEW.replace("new", "roles"), STAFF, ADMIN],
-        [NEW, "INSERT INTO new (name) SELECT name FROM roles ORDER BY 1", REPLACE_TABLE],
+        [NEW, RENUMBER, REPLACE_TABLE],
         [
             "ALTER TABLE roles ADD code; UPDATE roles SET code = id",
             "REPLACE INTO roles VALUES (2, 'admin', NULL, 2)",
@@ -135,6 +136,15 @@ def test_another_parent_fails_the_run(db, revisions):
     "revisions",
     [
         [DELETE, GUEST],
+        [NEW, RENUMBER, "UPDATE grants SET role = 3 - role", REPLACE_TABLE],
+        [
+            NEW,
+            RENUMBER,
+            "CREATE TABLE g (who, role REFERENCES roles)",
+            "INSERT INTO g SELECT who, 3 - role FROM grants; DROP TABLE grants",
+            "ALTER TABLE g RENAME TO grants",
+            REPLACE_TABLE,
+        ],
         [NEW, REPLACE_TABLE, STAFF, GUEST],
         [
             NEW,
