@@ -76,6 +76,7 @@ class Verifier:
         self._publish = publish
         self._lock = threading.Lock()
         self._changes = 0  # of the member's data, other than by the log
+        self._leads_since = math.inf  # monotonic
         self._task = PeriodicTask(
             "verifier",
             self._step,
@@ -147,7 +148,6 @@ class Verifier:
         self.is_awaited = len(self._members.ids) > 1 and _has_base(self._directory)
         self._compared_at = -math.inf if self.is_awaited else time.monotonic()
         self._give_up = math.inf  # when the wait ends (monotonic)
-        self._leads_since = math.inf  # monotonic
         self._obstacle = ""  # why the last attempt has not compared the copy
         self._scrubbed: object = None  # the difference that is known to be no damage
         self._interval = FIRST_INTERVAL
