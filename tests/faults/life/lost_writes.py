@@ -10,7 +10,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from dqlite_dbapi import Error
+from dqlite_dbapi import Error, Role
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.binding.libdqlite import page_sums
@@ -185,13 +185,18 @@ class LostWriteNewMember(LostWrite):
 
     def _replace(self, host: Host) -> None:
         self.notes.append(f"the operator replaces {host.address}")
-        self.rig.wait_well(expected=_UNDECIDED)
+
+        def is_dispensable() -> bool:
+            with self.rig.client(PATIENCE) as client:
+                voters = {e.address for e in patiently(client.cluster) if e.role == Role.VOTER}
+            return 2 * len(voters - {host.address}) > len(voters)
 
         def right_copy_leads() -> bool:
             self.transfer(self.another_host())
             return self.rig.hosts[self.rig.leader()] in self._intact
 
         wait_until(right_copy_leads, PATIENCE, 1.0, lambda: "no right copy can lead")
+        wait_until(is_dispensable, PATIENCE, 1.0, lambda: "the cluster has too few voters")
         host.stop()
         host.wipe()
         host.start()
