@@ -95,6 +95,15 @@ def ends_wait(found: Verification, address: str, voters: set[str]) -> bool:
     return is_decided or voters.isdisjoint(missing)
 
 
+def has_quorum_answered(found: Verification, voters: set[str]) -> bool:
+    """Whether most voters were compared, or have said that they cannot be.
+
+    A leader has a running quorum. So if this is false, members are slow, and a retry may succeed.
+    """
+    unable = {each for each, reason in found.skipped.items() if reason == UNSUPPORTED}
+    return 2 * len(voters & {*found.compared, *found.damaged, *unable}) > len(voters)
+
+
 def is_suspect(
     found: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
 ) -> bool:

@@ -22,6 +22,7 @@ from dqlite_node.cluster.copy_rules import (
     conclude_as_spare,
     ends_wait,
     gains_say,
+    has_quorum_answered,
     is_suspect,
     was_compared,
 )
@@ -37,7 +38,7 @@ from dqlite_node.settings import Settings
 FIRST_INTERVAL, INTERVAL = 3.0, 15.0
 MAX_WAIT = 5.0  #: seconds for the first comparison, from when the member leads or has caught up
 POLL, RETRY = 0.01, 0.2  #: seconds between checks whether that can begin, and between attempts
-MAX_REFUSAL = 30.0  #: seconds for which a suspect leader refuses clients, so that another one leads
+MAX_REFUSAL = 30.0  #: seconds for which a suspect or slow leader refuses clients
 MAX_AGE = 120.0  #: seconds without a comparison, after which the status warns
 LEADER_TIMEOUT = 2.0  #: seconds
 TIMEOUT = 600.0  #: seconds for a comparison, which may read 1 GB for each TB of the databases
@@ -107,7 +108,7 @@ class Verifier:
     @property
     def refuses_clients(self) -> bool:
         """Whether the member opens no database if it leads."""
-        return self.finding.is_withheld or self.is_awaited or self._gives_way
+        return self.finding.is_withheld or self.is_awaited or self._is_in_doubt
 
     def review_leadership(self) -> bool:
         """Return whether the member should hand over its leadership now; call it regularly.
@@ -118,11 +119,13 @@ class Verifier:
         with self._lock:
             self._leads_since = min(self._leads_since, now) if leads else math.inf
             self._apply()
-            return leads and (self.finding.is_withheld or self._gives_way)
+            gives_way = self.finding.is_suspect and self._is_in_doubt
+            return leads and (self.finding.is_withheld or gives_way)
 
     @property
-    def _gives_way(self) -> bool:
-        return self.finding.is_suspect and time.monotonic() < self._leads_since + MAX_REFUSAL
+    def _is_in_doubt(self) -> bool:
+        has_reason = self.finding.is_suspect or self._lacks_answers
+        return has_reason and time.monotonic() < self._leads_since + MAX_REFUSAL
 
     @contextmanager
     def changing_data(self) -> Iterator[None]:
@@ -147,6 +150,7 @@ class Verifier:
         # Without a base, all data comes from the log, whose entries Raft itself compares.
         self.is_awaited = len(self._members.ids) > 1 and _has_base(self._directory)
         self._compared_at = -math.inf if self.is_awaited else time.monotonic()
+        self._lacks_answers = self.is_awaited  # no quorum has answered a comparison yet
         self._give_up = math.inf  # when the wait ends (monotonic)
         self._obstacle = ""  # why the last attempt has not compared the copy
         self._scrubbed: object = None  # the difference that is known to be no damage
@@ -154,7 +158,7 @@ class Verifier:
         self._apply()
 
     def _apply(self) -> None:
-        is_awaited = self.is_awaited or (self._gives_way and not self.finding.is_withheld)
+        is_awaited = self.is_awaited or (self._is_in_doubt and not self.finding.is_withheld)
         libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=is_awaited)
         self._publish(self.finding, self.is_unchecked)
 
@@ -200,7 +204,7 @@ class Verifier:
                 self.is_awaited = False
                 self._apply()
                 if warning := self.warning:
-                    _log.warning("member %s serves, but %s", self._settings.address, warning)
+                    _log.warning("member %s: %s", self._settings.address, warning)
 
     def _compare(self, changes: int) -> bool:
         """Compare once and keep the finding; return whether another attempt would tell no more."""
@@ -225,7 +229,11 @@ class Verifier:
         finding = finding if is_certain else finding._replace(replacement=None)
         self._keep(finding, changes, found.entry, is_compared=was_compared(found, address, voters))
         self._obstacle = "; ".join(f"{each}: {why}" for each, why in found.skipped.items())
-        is_urgent = self.is_awaited or finding.is_suspect or not is_certain
+        with self._lock:
+            if changes == self._changes and has_quorum_answered(found, voters):
+                self._lacks_answers = False
+                self._apply()
+        is_urgent = self.is_awaited or self._is_in_doubt or finding.is_suspect or not is_certain
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
         return ends_wait(found, address, voters)
 

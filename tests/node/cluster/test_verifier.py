@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 from click.testing import CliRunner
 
-from dqlite_dbapi import Client, Error, Role, connect, run_transaction
+from dqlite_dbapi import Client, Error, NoLeader, Role, connect, run_transaction
 from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.snapshot import snapshot
@@ -21,7 +21,7 @@ from dqlite_node.data.log import closed_segments
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
 from tests.support.forgery import forge
 from tests.support.hosts import Hosts
-from tests.support.launchers import with_constants
+from tests.support.launchers import running_first, with_constants
 from tests.support.leaders import wait_until_level
 from tests.support.pools import wait_until
 
@@ -389,6 +389,36 @@ def test_verify_has_damage_repaired_or_fails(pair):
     flip_bit(voter, "")
     done = tool("cluster", "verify", voter.address)
     assert (done.exit_code, "it has damaged pages" in done.stdout) == (1, True)
+
+
+_SLOW_WHILE = """
+import os
+from dqlite_dbapi.errors import Timeout
+from dqlite_node.cluster import verifier
+usual, verifier.MAX_WAIT = verifier.PeerClient.compare, 0.1
+def compare(*arguments, **options):
+    if os.path.exists({!r}):
+        raise Timeout("no answer in time")
+    return usual(*arguments, **options)
+verifier.PeerClient.compare = compare
+"""
+
+
+def test_a_leader_whose_first_comparisons_time_out_keeps_clients_waiting(tmp_path, caplog):
+    overload = tmp_path / "overload"
+    launcher = running_first(_SLOW_WHILE.format(str(overload)))
+    with LocalCluster(3, launcher=launcher, network_latency_ms=200, **OPTIONS) as cluster:
+        fill(cluster.addresses, cluster.members)
+        forged = cluster.members[cluster.leader_index() - 1]
+        overload.touch()
+        restart_forged(forged)
+        wait_until(lambda: "has not been compared" in caplog.text, 60)
+        with Client(cluster.addresses, timeout=60) as client:
+            client.transfer(forged.id)
+        with pytest.raises(NoLeader):
+            connect(cluster.addresses, "app", connect_timeout=1).close()
+        overload.unlink()
+        assert read_payment(cluster.addresses) == RIGHT
 
 
 def test_a_cluster_that_cannot_compare_serves_and_says_so(pair):
