@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from dqlite_dbapi import Error
@@ -51,8 +51,16 @@ _log = get_logger("dqlite_node")
 class ArchiveWriter:
     """Keeps the archive of a member's cluster up to date while that member leads."""
 
-    def __init__(self, settings: Settings, keeper: BaseKeeper) -> None:
-        """A store that fails is only a warning later; for what is wrong see `check`."""
+    def __init__(
+        self,
+        settings: Settings,
+        keeper: BaseKeeper,
+        is_in_doubt: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """A store that fails is only a warning later; for what is wrong see `check`.
+
+        `is_in_doubt`: see `Upkeep`.
+        """
         self._settings = settings
         self._keeper = keeper
         self._location = str(settings.archive or "")
@@ -96,7 +104,7 @@ class ArchiveWriter:
             lambda _: RETRY,
             log_prefix=f"member {settings.address} cannot look for claims to the archive",
         )
-        self._upkeep = Upkeep(settings, keeper, lambda: self._place)
+        self._upkeep = Upkeep(settings, keeper, lambda: self._place, is_in_doubt)
         self._checksums = ChecksumWriter(settings, self._peers, lambda: self._progress)
 
     def check(self) -> None:

@@ -404,10 +404,13 @@ verifier.PeerClient.compare = compare
 """
 
 
-def test_a_leader_whose_first_comparisons_time_out_keeps_clients_waiting(tmp_path, caplog):
+@pytest.mark.release
+def test_a_leader_whose_first_comparisons_time_out_keeps_its_copy_back(tmp_path, caplog):
     overload = tmp_path / "overload"
     launcher = running_first(_SLOW_WHILE.format(str(overload)))
-    with LocalCluster(3, launcher=launcher, network_latency_ms=200, **OPTIONS) as cluster:
+    archive = tmp_path / "archive"  # absent at first, so that it needs a base later
+    options = {"launcher": launcher, "network_latency_ms": 200, "archive": archive, **OPTIONS}
+    with LocalCluster(3, **options) as cluster:
         fill(cluster.addresses, cluster.members)
         forged = cluster.members[cluster.leader_index() - 1]
         overload.touch()
@@ -415,10 +418,14 @@ def test_a_leader_whose_first_comparisons_time_out_keeps_clients_waiting(tmp_pat
         wait_until(lambda: "has not been compared" in caplog.text, 60)
         with Client(cluster.addresses, timeout=60) as client:
             client.transfer(forged.id)
+        archive.mkdir()
+        wait_until(lambda: any(archive.iterdir()), 60)
         with pytest.raises(NoLeader):
-            connect(cluster.addresses, "app", connect_timeout=1).close()
+            connect(cluster.addresses, "app", connect_timeout=3).close()
+        assert not list(archive.glob("*/base/*"))
         overload.unlink()
         assert read_payment(cluster.addresses) == RIGHT
+        wait_until(lambda: any(archive.glob("*/base/*")), 60)
 
 
 def test_a_cluster_that_cannot_compare_serves_and_says_so(pair):
