@@ -171,12 +171,15 @@ def test_a_store_that_is_away(folder, tmp_path, eventually, is_behind):
 
 def test_a_store_that_is_away_for_too_long(folder, tmp_path, eventually):
     """The log is cut all the same; a new copy of the databases closes the gap."""
-    with LocalCluster(1, archive=folder, kept_log=KEPT, kept_history=0) as cluster:
+    with LocalCluster(1, archive=folder, kept_log=KEPT, kept_history=0, **WARNS_SOON) as cluster:
         begin(cluster.addresses)
         before = insert(cluster.addresses, 10)
         eventually(lambda: last_number(folder, tmp_path / "then") == 10)
         folder.rename(tmp_path / "away")
-        insert(cluster.addresses, 25, 200_000)
+        insert(cluster.addresses, 1)
+        # A step that has read the log before it was cut could outlast the outage.
+        eventually(lambda: "does not exist" in cluster.members[0].trouble.partition(" lacks ")[2])
+        insert(cluster.addresses, 24, 200_000)
         eventually(lambda: closed_segments(cluster.members[0].data_dir)[0].first > 16)
         (tmp_path / "away").rename(folder)
         insert(cluster.addresses, 10)
