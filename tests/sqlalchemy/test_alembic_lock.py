@@ -260,6 +260,7 @@ def test_a_run_that_lost_its_lease_cannot_go_on(db, lease_only, commit):
 def test_a_run_that_was_overtaken_after_a_rollback_cannot_go_on(db, lease_only):
     def slow(op):
         op.get_bind().rollback()
+        op.get_bind().connection.rollback()  # with sqlite+dqlite, only this frees the write lock
         run(db, [create("a"), create("c")])
         with by_block(op):
             op.execute("CREATE TABLE late (n)")
