@@ -24,6 +24,7 @@ from ..schema_changes.dependents import Dependents
 from ..schema_changes.log import log
 from . import callers_transaction
 from .connection import DriverConnection, run_on
+from .dry_run import caller_may_roll_back
 from .lock import MigrationLock
 from .second_connections import SecondConnections
 
@@ -89,8 +90,10 @@ class Run:
         supervisor.may_be_dry_run = self._is_external and callers_transaction.may_be_dry_run(
             self._connection
         )
-        supervisor.may_be_rolled_back = self._is_autobegun or bool(
-            context.opts.get("transactional_ddl") and not self._commits_each
+        supervisor.may_be_rolled_back = supervisor.is_like_sqlite and (
+            self._is_autobegun
+            or bool(context.opts.get("transactional_ddl") and not self._commits_each)
+            or caller_may_roll_back(self._connection)
         )
         plan, callbacks = internals.hooks_of(context)
         assert plan is not None  # noqa: S101 - as Alembic does

@@ -214,10 +214,7 @@ class MigrationSupervisor:
         if self.may_be_dry_run:
             return theirs, remedy
         if self.may_be_rolled_back and is_strict(self.tracker.dialect):
-            return theirs, (
-                "call connection.commit() before context.configure() and omit transactional_ddl,"
-                " or add strict_migrations=false to the URL if this is no dry run"
-            )
+            return theirs, "if this is no dry run, add strict_migrations=false to the URL"
         return None
 
     def commit_early(self, reason: str, *, for_writer: bool = False) -> Steps[None]:

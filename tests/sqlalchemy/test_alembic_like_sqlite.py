@@ -217,6 +217,26 @@ def test_a_dry_run_that_a_statement_has_begun_is_not_committed(db, revision):
     assert rows(db) == [(1, 5)]
 
 
+@pytest.mark.parametrize("opening", ["connect", "begin"])
+def test_a_run_that_its_caller_goes_on_to_roll_back_is_not_committed(db, opening):
+    with getattr(db, opening)() as connection:
+        with pytest.raises(CommandError, match="dry run"):
+            run_revisions(connection, [cents, reads])
+        connection.rollback()
+    assert rows(db) == [(1, 5)]
+
+
+@blocking
+def test_a_rollback_before_the_run_or_after_an_error_is_no_dry_run(db):
+    with db.connect() as connection:
+        connection.rollback()
+        try:
+            run_revisions(connection, [cents, reads])
+        except CommandError:
+            connection.rollback()
+    assert rows(db) == [(1, 510)]
+
+
 @blocking
 def test_the_operator_can_say_that_it_is_no_dry_run(db, make_engine):
     with pytest.raises(CommandError, match=r"dry run.*strict_migrations=false"):
