@@ -16,6 +16,7 @@ from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.data.base import Base
+from dqlite_node.data.directory import read_cluster
 from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.log import closed_segments
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
@@ -67,6 +68,7 @@ def given_payment(address, database="app"):
 
 
 def restart_forged(member, database="app"):
+    wait_until(lambda: len(read_cluster(member.data_dir)) > 1)  # else it starts as a single member
     member.kill()
     forge(member.data_dir, RIGHT, WRONG, database)
     member.start()
