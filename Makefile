@@ -162,7 +162,7 @@ serial-order: ready-test-core $(network) ## COMMITS=50000 of concurrent transact
 uncompared: ready-test-core ## the same checker must fail a build whose replays compare no answers
 	@sh .ci/uncompared.sh
 
-life: ready-test-core ready-network ## restores throughout clusters' lives under faults (ARGS=--quick: two minutes)
+life: ready-test-core ready-network ## restores throughout clusters' lives under faults (ARGS=--quick: a few minutes)
 	@$(run) -m tests.faults.life $(ARGS)
 
 damage: ready-test-core ready-network ## 20 flipped bits and 5 cuts in each kind of file of a directory and an archive
