@@ -45,6 +45,8 @@ class Damage:
             return True  # it gets that name when it is closed
         if self.name.startswith("base/") and "damaged when the member replaced it" in text:
             return True  # the history names the place where that page is missing
+        if self.name == "member.lock" and f"{self.folder} cannot be used: it was deleted" in text:
+            return True  # by that file a member notices a copy over its directory, and restarts
         held, lacking = _ENTRIES.fullmatch(self.name), _LACKING.search(text)
         if held and lacking and not (self.folder / self.name).exists():
             # The member has moved the intact entries to its history, and removed the segment.
