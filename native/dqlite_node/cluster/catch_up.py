@@ -57,6 +57,8 @@ _LAGS = "it is not ready: it has no leader, or is several seconds behind the lea
 _TABLE = "CREATE TABLE IF NOT EXISTS token (member TEXT PRIMARY KEY, value TEXT)"
 #: An archive has no list of members but this one, from which a restored member knows whom to ask.
 _ADDRESSES = "CREATE TABLE IF NOT EXISTS address (member TEXT PRIMARY KEY, value TEXT)"
+#: Stands in the file until the cluster is known to have one of the member's tokens.
+NO_TOKEN = "0-none"  # noqa: S105 - no secret
 _LIST = "INSERT OR REPLACE INTO address SELECT key, value FROM json_each(?)"
 
 _log = get_logger("dqlite_node")
@@ -131,7 +133,7 @@ class CatchUp:
         if unknown and (not is_other or _number(unknown) > _last_number(tokens)):
             return "its directory is an older copy"
         # In another cluster, whose members may have the same ids, this one never had a token.
-        is_ours = not is_other and (row is not None or not tokens)
+        is_ours = not is_other and (row is not None or not tokens or NO_TOKEN in tokens)
         if is_ours and all(member.id != self._id for member in members):
             return "it was removed from the cluster"
         self.leader = leader if is_ours else ""
@@ -257,7 +259,7 @@ class CatchUp:
         if not has_copies or time.monotonic() < self._next_token:
             return
         check_not_foreign(self._path)
-        known = self._known()
+        known = self._known() or [NO_TOKEN]
         token = f"{_last_number(known) + 1}-{secrets.token_hex(16)}"
         # First where it is needed to know the directory again.
         write_yaml(self._path, [*known[1 - KEPT :], token])

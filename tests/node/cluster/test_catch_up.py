@@ -250,3 +250,19 @@ def test_a_removed_member_that_starts_without_a_leader_joins_once_there_is_one(
         assert {each.id for each in client.cluster()} == {first.id, second.id}
     assert second.id != before
     assert second.crash is None
+
+
+def test_a_removed_member_whose_first_token_was_not_stored_joins_anew(hosts, eventually):
+    three = hosts(3)
+    apps = three.start()
+    for directory in three.directories:
+        eventually(lambda directory=directory: len(tokens(directory)) == 1)
+    before = apps[2].id
+    apps[2].close()
+    (three.directories[2] / catch_up.TOKENS_FILE).write_text(f"- {catch_up.NO_TOKEN}\n- 1-abc\n")
+    with closing(connect(three.addresses, catch_up.MEMBERS_DATABASE, autocommit=True)) as own:
+        own.execute("DELETE FROM token WHERE member = ?", [str(before)])
+    with apps[0].client() as client:
+        client.remove(before)
+    (again,) = three.start([2])
+    eventually(lambda: again.id != before)
