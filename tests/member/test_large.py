@@ -240,7 +240,9 @@ def test_a_member_gets_from_the_disk_what_the_leader_has_forgotten(caplog):
             connection.execute(CHANGE)
         cluster.restart(away)
         assert replicas_agree(cluster.addresses, "app")
-        assert "cop" not in caplog.text
+        of_members = [text for name, _, text in caplog.record_tuples if "dqlite_node" in name]
+        assert of_members
+        assert not [text for text in of_members if "cop" in text]
 
 
 @pytest.mark.release

@@ -42,6 +42,7 @@ def make_writer(make_node, folder, log, monkeypatch):
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
     monkeypatch.setattr(writer_module, "MOST_LARGE", 8 * PAGE)
     monkeypatch.setattr("dqlite_node.archive.owner.CLAIM_TIMEOUT", 0)
+    monkeypatch.setattr(writer_module.Peers, "has_replaced", lambda *_: False)  # no member runs
 
     def make():
         keeper = BaseKeeper(settings, threading.Event())
