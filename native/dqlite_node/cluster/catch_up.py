@@ -58,7 +58,7 @@ _TABLE = "CREATE TABLE IF NOT EXISTS token (member TEXT PRIMARY KEY, value TEXT)
 #: An archive has no list of members but this one, from which a restored member knows whom to ask.
 _ADDRESSES = "CREATE TABLE IF NOT EXISTS address (member TEXT PRIMARY KEY, value TEXT)"
 #: Stands in the file until the cluster is known to have one of the member's tokens.
-NO_TOKEN = "0-none"  # noqa: S105 - no secret
+NO_TOKEN = "0-" + "0" * 32
 _LIST = "INSERT OR REPLACE INTO address SELECT key, value FROM json_each(?)"
 
 _log = get_logger("dqlite_node")

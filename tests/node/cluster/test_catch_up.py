@@ -259,7 +259,8 @@ def test_a_removed_member_whose_first_token_was_not_stored_joins_anew(hosts, eve
         eventually(lambda directory=directory: len(tokens(directory)) == 1)
     before = apps[2].id
     apps[2].close()
-    (three.directories[2] / catch_up.TOKENS_FILE).write_text(f"- {catch_up.NO_TOKEN}\n- 1-abc\n")
+    path = three.directories[2] / catch_up.TOKENS_FILE
+    path.write_text(f"- {catch_up.NO_TOKEN}\n{path.read_text()}")
     with closing(connect(three.addresses, catch_up.MEMBERS_DATABASE, autocommit=True)) as own:
         own.execute("DELETE FROM token WHERE member = ?", [str(before)])
     with apps[0].client() as client:
