@@ -17,6 +17,7 @@ from dqlite_dbapi.errors import (
     LOGIN_REFUSED,
     AuthenticationError,
     Error,
+    NoLeader,
     NoPassword,
     ProtocolViolation,
 )
@@ -30,6 +31,9 @@ from dqlite_dbapi.wire.responses import decode_failure
 MECHANISM = "SCRAM-SHA-256-PLUS"
 ITERATIONS = 4096
 LONGEST = 1024  #: bytes of one message
+#: With LOGIN_LATER: the member cannot judge any password. Older clients would take a code of its
+#: own for a final refusal.
+NO_USERS_YET = "the member has not received its cluster's users yet"
 #: A peer that has proved nothing yet must not choose how much work the client does.
 _MOST_ITERATIONS = 100_000
 _CHALLENGE = re.compile(r"r=[^,]+,s=[^,]+,i=([0-9]{4,6})")
@@ -92,6 +96,7 @@ def log_in(
     """Log in at the member that has shown `certificate`; a flow that only sends and receives.
 
     `AuthenticationError` if the member refuses, or cannot prove that it knows the password.
+    `NoLeader` if it needs a leader to learn of the users.
     `Timeout` if a message is incomplete while `is_late()`. Close the connection after any error.
     """
     hint = _MASKED if password == HIDDEN else _CHECK
@@ -136,6 +141,8 @@ def _answer(data: bytes, user: str, address: str, hint: str) -> str | None:
     if (body := _body(data, Response.FAILURE)) is None:
         return None
     code, reason = decode_failure(body)
+    if (code, reason) == (LOGIN_LATER, NO_USERS_YET):
+        raise NoLeader(reason, code=code, address=address)
     raise AuthenticationError(
         f"the login of {user!r} was refused: {printable(shortened(reason, 200))}",
         code=LOGIN_LATER if code == LOGIN_LATER else LOGIN_REFUSED,

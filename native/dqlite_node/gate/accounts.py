@@ -77,6 +77,11 @@ class Accounts:
         """Whether the leader has confirmed the users a moment ago."""
         return time.monotonic() < self._confirmed + CURRENT
 
+    @property
+    def knows_users(self) -> bool:
+        """Whether the member has ever had its cluster's users, from a leader or from its disk."""
+        return self._confirmed > -math.inf or self.table != UserTable()
+
     def refresh(self) -> None:
         """Read the secrets again; if they cannot be used, log that and keep the old ones."""
         before = self.secrets
