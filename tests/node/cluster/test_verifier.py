@@ -464,6 +464,8 @@ def test_a_disputed_copy_is_kept_when_its_member_falls_behind(pair, caplog):
     forge(voter.data_dir, RIGHT, WRONG)
     wait_until(lambda: all("the copies differ" in each.trouble for each in (voter, standby)), 60)
     standby.kill()
+    voter.kill()  # a leader holds its log for a member that it has heard from lately
+    voter.start()
     last = Base(standby.data_dir).last_entry
 
     def is_behind():
