@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
+from itertools import takewhile
 
 from dqlite_dbapi.errors import InterfaceError, NoPassword
 from dqlite_dbapi.options import Options, from_environment
+from dqlite_dbapi.util.escaping import get_logger
 
 MEMBER_USER = "dqlite-member"  #: the name under which holders of the members' secret log in
 OPEN = "open"  #: a line among the secrets that stands for connections without one
@@ -17,16 +21,20 @@ _MOST_FILES = 64
 #: Seconds for which a function's password is used. A search for the leader makes many connections.
 _FRESH = 1.0
 _MAKE = "make a secret with `openssl rand -hex 32`"
+COMMENT_HINT = "if a secret begins with #, write all secrets in one line, and no other line"
 
 #: The last good content of files, by path. A file is missing or empty while it is being replaced.
 _last_good: dict[str, tuple[str, ...]] = {}
+
+_log = get_logger("dqlite_dbapi.connection")
 
 
 @dataclass(frozen=True)
 class Secrets:
     """The members' secrets, one in each line of `text` or of the file at `path`.
 
-    A member logs in with the first one, and accepts all.
+    A member logs in with the first one, and accepts all. A line that begins with `#` is a comment,
+    unless it is the only one: a random secret may begin with that character.
     """
 
     text: str | None = field(default=None, repr=False)
@@ -34,22 +42,47 @@ class Secrets:
 
     def read(self) -> tuple[str, ...]:
         """Return the secrets; `InterfaceError` if there is none, or a short one."""
+        return self.parse(())[0]
+
+    def parse(self, in_use: Collection[str]) -> tuple[tuple[str, ...], dict[int, str]]:
+        """Do as `read`, and also return the comments that could be secrets, by line number.
+
+        Those that are `in_use` stay secrets.
+        """
         place = "the secret" if self.path is None else f"the secret in {self.path}"
         text = (self.text or "") if self.path is None else _content("secret_file", self.path)
-        found = tuple(text.split())
-        real = [each for each in found if each != OPEN]
-        if not real:
-            raise NoPassword(f"{place} is {'missing' if found else 'empty'}", hint=_MAKE)
-        if min(map(len, real)) < SHORTEST_SECRET:
-            hint = _MAKE if len(real) == 1 else f"each line or word is a secret of its own; {_MAKE}"
-            raise NoPassword(f"{place} has fewer than {SHORTEST_SECRET} characters", hint=hint)
-        if not all(each.isascii() and each.isprintable() for each in real):
-            raise NoPassword(f"{place} has characters that are not printable ASCII", hint=_MAKE)
-        return found
+        lines = [line.split() for line in text.splitlines()]
+        has_several = sum(line not in ([], [OPEN]) for line in lines) > 1
+        found, ambiguous = list[str](), dict[int, str]()
+        for number, line in enumerate(lines, 1):
+            words = list(takewhile(lambda it: it[0] != "#" or len(it) >= SHORTEST_SECRET, line))
+            if has_several and words and words[0].startswith("#"):
+                if words[0] in in_use or any(map(str.isalnum, words[0])):
+                    ambiguous[number] = words[0]
+                if words[0] not in in_use:
+                    continue
+            for word in words:
+                _check_secret(word, f"line {number} of {place}" if has_several else place, text)
+            found += words
+        if set(found) <= {OPEN}:
+            hint = COMMENT_HINT if ambiguous else _MAKE
+            raise NoPassword(f"{place} is {'missing' if any(lines) else 'empty'}", hint=hint)
+        return tuple(found), ambiguous
 
     def current(self) -> tuple[str, ...]:
         """Do as `read`, but return the last good secrets while their file cannot be used."""
-        return self.read() if self.path is None else _or_last_good(self.path, self.read)
+        if (path := self.path) is None:
+            return self.read()
+        return _or_last_good(path, lambda: self.parse(_last_good.get(path, ()))[0])
+
+
+def _check_secret(word: str, place: str, text: str) -> None:
+    if word != OPEN and len(word) < SHORTEST_SECRET:
+        several = "each line or word is a secret of its own, so join the lines of a wrapped one"
+        hint = _MAKE if word == text.strip() else f"{several}, or {_MAKE}"
+        raise NoPassword(f"{place} has fewer than {SHORTEST_SECRET} characters", hint=hint)
+    if not (word.isascii() and word.isprintable()):
+        raise NoPassword(f"{place} has characters that are not printable ASCII", hint=_MAKE)
 
 
 def secret_from_environment() -> dict[str, str]:
@@ -72,8 +105,12 @@ class Credentials:
         self._function = source if callable(source) else None
         self._password = source if isinstance(source, str) else ""
         self._fresh_until = 0.0
+        self._last_result: list[str] = []
         if self._function is None:
             self.password()
+        else:
+            with suppress(TypeError):  # it cannot be hashed
+                self._last_result = _last_result_of(self._function, self.user)
 
     @property
     def is_open(self) -> bool:
@@ -99,11 +136,15 @@ class Credentials:
                 " function",
             )
         self._password, self._fresh_until = password, time.monotonic() + _FRESH
+        self._last_result[:] = [password]
 
-    @staticmethod
-    def failure(error: Exception) -> InterfaceError:
-        """Return the driver's error for one that the program's function has raised."""
-        return NoPassword(f"the function in the option password has raised {error!r}")
+    def last_good(self, error: Exception) -> str:
+        """Return the function's last password after it has raised `error`, or `InterfaceError`."""
+        problem = "the function in the option password has raised"
+        if not self._last_result:
+            raise NoPassword(f"{problem} {error!r}") from error
+        _log.warning("%s %s, so its last result is used", problem, type(error).__name__)
+        return self._last_result[0]
 
     def password(self) -> str:
         """Return the password for a new connection. Files are read again each time."""
@@ -111,7 +152,13 @@ class Credentials:
             return next(each for each in self._secrets.current() if each != OPEN)
         if (path := self._file) is not None:
             return _or_last_good(path, lambda: (_first_line(path),))[0]
-        return self._password
+        return self._password.rstrip("\r\n")  # no password can have a line end
+
+
+@lru_cache(maxsize=64)
+def _last_result_of(_function: object, _user: str) -> list[str]:
+    """Return the place for a function's last password, which a pool's new connections share."""
+    return []
 
 
 def _first_line(path: str) -> str:

@@ -36,7 +36,7 @@ LONGEST = 1024  #: bytes of one message
 NO_USERS_YET = "the member has not received its cluster's users yet"
 #: A peer that has proved nothing yet must not choose how much work the client does.
 _MOST_ITERATIONS = 100_000
-_CHALLENGE = re.compile(r"r=[^,]+,s=[^,]+,i=([0-9]{4,6})")
+_CHALLENGE = re.compile(r"r=[^,]+,s=[^,]+,i=([0-9]{4,6})(?:,[A-Za-z]=[^,]+)*")
 _CHECK = "check user and password, and that no proxy terminates TLS in front of the member"
 _MASKED = "the password is ***, as in str(url): use url.render_as_string(hide_password=False)"
 _PUBLIC = "ScramClient", "ScramException", "ScramMechanism"  #: all that is used of scramp
@@ -70,23 +70,36 @@ def binding(certificate: bytes) -> tuple[str, bytes]:
     return "tls-server-end-point", hashlib.sha256(certificate).digest()
 
 
-def derive(password: str, salt: bytes) -> bytes:
+def derive(password: str, salt: bytes, iterations: int = ITERATIONS) -> bytes:
     """Return what members keep of a password: its StoredKey and its ServerKey, 32 bytes each.
 
     `InterfaceError` for a password that SCRAM does not allow.
     """
+    from stringprep import in_table_a1 as is_unassigned
+
+    if any(map(is_unassigned, password)):  # scramp 1.4 accepts some that 1.5 refuses at the login
+        raise _unusable()
     scram = load_scram()
     try:
-        keys = scram.ScramMechanism(MECHANISM).make_auth_info(password, ITERATIONS, salt)
+        keys = scram.ScramMechanism(MECHANISM).make_auth_info(password, iterations, salt)
     except scram.ScramException:
         raise _unusable() from None
     return bytes(keys[1] + keys[2])
 
 
+def normalized(password: str) -> str:
+    """Return a password as a login counts it: composed, and without invisible characters."""
+    from stringprep import in_table_b1 as is_ignored
+    from unicodedata import normalize
+
+    return normalize("NFKC", "".join(each for each in password if not is_ignored(each)))
+
+
 def _unusable() -> Error:
     return NoPassword(
         "the user or the password has characters that a login cannot have (RFC 4013)",
-        hint="remove line ends, other control characters and emoji",
+        hint="remove control characters and those newer than Unicode 3.2, such as emoji or the"
+        " rupee sign; right-to-left text must begin and end with a letter, and have no Latin ones",
     )
 
 

@@ -89,7 +89,7 @@ def new_password(password: str | None) -> str:
     """Return `password` if it is long enough, and for None a random one of 128 bits."""
     if password is None:
         return os.urandom(16).hex()
-    if not isinstance(password, str) or len(password) < SHORTEST_PASSWORD:
+    if not isinstance(password, str) or len(login.normalized(password)) < SHORTEST_PASSWORD:
         raise InterfaceError(
             f"a password needs {SHORTEST_PASSWORD} characters or more",
             hint="leave it out to get a random one",
@@ -133,7 +133,7 @@ def addition(name: str, password: str, role: str, databases: Iterable[str] | Non
             hint="use 1 to 63 of a-z, 0-9, '_', '.' and '-', and do not begin with dqlite-",
         )
     names, salt = "[]" if databases is None else _listed(databases, role), os.urandom(16)
-    keys = login.derive(password, salt).hex()
+    keys = login.derive(password, salt, login.ITERATIONS).hex()
     new = Row(name, _check_role(role), names, salt.hex(), login.ITERATIONS, keys, None)
 
     def edit(row: Row | None, _: bool) -> Row:
@@ -149,7 +149,7 @@ def rotation(name: str, password: str, *, keep_old: bool) -> Edit:
 
     def edit(found: Row | None, _: bool) -> Row:
         row = _existing(name, found)
-        keys = login.derive(password, bytes.fromhex(row.salt)).hex()
+        keys = login.derive(password, bytes.fromhex(row.salt), row.iterations).hex()
         if not keep_old:
             return row._replace(keys=keys, old_keys=None)
         if keys == row.keys:
@@ -193,7 +193,8 @@ def change_of_rights(
         row = row._replace(role=role or row.role)
         if wanted is not None:
             return row._replace(databases=_listed(wanted, row.role))
-        return row._replace(databases="[]") if all_databases or role == "operator" else row
+        # An operator's list has no effect, but applies again with another role.
+        return row._replace(databases="[]") if all_databases else row
 
     return edit
 
@@ -231,7 +232,10 @@ def read(session: Session) -> Flow[list[User]]:
     yield from _open(session)
     if not (yield from _select(session, "SELECT 1 FROM sqlite_schema WHERE name = 'user'")):
         return []
-    sql = "SELECT name, role, databases, old_keys NOT NULL FROM user ORDER BY name"
+    sql = (
+        "SELECT name, role, iif(role = 'operator', '[]', databases), old_keys NOT NULL"
+        " FROM user ORDER BY name"
+    )
     return [
         User(name, role, tuple(json.loads(databases)) or None, bool(is_rotating))
         for name, role, databases, is_rotating in (yield from _select(session, sql))

@@ -18,11 +18,11 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.ownership import is_foreign
+from dqlite_node.data.secured import USERS_FILE
 from dqlite_node.gate.accounts import Accounts, UserTable
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
-USERS_FILE = "users.json"
 INTERVAL = 0.5  #: seconds between two questions to the leader
 TIMEOUT = 2.0  #: seconds for one
 _REVISION = "SELECT number, decoy FROM revision"

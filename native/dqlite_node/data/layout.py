@@ -11,7 +11,7 @@ from dqlite_dbapi.util.durable import make_folder, sync
 from dqlite_dbapi.util.layout import LOCK_FILE, SUBFOLDER, member_folder
 from dqlite_dbapi.wire.log import Segments
 from dqlite_node.data.directory import INFO_FILE, LIBDQLITE_LOCK, MEMBERS_FILE, unusable
-from dqlite_node.data.ownership import is_own
+from dqlite_node.data.ownership import has_own_content, is_own
 from dqlite_node.errors import NodeStartError
 from dqlite_node.settings import Settings
 
@@ -75,7 +75,7 @@ def _has_data(directory: Path) -> bool:
     with suppress(PermissionError):  # only the subfolder may be open to this user
         if Segments.of(os.listdir(directory)).closed:
             return True
-    return any(_has_content(directory / name) for name in ("metadata1", "metadata2"))
+    return any(has_own_content(directory / name) for name in ("metadata1", "metadata2"))
 
 
 def _has_member(directory: Path) -> bool:
@@ -83,14 +83,10 @@ def _has_member(directory: Path) -> bool:
     flags = [directory / name for name in (LOCK_FILE, LIBDQLITE_LOCK, "restoring")]
     return (
         any(path.is_file() and is_own(path) for path in flags)
-        or _has_content(directory / INFO_FILE)
+        or has_own_content(directory / INFO_FILE)
         or _has_data(directory)
         or (directory / "base" / "0.sums").exists()
     )
-
-
-def _has_content(path: Path) -> bool:
-    return path.is_file() and path.stat().st_size > 0 and is_own(path)
 
 
 def _has_other_files(settings: Settings) -> bool:
@@ -99,7 +95,7 @@ def _has_other_files(settings: Settings) -> bool:
     named = [settings.archive, settings.archive_key, settings.secret_file, *settings.extensions]
     named += (tls.ca, tls.cert, tls.key) if tls else ()
     # A member with an address joins those that such a file lists, as in go-dqlite.
-    if settings.address and _has_content(listed := Path(settings.data_dir, MEMBERS_FILE)):
+    if settings.address and has_own_content(listed := Path(settings.data_dir, MEMBERS_FILE)):
         named.append(listed)
     paths = [Path(each).resolve() for each in named if each]
     return any(

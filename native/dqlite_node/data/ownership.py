@@ -20,7 +20,8 @@ _CLOSED = r"\d{16}-\d{16}"
 CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|open-\d+)")
 _BY_NAME = re.compile(
     rf"((tmp-|merged-)?({_CLOSED}|{SNAPSHOT.pattern})|{CORRUPT.pattern}|first-voters)(\.new)?"
-    r"|dqlite-lock|member\.(files|state-[-0-9a-f]+)|\.\w+\.yaml\.[0-9a-f]{16}|\.probe(_fallocate)?"
+    r"|dqlite-lock|member\.(files|secured|state-[-0-9a-f]+)"
+    r"|\.\w+\.yaml\.[0-9a-f]{16}|\.probe(_fallocate)?"
 )
 #: Names of files, and what the first bytes of the member's have somewhere. Any may be empty.
 _BY_CONTENT = {
@@ -53,6 +54,11 @@ def is_own(path: Path) -> bool:
         if re.fullmatch(name, path.name):
             return _has_signature(path, signature)
     return bool(_BY_NAME.fullmatch(path.name))
+
+
+def has_own_content(path: Path) -> bool:
+    """Whether this is a member's file, and not empty: an empty one could be anybody's."""
+    return path.is_file() and path.stat().st_size > 0 and is_own(path)
 
 
 def _has_signature(path: Path, signature: bytes) -> bool:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dqlite_dbapi import Error
-from dqlite_dbapi.credentials import MEMBER_USER, OPEN, Secrets
+from dqlite_dbapi.credentials import COMMENT_HINT, MEMBER_USER, OPEN, Secrets
 from dqlite_dbapi.protocol.login import ITERATIONS, derive
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import NodeStartError
@@ -62,6 +62,7 @@ class Accounts:
         self._users: dict[str, Account] = {}
         self._confirmed = -math.inf
         self._problem = ""  # with the newest file
+        self._uses_comment = False  # a secret in use has come to look like a comment
         try:
             self._read_secrets()
         except Error as error:
@@ -71,6 +72,18 @@ class Accounts:
     def is_open(self) -> bool:
         """Whether the member still accepts connections without TLS and without a login."""
         return OPEN in self.secrets
+
+    @property
+    def trouble(self) -> str:
+        """What is wrong with the file of the secret, or ""."""
+        if problem := self._problem:
+            return f"it keeps its old secrets, and could not restart: {problem}"
+        if self._uses_comment:
+            return (
+                f"a secret in use now looks like a comment in {self._source.path}, so a restart"
+                f" would drop it: {COMMENT_HINT}"
+            )
+        return ""
 
     @property
     def is_current(self) -> bool:
@@ -120,7 +133,8 @@ class Accounts:
         if keys not in account.keys:
             what = "its secret" if name == MEMBER_USER else f"its password of user {name}"
             return f"{what} is no longer valid"
-        return "" if account.identity == identity else f"the rights of user {name} have changed"
+        is_covered = account.identity is not None and account.identity.covers(identity)
+        return "" if is_covered else f"the rights of user {name} have changed"
 
     def distrust_secret(self, secret: str) -> str:
         """Return why a connection that relies on this secret, or on OPEN, has to end, or ""."""
@@ -132,7 +146,11 @@ class Accounts:
         return self._members if name == MEMBER_USER else self._users.get(name)
 
     def _read_secrets(self) -> None:
-        found = self._source.read()
+        found, ambiguous = self._source.parse(self.secrets)
+        self._uses_comment = any(each in found for each in ambiguous.values())
+        for line in () if self.secrets else ambiguous:  # it may have been in use before this start
+            text = "member %s ignores line %d of its secret as a comment; %s"
+            _log.warning(text, self._address, line, COMMENT_HINT)
         if found == self.secrets:
             return
         if OPEN in found and self._has_certificate:

@@ -40,7 +40,8 @@ class Login:
         try:
             self.challenge: str = self._server(look_up).get_server_first()
         except self._malformed:
-            raise ValueError("its login is malformed") from None
+            needed = f"{MECHANISM} with the channel binding {self._binding[0]}"
+            raise ValueError(f"the login is malformed: it must use {needed}") from None
 
     def check(self, proof: str) -> tuple[str, bytes] | None:
         """Return the member's own proof and the keys that fit; None if no password does."""

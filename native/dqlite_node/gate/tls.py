@@ -278,6 +278,12 @@ class Keyring:
         self._warned = 0.0  # when `warn_of_expiry` last logged
         self.current = self._load()
 
+    @property
+    def trouble(self) -> str:
+        """Why the newest files cannot be used, or ""."""
+        problem = self._problem
+        return problem and f"it keeps its old certificate, and could not restart: {problem}"
+
     def refresh(self, *, always: bool = False) -> None:
         """Load changed files; if they cannot be used, log that and keep the old credentials.
 
@@ -285,7 +291,7 @@ class Keyring:
         this machine's clock has not reached.
         """
         versions = self._watched.stamps()
-        if versions == self._versions and not always:
+        if versions == self._versions and not always and not self._problem:
             return
         try:
             loaded = self._load()

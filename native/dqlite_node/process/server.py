@@ -76,6 +76,12 @@ class Server:
             if self._engine is not None:
                 self._engine.stop(exits=True)
 
+    @property
+    def trouble(self) -> str:
+        """Why the files of the certificate cannot be used, or ""."""
+        engine = self._engine
+        return engine.keyring.trouble if engine and engine.keyring else ""
+
     def reload_tls(self) -> None:
         """Read the files of the certificate and the secret again, if there are any."""
         engine = self._engine

@@ -17,8 +17,8 @@ from dqlite_node import App, LocalCluster, Node, NodeError, NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli.moment import NEWEST
 from dqlite_node.cluster.peer_client import PollingClient
-from dqlite_node.cluster.user_copy import USERS_FILE
 from dqlite_node.data.file_client import FileClient
+from dqlite_node.data.secured import USERS_FILE
 from tests.support.leaders import STEADY
 from tests.support.logins import NEW, OLD, replace_secrets
 from tests.support.netns import Network
