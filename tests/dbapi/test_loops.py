@@ -12,6 +12,7 @@ from dqlite_dbapi.aio import connect
 from dqlite_dbapi.network import async_io
 from dqlite_dbapi.protocol import leader_search
 from dqlite_dbapi.protocol.effects import Sleep
+from tests.support.twins import Watchless
 
 pytestmark = pytest.mark.slow
 
@@ -88,13 +89,6 @@ def test_a_look_for_another_leader_ends_with_the_answer(single, database, monkey
 
     assert asyncio.run(ask()) == 1
     assert looks
-
-
-class Watchless(asyncio.SelectorEventLoop):
-    """As the default loop of Windows, which does not watch sockets for others."""
-
-    def add_reader(self, *_):
-        raise NotImplementedError
 
 
 def test_a_loop_that_does_not_watch_sockets(single, database):

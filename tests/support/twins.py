@@ -11,6 +11,14 @@ from types import TracebackType
 from typing import Any
 
 
+class Watchless(asyncio.SelectorEventLoop):
+    """As the default loop of Windows, which does not watch sockets for others."""
+
+    def add_reader(self, *_: Any) -> None:  # type: ignore[override]
+        """Refuse."""
+        raise NotImplementedError
+
+
 class LoopThread:
     """An event loop in its own thread; any thread may run coroutines in it."""
 
