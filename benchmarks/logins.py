@@ -1,7 +1,8 @@
-"""`python benchmarks/logins.py`: the processor time that certificates and passwords cost.
+"""`python benchmarks/logins.py`: the time that certificates and passwords cost.
 
-Three clusters of three members run side by side: an open one, one with certificates and one with a
-secret. They take turns, so that a change of the machine's speed meets all of them.
+Four clusters of three members run side by side: an open one, one with certificates, one with a
+secret, and one with a secret whose members encrypt by the public methods of `ssl`. They take turns,
+so that a change of the machine's speed meets all of them.
 """
 
 from __future__ import annotations
@@ -27,17 +28,32 @@ from benchmarks.worlds import member_clocks
 from dqlite_node import LocalCluster
 from tests.support.certificates import Certificates
 
-KINDS = OPEN, CERTIFICATES, PASSWORD = "open", "certificates", "password"
+OPEN, CERTIFICATES, PASSWORD, BY_PYTHON = "open", "certificates", "password", "password, by Python"
+KINDS = OPEN, CERTIFICATES, PASSWORD, BY_PYTHON
+FETCH, IDLE = "fetch of 10 MB", "a second at rest"
 #: How often each case runs in a turn.
-CALLS = {"connect": 40, "SELECT 1": 1500, "INSERT": 200}
-GOAL = 1.1  #: most processor time with a password, as a multiple of that with certificates
+CALLS = {"connect": 10, "SELECT 1": 1500, "INSERT": 150, FETCH: 1}
+#: The most processor time, as a multiple of that of an open cluster: for statements, and at rest.
+GOALS, IDLE_GOAL = {CERTIFICATES: 1.7, PASSWORD: 1.7, BY_PYTHON: 2.1}, 1.2
+#: Seconds for members to finish their background work, and then for a turn at rest.
+SETTLE, REST = 3, 5
+_BIG = (
+    "CREATE TABLE big AS WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 50000) "
+    "SELECT i, hex(randomblob(90)) FROM n"
+)
 
 
 class Cost(NamedTuple):
-    """Microseconds of processor time for one call."""
+    """Microseconds for one call: of processor time, and the median of the elapsed time."""
 
     client: float
     members: float
+    elapsed: float
+
+    @property
+    def processors(self) -> float:
+        """The processor time of both sides."""
+        return self.client + self.members
 
 
 Turns = dict[tuple[str, str], list[Cost]]  #: by case and kind
@@ -51,33 +67,44 @@ def cases_of(kind: str, folder: Path) -> Iterator[tuple[list[int], dict[str, Cal
     if kind == CERTIFICATES:
         certificates = Certificates(folder)
         member, login = {"tls": certificates.member()}, certificates.options()
-    elif kind == PASSWORD:
+    elif kind != OPEN:
         member = {"secret": secrets.token_hex(32)}
-    with LocalCluster(3, **member) as cluster:
-        if kind == PASSWORD:
+    launcher = ("env", "DQLITE_TLS_BY_PYTHON=1") if kind == BY_PYTHON else ()
+    with LocalCluster(3, launcher=launcher, **member) as cluster:
+        if "secret" in member:
             with dqlite_dbapi.Client(cluster.addresses, **member) as client:
                 login = {"user": "bench", "password": client.add_user("bench", databases=["bench"])}
+        leader = cluster.wait_leader()  # first, or the clusters would differ by a second handshake
+        addresses = sorted(cluster.addresses, key=lambda address: address != leader)
 
         def connect() -> dqlite_dbapi.Connection[Any]:
-            return dqlite_dbapi.connect(cluster.addresses, "bench", autocommit=True, **login)
+            return dqlite_dbapi.connect(addresses, "bench", autocommit=True, **login)
 
         with closing(connect()) as db:
             db.execute("CREATE TABLE t (a)")
+            db.execute(_BIG)
             cases = {
                 "connect": lambda: connect().close(),
                 "SELECT 1": lambda: db.execute("SELECT 1").fetchall(),
                 "INSERT": lambda: db.execute("INSERT INTO t VALUES (?)", ("x" * 100,)),
+                FETCH: lambda: db.execute("SELECT * FROM big").fetchall(),
             }
             yield member_clocks(cluster), cases
 
 
+def _spent(clocks: list[int]) -> float:
+    return sum(map(time.clock_gettime, clocks))
+
+
 def cost_of(call: Callable[[], Any], calls: int, clocks: list[int]) -> Cost:
     """Run one turn."""
-    client, members = time.process_time(), sum(map(time.clock_gettime, clocks))
+    client, members, laps = time.process_time(), _spent(clocks), []
     for _ in range(calls):
+        began = time.perf_counter()
         call()
-    client, members = time.process_time() - client, sum(map(time.clock_gettime, clocks)) - members
-    return Cost(client / calls * 1e6, members / calls * 1e6)
+        laps.append(time.perf_counter() - began)
+    client, members = time.process_time() - client, _spent(clocks) - members
+    return Cost(client / calls * 1e6, members / calls * 1e6, statistics.median(laps) * 1e6)
 
 
 def measure(rounds: int) -> Turns:
@@ -90,44 +117,61 @@ def measure(rounds: int) -> Turns:
             for case, calls in CALLS.items():
                 for kind in KINDS if number % 2 else reversed(KINDS):
                     clocks, cases = worlds[kind]
-                    found[case, kind].append(cost_of(cases[case], calls, clocks))
-    return {key: costs[1:] for key, costs in found.items()}
+                    cost = cost_of(cases[case], calls, clocks)
+                    if number:
+                        found[case, kind].append(cost)
+        time.sleep(SETTLE)
+        for _ in range(1 + rounds // REST):
+            before = {kind: _spent(clocks) for kind, (clocks, _) in worlds.items()}
+            time.sleep(REST)
+            for kind, (clocks, _) in worlds.items():
+                found[IDLE, kind].append(Cost(0, (_spent(clocks) - before[kind]) / REST * 1e6, 1e6))
+    return found
 
 
-def ratio(turns: Turns, case: str, kind: str, base: str) -> float:
-    """Return the median, over the rounds, of one kind's time as a multiple of another's."""
-    pairs = zip(turns[case, kind], turns[case, base], strict=True)
-    return statistics.median(sum(one) / sum(other) for one, other in pairs)
+def ratio(turns: Turns, case: str, kind: str, figure: str = "processors") -> float:
+    """Return the median, over the rounds, of a figure of `Cost` as a multiple of the open one's."""
+    pairs = zip(turns[case, kind], turns[case, OPEN], strict=True)
+    return statistics.median(getattr(one, figure) / getattr(other, figure) for one, other in pairs)
 
 
-def table(turns: Turns) -> str:
-    """Return medians and ratios in Markdown."""
+def tables(turns: Turns) -> str:
+    """Return medians, and their ratios to the open cluster, in Markdown."""
 
-    def cell(costs: list[Cost]) -> str:
-        return " + ".join(f"{statistics.median(side):,.0f}" for side in zip(*costs, strict=True))
+    def cell(case: str, kind: str, figure: str) -> str:
+        client, members, elapsed = map(statistics.median, zip(*turns[case, kind], strict=True))
+        text = f"{elapsed:,.0f}" if figure == "elapsed" else f"{client:,.0f} + {members:,.0f}"
+        return text if kind == OPEN else f"{text} ({ratio(turns, case, kind, figure):.2f})"
 
-    rows = [
-        [
-            case,
-            *(cell(turns[case, kind]) for kind in KINDS),
-            *(f"{ratio(turns, case, PASSWORD, base):.2f}" for base in (OPEN, CERTIFICATES)),
-        ]
-        for case in CALLS
+    def table(head: str, figure: str, *cases: str) -> str:
+        rows = ([case, *(cell(case, kind, figure) for kind in KINDS)] for case in cases)
+        return page.table((head, *KINDS), rows)
+
+    processors = table("processor time in client + members, µs", "processors", *CALLS, IDLE)
+    return f"{table('elapsed time, µs', 'elapsed', *CALLS)}\n\n{processors}"
+
+
+def misses(turns: Turns) -> list[str]:
+    """Return the cases and kinds that are above their goals."""
+    return [
+        f"{case} with {kind}"
+        for case in ("SELECT 1", "INSERT", FETCH, IDLE)
+        for kind, goal in GOALS.items()
+        if ratio(turns, case, kind) > (IDLE_GOAL if case == IDLE else goal)
     ]
-    heads = ("µs in client + members", *KINDS, "password / open", "password / certificates")
-    return page.table(heads, rows)
 
 
 @click.command()
 @click.option("--rounds", type=click.IntRange(1), default=15, show_default=True)
-@click.option("--page", "file", type=Path, help="Also write the table into this page.")
+@click.option("--page", "file", type=Path, help="Also write the tables into this page.")
 def main(rounds: int, file: Path | None) -> None:
-    """Print the table; the exit status is 1 if a password costs over 1.1 times certificates."""
+    """Print the tables; the exit status is 1 if a secured cluster misses a goal."""
     turns = measure(rounds)
-    click.echo(table(turns))
+    click.echo(tables(turns))
     if file is not None:
-        page.write(file, {"logins": table(turns)})
-    sys.exit(any(ratio(turns, case, PASSWORD, CERTIFICATES) > GOAL for case in CALLS))
+        page.write(file, {"logins": tables(turns)})
+    if missed := misses(turns):
+        sys.exit(f"above the goal: {'; '.join(missed)}")
 
 
 if __name__ == "__main__":

@@ -65,8 +65,8 @@ def tables(report: dict[str, Any]) -> dict[str, str]:
     found = {name: table(*each) for name, each in writers.tables(report["writers"]).items()}
     if found.keys() & {"writers", "cheap writers"}:
         found["run of writers"] = _run(report)
-    if "service" in found:
-        found["run of service"] = _run(report)
+    for name in found.keys() & {"service", "secured"}:
+        found[f"run of {name}"] = _run(report)
     if cases := report["cases"]:
         found["run"] = _run(report)
         found["cases"] = _cases(cases.values(), list(COLUMNS))

@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from benchmarks.contestants import postgres_programs
+from dqlite_node.cli.certificates import issue, make_authority
 from dqlite_node.local_cluster import HOST, reserve_port
 
 #: All other settings are the defaults.
@@ -22,6 +23,9 @@ SETTINGS = {
     "listen_addresses": HOST,
     "unix_socket_directories": "",
 }
+#: For libpq: as with a member's secret, the login proves the server, by channel binding.
+SECURED = {"PGSSLMODE": "require", "PGCHANNELBINDING": "require"}
+_ONLY_TLS = "hostssl all,replication all all scram-sha-256\n"
 _PATIENCE = 60.0  # seconds for a start
 
 
@@ -37,6 +41,7 @@ class _Servers:
             folder.parent.chmod(0o711)
             shutil.chown(folder, user)
         environment = {**os.environ, **environment, "PGPASSWORD": self.password}
+        environment["HOME"] = str(folder)  # a standby gives up if it may not look for keys there
         self._how = {"user": user, "cwd": folder, "env": environment}
 
     def create(self, names: Sequence[str]) -> None:
@@ -50,6 +55,21 @@ class _Servers:
             self._run("cp", "-a", first, name)
             self._run("touch", f"{name}/standby.signal")
         self._run("sync", "--file-system", ".")  # else that happens during the first turns
+
+    def secure(self) -> dict[str, str]:
+        """Return settings by which clients and standbys get in only with TLS and SCRAM."""
+        make_authority(self._folder)
+        issue(self._folder, "server", ["member"], hosts=[HOST])
+        (self._folder / "hba.conf").write_text(_ONLY_TLS, encoding="ascii")
+        names = {
+            "ssl_cert_file": "server.pem",
+            "ssl_key_file": "server.key",
+            "hba_file": "hba.conf",
+        }
+        files = {setting: str(self._folder.resolve() / name) for setting, name in names.items()}
+        for path in files.values():
+            shutil.chown(path, self._folder.stat().st_uid)
+        return {"ssl": "on", **files}
 
     def start(self, name: str, launcher: Sequence[str], **settings: str) -> int:
         """Start a server, wait until it takes connections, and return its port."""
@@ -75,7 +95,7 @@ class _Servers:
 
 
 @contextmanager
-def three_copies(parent: Path, launcher: Sequence[str]) -> Iterator[tuple[str, str]]:
+def three_copies(parent: Path, launcher: Sequence[str], secured: bool) -> Iterator[tuple[str, str]]:
     """Run the servers, with their data below `parent`; the primary's address and password."""
     with ExitStack() as stack:
         servers = _Servers(
@@ -83,7 +103,7 @@ def three_copies(parent: Path, launcher: Sequence[str]) -> Iterator[tuple[str, s
         )
         primary, *standbys = names = ("primary", "standby1", "standby2")
         servers.create(names)
-        port = servers.start(primary, launcher)
+        port = servers.start(primary, launcher, **(servers.secure() if secured else {}))
         for name in standbys:
             servers.start(name, launcher, primary_conninfo=f"host={HOST} port={port} user=postgres")
         yield f"{HOST}:{port}", servers.password

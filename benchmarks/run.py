@@ -140,7 +140,7 @@ def main(
 ) -> None:
     """Measure the floor, the peers and the driver against members that this command starts."""
     if listing:
-        click.echo("\n".join(f"{case.key:33}{case.title}" for case in (*CASES, *writers.CELLS)))
+        click.echo("\n".join(f"{case.key:40}{case.title}" for case in (*CASES, *writers.CELLS)))
         return
     cases = chosen(patterns)
     cells = writers.chosen(patterns) if patterns or not quick else []

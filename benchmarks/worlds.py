@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import secrets
 import subprocess
 import tempfile
 import uuid
@@ -33,6 +34,7 @@ class World(NamedTuple):
     functions: tuple[str, ...] = ()  #: in Python, that the members load
     slow_disk: bool = False  #: each write of the log takes 2 ms longer
     patient: bool = False  #: clients that keep all processors busy cause no election
+    secured: bool = False  #: members have a secret
 
 
 class Places(NamedTuple):
@@ -128,6 +130,7 @@ class Arena:
         self._processors = {min(os.sched_getaffinity(0))} if world.pinned else None
         parent = places.disk if world.disk else places.memory
         folder = self._stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
+        self._secret: dict[str, Any] = {"secret": secrets.token_hex(32)} if world.secured else {}
         cluster = LocalCluster(
             world.members,
             directory=folder,
@@ -135,6 +138,7 @@ class Arena:
             functions=world.functions,
             launcher=plain() if world.plain else slow_log() if world.slow_disk else (),
             **(PATIENT if world.patient else {}),
+            **self._secret,
         )
         with pinned(self._processors):
             self._stack.enter_context(cluster)
@@ -146,11 +150,18 @@ class Arena:
     def database(self, rows: int, blob: int) -> str:
         """A new database with the contestants' tables; its name."""
         name = f"bench{uuid.uuid4().hex}"
-        with dqlite_dbapi.connect(self.addresses, name, autocommit=True) as connection:
+        with dqlite_dbapi.connect(
+            self.addresses, name, autocommit=True, **self._secret
+        ) as connection:
             for sql in tables(rows, blob):
                 connection.execute(sql)
         connection.close()
         return name
+
+    def add_user(self, database: str) -> str:
+        """Add a user who has the name of a database, and may use it; return the password."""
+        with dqlite_dbapi.Client(self.addresses, **self._secret) as client:
+            return client.add_user(database, databases=[database])
 
     def start(self, contestant: Contestant, database: str) -> Process:
         """Start a contestant on this world's processors."""

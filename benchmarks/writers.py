@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import itertools
 import statistics
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from operator import truediv
 from typing import Any, NamedTuple
 
 import dqlite_dbapi
-from benchmarks import contestants
+from benchmarks import contestants, postgres
 from benchmarks.contestants import Contestant
-from benchmarks.postgres import three_copies
 from benchmarks.worlds import Arena, Places, Process, Reply, World
 from dqlite_node import NodeError
 
@@ -32,6 +33,15 @@ SERVICE = {
     "service-slow": "one request in 100 takes a second",
     "service-hot": "like TPC-B, one hot row",
 }
+#: With TLS and passwords on both sides. Cursors are in autocommit.
+SECURED = {
+    "secured-cursor-connect": "cursor: connect, SELECT, close",
+    "secured-cursor-select": "cursor: SELECT by key",
+    "secured-cursor-insert": "cursor: INSERT",
+    "secured-connect": "SQLAlchemy: connect, SELECT, close",
+    "secured-select": "SQLAlchemy: SELECT by key",
+    "secured-insert": "SQLAlchemy: INSERT in a transaction",
+}
 SLEEPER = "service-sleeper"  #: one request of a service sleeps for 10 s, beside three writers
 COMPARED = ("insert", "orm")  #: through SQLAlchemy; the others are the work of the C client
 DISKS = {False: "this disk", True: "2 ms slower"}
@@ -39,14 +49,15 @@ CLIENTS = (1, 16, 64)
 PROCESSES = 4
 SHARE = 0.3  #: of the rounds
 WARM_MS, WINDOW_MS = 200, 1300
+SECURED_MS = 600  #: short turns, but in all rounds, which tells close contestants apart
 #: A service's requests take longer, and a turn has to have several of the slow ones.
 SERVICE_MS = {**dict.fromkeys(SERVICE, 3500), "service-slow": 8000, SLEEPER: 10_500}
 IDLE_WINDOWS = 20  #: in a row without an answer, after which a contestant counts as failed
 _DELAY = 0.002  # seconds, as in slow_log.c
 
 #: By the key of a cell: its fields, `absent`, and by contestant `rate` (a second), `p50`, `p99` and
-#: `longest` (seconds) and `repeated` (requests) as medians of the rounds, and the rate of each of
-#: the `rounds`.
+#: `longest` (seconds), `cpu` (seconds of the clients for a call) and `repeated` (requests) as
+#: medians of the rounds, and the rate of each of the `rounds`.
 Summary = dict[str, dict[str, Any]]
 
 
@@ -63,9 +74,14 @@ class Cell(NamedTuple):
         return f"writers-{self.work}-{'slow' if self.slow else 'disk'}-{self.clients}"
 
     @property
+    def secured(self) -> bool:
+        """Whether the servers require TLS and a password."""
+        return self.work in SECURED
+
+    @property
     def title(self) -> str:
         """For people."""
-        work = {**WORK, **SERVICE, SLEEPER: "one request sleeps for 10 s"}[self.work]
+        work = {**WORK, **SERVICE, **SECURED, SLEEPER: "one request sleeps for 10 s"}[self.work]
         return f"{work}, {DISKS[self.slow]}, {self.clients} writer(s)"
 
     @property
@@ -73,7 +89,7 @@ class Cell(NamedTuple):
         """Those who do this work."""
         if self.work in SERVICE_MS:
             return OURS, CONCURRENT, POSTGRES
-        return (OURS, POSTGRES) if self.work in COMPARED else (C,)
+        return (OURS, POSTGRES) if self.work in (*COMPARED, *SECURED) else (C,)
 
 
 LOOPBACK_CELLS = tuple(
@@ -84,7 +100,8 @@ LOOPBACK_CELLS = tuple(
 )
 SERVICE_CELLS = tuple(Cell(work, True, 16) for work in SERVICE)
 SLEEPER_CELL = Cell(SLEEPER, True, PROCESSES)
-CELLS = (*LOOPBACK_CELLS, *SERVICE_CELLS, SLEEPER_CELL)
+SECURED_CELLS = tuple(Cell(work, False, clients) for work in SECURED for clients in (1, 16))
+CELLS = (*LOOPBACK_CELLS, *SERVICE_CELLS, SLEEPER_CELL, *SECURED_CELLS)
 
 
 def chosen(patterns: tuple[str, ...]) -> list[Cell]:
@@ -107,17 +124,17 @@ def _order(process: Process, operation: str, n: int = 0, m: int = 0) -> Reply:
 class Clients:
     """The processes of one contestant, which share the clients of a cell."""
 
-    def __init__(self, processes: Sequence[Process]) -> None:
+    def __init__(self, processes: Sequence[Process], max_clients: int) -> None:
         self._processes = processes
         self._is_counted = processes[0].name != C
         self._made = 0
         if self._is_counted:
             _order(processes[0], "prepare")
-            self._made = sum(each["made"] for each in self._all("warm", 0, max(CLIENTS)))
+            self._made = sum(each["made"] for each in self._all("warm", 0, max_clients))
 
     def turn(self, cell: Cell) -> dict[str, float]:
         """Work for one window; the rate, and percentiles of the time of a call."""
-        window = SERVICE_MS.get(cell.work, WINDOW_MS)
+        window = SECURED_MS if cell.secured else SERVICE_MS.get(cell.work, WINDOW_MS)
         if self._is_counted:
             self._all("window", window, PROCESSES)
         replies = self._work(cell)
@@ -128,6 +145,7 @@ class Clients:
             raise TurnError(f"{self._made} commits have left {rows} rows")
         return {
             "rate": sum(reply["calls"] for reply in replies) / window * 1000,
+            "cpu": statistics.mean(reply.get("cpu", 0) for reply in replies),
             "longest": laps[-1],
             "repeated": sum(reply.get("repeated", 0) for reply in replies),
             **{f"p{percent}": laps[len(laps) * percent // 100] for percent in (50, 99)},
@@ -135,9 +153,10 @@ class Clients:
 
     def _work(self, cell: Cell) -> list[Reply]:
         """Return the replies for a window; one in which the machine stood still does not count."""
+        operation = cell.work.removeprefix("secured-").replace("-", "_")
         for _ in range(IDLE_WINDOWS):
             begin = int(time.monotonic() * 1000) + WARM_MS
-            replies = self._all(cell.work.replace("-", "_"), begin, cell.clients)
+            replies = self._all(operation, begin, cell.clients)
             self._made += sum(reply.get("made", 0) for reply in replies)
             if any(reply["calls"] for reply in replies):
                 return replies
@@ -151,10 +170,11 @@ class Clients:
 
 
 class Stage:
-    """The servers and clients for one kind of disk. Each starts when it is first needed."""
+    """The servers and clients for cells of one kind. Each starts when it is first needed."""
 
-    def __init__(self, slow: bool, places: Places, stack: ExitStack) -> None:
-        self._launcher = contestants.slow_log() if slow else ()
+    def __init__(self, cells: Sequence[Cell], places: Places, stack: ExitStack) -> None:
+        self._launcher = contestants.slow_log() if cells[0].slow else ()
+        self._secured, self._max_clients = cells[0].secured, max(cell.clients for cell in cells)
         self._places, self._stack = places, stack
         self._arena: Arena | None = None
         self._clients: dict[str, Clients] = {}
@@ -169,18 +189,27 @@ class Stage:
                 for number in range(1 if contestant.name == C else PROCESSES)
             )
             processes = [self._stack.enter_context(closing(each)) for each in started]
-            self._clients[contestant.name] = Clients(processes)
+            self._clients[contestant.name] = Clients(processes, self._max_clients)
         return self._clients[contestant.name]
 
     def _servers(self, name: str) -> tuple[Sequence[str], str, dict[str, str]]:
         if name == POSTGRES:
-            servers = three_copies(self._places.disk, self._launcher)
+            servers = postgres.three_copies(self._places.disk, self._launcher, self._secured)
             address, password = self._stack.enter_context(servers)
-            return [address], "postgres", {"PGPASSWORD": password}
+            more = postgres.SECURED if self._secured else {}
+            return [address], "postgres", {"PGPASSWORD": password, **more}
         if self._arena is None:
-            world = World(3, disk=True, slow_disk=bool(self._launcher), patient=True)
+            world = World(
+                3, disk=True, slow_disk=bool(self._launcher), patient=True, secured=self._secured
+            )
             self._arena = self._stack.enter_context(closing(Arena(world, self._places)))
-        return self._arena.addresses, self._arena.database(1, 0), {}
+        database = self._arena.database(1, 0)
+        more = (
+            {"BENCH_LOGIN": f"{database}:{self._arena.add_user(database)}@"}
+            if self._secured
+            else {}
+        )
+        return self._arena.addresses, database, more
 
 
 def _measure_on(
@@ -223,18 +252,22 @@ def summarise(
 def measure(
     cells: Sequence[Cell], places: Places, ready: dict[str, Contestant], rounds: int
 ) -> Iterator[Summary]:
-    """Yield the figures of one kind of disk, and then those of the other."""
-    for slow in DISKS:
-        if here := [cell for cell in cells if cell.slow == slow]:
+    """Yield the figures of one kind of servers after the other: by disk, and open or secured."""
+    for slow, secured in itertools.product(DISKS, (False, True)):
+        if here := [cell for cell in cells if (cell.slow, cell.secured) == (slow, secured)]:
             with ExitStack() as stack:
-                stage = Stage(slow, places, stack)
-                found = _measure_on(stage, here, ready, max(1, round(rounds * SHARE)))
+                count = rounds if secured else max(1, round(rounds * SHARE))
+                found = _measure_on(Stage(here, places, stack), here, ready, count)
             yield found
 
 
 COMPARED_HEADS = (
     *("work", "writers", "dqlite, commits/s", "PostgreSQL, commits/s", "ratio"),
     "99th percentile in ms: dqlite, PostgreSQL",
+)
+SECURED_HEADS = (
+    *("work", "clients", "dqlite, calls/s", "PostgreSQL, calls/s", "ratio"),
+    "client's processor time in µs: dqlite, PostgreSQL",
 )
 CHEAP_HEADS = ("C client", "writers", "calls/s", "median, ms", "99th percentile, ms")
 SERVICE_HEADS = (
@@ -274,6 +307,20 @@ def _compared_rows(summary: Summary) -> Iterator[list[str]]:
             yield [*first, rate, *beside, f"{slowest}, {theirs['p99'] * 1e3:.1f}"]
 
 
+def _secured_rows(summary: Summary) -> Iterator[list[str]]:
+    """Rows for `SECURED_HEADS`; the ratio is the median of the rounds' ratios."""
+    for cell in SECURED_CELLS:
+        if found := figures_of(summary, cell):
+            ours, theirs = sides = [found.get(name) for name in cell.contestants]
+            ratios = map(truediv, ours["rounds"], theirs["rounds"]) if ours and theirs else None
+            yield [
+                *(SECURED[cell.work], str(cell.clients)),
+                *(f"{side['rate']:,.0f}" if side else "" for side in sides),
+                f"{statistics.median(ratios):.2f}" if ratios else "",
+                ", ".join(f"{side['cpu'] * 1e6:.0f}" for side in sides if side),
+            ]
+
+
 def _cheap_rows(summary: Summary) -> Iterator[list[str]]:
     """Rows for `CHEAP_HEADS`."""
     for first, found in _measured(summary, C):
@@ -301,6 +348,7 @@ def tables(summary: Summary) -> dict[str, tuple[Sequence[str], list[list[str]]]]
     """Heads and rows of the tables that have any, by the name of their mark in a page."""
     every = {
         "writers": (COMPARED_HEADS, list(_compared_rows(summary))),
+        "secured": (SECURED_HEADS, list(_secured_rows(summary))),
         "cheap writers": (CHEAP_HEADS, list(_cheap_rows(summary))),
         "service": (SERVICE_HEADS, list(_service_rows(summary))),
         "sleeper": (SLEEPER_HEADS, list(_sleeper_rows(summary))),

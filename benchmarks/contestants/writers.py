@@ -1,8 +1,9 @@
-"""Clients that commit through SQLAlchemy as fast as they can: threads that share a pool.
+"""Clients that work as fast as they can: threads that share a pool of SQLAlchemy, or cursors.
 
 Usage: writers.py driver|concurrent|postgres ADDRESSES DATABASE. In an order, `n` is the time at
 which counting begins, in ms of the monotonic clock, and `m` the number of threads. It ends as much
-later as the last order `window` has said. PROCESS is the number of this process.
+later as the last order `window` has said. PROCESS is the number of this process, and BENCH_LOGIN,
+if set, the `user:password@` of the URL.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from typing import Any
 
 import harness
 import sqlalchemy as sa
@@ -34,6 +36,8 @@ URLS = {
     "postgres": "postgresql+psycopg://postgres@{}/{}",
 }
 TEXT = "x" * 40
+SELECT = "SELECT id, orders FROM account WHERE id = ?"
+INSERT = "INSERT INTO account_order (account, text) VALUES (?, ?)"
 _STANDBYS = sa.text("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")
 
 
@@ -64,6 +68,48 @@ class Total(Base):
     __tablename__ = "total"
     id: Mapped[int] = mapped_column(primary_key=True)
     amount: Mapped[int]
+
+
+_BY_KEY = sa.select(Account.__table__).filter_by(id=sa.bindparam("key"))
+
+
+def _select(engine: sa.Engine) -> None:
+    with engine.connect() as connection:
+        connection.execute(_BY_KEY, {"key": random.randrange(ACCOUNTS)}).one()
+
+
+class Cursors:
+    """The driver of an engine without SQLAlchemy, in autocommit; threads share its cursors."""
+
+    def __init__(self, engine: sa.Engine, url: str) -> None:
+        self._module, self._url = engine.dialect.loaded_dbapi, url.replace("+psycopg", "")
+        mark = "%s" if engine.name == "postgresql" else "?"
+        self._select, self._insert = (sql.replace("?", mark) for sql in (SELECT, INSERT))
+        self._idle: list[Any] = []
+
+    def open(self, count: int) -> None:
+        """Make a connection and a cursor for each of so many threads, unless they exist."""
+        self._idle += [self._connect().cursor() for _ in range(count - len(self._idle))]
+
+    def connect(self) -> None:
+        """Connect, read a row, and close."""
+        with closing(self._connect()) as connection:
+            connection.execute(self._select, (0,)).fetchall()
+
+    def select(self) -> None:
+        """Read a row by its key."""
+        cursor = self._idle.pop()
+        cursor.execute(self._select, (random.randrange(ACCOUNTS),)).fetchall()
+        self._idle.append(cursor)
+
+    def insert(self) -> None:
+        """Add a row."""
+        cursor = self._idle.pop()
+        cursor.execute(self._insert, (0, TEXT))
+        self._idle.append(cursor)
+
+    def _connect(self) -> Any:
+        return self._module.connect(self._url, autocommit=True)
 
 
 def _place_order(session: Session) -> None:
@@ -108,6 +154,8 @@ class Contestant:
 
     def __init__(self, url: str) -> None:
         self._engine = sa.create_engine(url, pool_size=16, max_overflow=0)
+        self._unpooled = sa.create_engine(url, poolclass=sa.NullPool)
+        self._cursors = Cursors(self._engine, url)
         self._window = 0.0  # seconds
         self._failures: list[Exception] = []
         self._requests = itertools.count(25 * PROCESS)  # so that slow ones do not come together
@@ -152,6 +200,28 @@ class Contestant:
     def insert(self, begin: int, threads: int) -> Reply:
         """One INSERT in `engine.begin()`."""
         return self._repeat(self._insert, begin, threads)
+
+    def connect(self, begin: int, threads: int) -> Reply:
+        """Read a row on a new connection."""
+        return self._read(lambda: _select(self._unpooled), begin, threads)
+
+    def select(self, begin: int, threads: int) -> Reply:
+        """Read a row by its key, in `engine.connect()`."""
+        return self._read(lambda: _select(self._engine), begin, threads)
+
+    def cursor_connect(self, begin: int, threads: int) -> Reply:
+        """As `connect`, without SQLAlchemy."""
+        return self._read(self._cursors.connect, begin, threads)
+
+    def cursor_select(self, begin: int, threads: int) -> Reply:
+        """As `select`, without SQLAlchemy."""
+        self._cursors.open(threads)
+        return self._read(self._cursors.select, begin, threads)
+
+    def cursor_insert(self, begin: int, threads: int) -> Reply:
+        """One INSERT in autocommit, without SQLAlchemy."""
+        self._cursors.open(threads)
+        return self._repeat(self._cursors.insert, begin, threads)
 
     def orm(self, begin: int, threads: int) -> Reply:
         """Get an object, change it, add another one, and commit."""
@@ -209,6 +279,9 @@ class Contestant:
     def _repeat(self, action: Callable[[], None], begin: int, threads: int) -> Reply:
         return _repeat(action, begin / 1000, begin / 1000 + self._window, threads)
 
+    def _read(self, action: Callable[[], None], begin: int, threads: int) -> Reply:
+        return {**self._repeat(action, begin, threads), "made": 0}
+
     def _scalar(self, query: sa.Executable) -> int:
         with self._engine.connect() as connection:
             return connection.scalar(query)
@@ -233,10 +306,12 @@ def _repeat(action: Callable[[], None], begin: float, end: float, threads: int) 
             spans.append((started, time.monotonic()))
         return spans
 
+    before = time.process_time()
     with ThreadPoolExecutor(threads) as pool:
         spans = [span for found in pool.map(work, range(threads)) for span in found]
     return {
         "made": len(spans),
+        "cpu": (time.process_time() - before) / max(len(spans), 1),
         "calls": sum(begin <= ended < end for _, ended in spans),
         "laps": [ended - started for started, ended in spans if ended >= begin],
     }
@@ -244,7 +319,8 @@ def _repeat(action: Callable[[], None], begin: float, end: float, threads: int) 
 
 def main(kind: str, addresses: str, database: str) -> None:
     """Obey orders until the input ends."""
-    harness.serve(Contestant(URLS[kind].format(addresses.split(",", maxsplit=1)[0], database)))
+    server = os.environ.get("BENCH_LOGIN", "") + addresses.split(",", maxsplit=1)[0]
+    harness.serve(Contestant(URLS[kind].format(server, database)))
 
 
 if __name__ == "__main__":

@@ -78,18 +78,19 @@ def test_a_quick_run_measures_the_floor_and_the_driver(tmp_path: Path) -> None:
 
 
 @pytest.mark.programs
-def test_writers_are_measured_on_a_slow_disk(
+def test_writers_are_measured_on_a_slow_disk_and_with_a_secret(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With fewer processes and shorter windows: the figures do not matter."""
     monkeypatch.setattr(writers, "PROCESSES", 2)
-    monkeypatch.setattr(writers, "CLIENTS", (16,))
+    monkeypatch.setattr(writers, "SECURED_MS", 100)
     monkeypatch.setattr(writers, "WINDOW_MS", 300)
     monkeypatch.setitem(writers.SERVICE_MS, "service-eight", 600)
     monkeypatch.setattr(worlds, "PATIENT", {"network_latency_ms": 400})
     out = tmp_path / "figures.json"
     keys = ["writers-orm-slow-16", "writers-autocommit-slow-1", "writers-selects-slow-16"]
     keys.append("writers-service-eight-slow-16")
+    keys += [cell.key for cell in writers.SECURED_CELLS if cell.clients == 1]
     options = ["--no-peers", "--rounds=1", f"--disk={tmp_path}", f"--json={out}"]
     options += [f"--plots={tmp_path}", *(f"--case={key}" for key in keys)]
     done = CliRunner().invoke(main, options, catch_exceptions=False)
@@ -102,11 +103,11 @@ def test_writers_are_measured_on_a_slow_disk(
     assert {path.name for path in tmp_path.glob("*.png")} == {"loopback.png", "writers.png"}
 
 
-def test_eighteen_cells_are_compared_with_postgresql() -> None:
+def test_thirty_cells_are_compared_with_postgresql() -> None:
     compared = [
         cell for cell in writers.chosen(("writers",)) if writers.POSTGRES in cell.contestants
     ]
-    assert len(compared) == 18
+    assert len(compared) == 30
     assert writers.chosen(("select1",)) == []
 
 
@@ -120,6 +121,16 @@ def test_the_table_of_a_service_compares_both_modes_with_postgresql() -> None:
     turns = {name: [{"rate": 100 * 2**number}] for number, name in enumerate(cell.contestants)}
     _, rows = writers.tables({cell.key: writers.summarise(cell, turns, {})})["service"]
     assert [row[1:] for row in rows] == [["100", "200", "400", "0.25", "0.50"]]
+
+
+def test_the_secured_table_compares_round_by_round() -> None:
+    cell, rates = (
+        writers.SECURED_CELLS[0],
+        {writers.OURS: (2, 20, 20), writers.POSTGRES: (1, 1, 10)},
+    )
+    turns = {name: [{"rate": rate, "cpu": 5e-6} for rate in each] for name, each in rates.items()}
+    _, rows = writers.tables({cell.key: writers.summarise(cell, turns, {})})["secured"]
+    assert [row[1:] for row in rows] == [["1", "20", "1", "2.00", "5, 5"]]
 
 
 def test_writers_that_have_failed_have_no_figures() -> None:
