@@ -17,7 +17,7 @@ enum {
 
 static _Thread_local struct follower followers[MOST_FOLLOWERS];
 
-static bool is_listed(unsigned long long id)
+bool is_listed(unsigned long long id)
 {
 	const struct raft_configuration *members = listed_members();
 	for (unsigned i = 0; i < members->n; i++) {

@@ -19,12 +19,14 @@
 #include <time.h>
 
 /* Bits of a mark that are no part of its time: the answering member copies files; it has to do so now; it removes databases;
- * it takes transactions in parts.
+ * it takes transactions in parts; it expects fewer heartbeats from an idle leader.
  */
 #define COPIES (1ULL << 63)
 #define HAS_TO_COPY (1ULL << 62)
 #define REMOVES (1ULL << 61)
 #define KNOWS_PARTS (1ULL << 60)
+#define KNOWS_IDLE (1ULL << 59)
+#define ABILITIES (COPIES | REMOVES | KNOWS_PARTS | KNOWS_IDLE)
 /* A low bit of a mark that is returned, which older leaders leave empty: this one knows parts, and wants to know of disks. */
 #define SENDS_PARTS 1ULL
 
@@ -100,7 +102,7 @@ void mark_message(const struct raft_message *message, void *header, size_t size)
 	char *last = (char *)header + size - WORD;
 	uint64_t word = 0;
 	if (message->type == RAFT_IO_APPEND_ENTRIES_RESULT) {
-		word = message->append_entries_result.features | make_mark() | COPIES | REMOVES | KNOWS_PARTS;
+		word = message->append_entries_result.features | make_mark() | ABILITIES;
 	} else if (message->type == RAFT_IO_APPEND_ENTRIES) {
 		if (message->append_entries.term != own_term) {
 			own_term = message->append_entries.term;
@@ -128,7 +130,7 @@ void read_mark(struct raft_message *message, const void *header, size_t size)
 		if (word & HAS_TO_COPY) {
 			note_gap(true);
 		}
-		word &= ~(COPIES | HAS_TO_COPY | REMOVES | KNOWS_PARTS); /* members of an older version return those that they do not know */
+		word &= ~(ABILITIES | HAS_TO_COPY); /* members of an older version return those that they do not know */
 		long long at = (long long)(word >> FEATURES) - secret, age = elapsed_ms() - at;
 		/* The low bits of the time go with the message until it is handled. */
 		message->append_entries.version = secret != 0 && age >= 0 && age < OLDEST ? (int)(at & INT_MAX) : 0;
@@ -148,9 +150,10 @@ int __wrap_recvAppendEntriesResult(struct raft *r, raft_id id, const char *addre
 		i++;
 	}
 	marks[i].member = id;
-	marks[i].mark = (result->features & ~(COPIES | REMOVES | KNOWS_PARTS)) >> FEATURES << FEATURES;
+	marks[i].mark = (result->features & ~ABILITIES) >> FEATURES << FEATURES;
 	note_features(id, (marks[i].mark != 0 ? FEATURE_MARKS : 0) | (result->features & COPIES ? FEATURE_COPIES : 0) |
-				  (result->features & REMOVES ? FEATURE_REMOVAL : 0) | (result->features & KNOWS_PARTS ? FEATURE_PARTS : 0));
+				  (result->features & REMOVES ? FEATURE_REMOVAL : 0) | (result->features & KNOWS_PARTS ? FEATURE_PARTS : 0) |
+				  (result->features & KNOWS_IDLE ? FEATURE_IDLE : 0));
 	note_room_of(id);
 	int rc = take_probe_answer(r, id, result) ? 0 : recvAppendEntriesResult(r, id, address, result);
 	send_parts();

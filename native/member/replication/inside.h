@@ -33,7 +33,8 @@ enum {
 	FEATURE_MARKS = 2,   /* it marks its answers with the time, as all our releases do: see freshness.c */
 	FEATURE_COPIES = 4,  /* it takes the log in pieces, and copies the files of others when the log does not reach back */
 	FEATURE_REMOVAL = 8, /* it removes databases */
-	FEATURE_PARTS = 16   /* it takes transactions in parts */
+	FEATURE_PARTS = 16,  /* it takes transactions in parts */
+	FEATURE_IDLE = 32    /* it expects fewer heartbeats from an idle leader */
 };
 /* A member has told all its features with an answer. */
 void note_features(unsigned long long id, unsigned features);
@@ -47,6 +48,12 @@ bool has_parts_ahead(const struct raft *r, unsigned place);
 bool is_base_behind_parts(const struct raft *r);
 /* An entry that libdqlite does not send, nor any after it. */
 unsigned long long index_of_gap(struct raft *r);
+
+/* contact.c */
+/* Call it for each message that is sent. */
+void note_recipient(unsigned long long id);
+/* Stop libdqlite from connecting to members that were removed. Call it before Raft starts. */
+void skip_removed_members(struct raft *r);
 
 /* databases.c */
 /* How many this member knows. */
@@ -108,6 +115,7 @@ struct follower *follower_of(unsigned long long id);
 struct follower *follower_at(unsigned place);
 /* Forget what this member knew of the others when it led them. */
 void forget_followers(void);
+bool is_listed(unsigned long long id);
 /* Keep all further entries for a member that copies files, until it has them. `anew`: its copy has those kept so far. */
 void hold_log(struct follower *follower, bool anew);
 /* The last committed entry that this member has stored, and all others that have made progress lately or since then, in ms. */
@@ -134,7 +142,15 @@ void read_mark(struct raft_message *message, const void *header, size_t size);
 /* This member stops to lead: let all commits fail that are under way. */
 void end_commits(void);
 
+/* idle.c */
+/* Tick at libdqlite's pace for a while. */
+void note_busy(struct raft *r);
+/* Whether the leader's silence is too short for an election, given that it sends fewer heartbeats. */
+bool awaits_idle_leader(struct raft *r);
+
 /* leadership.c */
+/* By this member's own list. */
+bool is_voter(const struct raft *r);
 /* The first entry whose write to this member's disk is under way; ULLONG_MAX if there is none. */
 unsigned long long first_unwritten(void);
 

@@ -38,6 +38,12 @@ bool can_write_log(void)
 	return !is_changing && !is_member_stopping();
 }
 
+bool is_voter(const struct raft *r)
+{
+	const struct raft_server *own = configurationGet(&r->configuration, r->id);
+	return own != NULL && own->role == RAFT_VOTER;
+}
+
 bool is_stepping_down(void)
 {
 	return is_changing && !is_member_stopping();
@@ -74,6 +80,8 @@ int __wrap_raft_start(struct raft *r)
 {
 	note_election_timeout(r->election_timeout);
 	raft_uv_set_connect_retry_delay(r->io, RECONNECT_MS);
+	skip_removed_members(r);
+	note_busy(r);
 	raft_set_snapshot_threshold(r, 1); /* so that it asks base.c each time it has applied something */
 	int rc = raft_start(r);
 	if (rc == 0) {
@@ -145,6 +153,7 @@ int __wrap_UvAppend(struct raft_io *io, struct raft_io_append *request, const st
 	*append = (struct append){ NULL, request, done, raft_last_index(member_raft()) - count + 1 };
 	*(last_append == NULL ? &appends : &last_append->next) = append;
 	last_append = append;
+	note_busy(member_raft());
 	return 0;
 }
 

@@ -30,6 +30,7 @@ static bool is_sending(unsigned i)
 
 int __wrap_uvEncodeMessage(const struct raft_message *message, struct uv_buf_t **parts, unsigned *count)
 {
+	note_recipient(message->server_id);
 	if (message->type != RAFT_IO_APPEND_ENTRIES && message->type != RAFT_IO_APPEND_ENTRIES_RESULT) {
 		sent = 0;
 		return uvEncodeMessage(message, parts, count);
@@ -82,8 +83,7 @@ bool __wrap_progressResetRecentRecv(struct raft *r, unsigned i)
  */
 static bool has_unwritten_demotion(struct raft *r)
 {
-	const struct raft_server *own = configurationGet(&r->configuration, r->id);
-	if (configurationVoterCount(&r->configuration) != 1 || own == NULL || own->role != RAFT_VOTER) {
+	if (configurationVoterCount(&r->configuration) != 1 || !is_voter(r)) {
 		return false;
 	}
 	for (raft_index index = first_unwritten(); index <= raft_last_index(r); index++) {
@@ -129,7 +129,7 @@ int __wrap_uvDecodeMessage(uint16_t type, const struct uv_buf_t *header, struct 
 
 bool __wrap_electionTimerExpired(struct raft *r)
 {
-	return now_ms() >= receives_until && electionTimerExpired(r);
+	return now_ms() >= receives_until && electionTimerExpired(r) && !awaits_idle_leader(r);
 }
 
 unsigned largest_entry(void)
