@@ -105,8 +105,8 @@ hazards: ready-test-core ready-network ## the tests of the C code in members
 programs: ready-test ready-network ## the tests of installs, services, whole programs and large libraries
 	@$(run) -m pytest $(or $(ARGS),-m programs $(spread))
 
-upgrade: ready-test-core ## replace the members that another program hosts by ours, one by one
-	@$(run) -m pytest tests/faults -m upgrade -s $(ARGS)
+upgrade: ready-test-core ## replace members one by one: those of a release, with a secret, and open ones of another program
+	@$(run) -m pytest $(call files_with,upgrade) -m upgrade -s $(ARGS)
 
 compatibility: ready-test-core ## build the last release from git: its API, its data, and a rolling upgrade
 	@$(run) -m pytest tests/releases -m "not release" $(ARGS)

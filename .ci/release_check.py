@@ -35,7 +35,8 @@ STEP_VARIABLES = {"ARGS": "", "MAKEFLAGS": "", "REQUIRE_ROOT": "1", "REQUIRE_HIS
 TARGETS = (
     *("lint", "types", "docs", "api", "audit", "demo", "browser", "test", "newest", "oldest"),
     *("test-slow", "test-release", "compatibility-all", "windows", "installs", "wheel ARGS=all"),
-    *("uncompared", "slice ARGS=--secret", "damage", "beyond-memory", "serial-order", "shapes"),
+    *("uncompared", "slice ARGS=--open", "slice ARGS=--certificates"),
+    *("damage", "beyond-memory", "serial-order", "shapes"),
     *("hosting", "soak", "sanitize", "suites", "life ARGS='--steps 3000'", "fuzz", "faults"),
     "matrix ARGS='--lanes 2'",
 )

@@ -68,13 +68,8 @@ def make_leader(addresses, address):
         assert client.leader() == address
 
 
-@each_release(DIRECTORIES)
-def test_no_write_is_lost_or_doubled(
-    release, python_of, addresses, start, secret_file, monkeypatch
-):
-    if release.format >= USERS:
-        monkeypatch.setenv("DQLITE_SECRET_FILE", secret_file)
-    pythons = {"old": python_of(release), "new": sys.executable}
+def replace_members(old_python, addresses, start, *, is_secured):
+    pythons = {"old": old_python, "new": sys.executable}
 
     def member(age, address):
         return start(pythons[age], "member.py", address.partition(":")[2], address, *addresses)
@@ -82,7 +77,12 @@ def test_no_write_is_lost_or_doubled(
     members = {address: member("old", address) for address in addresses}
     assert [each.stdout.readline() for each in members.values()] == ["ready\n"] * 3
     query(addresses, "CREATE TABLE beat (writer, n)")
-    writers = {age: start(python, "writer.py", age, *addresses) for age, python in pythons.items()}
+    with pytest.MonkeyPatch.context() as environment:
+        if is_secured:
+            with dqlite_dbapi.Client(addresses, timeout=60) as client:
+                environment.setenv("DQLITE_PASSWORD", client.add_user("shop", databases=["shop"]))
+            environment.delenv("DQLITE_SECRET_FILE")
+        writers = {age: start(each, "writer.py", age, *addresses) for age, each in pythons.items()}
 
     def write_under(leader):
         make_leader(addresses, leader)
@@ -101,9 +101,25 @@ def test_no_write_is_lost_or_doubled(
         acknowledged = int(finish(writer))
         assert written(addresses, age) == list(range(acknowledged))
     run(sys.executable, "-m", "dqlite_dbapi", "cluster", "verify", ",".join(addresses))
-    if release.format >= USERS:
-        monkeypatch.delenv("DQLITE_SECRET_FILE")
-        with pytest.raises(dqlite_dbapi.AuthenticationError):
-            query(addresses, "SELECT 1")
+    if is_secured:
+        with pytest.MonkeyPatch.context() as environment:
+            environment.delenv("DQLITE_SECRET_FILE")
+            with pytest.raises(dqlite_dbapi.AuthenticationError):
+                query(addresses, "SELECT 1")
     for each in members.values():
         finish(each)
+
+
+@pytest.mark.upgrade
+@each_release(USERS)
+def test_no_write_of_a_user_is_lost_or_doubled(
+    release, python_of, addresses, start, secret_file, monkeypatch
+):
+    monkeypatch.setenv("DQLITE_SECRET_FILE", secret_file)
+    replace_members(python_of(release), addresses, start, is_secured=True)
+
+
+@pytest.mark.release
+@each_release(DIRECTORIES)
+def test_no_write_is_lost_or_doubled_in_an_open_cluster(release, python_of, addresses, start):
+    replace_members(python_of(release), addresses, start, is_secured=False)

@@ -8,7 +8,7 @@ from random import Random
 from typing import NamedTuple
 
 from tests.faults.life import disasters, faults, lost_writes, second_clusters
-from tests.faults.life.site import CERTIFICATES, Setup
+from tests.faults.life.site import Setup
 from tests.faults.matrix.faults import FAULTS as MATRIX
 from tests.faults.matrix.faults import Fault
 
@@ -61,15 +61,15 @@ class Plan(NamedTuple):
 
 def is_possible(fault: str, seed: int) -> bool:
     """Whether the setup of a seed has what a fault needs."""
-    setup = Setup.of(seed)
-    has = {"disks": True, "bucket": setup.bucket, "certificates": setup.security == CERTIFICATES}
-    return all(has[each] for each in FAULTS[fault].needs)
+    setup, kind = Setup.of(seed), FAULTS[fault]
+    has = {"disks": True, "bucket": setup.bucket}
+    return all(has[each] for each in kind.needs) and kind.security in (None, setup.security)
 
 
 def quick(report: Path) -> list[Plan]:
     """Share all faults among a few lives with fixed seeds, so that each is met once."""
     shares: dict[int, list[str]] = {seed: [] for seed in QUICK_SEEDS}
-    for name in sorted(FAULTS, key=lambda name: not FAULTS[name].needs):
+    for name in sorted(FAULTS, key=lambda name: not (FAULTS[name].needs or FAULTS[name].security)):
         possible = (share for seed, share in shares.items() if is_possible(name, seed))
         min(possible, key=len).append(name)
     return [Plan(seed, len(share), tuple(share), report) for seed, share in shares.items()]

@@ -18,11 +18,10 @@ from tests.faults.life.application import TICKS, Application
 from tests.faults.life.model import Model
 from tests.faults.life.restores import Source
 from tests.faults.life.stores import ObjectStore, Volume
-from tests.faults.matrix.rig import PATIENCE, Host, Rig, running_rig
+from tests.faults.matrix.rig import CERTIFICATES, OPEN, PATIENCE, SECRET, Host, Rig, running_rig
 from tests.faults.small import MIB, SMALL_MEMORY, SMALL_PARTS
 from tests.support.pools import wait_until
 
-SECRET, CERTIFICATES, OPEN = "secret", "certificates", "open"
 DAY = 86400.0
 DISK = 384 * MIB
 OPTIONS = {"kept_history": 24 * MIB, "archive_interval": 0.2, "network_latency_ms": 30}
@@ -99,13 +98,12 @@ def running_site(folder: Path, setup: Setup, seed: int) -> Iterator[Site]:
     archive = Source(store.location, str(key) if setup.encrypted else None)
     options = {"archive": archive.url, "archive_key": archive.key, "archive_keep": setup.keep / DAY}
     options |= SMALL_MEMORY | OPTIONS
-    needs = ("disks", "certificates") if setup.security == CERTIFICATES else ("disks",)
     with ExitStack() as stack:
-        stack.enter_context(patch.dict(os.environ, _environment(setup), clear=True))
+        stack.enter_context(patch.dict(os.environ, _environment(), clear=True))
         rig = stack.enter_context(
             running_rig(
-                folder, SMALL_PARTS, count=setup.hosts, founders=0, needs=needs, disk_size=DISK,
-                **options,
+                folder, SMALL_PARTS, count=setup.hosts, founders=0, needs=("disks",),
+                disk_size=DISK, security=setup.security, **options,
             )
         )  # fmt: skip
         stack.enter_context(store.serving(rig))
@@ -118,9 +116,7 @@ def running_site(folder: Path, setup: Setup, seed: int) -> Iterator[Site]:
         yield site
 
 
-def _environment(setup: Setup) -> dict[str, str]:
-    """Return variables with which members and commands know only the trial's bucket and secret."""
-    unwanted = ("AWS_", "DQLITE_SECRET")
-    others = {name: value for name, value in os.environ.items() if not name.startswith(unwanted)}
-    secret = {"DQLITE_SECRET": secrets.token_hex(32)} if setup.security == SECRET else {}
-    return others | bucket.ENVIRONMENT | secret
+def _environment() -> dict[str, str]:
+    """Return variables with which members and commands know only the trial's bucket."""
+    others = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    return others | bucket.ENVIRONMENT

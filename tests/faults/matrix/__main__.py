@@ -6,7 +6,6 @@ import argparse
 import os
 import platform
 import random
-import secrets
 import signal
 import sys
 import tempfile
@@ -18,12 +17,18 @@ from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.links import HOW
 from tests.faults.matrix.plans import Choice, chosen_kills, chosen_slice, pairs, plan
 from tests.faults.matrix.report import line, table, totals, write_page
+from tests.faults.matrix.rig import CERTIFICATES, OPEN, SECRET
 from tests.faults.matrix.runner import run_all
 from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 
 SECONDS, SLICE_SECONDS = 60.0, 10.0
 NAMESPACES = f"in network namespaces; {HOW}"
+SECURITY = {
+    SECRET: "with a secret, and an ordinary user as the client (the default)",
+    CERTIFICATES: "with certificates",
+    OPEN: "without TLS and logins",
+}
 
 
 def _arguments() -> argparse.Namespace:
@@ -41,7 +46,12 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--lanes", type=int, default=1, help="pairs at a time")
     parser.add_argument("--report", type=Path, metavar="DIR", help="for page, histories and logs")
     parser.add_argument("--local", action="store_true", help="on loopback, without root rights")
-    parser.add_argument("--secret", action="store_true", help="members have one; clients log in")
+    security = parser.add_mutually_exclusive_group()
+    for name, text in SECURITY.items():
+        security.add_argument(
+            f"--{name}", dest="security", action="store_const", const=name, help=text
+        )
+    parser.set_defaults(security=SECRET)
     given = parser.parse_args()
     possible = [name for name, fault in FAULTS.items() if not (given.local and fault.needs_root)]
     if refused := [name for name in given.fault or () if name not in possible]:
@@ -56,7 +66,6 @@ def _arguments() -> argparse.Namespace:
         if each.shape in (given.shape or SHAPES)
         and each.workload in (given.workload or WORKLOADS)
         and each.fault in (given.fault or possible)
-        and not (given.secret and each.fault == "engine upgrade")  # older members have no login
     ]
     if not given.chosen:
         parser.error("no such pair is run in these shapes: see Shapes in tests/faults/README.md")
@@ -76,9 +85,6 @@ def main() -> int:
     folder = given.report or Path(tempfile.mkdtemp(prefix="matrix-report-"))
     folder.mkdir(parents=True, exist_ok=True)
     place = "on loopback; no faults of links or disks" if given.local else NAMESPACES
-    if given.secret:  # members and the judges' clients take it from there, in all lanes
-        os.environ["DQLITE_SECRET"] = secrets.token_hex(32)
-        place += "; with a secret"
     seconds = given.seconds or (SLICE_SECONDS if given.slice else SECONDS)
     trials = plan(
         given.chosen,
@@ -88,13 +94,14 @@ def main() -> int:
         folder=folder.absolute(),
         is_local=given.local,
         commits=given.commits,
+        security=given.security,
     )
     length = f"{given.kills} kills in each shape" if given.kills else f"{seconds:g} s each"
     header = (
         f"libdqlite {engine_version()}, seed {given.seed}, {len(trials)} pairs, {length},"
         f" {given.clients} clients, {given.lanes} at a time on {os.cpu_count()} processors;"
         f" Python {platform.python_version()}, Linux {platform.release()}\n"
-        f"members {place}"
+        f"members {place}; {SECURITY[given.security]}"
     )
     print(header, flush=True)
     started, results = time.monotonic(), []

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.faults.matrix.faults import FAULTS
+from tests.faults.matrix.rig import SECRET
 from tests.faults.matrix.shapes import SHAPES
 from tests.faults.matrix.workloads import WORKLOADS
 
@@ -63,6 +64,7 @@ class Pair:
     folder: Path
     is_local: bool = False
     commits: int = 0  #: it goes on after its seconds until so many operations are acknowledged
+    security: str = SECRET
 
     @property
     def history(self) -> Path:
@@ -112,6 +114,7 @@ def plan(
     folder: Path,
     is_local: bool = False,
     commits: int = 0,
+    security: str = SECRET,
 ) -> list[Pair]:
     """Trials with a seed of their own each, which depends on `seed` and their names only.
 
@@ -129,6 +132,7 @@ def plan(
             folder,
             is_local,
             math.ceil(commits / len(named)),
+            FAULTS[choice.fault].security or security,
         )
         for number, (name, choice) in enumerate(named)
     ]

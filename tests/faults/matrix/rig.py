@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
+from unittest.mock import patch
 
 from dqlite_dbapi import Client, Error, Role
 from dqlite_node import App, Node, NodeError, NodeNotRunningError
@@ -29,6 +31,7 @@ READY = 60.0
 PATIENCE = 60.0  #: seconds for members to be well after a fault
 RESTARTS = 1000  #: within a minute, since faults may end members often
 INTERVAL = 2.0  #: seconds between a leader's looks at the members' roles
+SECRET, CERTIFICATES, OPEN = "secret", "certificates", "open"
 
 
 class NotWell(TimeoutError):
@@ -157,6 +160,7 @@ class Rig:
         self.login: dict[str, Any] = {}  #: user and password of clients, if members have a secret
         self.interposer: Interposer | None = None
         self.present = list(range(len(addresses)))
+        self.is_founded = False  #: whether the cluster has ever been well
         self.node_options: dict[str, Any] = {}
         self.wrapper: tuple[str, ...] = ()  #: goes before the `launcher` of each host
         self.failed_stops: list[str] = []  #: of members that crashed while they stopped, or hung
@@ -199,7 +203,7 @@ class Rig:
     @property
     def poll_interval(self) -> float:
         """Seconds between two requests for the status; logins take much processor time."""
-        return 0.6 if "DQLITE_SECRET" in os.environ else 0.1
+        return 0.2 if self.rotation or "DQLITE_SECRET" in os.environ else 0.1
 
     @property
     def pasts(self) -> list[str]:
@@ -275,12 +279,19 @@ class Rig:
             if monotonic() > deadline:
                 raise NotWell(f"not well after {timeout:g} s: {trouble}")
             sleep(self.poll_interval)
+        self.is_founded = True
 
     def close(self) -> None:
         """Undo what is done to links and stop all hosts."""
         if self._links is not None:
             self._links.heal()
         self.together(Host.close, range(len(self.hosts)))
+
+
+def _environment(security: str) -> dict[str, str]:
+    """Members, commands and the judges' clients take the secret from the environment."""
+    others = {name: it for name, it in os.environ.items() if not name.startswith("DQLITE_SECRET")}
+    return others | ({"DQLITE_SECRET": secrets.token_hex(32)} if security == SECRET else {})
 
 
 @contextmanager
@@ -293,6 +304,7 @@ def running_rig(
     founders: int | None = None,
     port: int = 9001,
     needs: Sequence[str] = (),
+    security: str | None = None,
     is_local: bool = False,
     wrapper: tuple[str, ...] = (),
     disk_size: int = LARGE_DISK,
@@ -300,11 +312,14 @@ def running_rig(
 ) -> Iterator[Rig]:
     """A cluster that is well, reachable from this thread.
 
-    `founders`: how many of the hosts are started, by default all. `needs`: "disks", "certificates",
-    "archive", "interposer". With `is_local` the hosts are on free ports of loopback, which needs no
-    root rights. `wrapper`: see `Rig`. `disk_size`: bytes of each of the "disks".
+    `founders`: how many of the hosts are started, by default all. `needs`: "disks", "archive",
+    "interposer". `security`: None keeps a secret that the environment has. With `is_local` the
+    hosts are on free ports of loopback, which needs no root rights. `wrapper`: see `Rig`.
+    `disk_size`: bytes of each of the "disks".
     """
     with ExitStack() as stack:
+        if security:
+            stack.enter_context(patch.dict(os.environ, _environment(security), clear=True))
         if is_local:
             network = None
             places = [stack.enter_context(reserve_port()).getsockname() for _ in range(count)]
@@ -319,7 +334,7 @@ def running_rig(
             node_options["archive"].mkdir(parents=True)
         if "disks" in needs:
             rig.disks = Disks([host.directory for host in rig.hosts], stack, disk_size)
-        if "certificates" in needs:
+        if security == CERTIFICATES:
             (folder / "certificates").mkdir(parents=True)
             hosts = sorted({host for host, _ in places})
             rig.rotation = Rotation(folder / "certificates", hosts)

@@ -124,6 +124,7 @@ def _run_in(folder: Path, result: Result) -> None:
         port=pair.port,
         is_local=pair.is_local,
         needs=fault.needs + workload.needs,
+        security=pair.security,
         wrapper=workload.launcher,
         **(fault.node_options | workload.node_options),
     ) as rig:

@@ -20,6 +20,7 @@ class Fault:
     hosts: ClassVar[int] = 3  #: unless the shape says otherwise
     voters: ClassVar[int] = 3
     needs: ClassVar[tuple[str, ...]] = ()  #: see `running_rig`
+    security: ClassVar[str | None] = None  #: the only one with which it can be caused
     needs_root: ClassVar[bool] = False  #: for network namespaces, or to mount something
     breaks_disks: ClassVar[bool] = False  #: so that members have to give up
     only_kills: ClassVar[bool] = False  #: so that each member has to come back with its own data

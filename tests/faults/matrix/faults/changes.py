@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dqlite_dbapi import OperationalError
 from tests.faults.matrix.faults.base import Fault
+from tests.faults.matrix.rig import CERTIFICATES, OPEN
 from tests.support.plain import plain
 
 SOON = 15.0  #: seconds after which a member that takes no part is not waited for
@@ -42,6 +43,7 @@ class EngineUpgrade(Fault):
     """
 
     name = "engine upgrade"
+    security = OPEN  # libdqlite by itself has neither logins nor TLS
     hold = (0.0, 0.5)
 
     def __init__(self, *arguments: object) -> None:
@@ -90,7 +92,7 @@ class RollingCertificates(Fault):
     """New pairs for all, a restart of one member, and sometimes another authority."""
 
     name = "rolling certificates"
-    needs = ("certificates",)
+    security = CERTIFICATES
     hold = (0.0, 0.5)
 
     def inflict(self) -> str:

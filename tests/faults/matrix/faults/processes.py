@@ -95,7 +95,7 @@ class KillInCommit(_Hit):
         kind = self.chance.choice(["leader", "leader", "any", "several"])
         if kind == "leader":
             # While a cluster is founded there is none yet, and this must not wait for one.
-            with suppress(Error), self.rig.client(0.1) as client:
+            with suppress(Error), self.rig.client(1.0 if self.rig.is_founded else 0.1) as client:
                 return [self.rig.addresses.index(client.leader())]
         return chosen if kind == "several" else chosen[:1]
 
