@@ -142,7 +142,7 @@ def _run_in(folder: Path, result: Result) -> None:
 def _run_on(rig: Rig, result: Result) -> None:
     pair = result.pair
     shape, fault = SHAPES[pair.shape](rig, pair.seed), FAULTS[pair.fault](rig, pair.seed)
-    target = Target(rig.addresses, DATABASE, rig.options)
+    target = Target(rig.addresses, DATABASE, rig.options, hazards=fault.hazards)
     workload = WORKLOADS[pair.workload](target, seed=pair.seed, clients=pair.clients)
     result.began = time.monotonic()
     try:

@@ -24,6 +24,7 @@ class Fault:
     needs_root: ClassVar[bool] = False  #: for network namespaces, or to mount something
     breaks_disks: ClassVar[bool] = False  #: so that members have to give up
     only_kills: ClassVar[bool] = False  #: so that each member has to come back with its own data
+    hazards: ClassVar[tuple[str, ...]] = ()  #: see `Target`
     node_options: ClassVar[dict[str, Any]] = {}  #: for every `App`
     hold: ClassVar[tuple[float, float]] = (1.0, 2.5)  #: seconds that it lasts
     rest: ClassVar[tuple[float, float]] = (0.5, 1.5)  #: seconds before it

@@ -44,6 +44,8 @@ class EngineUpgrade(Fault):
 
     name = "engine upgrade"
     security = OPEN  # libdqlite by itself has neither logins nor TLS
+    #: For a DELETE of `serial`, whose trigger uses a full-text table: docs/reference/hazards.md.
+    hazards = ("no such table: parent",)
     hold = (0.0, 0.5)
 
     def __init__(self, *arguments: object) -> None:

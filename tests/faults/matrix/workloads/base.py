@@ -189,7 +189,7 @@ class Workload:
         """Record an operation that ended with an error, and return the outcome."""
         known = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's errors
         outcome = FAIL if isinstance(known, Error) and not known.is_ambiguous else UNKNOWN
-        if not self.is_excused(known):
+        if not self.is_excused(known) and getattr(known, "message", "") not in self.target.hazards:
             self.surprises.append(f"{function} by client {process}: {error!r}")
         name = type(known).__name__
         ended = time.monotonic()

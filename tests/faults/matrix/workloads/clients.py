@@ -17,13 +17,15 @@ PATIENCE = 60.0
 class Target(NamedTuple):
     """The database that clients use; `options` are those of `connect()`, such as TLS.
 
-    `pasts`: archives and members' directories from which it can be restored.
+    `pasts`: archives and members' directories from which it can be restored. `hazards`: messages
+    of errors that its members are known to return for valid statements.
     """
 
     addresses: list[str]
     database: str
     options: dict[str, Any] = {}  # noqa: RUF012 - never changed
     pasts: Sequence[str] = ()
+    hazards: Sequence[str] = ()
 
     @property
     def patient(self) -> dict[str, Any]:
