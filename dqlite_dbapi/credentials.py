@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import takewhile
@@ -106,6 +106,7 @@ class Credentials:
         self._password = source if isinstance(source, str) else ""
         self._fresh_until = 0.0
         self._last_result: list[str] = []
+        self._is_unused = False  # whether a password from `in_advance` waits for its login
         if self._function is None:
             self.password()
         else:
@@ -124,7 +125,16 @@ class Credentials:
     @property
     def due(self) -> Callable[[], object] | None:
         """The program's function, if it has to be called now; pass its result to `take`."""
+        if self._is_unused:
+            self._is_unused, self._fresh_until = False, time.monotonic() + _FRESH
         return self._function if time.monotonic() >= self._fresh_until else None
+
+    @contextmanager
+    def in_advance(self) -> Iterator[None]:
+        """Keep a password that is fetched in the block for the next login, however late that is."""
+        self._is_unused, before = False, self._fresh_until
+        yield
+        self._is_unused = self._fresh_until != before
 
     def take(self, password: object) -> None:
         """Keep what the program's function has returned; `InterfaceError` if it is no password."""

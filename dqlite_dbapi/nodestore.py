@@ -83,6 +83,18 @@ class MemoryNodeStore:
             self.members = tuple(members)
 
     @property
+    def leader(self) -> str:
+        """The address of the last known leader; "" if there is none, or it has failed since."""
+        return self._leader
+
+    def prefer(self, address: str) -> None:
+        """Try `address` first: it seems to lead, but has yet to show that it is of this cluster."""
+        if address != self._leader:
+            self._learned_at = -math.inf
+            self._slow -= {address}
+            self._leader = address
+
+    @property
     def is_fresh(self) -> bool:
         """Whether the list of members is recent, and the leader has not failed since."""
         return bool(self._leader) and time.monotonic() < self._learned_at + _FRESH

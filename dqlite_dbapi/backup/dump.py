@@ -28,7 +28,8 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
-from dqlite_dbapi.protocol.leader_search import LeaderSearch, MemberView
+from dqlite_dbapi.protocol.leader_search import LeaderSearch
+from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.near import greet, no_member_error
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import responses

@@ -20,7 +20,8 @@ from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
 from dqlite_dbapi.protocol.fan_out import FanOut
 from dqlite_dbapi.protocol.health import are_strangers
-from dqlite_dbapi.protocol.leader_search import WIDTH, MemberView
+from dqlite_dbapi.protocol.leader_search import WIDTH
+from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.near import greet
 from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.protocol.session import Session

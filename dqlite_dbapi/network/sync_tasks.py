@@ -29,6 +29,11 @@ class Home:
         return threading.Lock is not self._lock_class
 
 
+def scheduler() -> int | None:
+    """Return None for real threads; for greenlets, the real thread in which they take turns."""
+    return None if threading.Lock.__module__ == "_thread" else threading.get_native_id()
+
+
 def begin(function: Callable[..., None], name: str, *arguments: Any) -> Worker:
     """Run a function in the background."""
     worker = threading.Thread(target=function, args=arguments, name=name, daemon=True)

@@ -6,6 +6,9 @@
 - `Limit`: set how long one exchange may take; gives back None.
 - `Check`: see, without waiting, that the peer has not closed the socket; gives back None.
 - `Sleep`: wait; gives back None.
+- `GetWaiter`: gives back the runner's `Waiter`.
+- `Wait`: as `Sleep`, but the `Waiter` can end it sooner.
+- `FetchPassword`: call the program's function for the password of the next `Open`; gives back None.
 - `Call`: call a function that may block, with asyncio in a thread; gives back None.
 - `Race`: run flows side by side, each with a socket of its own; gives back a `RaceResult`.
 - `Aside`: run a flow on another socket, and close that; gives back what the flow returns.
@@ -17,9 +20,9 @@ socket, `Timeout` for a limit that passed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Hashable
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from dqlite_dbapi.errors import Error, Timeout
 
@@ -67,6 +70,31 @@ class Sleep:
     """Wait for `seconds`."""
 
     seconds: float
+
+
+@dataclass(frozen=True)
+class Wait:
+    """Wait for at most `seconds`; it may end early without a reason."""
+
+    seconds: float
+
+
+class Waiter(NamedTuple):
+    """What flows need to know of their runners to wait for each other."""
+
+    wake: Callable[[], None]  #: ends the `Wait` that the flow is in, or is about to yield
+    scheduler: Hashable  #: flows can only wait for those with the same one, such as an event loop
+    thread: int | None  #: the thread or greenlet that a `Wait` blocks, if any
+
+
+@dataclass(frozen=True)
+class GetWaiter:
+    """Ask for the runner's `Waiter`."""
+
+
+@dataclass(frozen=True)
+class FetchPassword:
+    """Get the password for the next `Open` now, since the program's function may take long."""
 
 
 @dataclass(frozen=True)
@@ -119,7 +147,10 @@ class Watch:
 
 #: Seconds between two looks of a runner at a connection that is silent.
 SILENCE = 1.0
-Effect: TypeAlias = bytes | Into | Open | Limit | Check | Sleep | Call | Race | Aside | Watch
+Effect: TypeAlias = (
+    bytes | Into | Open | Limit | Check | Sleep | Wait | GetWaiter | FetchPassword | Call | Race
+    | Aside | Watch
+)  # fmt: skip
 Flow: TypeAlias = Generator[Effect, Any, T]
 
 

@@ -1,7 +1,9 @@
 """Finding the leader: the last known one first, then all members side by side.
 
 A member is believed only when it answers a leader-only request itself. Every member that is
-raced asks again by itself every 50 to 100 ms, so that one that hangs delays none of the others.
+raced is asked again every 50 to 100 ms, on a connection of its own that stays open, so that one
+that hangs delays none of the others. Of a process's connections, one searches for all
+(`connect_queue`).
 Standbys know no leader, but list the other members, which then take part in the race.
 
 A client stays with the cluster that it knows; another one's leader is believed only if that has
@@ -13,10 +15,10 @@ first may have yet to learn of a change, or belong to another cluster.
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Protocol
 
 from dqlite_dbapi.errors import (
     LOGIN_LATER,
@@ -26,6 +28,7 @@ from dqlite_dbapi.errors import (
     TOO_MANY_DATABASES,
     AuthenticationError,
     CertificateError,
+    ClusterConflict,
     ConnectionLost,
     Error,
     Interrupted,
@@ -36,10 +39,13 @@ from dqlite_dbapi.errors import (
     Timeout,
 )
 from dqlite_dbapi.protocol.backoff import delays
+from dqlite_dbapi.protocol.connect_queue import Group, Ticket
 from dqlite_dbapi.protocol.effects import Flow, Limit, Open, Race, Sleep, Watch
 from dqlite_dbapi.protocol.health import are_strangers
-from dqlite_dbapi.protocol.second_cluster import require_one_cluster
+from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.second_cluster import LONGEST, require_one_cluster
 from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.protocol.successor import SuccessorSearch
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 
@@ -47,7 +53,7 @@ from dqlite_dbapi.wire.responses import ListedMember
 FIRST_ATTEMPT = 0.5
 #: If no address could ever be reached, the search ends after this many seconds.
 HOPELESS = 1.5
-#: A raced member has this many seconds for one attempt.
+#: A raced member has this many seconds for one attempt; for a login after a timeout, twice as many.
 RACED_ATTEMPT = 3.0
 #: The known cluster has this many seconds to find a leader before another one is believed, and so
 #: many to answer at all.
@@ -63,29 +69,34 @@ SECOND_OPINION = 1.0
 CATCH_UP, _BETWEEN_LOGINS = 3.0, 0.5
 _REFUSALS = AuthenticationError, CertificateError
 _GLIMPSE = 0.01  # seconds between two looks at how the other members have answered
-#: Seconds for a member to say who leads, while another one is silent.
-_GLANCE = 0.3
+#: A connection to an address that is not a member's own is kept for as long as the search had
+#: lasted before, up to so many seconds.
+_MAX_ALIAS_AGE = 3.0
 
 
-class MemberView(Protocol):
-    """What the search needs of a node store."""
+class _Link:
+    """The connection of a flow's last attempt. Asking on it again saves a handshake and a login."""
 
-    members: tuple[ListedMember, ...]
+    session: Session | None = None
+    expires = -math.inf  #: unless its address is the member's own
 
-    def candidates(self) -> tuple[str, ...]:
-        """Addresses to ask, the likeliest leader first."""
-
-    def learn(self, session: Session) -> None:
-        """Take over what a session to a leader told about the cluster."""
-
-    def forget(self, address: str, *, is_slow: bool = False) -> None:
-        """Stop asking `address` first; ask it last of all if it `is_slow`."""
+    def take(self, address: str, now: float) -> Session | None:
+        """Return the session if it serves for another attempt at `address`; else forget it."""
+        session = self.session
+        if session is not None and session.address == address and session.may_open_again:
+            # Through a load balancer or a name of several hosts, the next one may reach the leader.
+            is_own = not session.is_stale and address in (each.address for each in session.members)
+            if is_own or (not session.leader and now < self.expires):
+                return session
+        self.session = None
+        return None
 
 
 class LeaderSearch:
     """Searches for the leader of one cluster; `opening` greets a member in a new session.
 
-    `hint`: advice for the case that no address can be reached.
+    `hint`: advice for the case that no address can be reached. `group`: the connections with which
+    to share the search. Administration has none, since it may be what they are waiting for.
     """
 
     def __init__(
@@ -95,7 +106,10 @@ class LeaderSearch:
         clock: Callable[[], float],
         random: Callable[[], float],
         hint: str | None = None,
+        *,
+        group: Group | None = None,
     ) -> None:
+        self._group, self._ticket = group, Ticket(clock)
         self._hint = hint
         self._view = view
         self._opening = opening
@@ -109,6 +123,7 @@ class LeaderSearch:
         self._has_contact = False  # whether any address was ever reached
         self._outcomes: dict[str, Error] = {}  # of the last attempt at each address, in this search
         self._admitting: set[str] = set()  # the members that have let the client in
+        self._leads = ""  # the member that seems to lead, but has not opened the database
 
     def find(self, deadline: float, limit: float) -> Flow[Session]:
         """Return a READY session to the leader, its exchanges limited to `limit` seconds.
@@ -117,33 +132,73 @@ class LeaderSearch:
         addresses lead to two clusters, and the known one is not the one that was found. Without a
         wait: `AuthenticationError`, `PermissionDenied`, and `NoLeader` for a refused certificate.
         """
-        first = self._view.candidates()[0]
+        ticket = self._ticket = Ticket(self._clock)
         self._race_began = math.inf
-        self._known = self._told = self._view.members
-        self._has_answer = False
-        self._has_contact = bool(self._known)
-        self._outcomes, self._admitting = {}, set()
         try:
-            patience = min(FIRST_ATTEMPT, self._remaining(deadline))
-            session = yield from self._attempt(first, patience, follow=frozenset())
-        except Error as error:
-            if isinstance(error, Interrupted) or _is_final(error):
-                raise
-            if isinstance(error, _REFUSALS):
-                self._outcomes[error.address or first] = error
-            self._race_began = self._clock()
-            self._view.forget(first, is_slow=isinstance(error, Timeout))
-            session = yield from self._race((*self._view.candidates(), *_named(error)), deadline)
-        addresses = self._view.candidates()
-        is_new = not self._known or are_strangers(self._known, session.members)
-        if is_new and session.members and len(addresses) > 1:
-            yield from require_one_cluster(session, addresses, self._took, self._clock)
-        self._view.learn(session)
+            yield from ticket.join(self._group)
+            session = yield from self._connect(deadline)
+            addresses = self._view.candidates()
+            is_new = not self._known or are_strangers(self._known, session.members)
+            if is_new and session.members and len(addresses) > 1:
+                ticket.renew(2 * LONGEST)
+                yield from require_one_cluster(session, addresses, self._took, self._clock)
+            self._view.learn(session)
+            ticket.queue.successes += 1
+            ticket.queue.explain = None
+        except (NoLeader, AuthenticationError, ClusterConflict) as error:
+            if self._clock() < deadline and not _is_final(error):  # else the next one takes over
+                ticket.share(error)
+            raise
+        finally:
+            ticket.leave()
         session.patience = limit
         yield Limit(limit)
         if session.leader:
-            yield Watch(partial(find_successor, session, self._view, self._clock))
+            yield Watch(SuccessorSearch(session, self._view, self._clock, self._group).check)
         return session
+
+    def _connect(self, deadline: float) -> Flow[Session]:
+        """Ask the likeliest leader in turn. If that fails, search, or wait for the one who does."""
+        ticket, view = self._ticket, self._view
+        queue = ticket.queue
+        while (yield from ticket.wait(deadline, lambda: not view.leader)):
+            first, successes = view.candidates()[0], queue.successes
+            self._known = self._told = view.members
+            self._has_answer, self._has_contact = False, bool(self._known)
+            self._outcomes, self._admitting, self._leads = {}, set(), ""
+            # A busy member gets longer: giving up a login that is only queued there adds another.
+            patience = min(max(FIRST_ATTEMPT, 4 * queue.login_time), RACED_ATTEMPT)
+            try:
+                patience = min(patience, self._remaining(deadline))
+                return (yield from self._attempt(first, patience, frozenset(), _Link()))
+            except Error as error:
+                if isinstance(error, Interrupted) or _is_final(error):
+                    raise
+                is_refusal = isinstance(error, _REFUSALS)
+                is_outdated = queue.successes != successes and not is_refusal
+                if ticket.is_searcher or (not is_outdated and ticket.begin_search()):
+                    return (yield from self._search(first, error, deadline))
+            if self._clock() >= deadline:
+                break
+        raise copy.copy((queue.explain or self._queue_timeout)())
+
+    def _search(self, first: str, error: Error, deadline: float) -> Flow[Session]:
+        """Ask all members, after the attempt at `first` has failed with `error`."""
+        if isinstance(error, _REFUSALS):
+            self._outcomes[error.address or first] = error
+        elif first != self._leads:
+            self._view.forget(first, is_slow=isinstance(error, Timeout))
+        if self._ticket in self._ticket.queue.searchers:
+            self._ticket.queue.explain = lambda: self._failure({first: error, **self._outcomes})
+        self._race_began = self._clock()
+        return self._race((*self._view.candidates(), *_named(error)), deadline)
+
+    def _queue_timeout(self) -> Error:
+        return NoLeader(
+            f"no leader found: {self._view.candidates()[0]}: timed out while other connections of"
+            " this process were connecting",
+            hint="open fewer connections at once, or raise `connect_timeout` and `timeout`",
+        )
 
     def _race(self, known: tuple[str, ...], deadline: float) -> Flow[Session]:
         """Ask the `known` addresses and all listed members side by side."""
@@ -191,15 +246,17 @@ class LeaderSearch:
         """
         pauses = delays(0.05, 0.1, self._random)
         reason: Error | None = None
+        link, is_secured = _Link(), self._group is not None and self._group.is_secured
         while True:
             last = self._outcomes.get(address)
             if isinstance(last, _REFUSALS) and not (
                 yield from self._await_change(last, deadline, racing)
             ):
                 return refusal_among(self._outcomes.values()) or last
-            patience = min(RACED_ATTEMPT, self._remaining(deadline))
+            is_busy = is_secured and isinstance(last, Timeout)
+            patience = min(RACED_ATTEMPT * (2 if is_busy else 1), self._remaining(deadline))
             try:
-                return (yield from self._attempt(address, patience, follow=racing))
+                return (yield from self._attempt(address, patience, racing, link))
             except Error as error:
                 if _is_final(error):
                     return error
@@ -207,14 +264,15 @@ class LeaderSearch:
                 if isinstance(error, _REFUSALS) and self._clock() < deadline:
                     continue
                 # The last attempt may have had no time: then the one before it tells more.
-                had_time = patience == RACED_ATTEMPT or not isinstance(error, Timeout)
+                had_time = patience >= RACED_ATTEMPT or not isinstance(error, Timeout)
                 reason = error if reason is None or had_time else reason
                 is_hopeless = not self._has_contact and self._clock() > self._race_began + HOPELESS
                 if not error.is_retryable or is_hopeless or self._clock() >= deadline:
                     raise reason from None
                 if not racing.issuperset(self._listed()):
                     return self._listed()
-                yield Sleep(min(next(pauses), self._remaining(deadline)))
+                pause = _BETWEEN_LOGINS if error.code == LOGIN_LATER else next(pauses)
+                yield Sleep(min(pause, self._remaining(deadline)))
 
     def _await_change(self, refusal: Error, deadline: float, racing: frozenset[str]) -> Flow[bool]:
         """Wait until a member that has refused is worth asking again; False if it never is."""
@@ -234,7 +292,9 @@ class LeaderSearch:
         refusals = sum(isinstance(each, _REFUSALS) for each in tuple(self._outcomes.values()))
         return refusals > len(self._admitting)
 
-    def _attempt(self, address: str, patience: float, follow: frozenset[str]) -> Flow[Session]:
+    def _attempt(
+        self, address: str, patience: float, follow: frozenset[str], link: _Link
+    ) -> Flow[Session]:
         """Open a session at `address` or at the leader it names, unless that is in `follow`.
 
         A redirect to a racing member is left to that member's own pursuit.
@@ -242,19 +302,10 @@ class LeaderSearch:
         tried: set[str] = set()
         while True:
             tried.add(address)
-            session, began = Session(address, self._clock, patience), self._clock()
-            try:
-                session.is_stale = yield Open(address, patience)
-            except Timeout:
-                self._has_contact = True  # a host that is slow, or has not started yet
-                raise
-            self._has_contact = True
+            began = self._clock()
+            session = yield from self._reach(address, patience, link)
             try:
                 yield from self._opening(session)
-            except NotSupportedError as error:
-                if error.code != NOT_AUTHORISED:
-                    raise
-                raise _as_no_leader(error) from None
             except NotLeader:
                 self._admitting.add(address)
                 self._refuse_reused(session)
@@ -263,12 +314,48 @@ class LeaderSearch:
                 if not target or target in tried or target in follow or len(tried) > _MAX_HOPS:
                     raise
                 address = target
+            except Error as error:
+                if session.leader and _is_about_database(error):
+                    self._step_aside(session)
+                if isinstance(error, NotSupportedError) and error.code == NOT_AUTHORISED:
+                    raise _as_no_leader(error) from None
+                raise
             else:
                 self._refuse_reused(session)
                 if self._is_stranger(session):
                     raise NotLeader("it leads another cluster", address=address)
                 self._took = self._clock() - began
                 return session
+
+    def _reach(self, address: str, patience: float, link: _Link) -> Flow[Session]:
+        """Return a session to greet the member in: that of `link`, or on a new connection."""
+        self._ticket.renew(patience)
+        began = self._clock()
+        if session := link.take(address, began):
+            session.patience = patience
+            yield Limit(patience)
+            return session
+        session = Session(address, self._clock, patience)
+        try:
+            session.is_stale = yield Open(address, patience)
+        except Error as error:
+            # A host that is slow or has not started yet, or a member that waits for its users.
+            if isinstance(error, Timeout) or error.code == LOGIN_LATER:
+                self._has_contact = True
+            raise
+        self._has_contact = True
+        self._ticket.end_login(self._clock() - began)
+        self._ticket.renew(patience)
+        link.session, link.expires = session, began + min(began - self._race_began, _MAX_ALIAS_AGE)
+        return session
+
+    def _step_aside(self, session: Session) -> None:
+        """Go on alone, so that trouble with one database does not hold up the whole queue."""
+        if self._group is not None and not are_strangers(self._known, session.members):
+            self._leads = session.address
+            if not self._view.leader:
+                self._view.prefer(session.address)
+            self._ticket.leave()
 
     def _refuse_reused(self, session: Session) -> None:
         """Never follow another cluster that was reached at the old address of a host name."""
@@ -308,35 +395,10 @@ def _is_final(error: Error) -> bool:
     return error.code in _FINAL or isinstance(error, NoPassword)
 
 
-def find_successor(silent: Session, view: MemberView, clock: Callable[[], float]) -> Flow[None]:
-    """Raise `ConnectionLost` if the member of the session `silent` hangs, and another one leads.
-
-    A machine that has lost its power or its network closes no connection. But a member that answers
-    others is only busy, and ends a long SELECT even if it leads no more.
-    """
-    for member in view.members:
-        if member.role != Role.VOTER or member.address == silent.leader:
-            continue
-        leader = yield from _leader_of(member.address, clock)
-        if leader == silent.leader:  # a follower hears from it several times a second
-            return
-        if leader == member.address:
-            if (yield from _leader_of(silent.address, clock)) is not None:
-                return
-            view.forget(silent.address, is_slow=True)
-            reason = f"the member does not answer, and {leader} is the leader now"
-            raise ConnectionLost(reason, address=silent.address)
-
-
-def _leader_of(address: str, clock: Callable[[], float]) -> Flow[str | None]:
-    """Return the leader that a member names, "" for none; None if it does not answer soon."""
-    session = Session(address, clock, _GLANCE)
-    try:
-        yield Open(address, _GLANCE)
-        yield from session.open(None, lists=False)
-    except Error:
-        return None
-    return session.leader
+def _is_about_database(error: Error) -> bool:
+    """Whether a member that has answered the greeting may well open another database."""
+    is_refusal = error.code is not None and not isinstance(error, ConnectionLost)
+    return is_refusal or isinstance(error, Timeout)
 
 
 def _named(error: Error) -> tuple[str, ...]:

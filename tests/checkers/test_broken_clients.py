@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
-from dqlite_dbapi.protocol import leader_search
+from dqlite_dbapi.protocol.successor import SuccessorSearch
 from dqlite_node import LocalCluster, Node
 from tests.faults.matrix.history import OK
 from tests.faults.matrix.workloads import WORKLOADS, Target
@@ -212,7 +212,7 @@ def test_a_client_that_believes_a_deposed_leader_is_found(depose, monkeypatch):
     def trusts(*_):  # instead of asking the others whether one of them leads
         yield from ()
 
-    monkeypatch.setattr(leader_search, "find_successor", trusts)
+    monkeypatch.setattr(SuccessorSearch, "check", trusts)
     found = set()
     for _ in range(TRIALS):
         found |= {name for name, verdict in depose("leader").items() if verdict.anomalies}

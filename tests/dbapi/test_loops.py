@@ -10,8 +10,8 @@ import pytest
 from dqlite_dbapi import ConnectionLost, InterfaceError
 from dqlite_dbapi.aio import connect
 from dqlite_dbapi.network import async_io
-from dqlite_dbapi.protocol import leader_search
 from dqlite_dbapi.protocol.effects import Sleep
+from dqlite_dbapi.protocol.successor import SuccessorSearch
 from tests.support.twins import Watchless
 
 pytestmark = pytest.mark.slow
@@ -74,7 +74,7 @@ def test_a_look_for_another_leader_ends_with_the_answer(single, database, monkey
         looks.append(None)
         yield Sleep(60)
 
-    monkeypatch.setattr(leader_search, "find_successor", look)
+    monkeypatch.setattr(SuccessorSearch, "check", look)
     monkeypatch.setattr(async_io, "SILENCE", 0.01)
     numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 2000000)"
 

@@ -9,9 +9,10 @@ from typing import Any
 from dqlite_dbapi.errors import ConnectionLost, Error, Timeout
 from dqlite_dbapi.protocol.effects import Aside, Limit, Open, Race, RaceResult, Sleep, Watch
 from dqlite_dbapi.wire.constants import Request
-from dqlite_dbapi.wire.requests import HANDSHAKE, encode
+from dqlite_dbapi.wire.requests import encode
 
 NOT_LEADER = 10250
+LEADER = encode(Request.LEADER, ord("\n"))
 CLUSTER = encode(Request.CLUSTER, 1)
 OPENED = struct.pack("<IBBH", 1, 4, 0, 0) + bytes(8)  #: The response to OPEN.
 
@@ -117,7 +118,7 @@ class ScriptedCluster:
     def answers(self, address: str, messages: bytes = CLUSTER) -> bytes:
         """Return the responses of the member at `address` to the first messages of a connection."""
         named = self.members[address]
-        if messages.startswith(HANDSHAKE) and b"dqlite_member" not in messages:
+        if LEADER in messages and b"dqlite_member" not in messages:
             return _greeting(named, messages)
         if named != address:
             return refusals(named, messages)

@@ -8,8 +8,9 @@ import pytest
 
 from dqlite_dbapi.errors import ConnectionLost, NoLeader, OperationalError
 from dqlite_dbapi.nodestore import MemoryNodeStore
-from dqlite_dbapi.protocol.leader_search import LeaderSearch, find_successor
+from dqlite_dbapi.protocol.leader_search import LeaderSearch
 from dqlite_dbapi.protocol.session import Session, SessionState
+from dqlite_dbapi.protocol.successor import SuccessorSearch
 from dqlite_dbapi.wire.responses import ListedMember
 from tests.support.flows import ScriptedCluster
 
@@ -89,7 +90,7 @@ def test_a_silent_leader_is_given_up_once_another_one_leads(others, itself, is_l
         pytest.raises(ConnectionLost, match="b:1 is the leader") if is_lost else nullcontext()
     )
     with expected:
-        cluster.run(find_successor(silent, store, cluster.clock))
+        cluster.run(SuccessorSearch(silent, store, cluster.clock).check())
 
 
 @pytest.mark.parametrize(

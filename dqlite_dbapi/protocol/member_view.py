@@ -1,0 +1,30 @@
+"""What flows know of a cluster's members; `nodestore` has the implementations."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.wire.responses import ListedMember
+
+
+class MemberView(Protocol):
+    """What a search needs of a node store."""
+
+    members: tuple[ListedMember, ...]
+
+    @property
+    def leader(self) -> str:
+        """The address of the last known leader, or ""."""
+
+    def prefer(self, address: str) -> None:
+        """Ask `address` first."""
+
+    def candidates(self) -> tuple[str, ...]:
+        """Addresses to ask, the likeliest leader first."""
+
+    def learn(self, session: Session) -> None:
+        """Take over what a session to a leader told about the cluster."""
+
+    def forget(self, address: str, *, is_slow: bool = False) -> None:
+        """Stop asking `address` first; ask it last of all if it `is_slow`."""

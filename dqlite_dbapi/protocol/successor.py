@@ -1,0 +1,100 @@
+"""Finds out whether a leader that does not answer has a successor.
+
+A machine that has lost its power or its network closes no connection. But a member that answers
+others is only busy, and ends a long SELECT even if it leads no more.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from weakref import WeakValueDictionary
+
+from dqlite_dbapi.errors import ConnectionLost, Error, Timeout
+from dqlite_dbapi.protocol.connect_queue import Group, Ticket
+from dqlite_dbapi.protocol.effects import SILENCE, Flow, Open
+from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.wire.constants import Role
+
+#: Seconds for a member to say who leads; and for a follower at which all clients log in at once.
+_TIMEOUT, _LOGIN_TIMEOUT = 0.3, 1.0
+_MAX_AGE = 0.2  # seconds for which the result "no successor" is used
+_MAX_WAIT = 3.0  # seconds for another connection's search
+
+
+@dataclass
+class _Result:
+    successor: str = ""
+    expires: float = -math.inf
+
+
+#: By group and leader, for as long as a connection to that leader exists.
+_results: WeakValueDictionary[Hashable, _Result] = WeakValueDictionary()
+
+
+class SuccessorSearch:
+    """Watches over the leader of `session`. In a `group`, one connection searches for all."""
+
+    def __init__(
+        self,
+        session: Session,
+        view: MemberView,
+        clock: Callable[[], float],
+        group: Group | None = None,
+    ) -> None:
+        self._silent, self._view, self._clock = session, view, clock
+        self._timeout = _LOGIN_TIMEOUT if group and group.is_secured else _TIMEOUT
+        self._group = Group((group.key, session.address)) if group else None
+        self._result = _results.setdefault(self._group, _Result()) if group else _Result()
+
+    def check(self) -> Flow[None]:
+        """Raise `ConnectionLost` if the member hangs, and another one leads."""
+        result, began, ticket = self._result, self._clock(), Ticket(self._clock)
+        try:
+            yield from ticket.join(self._group)
+            if not (yield from ticket.wait(began + _MAX_WAIT, lambda: result.expires < began)):
+                return
+            if result.expires < began:
+                ticket.renew(_MAX_WAIT)
+                result.successor = yield from self._find()
+                # A successor counts for all connections that were waiting when it was found.
+                result.expires = self._clock() + (SILENCE if result.successor else _MAX_AGE)
+        finally:
+            ticket.leave()
+        if successor := result.successor:
+            reason = f"the member does not answer, and {successor} is the leader now"
+            raise ConnectionLost(reason, address=self._silent.address)
+
+    def _find(self) -> Flow[str]:
+        """Return the address of the successor, or ""."""
+        silent, view = self._silent, self._view
+        voters = {each.address for each in view.members if each.role == Role.VOTER}
+        others = [each for each in view.candidates() if each in voters and each != silent.leader]
+        while others:
+            address = others.pop(0)
+            leader = yield from self._leader_of(address, self._timeout)
+            if leader == silent.leader:  # a follower hears from it several times a second
+                break
+            if leader == address:
+                if (yield from self._leader_of(silent.address, _TIMEOUT)) is not None:
+                    break
+                view.forget(silent.address, is_slow=True)
+                view.prefer(address)
+                return address
+            if leader in others:
+                others.sort(key=leader.__ne__)
+        return ""
+
+    def _leader_of(self, address: str, timeout: float) -> Flow[str | None]:
+        """Return the leader that a member names, "" for none; None if it does not answer."""
+        session = Session(address, self._clock, timeout)
+        try:
+            yield Open(address, timeout)
+            yield from session.open(None, lists=False)
+        except Error as error:
+            if isinstance(error, Timeout) and address != self._view.leader:
+                self._view.forget(address, is_slow=True)
+            return None
+        return session.leader
