@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Generator
-from functools import cache, lru_cache
+from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
@@ -23,6 +23,7 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.protocol.effects import timed_out
 from dqlite_dbapi.util.escaping import printable, shortened
+from dqlite_dbapi.util.forks import once
 from dqlite_dbapi.util.redaction import HIDDEN
 from dqlite_dbapi.wire.constants import WORD, Request, Response
 from dqlite_dbapi.wire.requests import HEADER, encode
@@ -164,7 +165,7 @@ def _answer(data: bytes, user: str, address: str, hint: str) -> str | None:
     )
 
 
-@cache
+@once
 def load_scram() -> Any:
     """Return scramp: if possible a copy of it that remembers the keys that it has derived.
 

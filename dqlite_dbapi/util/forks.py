@@ -9,7 +9,10 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
+from functools import cache, wraps
+from typing import TypeVar
 
+T = TypeVar("T")
 _handlers: list[Callable[[], None]] = []
 _process = os.getpid()
 #: By process, since a thread of the parent may have held the parent's lock at the fork.
@@ -27,6 +30,21 @@ def notice_fork() -> None:
         with _locks.setdefault(os.getpid(), threading.RLock()):
             if _process != os.getpid():
                 _call_handlers()
+
+
+def once(function: Callable[[], T]) -> Callable[[], T]:
+    """As `functools.cache`, but threads that call at the same time wait for the first one."""
+    cached = cache(function)
+    locks: dict[int, threading.RLock] = {}  # by process, as `_locks`
+
+    @wraps(function)
+    def call() -> T:
+        if cached.cache_info().currsize:
+            return cached()
+        with locks.setdefault(os.getpid(), threading.RLock()):
+            return cached()
+
+    return call
 
 
 def _call_handlers() -> None:
