@@ -1,0 +1,160 @@
+"""Connections of one process wait for each other's search, on secured members; both drivers."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+
+import dqlite_dbapi
+import dqlite_dbapi.aio
+from dqlite_dbapi import Client
+from dqlite_dbapi.protocol import connect_queue, leader_search, login
+from dqlite_dbapi.protocol.session import Session
+from dqlite_node import LocalCluster
+from tests.support.logins import NEW
+from tests.support.pools import wait_until
+
+pytestmark = pytest.mark.slow
+
+PASSWORD = "the password of the user web"
+
+
+@pytest.fixture(scope="module")
+def pair():
+    """Two voters: without either one, the other knows no leader."""
+    with LocalCluster(2, secret=NEW, network_latency_ms=30) as cluster:
+        with Client(cluster.addresses, secret=NEW, timeout=60) as client:
+            client.add_user("web", PASSWORD)
+        yield cluster
+
+
+@pytest.fixture
+def options(pair, monkeypatch):
+    """Those of `connect`. No attempt times out when the machine stalls, and no lease expires."""
+    monkeypatch.setattr(connect_queue, "GRACE", 600)
+    monkeypatch.setattr(leader_search, "FIRST_ATTEMPT", 60)
+    monkeypatch.setattr(leader_search, "RACED_ATTEMPT", 60)
+    limits = {"connect_timeout": 60, "timeout": 60}
+    return {"target": pair.addresses, "user": "web", "password": PASSWORD, **limits}
+
+
+def record(monkeypatch, owner, name):
+    """Return a list that gets the arguments of each call."""
+    calls, function = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *a, **k: calls.append(a) or function(*a, **k))
+    return calls
+
+
+def test_waiting_connections_do_not_log_in(pair, options, driver_connect, monkeypatch):
+    with ExitStack() as stack, ThreadPoolExecutor(16) as threads:
+        opened = [stack.enter_context(closing(driver_connect(**options))) for _ in range(16)]
+        for db in opened:
+            db.execute("PRAGMA cache_size = 123")
+        pair.kill(0)
+        pair.kill(1)
+        pair.restart(0)
+        logins = record(monkeypatch, login, "log_in")
+        questions = record(monkeypatch, Session, "open")
+        rows = threads.map(lambda db: db.execute("PRAGMA cache_size").fetchall(), opened)
+        try:
+            wait_until(lambda: len(questions) > len(logins) + 5)
+            assert len(logins) < len(opened)
+        finally:
+            pair.heal(60)
+        assert list(rows) == [[(123,)]] * 16
+
+
+def test_password_functions_run_side_by_side(options, monkeypatch):
+    monkeypatch.setattr(connect_queue, "INITIAL_WINDOW", 1)
+    called, all_called = [], threading.Event()
+
+    def password():
+        called.append(None)
+        if len(called) >= 8:
+            all_called.set()
+        return PASSWORD if all_called.wait(30) else ""
+
+    def read(_):
+        with closing(dqlite_dbapi.connect(**options | {"password": password})) as db:
+            return db.execute("SELECT 1").fetchone()
+
+    with ThreadPoolExecutor(8) as threads:
+        assert list(threads.map(read, range(8))) == [(1,)] * 8
+
+
+def test_tasks_hold_up_neither_a_blocking_call_nor_others_when_cancelled(options):
+    async def connect():
+        await (await dqlite_dbapi.aio.connect(**options)).close()
+
+    async def main():
+        *first, last = [asyncio.create_task(connect()) for _ in range(8)]
+        await asyncio.sleep(0)
+        dqlite_dbapi.connect(**options).close()
+        for task in first:
+            task.cancel()
+        await last
+        return [task.cancelled() for task in first]
+
+    assert asyncio.run(main()) == [True] * 7
+
+
+PROGRAM = """
+import sys
+if sys.argv[1] == "gevent":
+    from gevent import monkey
+    monkey.patch_all()
+import os, threading, time
+import dqlite_dbapi
+from dqlite_dbapi.network import dialing
+from dqlite_dbapi.protocol import connect_queue
+
+connect_queue.GRACE = 600
+dial, dialled, rows, may_dial = dialing.connect, [], [], threading.Event()
+
+def read():
+    rows.extend(dqlite_dbapi.connect(**{options!r}).execute("SELECT 1"))
+
+def interrupt(*_):
+    raise KeyboardInterrupt
+
+def hang(*arguments):
+    dialled.append(None)
+    may_dial.wait()
+    return dial(*arguments)
+
+dialing.connect = interrupt
+try:
+    read()
+except KeyboardInterrupt as error:
+    kept = error
+dialing.connect = hang
+threads = [threading.Thread(target=read, daemon=True) for _ in range(8)]
+for each in threads:
+    each.start()
+while not dialled or sum(len(each.tickets) for each in connect_queue._queues.values()) < 8:
+    time.sleep(0.01)
+print(len(dialled), flush=True)
+if sys.argv[1] == "fork":
+    if not os.fork():
+        dialing.connect = dial
+        read()
+        os._exit(0)
+    assert os.wait()[1] == 0
+may_dial.set()
+for each in threads:
+    each.join()
+print(len(rows))
+"""
+
+
+@pytest.mark.parametrize("kind", ["fork", pytest.param("gevent", marks=pytest.mark.programs)])
+def test_one_searches_after_ctrl_c_and_a_child_does_not_wait_for_it(options, kind):
+    line = [sys.executable, "-c", PROGRAM.format(options=options), kind]
+    done = subprocess.run(line, capture_output=True, text=True, timeout=90, check=False)
+    assert done.stdout.split() == ["1", "8"], done.stderr
