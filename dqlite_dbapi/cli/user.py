@@ -169,7 +169,7 @@ def change(
 ) -> None:
     """Change a user's role or databases.
 
-    The user's open connections are closed.
+    Connections are closed if the user loses access, or stops being a reader.
     """
     with Client(url) as client:
         client.change_user(

@@ -37,6 +37,7 @@ _WITH_ONE_PORT = re.compile(r"([^:]+):([0-9]+)")
 #: What a name has if something else follows a URL: a line end, a comment, an option, or what
 #: stands around it in a text, such as a quotation mark or an invisible blank of a web page.
 _NO_NAME = re.compile(r"[\x00-\x1f\x7f]|^\s|\s#|&\w+=|[\s/\"'`>,;\u200b\u2060\ufeff]$")
+_ESCAPE = "in a password or a name, write / as %2F, ? as %3F, @ as %40 and % as %25"
 
 
 class UrlParts(NamedTuple):
@@ -89,10 +90,7 @@ def split_url(text: str) -> UrlParts:
     else:
         is_cut = "@" in path + query and not all(map(_is_address, _addresses(hosts, port)))
     if is_cut:
-        raise InterfaceError(
-            "the URL has no valid address before its database",
-            hint="in a password or a name, write / as %2F, ? as %3F, @ as %40 and % as %25",
-        )
+        raise InterfaceError("the URL has no valid address before its database", hint=_ESCAPE)
     check_url_name(path)
     return UrlParts(scheme, user, password, hosts, port, unquote(path), items)
 
@@ -116,6 +114,9 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
     may name its database with `?database=`, and may not repeat an option.
     """
     query = dict(url.query)
+    if "@" in str(query) and not all(re.fullmatch(r"[\w-]+", name) for name in query):
+        # The error for an unknown option would quote a piece of the password.
+        raise InterfaceError("the URL has an invalid option, or a ? in its password", hint=_ESCAPE)
     addresses = _addresses(url.hosts, url.port)
     for hosts in query.pop("host", ()):
         addresses += split_list(hosts)

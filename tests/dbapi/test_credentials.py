@@ -14,7 +14,7 @@ import scramp
 
 from dqlite_dbapi import InterfaceError, parse_options
 from dqlite_dbapi.credentials import Credentials, Secrets
-from dqlite_dbapi.protocol import login
+from dqlite_dbapi.protocol import login, users
 from dqlite_dbapi.tls import from_options
 from dqlite_dbapi.util.redaction import shown_url
 
@@ -75,6 +75,7 @@ def test_the_environment_gives_what_is_missing(monkeypatch):
         ("dqlite://ann:hush/hush@h/db", "%2F"),
         ("dqlite://ann:hush?hush@h/db", "%3F"),
         ("dqlite://ann:hush@hush/hush@h/db", "%40"),
+        ("dqlite://ann:a@b/c?hush#e%f:g=h@h/db", "%3F"),
         ("dqlite://ann:hush@h:port/db", "not an address"),
         ("dqlite:/ann:hush@h/db", "not an address"),
         ("dqlite//ann:hush@h/db", "not an address"),
@@ -141,6 +142,73 @@ def test_the_line_open_does_not_switch_off_tls_that_was_asked_for(options):
 def test_a_function_that_gives_no_password(driver_connect, function, problem):
     with pytest.raises(InterfaceError, match=problem):
         driver_connect("@nobody-listens", user="ann", password=function)
+
+
+def test_new_connections_use_the_last_result_of_a_failing_function():
+    function = [OLD].pop
+    first, second, other = (
+        Credentials(parse_options("h:1", user=user, password=function))
+        for user in ("ann", "ann", "bob")
+    )
+    first.take(function())
+    assert second.last_good(OSError()) == OLD
+    with pytest.raises(InterfaceError, match="has raised OSError"):
+        other.last_good(OSError())
+
+
+def test_a_line_end_after_a_password_is_ignored(monkeypatch):
+    monkeypatch.setenv("DQLITE_PASSWORD", "with a blank \r\n")
+    assert Credentials(parse_options("dqlite://ann@h/db")).password() == "with a blank "
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        (f"# geändert\n{'#' * 40}\n{NEW}\n #{OLD}\n# {OLD}\n#open", (NEW,)),
+        (f"{NEW}  # not open, was {OLD}", (NEW,)),
+        (f"\n#{OLD}\n\n", (f"#{OLD}",)),
+        (f"open\n#{OLD}", ("open", f"#{OLD}")),
+        (f"#{OLD} {NEW}", (f"#{OLD}", NEW)),
+        (f"{NEW} #{OLD}", (NEW, f"#{OLD}")),
+    ],
+)
+def test_comments_among_secrets(text, found):
+    assert Secrets(text).read() == found
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        (f"# {OLD}", "is missing"),
+        (f"# ours\n#{OLD}", "if a secret begins with #"),
+        (f"{OLD}\nrest==", "line 2 of the secret has fewer"),
+    ],
+)
+def test_unusable_secrets(text, problem):
+    with pytest.raises(InterfaceError) as caught:
+        Secrets(text).read()
+    assert problem in str(caught.value)
+    assert OLD not in str(caught.value)
+
+
+@pytest.mark.parametrize("password", ["\u00ad" * 16, f"{OLD}\u32ff", f"{OLD}\u20b9"])
+def test_new_passwords_are_checked_as_a_login_sees_them(password):
+    with pytest.raises(InterfaceError, match="characters"):
+        users.addition("ann", users.new_password(password), "client", None)
+
+
+def test_a_rotation_derives_with_the_iterations_of_the_row():
+    row = users.Row("ann", "client", "[]", "00" * 16, 5000, "", None)
+    row = users.rotation("ann", NEW, keep_old=False)(row, False)
+    _, *keys, count = scramp.ScramMechanism().make_auth_info(NEW, 5000, bytes(16))
+    assert (row.keys, row.iterations) == (b"".join(keys).hex(), int(count))
+
+
+def test_an_extension_in_the_challenge_is_ignored():
+    flow = login.log_in("ann", OLD, b"certificate", "h:1", lambda: False)
+    nonce = login.unpack(next(flow)).rpartition("r=")[2]
+    challenge = f"r={nonce}more,s={'A' * 24},i=4096,x=1"
+    assert ",p=" in login.unpack(flow.send(login.pack(challenge)))
 
 
 def test_connections_share_a_context(trusted):

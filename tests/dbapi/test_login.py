@@ -462,3 +462,11 @@ def test_the_status_warns_until_the_cluster_is_secured(tmp_path):
         file.write_text(SECRET)
         wait_until(lambda: client.health(30).members[0].access == "secured")
         assert "half secured" not in "".join(client.health(30).warnings)
+
+
+def test_a_login_while_the_function_for_the_password_fails(secured, driver_connect):
+    function = [f"{ODD}\n"].pop
+    for _ in range(2):
+        connection = driver_connect(secured.addresses, user="odd", password=function)
+        assert connection.execute("SELECT 1").fetchall() == [(1,)]
+        connection.close()

@@ -4,6 +4,7 @@ docs/explanation/archive.md says why it is so.
 
 | name | content |
 |---|---|
+| `secured` | nothing; a member with a secret or a certificate has written the archive |
 | `generation/N` | where the generation begins |
 | `N/term/TERM-STAMP` | the cluster that has written it in this term, and what precedes it |
 | `N/owner` | a member of the cluster to which an operator has assigned the generation |
@@ -41,6 +42,7 @@ AHEAD = 16  #: contents that are fetched at the same time, if they are small
 MOST_AHEAD = 1 << 24  #: bytes of them
 NEAR = 1000  #: entries before one in which its part is looked for first
 FARTHER = 8
+_SECURED = "secured"
 _GENERATION = re.compile("[0-9]{6}")
 _NAME = re.compile(
     r"generation/\d{6}|\d{6}/(?:(?:log|landmarks|checksums)/\d{16}|clock/\d{20}|term/\d{16}-\d{20}"
@@ -242,6 +244,15 @@ class Contents:
     def is_begun(self, generation: int) -> bool:
         """Whether a generation exists, also if the store does not list it yet."""
         return self.store.read(f"generation/{generation:06}") is not None
+
+    def is_secured(self) -> bool:
+        """Whether the archive has data of a secured cluster; 0.2.0 does not record that."""
+        return self.store.read(_SECURED) is not None
+
+    def mark_secured(self) -> None:
+        """Record that a member which is restored from it must not be open to everybody."""
+        if not self.is_secured():
+            self.store.create(_SECURED, b"")
 
     def owner(self, generation: int) -> int:
         """Return the member to whose cluster a generation was assigned; 0 if there is none."""

@@ -90,7 +90,12 @@ class MemberHistory:
     """What a member can give back. `damage` has the errors of the files that it did without."""
 
     def __init__(
-        self, files: Files, ids: Callable[[], Iterable[int]] = tuple, warnings: Iterable[str] = ()
+        self,
+        files: Files,
+        ids: Callable[[], Iterable[int]] = tuple,
+        warnings: Iterable[str] = (),
+        *,
+        is_secured: bool = False,
     ) -> None:
         """`ids` returns those of the members and the founder of its cluster.
 
@@ -98,6 +103,7 @@ class MemberHistory:
         """
         self._warnings = list(filter(None, warnings))
         self._ids = ids
+        self._is_secured = is_secured
         self._files = files
         self.damage: list[FileDamaged] = []
 
@@ -269,6 +275,10 @@ class MemberHistory:
             done, transactions = reader.read(done, last, NEWEST)
             found += transactions
         return found
+
+    def is_secured(self) -> bool:
+        """Whether the member has, or has had, a secret or a certificate."""
+        return self._is_secured
 
     def source(self) -> Source:
         """Return the member's cluster, and how far its log goes."""

@@ -35,10 +35,11 @@ from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
-from dqlite_node.data.manifest import check_not_mixed
+from dqlite_node.data.manifest import check_not_mixed, note_change
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.recovery import make_alone
 from dqlite_node.data.restoring import restoring
+from dqlite_node.data.secured import is_secured, mark_secured
 from dqlite_node.errors import ArchiveError, NodeError
 
 T = TypeVar("T")
@@ -58,6 +59,9 @@ class History(Protocol):
 
     def source(self) -> Source:
         """Return whose history it is, and how far it goes."""
+
+    def is_secured(self) -> bool:
+        """Whether its cluster is known to have had a secret or certificates."""
 
     def survey(self, most: int) -> Survey:
         """Find out from when to when it reaches, and at least its `most` newest landmarks."""
@@ -103,7 +107,8 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         except NotSupportedError:  # another program hosts it
             least = 0
         states = {each.address: _follower_state(source, each.address) for each in members[:-1]}
-        states[leader] = client.profile(leader).copy_state
+        profile = client.profile(leader)
+        states[leader] = profile.copy_state
 
         def rank(address: str) -> tuple[bool, bool, CopyState]:
             is_first = address != leader and can_replace_leader(states[address], states[leader])
@@ -114,9 +119,17 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
                 RemoteFiles(client, address, least),
                 partial(_ids_at, client, leader),
                 [difference_warning(states[address], address)],
+                is_secured=_is_secured(source, profile.access),
             )
             for address in sorted(states, key=rank)
         ]
+
+
+def _is_secured(cluster: Options, access: str) -> bool:
+    """`access`: as in the leader's profile. A private member is open even with secured data."""
+    if cluster.dir is not None and is_secured(find_folder(Path(cluster.dir))):
+        return True
+    return access != "open" if access else cluster.uses_tls
 
 
 def _directory_history(folder: Path) -> MemberHistory:
@@ -125,7 +138,9 @@ def _directory_history(folder: Path) -> MemberHistory:
         if (own := read_identity(folder)) and own.role == Role.SPARE:
             warnings.append(f"{folder} belongs to a spare, so the result may lack newer commits")
     files = LocalFiles(folder, check_not_mixed(folder))
-    return MemberHistory(files, partial(cluster_ids, folder), warnings)
+    return MemberHistory(
+        files, partial(cluster_ids, folder), warnings, is_secured=is_secured(folder)
+    )
 
 
 def _follower_state(options: Options, address: str) -> CopyState:
@@ -267,6 +282,9 @@ def _restore_all(
     own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
     origin = restored_origin(identity, own).with_sources(source)
     make_alone(directory, identity, _FIRST_TERM, origin)
+    if USERS_DATABASE in names or history.is_secured():
+        mark_secured(directory)
+        note_change(directory)  # or its first start would take it for a directory of 0.2.0
     if USERS_DATABASE in names:
         _log.warning(
             "users and passwords are those of that time, also if they were removed later: check"

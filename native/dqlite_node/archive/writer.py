@@ -31,6 +31,7 @@ from dqlite_node.data.lineage import RECOVERED, Origin
 from dqlite_node.data.log_reader import ALL
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.part import Landmark, Part, Seal
+from dqlite_node.data.secured import is_secured
 from dqlite_node.errors import LogCut, NodeStartError
 from dqlite_node.periodic import PeriodicTask, reason_of
 from dqlite_node.settings import Settings
@@ -265,6 +266,8 @@ class ArchiveWriter:
         began, clock, committed = time.monotonic(), now(), self._last_entry()
         self._look_after(archive, has_news=self._looked < committed)
         place = self._place or self._take_over(archive)
+        if place is not None and self._place is None:
+            self._mark_if_secured(archive)
         self._refusal, self._is_left_to_leader = "", place is None and self._is_follower
         while place is not None and self._looked < committed:
             try:
@@ -296,6 +299,10 @@ class ArchiveWriter:
         libdqlite.note_archive(self._looked if is_usable else 0, lacks_since)
         self._upload_time = max(time.monotonic() - began, self._upload_time / 2)
         return max(self._settings.archive_interval * MARGIN - 2 * self._upload_time, TICK / 2)
+
+    def _mark_if_secured(self, archive: Contents) -> None:
+        if is_secured(self._keeper.directory):
+            archive.mark_secured()
 
     def _put_all(
         self, archive: Contents, place: Place, transactions: list[Transaction]
@@ -463,6 +470,7 @@ class ArchiveWriter:
 
     def _replace_lost(self, archive: Contents, place: Place) -> None:
         """Store again what others have deleted, as a lifecycle rule of a bucket does."""
+        self._mark_if_secured(archive)
         if not archive.names("generation/", f"generation/{place.generation - 1:06}", 1):
             archive.begin(place.generation, place.start)  # earlier releases need it
         generation = Generation(archive, place.generation)

@@ -15,13 +15,15 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
+from dqlite_dbapi.options import USERS_DATABASE
 from dqlite_dbapi.util.durable import sync
 from dqlite_dbapi.util.escaping import shell_words
 from dqlite_dbapi.wire.log import Segments
-from dqlite_node.data.base_reader import COMMITTED, read_committed
+from dqlite_node.data.base_reader import COMMITTED, read_committed, read_mark
 from dqlite_node.data.directory import data_files
 from dqlite_node.data.log_reader import HISTORY, LocalFiles
-from dqlite_node.errors import NodeStartError
+from dqlite_node.data.secured import mark_secured
+from dqlite_node.errors import ArchiveError, NodeStartError
 
 MANIFEST = "member.files"
 STATE = "member.state-"
@@ -58,6 +60,10 @@ def open_for_changes(directory: Path) -> None:
         if name.startswith(STATE):  # last, or a kill would hide the mixture
             sync(directory)
         (directory / name).unlink()
+    if not _states(directory):  # if 0.2.0 has restored it, only its users show that it was secured
+        with suppress(ArchiveError, OSError):  # the mark's next reader reports damage
+            if USERS_DATABASE in read_mark(LocalFiles(directory)).databases:
+                mark_secured(directory)
     note_change(directory)
     with suppress(OSError):  # not removed: a copy of this state has to replace other manifests
         _write(directory, "")

@@ -1,6 +1,6 @@
 /* Gives clients' statements to the threads of libuv's pool, but never to all of them: Raft needs some for the disk. */
 #include "engine.h"
-#include "member.h"
+#include "rights.h"
 
 #include <stdlib.h>
 
@@ -17,14 +17,18 @@ struct lane {
 	unsigned most_running; /* set before a node starts */
 	unsigned running;
 	struct job *first, *last; /* that wait for a thread */
+	struct lane *within;      /* whose limit applies to its jobs as well; NULL if none does */
 };
 
 /* Those who copy the member's files must not wait for statements. */
 static struct lane statements = { .most_running = 1 }, files = { .most_running = 1 };
+/* Nor must an operator who removes a user. And read-only users leave some threads to the others. */
+static struct lane operators = { .most_running = 1 }, readers = { .most_running = 1, .within = &statements };
 
 void member_limit_threads(unsigned count)
 {
 	statements.most_running = count;
+	readers.most_running = count > 1 ? count * 7 / 8 : 1;
 }
 
 static int run(struct raft_io_async_work *work)
@@ -40,10 +44,12 @@ static void end(struct job *job, int status)
 }
 
 static void finish(struct raft_io_async_work *work, int status);
+static int run_in(struct lane *lane, struct raft_io_async_work *task, raft_io_async_work_cb done);
 
 static int start(struct job *job)
 {
-	int rc = UvAsyncWork(member_io(), &job->work, finish);
+	struct lane *within = job->lane->within;
+	int rc = within != NULL ? run_in(within, &job->work, finish) : UvAsyncWork(member_io(), &job->work, finish);
 	job->lane->running += rc == 0;
 	return rc;
 }
@@ -85,6 +91,15 @@ static int run_in(struct lane *lane, struct raft_io_async_work *task, raft_io_as
 int run_in_pool(struct raft_io_async_work *task, void (*done)(struct raft_io_async_work *task, int status))
 {
 	return run_in(&statements, task, done);
+}
+
+int run_for_client(const struct identity *who, const char *database, struct raft_io_async_work *task,
+		   void (*done)(struct raft_io_async_work *task, int status))
+{
+	if (is_clusters_own(database) && has_rights(who, RIGHT_OPERATE)) {
+		return run_in(&operators, task, done);
+	}
+	return run_in(has_rights(who, RIGHT_WRITE) ? &statements : &readers, task, done);
 }
 
 int run_for_files(struct raft_io_async_work *task, void (*done)(struct raft_io_async_work *task, int status))

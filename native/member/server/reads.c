@@ -157,6 +157,14 @@ static void end_long_read(struct raft_io_async_work *work, int status)
 	free(r);
 }
 
+static int start_long_read(struct long_read *r)
+{
+	if (r->read.database[0] == '\0') {
+		return run_for_files(&r->work, end_long_read);
+	}
+	return run_for_client(r->read.identity, r->read.database, &r->work, end_long_read);
+}
+
 /* Let another thread answer; return false if that is not possible, with the reason in the request's buffer. */
 static bool begin_elsewhere(struct gateway *g, struct handle *request, struct read *read, struct copy copy, handle_cb respond)
 {
@@ -166,7 +174,7 @@ static bool begin_elsewhere(struct gateway *g, struct handle *request, struct re
 			{ .data = r, .work = run_long_read }, long_reads, g, request, respond, NULL, *read, copy, client_socket(), FAILURE
 		};
 	}
-	if (r == NULL || (read->database[0] == '\0' ? run_for_files : run_in_pool)(&r->work, end_long_read) != 0) {
+	if (r == NULL || start_long_read(r) != 0) {
 		free(r);
 		write_failure(request->buffer, MEMBER_FOR_LEADER, "this member has no thread for the statement");
 		return false;

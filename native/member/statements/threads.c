@@ -123,7 +123,7 @@ int give_to_pool(struct exec *exec, struct raft_io_async_work *request)
 	}
 	*task = (struct task){ .work = { .data = task, .work = run_elsewhere }, .connection = c, .exec = exec, .request = request };
 	c->run->compiling.is_writer = c->leader->db->active_leader == c->leader;
-	int rc = run_in_pool(&task->work, come_back);
+	int rc = run_for_client(c->identity, c->leader->db->filename, &task->work, come_back);
 	if (rc != 0) {
 		free(task);
 	}
