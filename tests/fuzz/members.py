@@ -13,11 +13,9 @@ from dqlite_dbapi.errors import ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.responses import Progress
 from dqlite_node import LocalCluster
-from dqlite_node.gate.request_filter import Forbidden, Malformed, RequestFilter
 from tests.support.raw import RawClient
 
 _HEADER = struct.Struct("<IBBH")
-_HANDSHAKE = struct.pack("<Q", 1)
 #: For rows of values, and how many each row has.
 _STATEMENTS = (
     ("INSERT INTO t VALUES (?, ?)", 2),
@@ -66,13 +64,9 @@ class Member:
             execute("ROLLBACK" if data[0] % 2 else "SELECT 1")
 
     def _send_body(self, content: bytes, schema: int) -> None:
-        """Send a body to which the gate has no objection. The member may close the connection."""
+        """Send any body. The member may close the connection."""
         body = content + bytes(-len(content) % 8)
         message = _HEADER.pack(len(body) // 8, Request.EXEC_MANY, schema, 0) + body
-        try:
-            RequestFilter(lambda *_: None).feed(_HANDSHAKE + message)
-        except (Forbidden, Malformed):
-            return
         client = RawClient(self._address, "other")
         try:
             client.socket.sendall(message)

@@ -18,17 +18,11 @@ from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import pyrows, rows
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode
-from dqlite_node.gate.request_filter import (
-    NAMES,
-    VERSIONS,
-    Forbidden,
-    Malformed,
-    RequestFilter,
-)
 from tests.fuzz.fragments import sentence
 from tests.fuzz.logins import spoil_login
 from tests.fuzz.members import Member
 from tests.fuzz.statements import Judge
+from tests.fuzz.tunnels import SecuredMember
 
 _DAMAGE = (ValueError, IndexError, struct.error)
 _FLOWS = 8
@@ -149,49 +143,13 @@ def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> None:
         return
 
 
-def inspect_frames(data: bytes) -> None:
-    """The gate: the same verdict however the stream is cut, and nothing forbidden passes."""
-    if len(data) < 2:
-        return
-    cut = data[1] % 32 + 1
-    stream = struct.pack("<Q", 1) * (data[0] >= 128) + data[2:]
-    verdicts = [_verdict(stream, step) for step in (len(stream) or 1, 1, cut)]
-    assert verdicts[0][1] == verdicts[1][1] == verdicts[2][1], verdicts
-    for passed, _ in verdicts:
-        assert stream.startswith(passed)
-        _check_passed(passed)
+_secured = cache(SecuredMember)
 
 
-def _verdict(stream: bytes, step: int) -> tuple[bytes, str]:
-    inspector = RequestFilter(lambda node_id, _: "no" if node_id == 3 else None)
-    passed = b""
-    for at in range(0, len(stream), step):
-        try:
-            passed += inspector.feed(stream[at : at + step])
-        except (Malformed, Forbidden) as error:
-            return passed, type(error).__name__
-    return passed, "raft" if inspector.is_raft else "fine"
-
-
-def _check_passed(passed: bytes) -> None:
-    """Read what went to the engine as it would; a message may be cut short, not wrong."""
-    if len(passed) < 8:
-        return
-    assert struct.unpack_from("<Q", passed)[0] in VERSIONS
-    at = 8
-    while at + 8 <= len(passed):
-        words, kind, schema, _ = _HEADER.unpack_from(passed, at)
-        assert words, "a message without a body"
-        assert schema <= 1, f"schema {schema}"
-        assert kind in NAMES, f"type {kind}"
-        body = passed[at + 8 : at + 8 + words * 8]
-        if NAMES[kind] == "CONNECT":
-            assert struct.unpack_from("<Q", body)[0] != 3
-            return
-        if NAMES[kind] in ("OPEN", "DUMP"):
-            name = body.split(b"\0")[0]
-            check_database(name.decode())
-        at += 8 + words * 8
+def send_frames(data: bytes) -> None:
+    """Any bytes to a secured member, after the handshake: see `tests.fuzz.tunnels`."""
+    if len(data) >= 2:
+        _secured().judge(data)
 
 
 def parse_options(data: bytes) -> None:
@@ -236,7 +194,7 @@ def run_many(data: bytes) -> None:
 TARGETS: dict[str, Callable[[bytes], None]] = {
     "rows": decode_rows,
     "session": read_session,
-    "gate": inspect_frames,
+    "gate": send_frames,
     "login": spoil_login,
     "options": parse_options,
     "statements": judge_statements,

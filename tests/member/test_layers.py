@@ -99,6 +99,14 @@ def test_files_include_only_the_public_headers_of_lower_layers():
     assert wrong == []
 
 
+def test_only_the_tunnels_read_and_write_sockets():
+    """`--wrap` does not reach our own files: a call in another one would bypass TLS."""
+    call = r"(?<![\w.>])(uv_(try_)?write2?|uv_read_st\w+|send(to|msg|file)?|recv(from|msg)?)\([^)]"
+    call += r"|\b(read|write)v?\([^,]*socket"
+    users = {shown(each) for each in SOURCES if re.search(call, each.read_text(encoding="utf-8"))}
+    assert users == {"common/tunnels_io.c", "functions/calls.c"}  # that one talks to a child
+
+
 def test_headers_are_short():
     sizes = {shown(path): path.read_bytes().count(b"\n") for path in MEMBER.rglob("*.h")}
     assert {name: lines for name, lines in sizes.items() if lines > MAX_HEADER_LINES} == {}

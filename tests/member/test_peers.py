@@ -21,7 +21,7 @@ pytestmark = pytest.mark.release
 
 FEW = ["prlimit", "--nofile=256"]
 #: As in limits.md for 256 descriptors, without and with TLS.
-CONNECTIONS = {False: 136, True: 42}
+CONNECTIONS = 136
 DATABASES = 10
 
 
@@ -51,7 +51,7 @@ def test_clients_take_all_connections(has_tls, certificates):
         wait_until(lambda: client.health().is_healthy, 30)
         held, error = fill(stack, cluster.addresses, autocommit=True, **options)
         assert error.code == TOO_MANY_CONNECTIONS
-        assert len(held) == CONNECTIONS[has_tls]
+        assert len(held) == CONNECTIONS
         assert f"allows {len(held)} with its limit of 256 file descriptors" in str(error)
         assert "LimitNOFILE" in str(error)
         leader = client.leader()

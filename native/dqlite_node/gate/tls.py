@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dqlite_dbapi import Error, tls_context
+from dqlite_dbapi.network.tunnel import Tunnel
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.tls import PairFiles
 from dqlite_dbapi.util.escaping import get_logger
@@ -180,7 +181,7 @@ class Chain(NamedTuple):
     expires: float
 
     @classmethod
-    def of(cls, shaken: ssl.SSLSocket | ssl.SSLObject, authorities: Mapping[bytes, float]) -> Chain:
+    def of(cls, shaken: ssl.SSLObject, authorities: Mapping[bytes, float]) -> Chain:
         """Look at a finished handshake, for which `authorities` were trusted."""
         links = [Link.from_der(each) for each in verified_chain(shaken)]
         # A resumed session does not tell its authority, so it depends on all of them.
@@ -218,7 +219,7 @@ def load(files: TLSFiles, address: str, *, has_logins: bool = False) -> Credenti
     try:
         client, server = files.client_context(), files.server_context()
         authorities = files.authorities()
-        shaken = _try_handshake(client, server, files.name_for(address))
+        shaken = connected_pair(client, server, files.name_for(address))[0].tls
     except ssl.SSLCertVerificationError as error:
         reason = error.verify_message.rstrip(".")
         hint = f"check the clock, or {_MAKE}" if error.verify_code in _DATES else _MAKE
@@ -246,21 +247,22 @@ def _unusable(address: str, reason: str, hint: str | None = None) -> NodeStartEr
     )
 
 
-def _try_handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> ssl.SSLObject:
-    """Do a handshake in memory; returns the client's side."""
-    upwards, downwards = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ours = client.wrap_bio(downwards, upwards, server_hostname=name)
-    theirs = server.wrap_bio(upwards, downwards, server_side=True)
-    waiting = [ours, theirs]
-    for _ in range(_STEPS):
-        for side in tuple(waiting):
-            try:
-                side.do_handshake()
-            except ssl.SSLWantReadError:
-                continue
-            waiting.remove(side)
-        if not waiting:
-            return ours
+def connected_pair(
+    client: ssl.SSLContext, server: ssl.SSLContext, name: str | None = None
+) -> tuple[Tunnel, Tunnel]:
+    """Do a handshake in memory; returns the client's side and the server's."""
+    pair = Tunnel(client, name), Tunnel(server, is_server=True)
+    flows = {side: side.shake_hands() for side in pair}
+    message = b"".join(next(flow) for flow in flows.values())  # only the client has one
+    for side in pair[::-1] * _STEPS:
+        if side not in flows:
+            side.unseal(message)  # session tickets
+            return pair
+        try:
+            message = flows[side].send(message)
+        except StopIteration:
+            del flows[side]
+            message = side.seal()
     raise ValueError("a test handshake with itself did not finish")
 
 

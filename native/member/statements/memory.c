@@ -76,7 +76,7 @@ static bool has_memory(struct connection *c, long long more)
 		       c->run->held > GRANTED ? " and what its connection holds need" : " needs", statement_limit / MIB);
 		return false;
 	}
-	if (atomic_load_explicit(&used, memory_order_relaxed) + more > member_limit) {
+	if (atomic_load_explicit(&used, memory_order_relaxed) + memory_of_tunnels() + more > member_limit) {
 		refuse(c, SQLITE_NOMEM,
 		       "the member has too little memory for the statement: all statements may take %lld MiB together;"
 		       " run fewer large statements at a time, lower its cache_size, or give it more memory",
@@ -113,7 +113,7 @@ void shrink_cache(struct connection *c)
 bool has_room_for_request(size_t size)
 {
 	long long bytes = (long long)size;
-	return bytes <= GRANTED || (bytes <= statement_limit && atomic_load(&used) + bytes <= member_limit);
+	return bytes <= GRANTED || (bytes <= statement_limit && atomic_load(&used) + memory_of_tunnels() + bytes <= member_limit);
 }
 
 void note_buffer(long long more)
