@@ -151,7 +151,7 @@ def test_the_end_of_tls_ends_a_connection_whose_socket_stays_open(answer, run, t
     assert not isinstance(caught.value, Timeout)
 
 
-def test_records_without_content_do_not_extend_the_timeout(run, trusted):
+def test_a_record_that_trickles_in_does_not_extend_the_timeout(run, trusted):
     def script(peer):
         peer.sendall(accept(peer, trusted.context).seal() + b"\x17\x03\x03\x40\x00")
         peer.settimeout(0.02)
