@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import socket
+import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -149,6 +150,20 @@ def pass_over(address: str) -> None:
 def is_stale(address: str) -> bool:
     """Whether `address` has a name that does not resolve now, so that old addresses serve."""
     return not literal(address) and name_of(address).is_stale
+
+
+def leads_to(address: str, connected: socket.socket) -> bool:
+    """Whether `address` still stands for the peer of a socket; waits for at most `GRACE`."""
+    if literal(address):
+        return True
+    name, is_done = name_of(address), threading.Event()
+    look_up = name.look_up()
+    if not name.is_slow:
+        look_up.waiters.append(is_done.set)
+        is_done.wait(0 if look_up.is_done else look_up.began + GRACE - time.monotonic())
+    with suppress(OSError):
+        return connected.getpeername()[:2] in [each.place[:2] for each in name.targets()]
+    return False
 
 
 def resolve(address: str) -> list[Target]:

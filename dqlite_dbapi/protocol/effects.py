@@ -41,10 +41,12 @@ class Open:
     """Dial `address` within `timeout` seconds, which then limits each exchange as well.
 
     The answer is True if the host name does not resolve, and its last known address was used.
+    `session`: the `Session` that is about to open; a runner that keeps connections needs it.
     """
 
     address: str
     timeout: float
+    session: Any = None
 
 
 @dataclass(frozen=True)

@@ -337,7 +337,7 @@ class LeaderSearch:
             return session
         session = Session(address, self._clock, patience)
         try:
-            session.is_stale = yield Open(address, patience)
+            session.is_stale = yield Open(address, patience, session)
         except Error as error:
             # A host that is slow or has not started yet, or a member that waits for its users.
             if isinstance(error, Timeout) or error.code == LOGIN_LATER:

@@ -269,7 +269,7 @@ class Comparison:
 
     def _connect(self, address: str) -> Flow[Session]:
         session = Session(address, self._clock, _ANSWER_TIMEOUT)
-        yield Open(address, _ANSWER_TIMEOUT)
+        yield Open(address, _ANSWER_TIMEOUT, session)
         yield from session.open(None)
         if are_strangers(self._members, session.members):
             raise Error("it belongs to another cluster", address=address)

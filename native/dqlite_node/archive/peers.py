@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -10,22 +9,19 @@ from pathlib import Path
 
 from dqlite_dbapi import (
     AuthenticationError,
-    Client,
     Error,
     NodeInfo,
     NotSupportedError,
     Role,
-    connect,
 )
 from dqlite_dbapi.options import MEMBERS_DATABASE
-from dqlite_dbapi.protocol.verification import Checksums, Comparison
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node.addresses import same
 from dqlite_node.archive.contents import Cluster, Term
 from dqlite_node.binding import libdqlite
-from dqlite_node.data.directory import read_cluster, read_identity
-from dqlite_node.data.file_client import FileClient
+from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.cluster.peer_client import PeerClient
+from dqlite_node.data.directory import read_identity
 from dqlite_node.data.lineage import Origin, read_origin
 from dqlite_node.data.log_reader import LocalFiles, LogReader, RemoteFiles
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut, NodeStartError
@@ -36,17 +32,11 @@ PEER_TIMEOUT = 30.0  #: seconds for a member to return, if no other one has the 
 CHECKSUMS_TIMEOUT = 600.0  #: seconds; the first ones after a start read 1 GB for each TB
 
 
-class _ChecksumClient(Client):
-    def checksums(self, members: list[ListedMember]) -> tuple[int, Checksums]:
-        token = secrets.randbits(56)
-        comparison = Comparison(members, token, time.monotonic, CHECKSUMS_TIMEOUT, quick=True)
-        return self._run(comparison.checksums())
-
-
 class Peers:
     """The cluster of the member in `directory`. Methods raise the client's errors."""
 
-    def __init__(self, settings: Settings, directory: Path) -> None:
+    def __init__(self, settings: Settings, members: MemberList, directory: Path) -> None:
+        self._known = members
         self._settings = settings
         self._directory = directory
         self._awaited = (-1, 0.0)  # the entry after which `read` waits, and until when (monotonic)
@@ -70,18 +60,18 @@ class Peers:
         try:
             return read_origin(self._directory, self._own_id())
         except NodeStartError:  # as in `_own_id`
-            with self._client() as client:
-                values = client.profile(self._settings.address).origin
+            values = self._client().profile(self._settings.address).origin
             return Origin.of(values) if values else None
 
     def has_replaced(self, term: Term) -> bool:
         """Whether the members of a record were this cluster's, and have all been replaced since."""
         if not set(self.cluster().members).isdisjoint(term.cluster.members):
             return False
-        own = self._settings
-        options = {"connect_timeout": ANSWER_TIMEOUT, **own.client_options}
+        own = self._known.connect(
+            MEMBERS_DATABASE, self._settings.address, connect_timeout=ANSWER_TIMEOUT
+        )
         # Members note each other there, and never delete a row. A lone member has no such table.
-        with closing(connect(own.address, MEMBERS_DATABASE, **options)) as connection:
+        with closing(own) as connection:
             if not connection.execute("PRAGMA table_info(address)").fetchall():
                 return False
             rows = connection.execute("SELECT member, value FROM address").fetchall()
@@ -93,8 +83,7 @@ class Peers:
 
         def ask(address: str) -> str:
             try:
-                with self._client() as client:
-                    peer = client.profile(address)
+                peer = self._client().profile(address)
             except Error as error:  # a copy for practice often has another secret
                 return address if isinstance(error, AuthenticationError) else ""
             listed = {each.id: each.address for each in peer.members}
@@ -110,15 +99,9 @@ class Peers:
         A member with a damaged file gives wrong ones. So ArchiveError unless most of the voters
         that answer have the same.
         """
-        address, options = self._settings.address, self._settings.client_options
-        voters = [ListedMember(self._own_id(), address, Role.VOTER)]
-        voters += [
-            ListedMember(each.id, each.address, Role.VOTER)
-            for each in self._members()
-            if each.role == Role.VOTER and each.id != voters[0].id
-        ]
-        with closing(_ChecksumClient(address, timeout=ANSWER_TIMEOUT, **options)) as client:
-            entry, found = client.checksums(voters)
+        own = NodeInfo(self._own_id(), self._settings.address, Role.VOTER, False)
+        voters = [each for each in self._members() if each.role == Role.VOTER and each.id != own.id]
+        entry, found = self._client().checksums([own, *voters], CHECKSUMS_TIMEOUT)
         answers = list(found.values())
         agreed = max(answers, key=answers.count)
         if 2 * answers.count(agreed) <= len(answers):
@@ -134,12 +117,12 @@ class Peers:
         voters = [each.address for each in self._members() if each.role == Role.VOTER]
         if len(voters) <= 1:
             return
-        with self._client() as client:
-            for voter in voters:
-                with suppress(Error):
-                    votes += same(client.profile(voter).leader, address)
-                if 2 * votes > len(voters):
-                    return
+        client = self._client()
+        for voter in voters:
+            with suppress(Error):
+                votes += same(client.profile(voter).leader, address)
+            if 2 * votes > len(voters):
+                return
         raise ArchiveError("no quorum confirms that this member is the leader")
 
     def read(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
@@ -169,12 +152,12 @@ class Peers:
     def _read_at(
         self, member: NodeInfo, after: int, until: int, most: int
     ) -> tuple[int, list[Transaction]]:
-        with self._client() as client:
-            state = client.inspect(member.address)
-            if state.id != member.id:
-                raise LogCut(f"another member has the address {member.address} by now")
-            log = LogReader(RemoteFiles(client, member.address), libdqlite.checksum)
-            last, transactions = log.read(after, min(until, state.entries), most)
+        client = self._client()
+        state = client.inspect(member.address)
+        if state.id != member.id:
+            raise LogCut(f"another member has the address {member.address} by now")
+        log = LogReader(RemoteFiles(client, member.address), libdqlite.checksum)
+        last, transactions = log.read(after, min(until, state.entries), most)
         if last == after:
             raise ArchiveError(f"the member {member.address} is behind")
         return last, transactions
@@ -183,16 +166,14 @@ class Peers:
         try:
             identity = read_identity(self._directory)
         except NodeStartError:  # the file was damaged after the member had read it
-            with self._client() as client:
-                return client.inspect(self._settings.address).id
+            return self._client().inspect(self._settings.address).id
         return identity.id if identity else 0
 
     def _members(self) -> list[NodeInfo]:
-        """Return the list that the member has; its file lags behind, but is there after a stop."""
-        with suppress(Error), self._client() as client:
-            return client.cluster(self._settings.address)
-        return [each for each in read_cluster(self._directory) if each.id]
+        """Return libdqlite's list; the member's own lags behind, but is there after a stop."""
+        with suppress(Error):
+            return self._client().cluster(self._settings.address)
+        return self._known.members
 
-    def _client(self) -> Client:
-        own = self._settings
-        return FileClient(own.address, timeout=ANSWER_TIMEOUT, **own.client_options)
+    def _client(self) -> PeerClient:
+        return self._known.client(ANSWER_TIMEOUT)

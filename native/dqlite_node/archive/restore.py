@@ -16,6 +16,7 @@ from dqlite_dbapi.backup.sources import (
     can_replace_leader,
     difference_warning,
 )
+from dqlite_dbapi.network.kept_connections import KeptConnections
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.util.durable import write_file
@@ -28,8 +29,8 @@ from dqlite_node.archive.folder import Folder
 from dqlite_node.archive.member import SEE, TOO_OLD, MemberHistory
 from dqlite_node.archive.moments import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
+from dqlite_node.cluster.peer_client import PeerClient
 from dqlite_node.data.directory import Identity, generate_id, has_log, read_identity
-from dqlite_node.data.file_client import FileClient
 from dqlite_node.data.finding import read_finding
 from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
@@ -98,9 +99,10 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         is_member = "://" not in source and (has_log(folder) or (folder / "info.yaml").exists())
         yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
-    with FileClient(source) as client:
+    with closing(KeptConnections()) as kept, PeerClient(source, kept) as client:
         members = [each for each in client.cluster() if each.role != Role.SPARE]
         members.sort(key=lambda each: each.is_leader)
+        kept.keep_only(each.address for each in members)
         leader = members[-1].address
         try:
             least = client.inspect(leader).entries

@@ -25,6 +25,7 @@ from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.store import check_location
 from dqlite_node.archive.upkeep import Upkeep
 from dqlite_node.binding import libdqlite
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.clock import MOST_JUMPS, Jump, Tick, jumps_in
 from dqlite_node.data.lineage import RECOVERED, Origin
@@ -55,6 +56,7 @@ class ArchiveWriter:
     def __init__(
         self,
         settings: Settings,
+        members: MemberList,
         keeper: BaseKeeper,
         is_in_doubt: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -66,7 +68,7 @@ class ArchiveWriter:
         self._keeper = keeper
         self._location = str(settings.archive or "")
         self._archive: Contents | None = None
-        self._peers = Peers(settings, keeper.directory)
+        self._peers = Peers(settings, members, keeper.directory)
         self._ownership = Ownership(settings, keeper, self._peers)
         self._refusal = ""  # why the cluster may not write the archive
         self._term = 0  # in which the member leads

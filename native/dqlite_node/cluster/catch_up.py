@@ -28,7 +28,6 @@ from dqlite_dbapi import (
     Error,
     NotSupportedError,
     Role,
-    connect,
     parse_options,
 )
 from dqlite_dbapi.near import CopyReader
@@ -112,11 +111,11 @@ class CatchUp:
         if not self._members.addresses:
             return ""
         try:
-            with Client(self._members.addresses, **self._options) as client:
-                leader = client.health(TIMEOUT).leader
-                if leader is None:
-                    return ""
-                members = client.cluster(leader)
+            client = self._members.client(only=self._members.addresses)
+            leader = client.health(TIMEOUT).leader
+            if leader is None:
+                return ""
+            members = client.cluster(leader)
             # The answer to this read confirms the list: all earlier changes are committed then.
             with closing(self._connect(leader)) as connection:
                 row = connection.execute(
@@ -150,8 +149,7 @@ class CatchUp:
         self._members.check(address)
         if self._is_level or self.leader or not self._is_older_than(address):
             return
-        with Client(self._members.addresses, **self._options) as client:
-            health = client.health(TIMEOUT)
+        health = self._members.client(only=self._members.addresses).health(TIMEOUT)
         voters = [each for each in health.members if each.role == Role.VOTER]
         is_complete = bool(voters) and health.leader is None and all(v.reachable for v in voters)
         now = time.monotonic()
@@ -225,25 +223,25 @@ class CatchUp:
             return
         lag = self._lag()
         if lag is None or lag > self._longest_lag:
-            with self._own_client() as client:
-                try:
-                    client.inspect(client.leader())
-                except NotSupportedError:  # another program hosts the leader, which tells no times
-                    is_alone = not self._members.addresses
-                    lag = 0.0 if is_alone or self._has_token(client) else None
+            client = self._members.client(TIMEOUT, [self._address])
+            try:
+                client.inspect(client.leader())
+            except NotSupportedError:  # another program hosts the leader, which tells no times
+                is_alone = not self._members.addresses
+                lag = 0.0 if is_alone or self._has_token(client) else None
         if lag is not None:
             self._level_at = max(self._level_at, now - lag)
 
     def _show(self, *, is_behind: bool) -> None:
         """Show in the member's weight whether it is behind; later restore the weight."""
-        with self._own_client() as client:
-            weight = client.describe(self._address).weight
-            is_shown = weight >> WEIGHT_BITS == Mark.BEHIND
-            if is_behind and not is_shown:
-                self._weight = self._weight if self._keeps_weight else weight
-                client.weight(self._address, Mark.BEHIND << WEIGHT_BITS)
-            elif not is_behind and (is_shown or (self._keeps_weight and weight != self._weight)):
-                client.weight(self._address, self._weight)
+        client = self._members.client(TIMEOUT, [self._address])
+        weight = client.describe(self._address).weight
+        is_shown = weight >> WEIGHT_BITS == Mark.BEHIND
+        if is_behind and not is_shown:
+            self._weight = self._weight if self._keeps_weight else weight
+            client.weight(self._address, Mark.BEHIND << WEIGHT_BITS)
+        elif not is_behind and (is_shown or (self._keeps_weight and weight != self._weight)):
+            client.weight(self._address, self._weight)
         self._is_shown = is_behind
 
     def _has_token(self, client: Client) -> bool:
@@ -263,8 +261,7 @@ class CatchUp:
         token = f"{_last_number(known) + 1}-{secrets.token_hex(16)}"
         # First where it is needed to know the directory again.
         write_yaml(self._path, [*known[1 - KEPT :], token])
-        addresses = self._members.preferred(self._address, *self._members.addresses)
-        with closing(self._connect(*addresses)) as connection:
+        with closing(self._connect()) as connection:
             connection.execute(_ADDRESSES)
             listed = {each.id: each.address for each in self._members.members}
             connection.execute(_LIST, [json.dumps(listed)])
@@ -274,12 +271,8 @@ class CatchUp:
         self._token, self._is_token_back = token, False
         self._next_token = time.monotonic() + VALIDITY
 
-    def _own_client(self) -> Client:
-        return Client(self._address, timeout=TIMEOUT, **self._options)
-
     def _connect(self, *addresses: str) -> Connection[Any]:
-        options = {"connect_timeout": TIMEOUT, **self._options}
-        return connect(addresses, MEMBERS_DATABASE, autocommit=True, **options)
+        return self._members.connect(MEMBERS_DATABASE, *addresses, connect_timeout=TIMEOUT)
 
     def _known(self) -> list[str]:
         """Return the tokens in the directory, the newest last."""

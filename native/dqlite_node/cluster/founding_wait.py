@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from dqlite_dbapi import Client, NodeInfo, Role
+from dqlite_dbapi import NodeInfo, Role
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_node.addresses import same
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.shared_settings import first_voters
 from dqlite_node.cluster.succession import Answers
 from dqlite_node.errors import NodeStartError
@@ -29,9 +30,10 @@ WARN_AFTER = 10.0  #: seconds
 class FoundingWait:
     """Whether the founder still waits, and for whom. A restart does not end that."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, members: MemberList) -> None:
         """`settings`: as given, since a shorter list or `bootstrap=True` ends the wait sooner."""
         self._settings = settings
+        self._members = members
         self._path = Path(settings.data_dir, FILE)
         self._voters = 0  # that it waits for
         self._give_up = math.inf  # on members that are not needed as voters (monotonic)
@@ -64,10 +66,11 @@ class FoundingWait:
         write_file(self._path, f"{member_id} {voters}\n".encode())
         self._wait_for(voters)
 
-    def update(self, members: list[NodeInfo]) -> None:
-        """End the wait if it is over; `members` are as the leader has just listed them."""
+    def update(self) -> None:
+        """End the wait if it is over; call it when the leader has just listed the members."""
         if not self.reason:
             return
+        members = self._members.members
         voters = sum(each.role == Role.VOTER for each in members)
         missing = [
             address
@@ -87,8 +90,7 @@ class FoundingWait:
         address = self._settings.address
         if any(each.is_leader and each.address != address for each in members):
             return True
-        with Client(address, **self._settings.client_options) as client:
-            return bool(client.databases(address))
+        return bool(self._members.client().databases(address))
 
     def _wait_for(self, voters: int) -> None:
         self._voters, self._since = voters, time.monotonic()

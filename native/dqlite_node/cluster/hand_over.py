@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from contextlib import suppress
 
@@ -18,6 +19,24 @@ COMPARISON_TIMEOUT = 6.0  #: seconds to wait for the first comparison of a sole 
 TICK = 0.05
 
 _log = get_logger("dqlite_node")
+
+
+def try_hand_over(
+    client: Client, member_id: int, address: str, timeout: float, *, with_role: bool
+) -> None:
+    """Do `hand_over` in a thread, since one call can exceed `timeout`; a failure is logged."""
+
+    def attempt() -> None:
+        try:
+            hand_over(client, member_id, with_role=with_role)
+        except Error as error:
+            _log.info("member %s did not hand over: %s", address, error.details)
+
+    thread = threading.Thread(target=attempt, daemon=True)
+    thread.start()
+    thread.join(timeout)
+    if thread.is_alive():
+        _log.warning("member %s did not hand over in time", address)
 
 
 def hand_over(client: Client, member_id: int, *, with_role: bool = True) -> None:

@@ -11,7 +11,7 @@ import os
 import time
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, groupby, islice
 from pathlib import Path
@@ -21,7 +21,7 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.copy_rules import is_source
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.page_copy import PageCopy, Pages, RepairClient
+from dqlite_node.cluster.page_copy import PageCopy, Pages
 from dqlite_node.data.base import Base
 from dqlite_node.data.base_reader import SUM
 from dqlite_node.data.comparison import (
@@ -267,21 +267,19 @@ class Healer:
         """Yield the other members that answer, and belong to this cluster."""
         members = self._members
         for address in self._others():
-            with closing(
-                RepairClient(address, timeout=TIMEOUT, **self._settings.client_options)
-            ) as client:
-                try:
-                    peer = client.profile(address)
-                except Error:
-                    continue
-                # One that is damaged itself tells its id, but no members.
-                if peer.members:
-                    is_ours = not members.is_other_cluster(peer.members)
-                else:
-                    is_ours = members.has(peer.id, address)
-                if is_ours and not peer.halt:
-                    client.is_withheld = peer.is_withheld
-                    yield client, address, peer
+            client = members.client(TIMEOUT)
+            try:
+                peer = client.profile(address)
+            except Error:
+                continue
+            # One that is damaged itself tells its id, but no members.
+            if peer.members:
+                is_ours = not members.is_other_cluster(peer.members)
+            else:
+                is_ours = members.has(peer.id, address)
+            if is_ours and not peer.halt:
+                client.reads_withheld = peer.is_withheld
+                yield client, address, peer
 
 
 def _fit(file: StoredDatabase, count: int) -> bool:

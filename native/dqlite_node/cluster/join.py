@@ -16,7 +16,7 @@ from dqlite_dbapi import Error, NodeInfo, Role
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark, are_strangers
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_dbapi.util.layout import member_folder
-from dqlite_node.cluster.peer_client import PeerClient
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
     INFO_FILE,
@@ -101,7 +101,7 @@ def waiting_mark(settings: Settings) -> int:
     return mark << WEIGHT_BITS | int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
 
 
-def may_found_now(settings: Settings) -> bool:
+def may_found_now(settings: Settings, known: MemberList) -> bool:
     """Ask the other listed members whether this one founds the cluster.
 
     False if they have a cluster, which has to be joined. ClusterJoinError if neither is certain, or
@@ -110,7 +110,7 @@ def may_found_now(settings: Settings) -> bool:
     if not settings.others:
         return True
     with ThreadPoolExecutor(len(settings.others)) as pool:
-        answers = list(pool.map(lambda each: _ask(settings, each), settings.others))
+        answers = list(pool.map(lambda each: _ask(known, each), settings.others))
     lists = [answer for answer in answers if isinstance(answer, list)]
     if lists:
         _check_is_one_cluster(settings, lists)
@@ -136,11 +136,11 @@ def _check_is_one_cluster(settings: Settings, lists: list[list[NodeInfo]]) -> No
             )
 
 
-def _ask(settings: Settings, address: str) -> list[NodeInfo] | int | Error:
+def _ask(known: MemberList, address: str) -> list[NodeInfo] | int | Error:
     """Return the members if the asked one knows a cluster, else its mark, or why it is silent."""
     try:
-        with PeerClient(address, timeout=ANSWER_TIMEOUT, **settings.client_options) as client:
-            return client.cluster(address) or client.describe(address).weight
+        client = known.client(ANSWER_TIMEOUT)
+        return client.cluster(address) or client.describe(address).weight
     except Error as error:
         return error
 
@@ -186,7 +186,12 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
 
 
 def join(
-    settings: Settings, node_id: int, run: Callable[[list[NodeInfo]], None], *, is_blank: bool
+    settings: Settings,
+    known: MemberList,
+    node_id: int,
+    run: Callable[[list[NodeInfo]], None],
+    *,
+    is_blank: bool,
 ) -> None:
     """Add the member to the cluster; `run` starts libdqlite once that is safe.
 
@@ -198,20 +203,20 @@ def join(
 
     Raises NoLeader, other errors of the client, ClusterJoinError if id or address are taken.
     """
-    with PeerClient(settings.others, timeout=LEADER_TIMEOUT, **settings.client_options) as client:
-        members = client.cluster()
-        _check_id_is_free(settings, node_id, members)
-        for member in members:
-            if member.address == settings.address and (is_blank or member.id != node_id):
-                if is_blank:
-                    _check_address_is_free(settings, member)
-                _log.warning(
-                    "member %d at %s has lost its data: removing it, and joining as a new member",
-                    *member[:2],
-                )
-                client.remove(member.id)
-        run(members)
-        client.add(node_id, settings.address, settings.join_role)
+    client = known.client(LEADER_TIMEOUT, settings.others)
+    members = client.cluster()
+    _check_id_is_free(settings, node_id, members)
+    for member in members:
+        if member.address == settings.address and (is_blank or member.id != node_id):
+            if is_blank:
+                _check_address_is_free(settings, known, member)
+            _log.warning(
+                "member %d at %s has lost its data: removing it, and joining as a new member",
+                *member[:2],
+            )
+            client.remove(member.id)
+    run(members)
+    client.add(node_id, settings.address, settings.join_role)
 
 
 def _check_id_is_free(settings: Settings, node_id: int, members: list[NodeInfo]) -> None:
@@ -224,9 +229,9 @@ def _check_id_is_free(settings: Settings, node_id: int, members: list[NodeInfo])
             )
 
 
-def _check_address_is_free(settings: Settings, member: NodeInfo) -> None:
+def _check_address_is_free(settings: Settings, known: MemberList, member: NodeInfo) -> None:
     """Raise ClusterJoinError if another process than this one answers at the member's address."""
-    answer = _ask(settings, settings.address)
+    answer = _ask(known, settings.address)
     if not isinstance(answer, Error) and answer != waiting_mark(settings):
         raise ClusterJoinError(
             f"another process is running at {settings.address} as member {member.id}",

@@ -7,35 +7,20 @@ it is ahead, it has written over that version, and cannot help.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from dqlite_dbapi import Client, Error
 from dqlite_dbapi.backup.log_files import Damaged
 from dqlite_dbapi.errors import DAMAGED_PAGE
-from dqlite_dbapi.protocol.membership import REPAIR
 from dqlite_dbapi.wire.log import PAGE, Assembly, Entry, MissingParts, read_transaction
 from dqlite_node.binding.libdqlite import checksum, page_sums
 from dqlite_node.data.base_reader import SUM, read_mark
-from dqlite_node.data.file_client import FileClient
 from dqlite_node.data.loan import loan
 from dqlite_node.data.log_reader import Files, RemoteFiles, piece_of
 from dqlite_node.errors import FileDamaged, LogCut
 
 Pages = dict[int, bytes]
 _UNUSED = bytes(PAGE)  #: a page that was cut off, and that SQLite has not written since
-
-
-class RepairClient(FileClient):
-    """Can also read the files of a member whose copy `is_withheld`. Check each page of those."""
-
-    is_withheld = False
-
-    def read_file(
-        self, address: str, name: str, start: int, end: int, write: Callable[[bytes], object]
-    ) -> int:
-        """See `Client`."""
-        name = REPAIR + name if self.is_withheld else name
-        return super().read_file(address, name, start, end, write)
 
 
 class PageCopy:

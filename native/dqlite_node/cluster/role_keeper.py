@@ -92,6 +92,12 @@ class RoleKeeper:
         """Whether this member led at the last tick."""
         return any(member.is_leader and member.id == self.id for member in self.members)
 
+    @property
+    def may_rest(self) -> bool:
+        """Whether this member leads, and a tick would do nothing unless the members change."""
+        is_due = len(self.members) > 1 and time.monotonic() >= self._next_check
+        return self.is_settled and self.leads and not is_due
+
     def tick(self, client: Client) -> None:
         """Get the members, and adjust the roles if that is due.
 

@@ -22,7 +22,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from dqlite_dbapi import Client, Error, Role
+from dqlite_dbapi import Error, Role
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.util.escaping import shell_words
@@ -246,11 +246,11 @@ class Succession:
         if same(address, self._settings.address):
             return True
         try:
-            with Client(address, timeout=PEER_TIMEOUT, **self._settings.client_options) as client:
-                mark = client.describe(address).weight
-                if mark == HALTED:
-                    return "successor" in client.profile(address).halt
-                return mark >> WEIGHT_BITS in WAITING
+            client = self._members.client(PEER_TIMEOUT)
+            mark = client.describe(address).weight
+            if mark == HALTED:
+                return "successor" in client.profile(address).halt
+            return mark >> WEIGHT_BITS in WAITING
         except Error:
             return False
 

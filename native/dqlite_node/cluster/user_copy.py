@@ -12,10 +12,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from dqlite_dbapi import Connection, Error, connect
+from dqlite_dbapi import Connection, Error
 from dqlite_dbapi.options import USERS_DATABASE
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.ownership import is_foreign
 from dqlite_node.data.secured import USERS_FILE
@@ -23,8 +24,8 @@ from dqlite_node.gate.accounts import Accounts, UserTable
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
-INTERVAL = 0.5  #: seconds between two questions to the leader
-TIMEOUT = 2.0  #: seconds for one
+INTERVAL = 0.4  #: seconds between two checks
+TIMEOUT = 2.0  #: seconds for a question to the leader
 _REVISION = "SELECT number, decoy FROM revision"
 _ROWS = "SELECT name, role, databases, salt, iterations, keys, old_keys FROM user ORDER BY name"
 _FOREIGN = (
@@ -42,9 +43,10 @@ class UserCopy:
         self, settings: Settings, members: MemberList, accounts: Accounts, stopping: threading.Event
     ) -> None:
         """Give `accounts` the users in the directory. `stopping` ends the thread."""
-        self._settings, self._members, self._accounts = settings, members, accounts
+        self._members, self._accounts = members, accounts
         self._path = Path(settings.data_dir) / USERS_FILE
         self._connection: Connection[Any] | None = None
+        self._read_at = -1  # the last committed entry before the users were read
         self._task = PeriodicTask(
             "users",
             self._step,
@@ -66,7 +68,10 @@ class UserCopy:
         self._task.start()
 
     def _step(self) -> float:
-        table = self._read()
+        table, lag, committed = self._accounts.table, libdqlite.lag(), libdqlite.committed()
+        # A change of the users is a commit, of which a member that gets the log would know.
+        if lag is None or lag > INTERVAL or committed != self._read_at:
+            table, self._read_at = self._read(), committed
         if table != self._accounts.table:
             self._accounts.take(table)
         self._accounts.confirm()
@@ -80,16 +85,10 @@ class UserCopy:
         return INTERVAL
 
     def _read(self) -> UserTable:
-        settings, known = self._settings, self._accounts.table
+        known = self._accounts.table
         if self._connection is None:
-            others = self._members.addresses or settings.others
-            self._connection = connect(
-                self._members.preferred(settings.address, *others),
-                USERS_DATABASE,
-                autocommit=True,
-                timeout=TIMEOUT,
-                connect_timeout=TIMEOUT,
-                **settings.client_options,
+            self._connection = self._members.connect(
+                USERS_DATABASE, timeout=TIMEOUT, connect_timeout=TIMEOUT
             )
         try:
             revision, decoy = self._connection.execute(_REVISION).fetchone() or (0, "")
@@ -104,7 +103,7 @@ class UserCopy:
 
     def _begin_again(self, _error: Exception) -> float:
         """Connect again, to the members of that time."""
-        connection, self._connection = self._connection, None
+        connection, self._connection, self._read_at = self._connection, None, -1
         if connection is not None:
             with suppress(Error):
                 connection.close()

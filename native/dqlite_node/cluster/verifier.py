@@ -10,7 +10,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dqlite_dbapi import Error, NodeInfo, Role, Verification
@@ -215,15 +215,13 @@ class Verifier:
             is_hasty = self.is_awaited and math.isinf(self._give_up)
             self._give_up = min(self._give_up, time.monotonic() + MAX_WAIT)
             timeout = max(self._give_up - time.monotonic(), RETRY) if self.is_awaited else TIMEOUT
-            addresses = members.preferred(address, *members.addresses)
-            options = self._settings.client_options
-            with closing(PeerClient(addresses, timeout=LEADER_TIMEOUT, **options)) as client:
-                if members.is_other_cluster(listed := client.cluster()):
-                    raise ClusterError("another cluster answers at the members' addresses")
-                voters = {each.address for each in listed if each.role == Role.VOTER}
-                found = client.compare(listed, timeout, majority_with=address if is_hasty else "")
-                found = self._rule_out_damage(client, listed, found)
-                before = self._weigh_peers(client, found, voters)
+            client = members.client(LEADER_TIMEOUT)
+            if members.is_other_cluster(listed := client.cluster()):
+                raise ClusterError("another cluster answers at the members' addresses")
+            voters = {each.address for each in listed if each.role == Role.VOTER}
+            found = client.compare(listed, timeout, majority_with=address if is_hasty else "")
+            found = self._rule_out_damage(client, listed, found)
+            before = self._weigh_peers(client, found, voters)
         finding = conclude(found, address, voters, before)
         is_certain = _difference(found, address) in (None, self._scrubbed)
         finding = finding if is_certain else finding._replace(replacement=None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import threading
 import time
 from contextlib import suppress
@@ -45,8 +46,8 @@ class BaseKeeper:
         self.lock = threading.RLock()
         self.trouble = self.damage = ""
         self.directory = Path(settings.data_dir)
-        history = History.of(settings)
-        self.base = Base(self.directory, settings.kept_log, history, libdqlite.Store())
+        self._history = History.of(settings)
+        self.base = Base(self.directory, settings.kept_log, self._history, libdqlite.Store())
         self.base.meanwhile = self._note_committed
         self._address = settings.address
         self._min_free = settings.min_free
@@ -55,6 +56,10 @@ class BaseKeeper:
         self._removed = 0  # bytes of removed databases, when a segment was last closed for them
         self._closed_at = -CLOSING  # monotonic
         self._step_begun = 0.0  # monotonic
+        self._state: object = None  # `_log_state` before the last step, unless that has left work
+        self._is_urgent = False  # the base lacks a large transaction
+        self._watched = (str(self.directory), str(self.base.folder / "mark"))
+        self._is_resting = False  # two steps in that state have found nothing to do
         self._task = PeriodicTask(
             "base",
             self._step,
@@ -86,9 +91,27 @@ class BaseKeeper:
     def _step(self) -> float:
         self._step_begun = time.monotonic()
         with self.lock:
-            is_busy = self._follow()
+            before, self._state = self._state, None  # a step that fails is repeated
+            state = self._log_state()
+            is_same = state is not None and state == before
+            if is_same and self._is_resting:
+                if not self._history.is_empty:
+                    self._history.make_room()
+                is_busy = False
+            else:
+                is_busy = self._follow()
+            self._serve_others()
+            self._state, self._is_resting = None if is_busy else state, is_same
         self.trouble = self.damage = ""
         return 0.0 if is_busy else PAUSE
+
+    def _log_state(self) -> object:
+        """Return all that a step depends on, without listing a folder; None if time matters."""
+        if self._is_urgent or libdqlite.held() or libdqlite.has_loans():
+            return None
+        removal = libdqlite.removed_bytes(), time.monotonic() < self._closed_at + CLOSING
+        entries = libdqlite.committed(), libdqlite.stored(), libdqlite.settled()
+        return entries, libdqlite.last_part(), removal, [*map(_changed_at, self._watched)]
 
     def _note_failure(self, error: Exception) -> float:
         self.damage = error.message if isinstance(error, NodeStartError) else ""
@@ -102,7 +125,7 @@ class BaseKeeper:
             _log.info("member %s has installed the databases of a snapshot", self._address)
         is_quiet, self._committed = committed == self._committed, committed
         # What is applied now need not be at the next start, nor by a member that copies the files.
-        is_urgent = self._hasten_parts()
+        is_urgent = self._is_urgent = self._hasten_parts()
         is_busy = self.base.follow(committed, lag=0 if is_quiet or is_urgent else None)
         if is_busy:
             note_change(self.directory)
@@ -110,7 +133,6 @@ class BaseKeeper:
         libdqlite.keep_log(self.base.kept_log)
         self.base.drop_segments(self._held())
         self._hasten_removals()
-        self._serve_others()
         return is_busy
 
     def _held(self) -> int | None:
@@ -174,3 +196,10 @@ class BaseKeeper:
             if time.monotonic() > self._offered_until + WITHDRAWN:
                 self._offered_until = 0.0
                 remove_snapshots(self.directory)
+
+
+def _changed_at(path: str) -> int | None:
+    try:
+        return os.stat(path).st_ctime_ns
+    except FileNotFoundError:
+        return None

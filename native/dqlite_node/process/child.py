@@ -40,7 +40,8 @@ from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinning import pin
 from dqlite_node.process.account import run_as_owner
 from dqlite_node.process.agreement import completed, read_options
-from dqlite_node.process.member import HostedMember, check_return, disk_problem, open_directory
+from dqlite_node.process.directory_checks import check_return, disk_problem, open_directory
+from dqlite_node.process.member import HostedMember
 from dqlite_node.process.memory import DISK_THREADS, statement_threads
 from dqlite_node.process.placement import settle_address
 from dqlite_node.process.users import Users

@@ -10,6 +10,7 @@ from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.checkpointer import BaseKeeper
 from tests.node.archive.made_up import Log, base_of
 from tests.support.pools import wait_until
@@ -47,6 +48,6 @@ def make_writer(make_node, folder, log, monkeypatch):
     def make():
         keeper = BaseKeeper(settings, threading.Event())
         keeper.directory, keeper.base = log.directory, base_of(log)
-        return ArchiveWriter(settings, keeper)
+        return ArchiveWriter(settings, MemberList(settings), keeper)
 
     return make

@@ -20,6 +20,7 @@ from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.archive.upkeep import KEPT_TERMS, remove_older
 from dqlite_node.binding import libdqlite
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.made_up import check, follow, restored, store_base
 from tests.node.archive.test_archive import (
@@ -119,7 +120,10 @@ def test_a_gap_is_filled_from_another_member(make_node, folder, tmp_path, eventu
 def test_only_the_leader_is_confirmed(folder):
     with LocalCluster(3, network_latency_ms=200) as cluster:
         leader = cluster.leader_index()
-        peers = [Peers(each._settings, each.data_dir) for each in cluster.members]
+        peers = [
+            Peers(each._settings, MemberList(each._settings), each.data_dir)
+            for each in cluster.members
+        ]
         peers[leader].confirm_leadership()
         with pytest.raises(ArchiveError, match="no quorum"):
             peers[leader - 1].confirm_leadership()
@@ -135,7 +139,10 @@ def test_a_damaged_leader_is_outvoted_on_the_checksums(eventually):
         insert(cluster.addresses, 4, 900_000)
         index = cluster.leader_index()
         leader = cluster.members[index]
-        peers, base = Peers(leader._settings, leader.data_dir), leader.data_dir / "base"
+        peers, base = (
+            Peers(leader._settings, MemberList(leader._settings), leader.data_dir),
+            leader.data_dir / "base",
+        )
         eventually(lambda: any(each.stat().st_size > 2048 for each in base.glob("*.sums")))
         right = peers.checksums()[1]
         with max(base.glob("*.sums"), key=lambda each: each.stat().st_size).open("r+b") as file:

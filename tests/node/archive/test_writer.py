@@ -18,6 +18,7 @@ from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.part import PAGE, Part
 from dqlite_node.errors import ArchiveError
@@ -36,7 +37,7 @@ def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     archive.put(f"000001/log/{5:016}", *Part(5, 5, [last], {"bytes": 0, "parts": 0}).encode())
     monkeypatch.setattr(Peers, "cluster", lambda _: Cluster((7,), 0))
     assign(archive, 7)
-    ArchiveWriter(settings, BaseKeeper(settings, threading.Event()))._write()
+    ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))._write()
     assert Generation(archive, 2).start.at > ended_at
 
 
@@ -46,7 +47,7 @@ def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, ow
     own_log.set_level(logging.INFO, "dqlite_node")
     settings = make_node(archive=tmp_path)._settings
     Archive(str(tmp_path)).begin(1, Start(1, 1, 0, 0))
-    writer = ArchiveWriter(settings, BaseKeeper(settings, threading.Event()))
+    writer = ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))
     for _ in range(3):
         writer._write()
         writer._place = None  # as after each error
@@ -57,7 +58,7 @@ def test_two_clusters_in_one_archive(monkeypatch, make_node, tmp_path):
     """The first one leaves it to the second, and says so."""
     monkeypatch.setattr(libdqlite, "committed", lambda: 0)
     settings, archive = make_node(archive=tmp_path)._settings, Archive(str(tmp_path))
-    writer = ArchiveWriter(settings, BaseKeeper(settings, threading.Event()))
+    writer = ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))
     start = Start(5, 1, 4, 1)
     archive.begin(1, start)
     archive.begin(2, start)
@@ -79,7 +80,7 @@ def _writer(make_node, folder, monkeypatch):
     monkeypatch.setattr(libdqlite, "committed", lambda: keeper.base.last_entry)
     monkeypatch.setattr(writer_module, "MOST", 1)
     monkeypatch.setattr(writer_module, "LOOK", -1)
-    return ArchiveWriter(settings, keeper)
+    return ArchiveWriter(settings, MemberList(settings), keeper)
 
 
 def test_a_store_that_lists_late(monkeypatch, make_node, folder, tmp_path):

@@ -6,18 +6,18 @@ import logging
 import shutil
 import threading
 from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from sqlalchemy import text
 
-from dqlite_dbapi import AuthenticationError, Client, Error, PermissionDenied, connect
+from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, PermissionDenied, connect
 from dqlite_dbapi.tls import TLS
 from dqlite_node import App, LocalCluster, Node, NodeError, NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli.moment import NEWEST
-from dqlite_node.cluster.peer_client import PollingClient
-from dqlite_node.data.file_client import FileClient
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.secured import USERS_FILE
 from tests.support.leaders import STEADY
 from tests.support.logins import NEW, OLD, replace_secrets
@@ -139,44 +139,29 @@ def counted_logins():
 
 
 @pytest.mark.release
-def test_kept_connections_tell_of_a_dead_member_and_of_a_new_leader(secured, eventually):
+def test_kept_connections_tell_of_a_dead_member_and_of_a_new_leader(secured, tmp_path, eventually):
     number = secured.leader_index(30)
     lost, other = secured.addresses[number], secured.addresses[number - 1]
-    with (
-        PollingClient(lost, timeout=30, secret=OLD) as at_lost,
-        PollingClient(other, timeout=30, secret=OLD) as at_other,
-    ):
+    known = MemberList(replace(secured.members[0]._settings, data_dir=str(tmp_path)))
+    known.store([NodeInfo(each.id, each.address, 0, False) for each in secured.members])
+    client = known.client(30)
 
-        def leaders():
-            return {each.address for each in at_other.cluster(other) if each.is_leader}
+    def leaders():
+        return {each.address for each in client.cluster(other) if each.is_leader}
 
-        try:
-            with counted_logins() as logins:
-                assert len(at_lost.cluster(lost)) == 3
-                eventually(leaders, 60)
-                secured.kill(number)
-                with pytest.raises(Error):
-                    at_lost.cluster(lost)
-                eventually(lambda: leaders() - {lost}, 60)
-            assert logins == [lost, other]
-        finally:
-            secured.heal(60)
-        assert len(at_lost.cluster(lost)) == 3
-
-
-def test_files_are_read_with_one_login(secured):
-    """And with another one after the member has closed the connection."""
-    first, second, _ = secured.addresses
-    with FileClient(secured.addresses, timeout=30, secret=OLD) as client:
+    try:
         with counted_logins() as logins:
-            for address in (first, first, second):
-                client.read_file(address, "base/mark", 0, 1, bytes)
-                assert client.files(address)
-                assert client.inspect(address).id == secured.addresses.index(address) + 1
-        assert logins == [first, second]
-        secured.kill(1)
+            assert len(client.cluster(lost)) == 3
+            assert client.files(lost)
+            eventually(leaders, 60)
+            secured.kill(number)
+            with pytest.raises(Error):
+                client.cluster(lost)
+            eventually(lambda: leaders() - {lost}, 60)
+        assert logins == [lost, other]
+    finally:
         secured.heal(60)
-        assert client.inspect(second).id == 2
+    assert len(client.cluster(lost)) == 3
 
 
 def test_the_secret_is_shown_nowhere(secured, operator):

@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.process.role_thread import RoleThread
 
 pytestmark = pytest.mark.slow
@@ -15,7 +16,10 @@ def test_roles_are_managed_after_an_unexpected_error(hosts, eventually, monkeypa
     """Such as a limit of threads that is reached for a moment."""
     (app,) = hosts(1).start()
     start, failures, reports = threading.Thread.start, [], []
-    roles = RoleThread(app.node._settings, lambda: True, lambda *news: reports.append(news))
+    settings = app.node._settings
+    roles = RoleThread(
+        settings, MemberList(settings), lambda: True, lambda *news: reports.append(news)
+    )
 
     def fail(thread):
         if threading.current_thread().name == "dqlite_node roles":

@@ -1,0 +1,131 @@
+"""A member's client keeps its connections, but only those that still tell the truth."""
+
+from __future__ import annotations
+
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from dqlite_dbapi import Client, Error, NodeInfo, Role, Timeout
+from dqlite_dbapi.network import dialing, names
+from dqlite_dbapi.protocol.health import HALTED
+from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.process.waiting_room import WaitingRoom
+from dqlite_node.settings import Settings
+
+OLD, NEW = "o" * 32, "n" * 32
+
+
+@pytest.fixture
+def peer(make_node):
+    node = make_node()
+    node.start()
+    with Client(node.address, timeout=60) as client:
+        client.leader()
+    return node
+
+
+@pytest.fixture
+def listing(tmp_path):
+    """Return the list of a member whose peers have these addresses."""
+
+    def make(*addresses, **options):
+        known = MemberList(
+            Settings("127.0.0.1:2", "127.0.0.1:2", str(tmp_path), None, 1, **options)
+        )
+        known.store([NodeInfo(n, each, Role.VOTER, False) for n, each in enumerate(addresses, 1)])
+        return known
+
+    return make
+
+
+@pytest.fixture
+def opened(peer, monkeypatch):
+    """The sockets that have been connected to `peer`."""
+    sockets, connect = [], dialing.connect
+
+    def record(address, *arguments):
+        connected = connect(address, *arguments)
+        if address == peer.address:
+            sockets.append(connected)
+        return connected
+
+    monkeypatch.setattr(dialing, "connect", record)
+    return sockets
+
+
+def test_one_connection_serves_until_the_peer_is_removed(peer, listing, opened):
+    known = listing()
+    known.store([NodeInfo(peer.id, peer.address, Role.VOTER, False)])
+    for timeout in (30, 60):
+        client = known.client(timeout, [peer.address])
+        assert client.profile(peer.address).id == peer.id
+        assert client.files(peer.address)
+        assert client.health(timeout).leader == peer.address
+    assert [each.fileno() >= 0 for each in opened] == [True]
+    known.store([])
+    assert client.inspect(peer.address).id == peer.id
+    assert [each.fileno() for each in opened] == [-1, -1]
+
+
+def test_a_frozen_peer_holds_up_no_other_call(peer, listing, opened, eventually):
+    """And its late answer is not taken for that to the next question."""
+    known = listing(peer.address)
+    peer.pause()
+    with ThreadPoolExecutor() as pool:
+        try:
+            patient = pool.submit(known.client(120).inspect, peer.address)
+            eventually(lambda: opened)
+            with pytest.raises(Timeout):
+                known.client(0.05).profile(peer.address)
+            assert not patient.done()
+        finally:
+            peer.resume()
+        assert patient.result().id == peer.id
+    peer.pause()
+    with pytest.raises(Timeout):
+        known.client(0.05).files(peer.address)
+    peer.resume()
+    assert {each.fileno() for each in opened} == {-1}
+    assert known.client(60).inspect(peer.address).id == peer.id
+
+
+def test_a_host_name_that_has_moved_is_followed(peer, listing, monkeypatch):
+    """Even while the old machine answers: Raft would connect to the new one."""
+    monkeypatch.setattr(names, "GRACE", 60)
+    port, resolve, host = peer.address.rpartition(":")[2], socket.getaddrinfo, ["127.0.0.1"]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *a, **k: resolve(host[0], *a, **k))
+    address = f"moving.test:{port}"
+    client = listing(address).client(60)
+    assert client.inspect(address).id == peer.id
+    with socket.socket() as refusing:
+        host[0] = "127.0.0.2"
+        refusing.bind((host[0], int(port)))
+        with pytest.raises(Error, match="refused"):
+            client.inspect(address)
+
+
+def test_a_waiting_room_does_not_answer_for_the_running_member(make_node, listing):
+    node, room = make_node(), WaitingRoom(HALTED, 0)
+    client = listing(node.address).client(60)
+    room.bind(node.address)
+    room.start()
+    assert client.describe(node.address).weight == HALTED
+    room.stop()
+    room.close()
+    node.start()
+    assert client.inspect(node.address).id == node.id
+
+
+@pytest.mark.slow
+def test_a_peer_that_restarts_with_a_rotated_secret(make_node, listing, tmp_path):
+    file = tmp_path / "secret"
+    file.write_text(OLD)
+    node = make_node(secret_file=file)
+    client = listing(node.address, secret_file=str(file)).client(60)
+    for secret in (OLD, NEW):
+        file.write_text(secret)
+        node.start()
+        assert client.inspect(node.address).id == node.id
+        node.stop()
