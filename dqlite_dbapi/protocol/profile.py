@@ -38,6 +38,7 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "access": str,
     "users_revision": lambda number: None if number is None else int(number),
     "release": str,
+    "tls_method": str,
 }
 
 
@@ -83,6 +84,7 @@ class Profile:
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
     does not report this. `users_revision`: the last change of the users that it knows; None without
     a secret. `release`: its version of dqlite-python, such as `0.2.0`; "" if it reports none.
+    `tls_method`: how it reaches OpenSSL, in words; "" if it is open or does not report this.
     """
 
     leader: str = ""
@@ -107,6 +109,7 @@ class Profile:
     warning: str = ""
     is_unchecked: bool = False
     is_suspect: bool = False
+    tls_method: str = ""
 
     @property
     def copy_state(self) -> CopyState:

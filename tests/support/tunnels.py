@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import _ssl
 import socket
 import ssl
+import sys
 from collections.abc import Generator
 from contextlib import suppress
 
 from dqlite_dbapi.network.tunnel import PIECE, Tunnel
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.login import log_in
-from dqlite_node.binding.tunnels import SWITCH
+from dqlite_node.binding.tunnels import SWITCH, TESTED
 from dqlite_node.gate.blocking import Blocking
 
+CAN_CALL_DIRECTLY = (
+    sys.version_info[:2] in TESTED and not sys.abiflags and hasattr(_ssl, "__file__")
+)
 #: Launchers for members, by how they reach OpenSSL.
 METHODS = {"directly": ["env", f"{SWITCH}="], "by-python": ["env", f"{SWITCH}=1"]}
 

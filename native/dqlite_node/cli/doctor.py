@@ -151,6 +151,8 @@ def cluster(url: Options, timeout: float) -> Iterator[Fact]:
     for member in health.members:
         if member.cache is not None:
             yield Fact(f"cache of {member.address}", describe_cache(member.cache))
+        if member.tls_method:
+            yield Fact(f"TLS of {member.address}", member.tls_method)
     for commit in health.commits:
         yield Fact(f"COMMIT of {commit.database}", commit.describe())
     for warning in health.warnings:

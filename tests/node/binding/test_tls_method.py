@@ -1,0 +1,47 @@
+"""When a member calls OpenSSL directly; tests/node/gate/test_tunnels.py runs both ways."""
+
+from __future__ import annotations
+
+import _ssl
+
+import pytest
+
+from dqlite_dbapi.tls import login_context
+from dqlite_node.binding import tunnels
+from dqlite_node.gate.own_certificate import own_context
+from dqlite_node.gate.tls import connected_pair
+from tests.support.tunnels import CAN_CALL_DIRECTLY
+
+pytestmark = [
+    pytest.mark.versions,
+    pytest.mark.skipif(not CAN_CALL_DIRECTLY, reason="this Python has no direct calls"),
+]
+
+
+def pair():
+    return connected_pair(login_context(), own_context()[0])
+
+
+@pytest.fixture
+def choose(monkeypatch):
+    monkeypatch.setattr(tunnels, "_method", "")
+    monkeypatch.delenv(tunnels.SWITCH, raising=False)
+    return lambda make_pair=pair: tunnels.try_direct_calls(make_pair) or tunnels.tls_method()
+
+
+def test_a_tested_python_calls_directly(choose):
+    assert choose() == tunnels.DIRECT
+
+
+def test_another_python(choose, monkeypatch):
+    monkeypatch.setattr(tunnels, "TESTED", ())
+    assert "not tested with this Python" in choose()
+
+
+def test_a_python_with_openssl_linked_in(choose, monkeypatch):
+    monkeypatch.delattr(_ssl, "__file__")
+    assert "does not export" in choose()
+
+
+def test_a_failed_self_test(choose):
+    assert "failed their self-test" in choose(lambda: (pair()[0], pair()[1]))
