@@ -6,6 +6,7 @@ own inserts a row. The two clusters take turns, so that a change of the machine'
 
 from __future__ import annotations
 
+import logging
 import multiprocessing
 import secrets
 import statistics
@@ -155,6 +156,7 @@ def summary(runs: list[Failover]) -> Failover:
 @click.option("--connections", type=click.IntRange(1), default=50, help="Of each process: 50.")
 def main(kills: int, freezes: int, processes: int, connections: int) -> None:
     """Print a table; the exit status is 1 if a read fails, or logins or pause miss their goal."""
+    logging.getLogger("dqlite_node").setLevel(logging.ERROR)  # members warn of each fault
     results = measure(kills, freezes, processes, connections)
     found = {key: summary(runs) for key, runs in results.items()}
     heads = "leaders", "cluster", "failed reads", "logins each", "writer's pause, s", "last read, s"

@@ -42,6 +42,7 @@ class MemoryNodeStore:
         self.given = addresses  #: with the option `dir`, that member's address is the first
         self._learned = _ranked(known)
         self._leader = ""
+        self.preferred = ""  #: from `prefer`, until it is confirmed as the leader or fails
         self._slow: frozenset[str] = frozenset()
         self._learned_at = -math.inf
         self._logged: tuple[ListedMember, ...] = ()
@@ -55,7 +56,7 @@ class MemoryNodeStore:
 
     def learn(self, session: Session) -> None:
         """Remember the leader of `session` and the members that it has listed."""
-        self._leader = session.address
+        self._leader, self.preferred = session.address, ""
         self._slow -= {session.address}
         if session.members:
             self._note_other_cluster(session)
@@ -92,7 +93,7 @@ class MemoryNodeStore:
         if address != self._leader:
             self._learned_at = -math.inf
             self._slow -= {address}
-            self._leader = address
+            self._leader = self.preferred = address
 
     @property
     def is_fresh(self) -> bool:
@@ -102,7 +103,7 @@ class MemoryNodeStore:
     def forget(self, address: str, *, is_slow: bool = False) -> None:
         """Do not try `address` first any more; if it `is_slow`, try it last until it leads."""
         if self._leader == address:
-            self._leader = ""
+            self._leader = self.preferred = ""
         self._slow = self._slow | {address} if is_slow else self._slow - {address}
 
 

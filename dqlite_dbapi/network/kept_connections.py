@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -79,9 +79,9 @@ class KeepingIO(SyncIO):
         kept: KeptConnections,
         options: Options,
         tls: TLS | None,
-        stopped: threading.Event | None = None,
+        is_stopped: Callable[[], bool] = lambda: False,
     ) -> None:
-        super().__init__(options, tls, stopped=stopped)
+        super().__init__(options, tls, is_stopped=is_stopped)
         self._kept = kept
         self._session: Session | None = None
 
@@ -145,8 +145,8 @@ class KeepingIO(SyncIO):
             idle.io.close()
         return super()._failed(error)
 
-    def _sibling(self, stopped: threading.Event | None = None) -> SyncIO:
-        return KeepingIO(self._kept, self._options, self._tls, stopped)
+    def _sibling(self, is_stopped: Callable[[], bool] = lambda: False) -> SyncIO:
+        return KeepingIO(self._kept, self._options, self._tls, is_stopped)
 
     def _adopt(self, winner: SyncIO) -> None:
         super()._adopt(winner)

@@ -26,7 +26,8 @@ from dqlite_dbapi.util.forks import after_fork, notice_fork
 #: fastest one, as on a long line, and shrinks otherwise.
 MIN_WINDOW, INITIAL_WINDOW, MAX_WINDOW = 2, 4, 64
 _SLOWDOWN = 1.5
-GRACE = 0.5  #: seconds that a lease outlasts the step for which it was renewed
+#: Seconds that a lease outlasts its step. On a busy machine, overtaking too soon adds to the load.
+GRACE = 3.0
 _POLL = 0.5  # seconds between two checks for leases that have expired
 
 

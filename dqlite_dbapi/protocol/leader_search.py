@@ -110,6 +110,8 @@ class LeaderSearch:
         group: Group | None = None,
     ) -> None:
         self._group, self._ticket = group, Ticket(clock)
+        self._is_secured = group is not None and group.is_secured
+        self._deadline = math.inf
         self._hint = hint
         self._view = view
         self._opening = opening
@@ -133,7 +135,7 @@ class LeaderSearch:
         wait: `AuthenticationError`, `PermissionDenied`, and `NoLeader` for a refused certificate.
         """
         ticket = self._ticket = Ticket(self._clock)
-        self._race_began = math.inf
+        self._race_began, self._deadline = math.inf, deadline
         try:
             yield from ticket.join(self._group)
             session = yield from self._connect(deadline)
@@ -166,10 +168,8 @@ class LeaderSearch:
             self._known = self._told = view.members
             self._has_answer, self._has_contact = False, bool(self._known)
             self._outcomes, self._admitting, self._leads = {}, set(), ""
-            # A busy member gets longer: giving up a login that is only queued there adds another.
-            patience = min(max(FIRST_ATTEMPT, 4 * queue.login_time), RACED_ATTEMPT)
             try:
-                patience = min(patience, self._remaining(deadline))
+                patience = self._first_patience(first, deadline)
                 return (yield from self._attempt(first, patience, frozenset(), _Link()))
             except Error as error:
                 if isinstance(error, Interrupted) or _is_final(error):
@@ -181,6 +181,16 @@ class LeaderSearch:
             if self._clock() >= deadline:
                 break
         raise copy.copy((queue.explain or self._queue_timeout)())
+
+    def _first_patience(self, address: str, deadline: float) -> float:
+        """Seconds for the likeliest leader, before the others are asked.
+
+        A member that has just answered gets more: giving up a login that is only queued there would
+        add another. Half of the time is left for the others.
+        """
+        needed = math.inf if address == self._view.preferred else 4 * self._ticket.queue.login_time
+        remaining = self._remaining(deadline)
+        return max(min(FIRST_ATTEMPT, remaining), min(needed, RACED_ATTEMPT, remaining / 2))
 
     def _search(self, first: str, error: Error, deadline: float) -> Flow[Session]:
         """Ask all members, after the attempt at `first` has failed with `error`."""
@@ -246,14 +256,14 @@ class LeaderSearch:
         """
         pauses = delays(0.05, 0.1, self._random)
         reason: Error | None = None
-        link, is_secured = _Link(), self._group is not None and self._group.is_secured
+        link = _Link()
         while True:
             last = self._outcomes.get(address)
             if isinstance(last, _REFUSALS) and not (
                 yield from self._await_change(last, deadline, racing)
             ):
                 return refusal_among(self._outcomes.values()) or last
-            is_busy = is_secured and isinstance(last, Timeout)
+            is_busy = self._is_secured and isinstance(last, Timeout)
             patience = min(RACED_ATTEMPT * (2 if is_busy else 1), self._remaining(deadline))
             try:
                 return (yield from self._attempt(address, patience, racing, link))
@@ -345,6 +355,11 @@ class LeaderSearch:
             raise
         self._has_contact = True
         self._ticket.end_login(self._clock() - began)
+        if self._is_secured and self._ticket.queue.successes and not self._ticket.is_searcher:
+            # One of many: the member has just answered, and no other connection waits for this one.
+            session.patience = max(patience, self._remaining(self._deadline) / 2)
+            session.patience = min(session.patience, 2 * RACED_ATTEMPT)
+            yield Limit(session.patience)
         self._ticket.renew(patience)
         link.session, link.expires = session, began + min(began - self._race_began, _MAX_ALIAS_AGE)
         return session

@@ -12,6 +12,7 @@ class MemberView(Protocol):
     """What a search needs of a node store."""
 
     members: tuple[ListedMember, ...]
+    preferred: str  #: the address from `prefer`, until it is confirmed as the leader or fails
 
     @property
     def leader(self) -> str:

@@ -18,10 +18,10 @@ from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 
-#: Seconds for a member to say who leads; and for a follower at which all clients log in at once.
-_TIMEOUT, _LOGIN_TIMEOUT = 0.3, 1.0
+#: Seconds for a member to say who leads. A follower at which all clients log in at once gets a
+#: tenth of the call's time, up to the maximum.
+_TIMEOUT, _MAX_TIMEOUT = 0.3, 3.0
 _MAX_AGE = 0.2  # seconds for which the result "no successor" is used
-_MAX_WAIT = 3.0  # seconds for another connection's search
 
 
 @dataclass
@@ -45,20 +45,22 @@ class SuccessorSearch:
         group: Group | None = None,
     ) -> None:
         self._silent, self._view, self._clock = session, view, clock
-        self._timeout = _LOGIN_TIMEOUT if group and group.is_secured else _TIMEOUT
+        self._max_timeout = _MAX_TIMEOUT if group and group.is_secured else _TIMEOUT
         self._group = Group((group.key, session.address)) if group else None
         self._result = _results.setdefault(self._group, _Result()) if group else _Result()
 
     def check(self) -> Flow[None]:
         """Raise `ConnectionLost` if the member hangs, and another one leads."""
         result, began, ticket = self._result, self._clock(), Ticket(self._clock)
+        timeout = min(max(self._silent.patience / 10, _TIMEOUT), self._max_timeout)
+        longest = 3 * timeout  # two followers, and the silent member
         try:
             yield from ticket.join(self._group)
-            if not (yield from ticket.wait(began + _MAX_WAIT, lambda: result.expires < began)):
+            if not (yield from ticket.wait(began + longest, lambda: result.expires < began)):
                 return
             if result.expires < began:
-                ticket.renew(_MAX_WAIT)
-                result.successor = yield from self._find()
+                ticket.renew(longest)
+                result.successor = yield from self._find(timeout)
                 # A successor counts for all connections that were waiting when it was found.
                 result.expires = self._clock() + (SILENCE if result.successor else _MAX_AGE)
         finally:
@@ -67,14 +69,14 @@ class SuccessorSearch:
             reason = f"the member does not answer, and {successor} is the leader now"
             raise ConnectionLost(reason, address=self._silent.address)
 
-    def _find(self) -> Flow[str]:
+    def _find(self, timeout: float) -> Flow[str]:
         """Return the address of the successor, or ""."""
         silent, view = self._silent, self._view
         voters = {each.address for each in view.members if each.role == Role.VOTER}
         others = [each for each in view.candidates() if each in voters and each != silent.leader]
         while others:
             address = others.pop(0)
-            leader = yield from self._leader_of(address, self._timeout)
+            leader = yield from self._leader_of(address, timeout)
             if leader == silent.leader:  # a follower hears from it several times a second
                 break
             if leader == address:

@@ -15,7 +15,7 @@ import dqlite_dbapi
 from dqlite_dbapi import ConnectionLost, Error, Interrupted, NoLeader
 from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse
-from dqlite_dbapi.protocol.effects import Open, Race, Sleep
+from dqlite_dbapi.protocol.effects import Open, Race, Sleep, Watch
 from dqlite_dbapi.wire.constants import LARGE_REQUEST
 from tests.support.fakeserver import FakeServer
 from tests.support.flows import ScriptedCluster, message, text
@@ -165,6 +165,22 @@ def test_every_wait_can_be_ended(wrap, what, how, runner, full):
         }
         with later(getattr(runner, how)), pytest.raises(Interrupted):
             runner.run(wrap(flows[what]))
+
+
+def test_a_look_at_a_member_that_hangs_ends_with_the_answer(runner, full):
+    looking = threading.Event()
+
+    def look():
+        looking.set()
+        yield Open(full, 3600.0)
+
+    def ask(address):
+        yield Open(address, 60.0)
+        yield Watch(look)
+        return (yield b"question")
+
+    with FakeServer(lambda peer: peer.recv(99) and looking.wait(60) and peer.send(b"!")) as server:
+        assert runner.run(ask(server.address)) == b"!"
 
 
 def test_a_flow_that_was_cancelled_cannot_go_on(runner):

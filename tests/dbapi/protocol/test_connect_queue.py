@@ -133,7 +133,7 @@ def greet(session):
 @pytest.mark.parametrize("password", [lambda: "right", lambda: lambda: "a function for each"])
 def test_a_failover_costs_one_login_for_each_connection(old_leader, password):
     process = Process(old_leader, "", "")
-    process.store.prefer(A)
+    process.store.learn(Session(A, process.clock, 1))
     for _ in range(30):
         process.connect(password=password())
     assert (process.go(3), process.logins) == ([], 2)
@@ -224,7 +224,7 @@ def test_a_searcher_that_hangs_is_overtaken():
     process = Process(A, A, A)
     process.connect(2)
     next(hanging := process.tasks.pop(0))
-    assert (process.go(0.5), process.go(1.1)) == ([], [Session])
+    assert (process.go(0.5), process.go(connect_queue.GRACE + 0.6)) == ([], [Session])
     hanging.close()
 
 
@@ -256,6 +256,31 @@ def test_one_connection_looks_for_the_successor(named, result, logins):
         process.tasks.append(process.task(search.check()))
         process.go(TICK)
     assert (process.go(), process.logins) == ([result] * 15, logins)
+
+
+def test_a_login_is_not_wasted_on_a_member_that_opens_databases_slowly():
+    def slowly(session):
+        yield Sleep(min(session.patience, 2))
+        if session.patience < 2:
+            raise Timeout("slow")
+        yield from greet(session)
+
+    process = Process(A, A, A)
+    process.connect()
+    process.connect(20, opening=slowly)
+    assert (process.go(2.5), process.logins) == ([Session] * 21, 21)
+
+
+def test_a_busy_successor_is_not_given_up():
+    process = Process("silent", B, B)
+    process.login_time = lambda: 1.5
+    silent, group = Session(A, process.clock, 30), Group.of(process.store, LOGIN)
+    silent.leader = A
+    search = SuccessorSearch(silent, process.store, process.clock, group)
+    process.tasks.append(process.task(search.check()))
+    assert process.go() == [ConnectionLost]
+    process.connect(10)
+    assert (process.go()[1:], process.logins) == ([Session] * 10, 11)
 
 
 @pytest.mark.parametrize("seed", range(10))
