@@ -226,7 +226,7 @@ def test_a_password_that_sqlalchemy_has_hidden(secured):
     assert "hide_password=False" in caught.value.hint
 
 
-@pytest.mark.parametrize("password", ["line\n", "\N{GRINNING FACE}"])
+@pytest.mark.parametrize("password", ["two\nlines", "\N{GRINNING FACE}"])
 def test_a_password_that_no_user_can_have(secured, password):
     with pytest.raises(InterfaceError, match="characters that a login cannot have"):
         dqlite_dbapi.connect(secured.addresses, user="odd", password=password, connect_timeout=1000)

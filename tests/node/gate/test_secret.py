@@ -12,7 +12,15 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
-from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, PermissionDenied, connect
+from dqlite_dbapi import (
+    AuthenticationError,
+    Client,
+    Error,
+    NodeInfo,
+    NoLeader,
+    PermissionDenied,
+    connect,
+)
 from dqlite_dbapi.tls import TLS
 from dqlite_node import App, LocalCluster, Node, NodeError, NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
@@ -49,7 +57,7 @@ def rows(target, database, sql="SELECT 1", **options):
 
 def is_let_in(address, **options):
     """Whether this one member lets a client in, with or without a leader."""
-    with suppress(AuthenticationError), Client(address, **options) as client:
+    with suppress(AuthenticationError, NoLeader), Client(address, **options) as client:
         return bool(client.profile(address).id)
     return False
 
