@@ -28,6 +28,7 @@ MAX_IDLE = 4  #: connections to one member
 class _Idle(NamedTuple):
     io: SyncIO
     session: Session
+    trust: object  #: `_trust` before it was opened
 
 
 class KeptConnections:
@@ -71,6 +72,13 @@ def _close(groups: Iterable[list[_Idle]]) -> None:
             connection.io.close()
 
 
+def _trust(tls: TLS | None) -> object:
+    """Return what changes when certificates or the secret are rotated."""
+    if tls is None or tls.is_off:
+        return None
+    return tls.context, tls.credentials and tls.credentials.password()
+
+
 class KeepingIO(SyncIO):
     """Takes connections from `kept`, and returns those on which no answer is due."""
 
@@ -83,6 +91,7 @@ class KeepingIO(SyncIO):
     ) -> None:
         super().__init__(options, tls, is_stopped=is_stopped)
         self._kept = kept
+        self._trust = _trust(tls)
         self._session: Session | None = None
 
     def resume(self, address: str, timeout: float) -> Session | None:
@@ -90,6 +99,9 @@ class KeepingIO(SyncIO):
         self.drop()
         self._raise_if_stopped()
         while idle := self._kept.take(address):
+            if idle.trust != self._trust:  # the peer has proved itself with what may be revoked now
+                idle.io.close()
+                continue
             self._adopt(idle.io)
             self._is_new, self._watch, idle.session.patience = False, None, timeout
             self._set_limit(timeout)
@@ -109,7 +121,7 @@ class KeepingIO(SyncIO):
             if session and is_idle and self._socket is not None:
                 holder = SyncIO(self._options, self._tls)
                 holder._adopt(self)
-                self._kept.put(_Idle(holder, session))
+                self._kept.put(_Idle(holder, session, self._trust))
             super().drop()
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dqlite_dbapi import Client, Error, NodeInfo, Role, Timeout
+from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, Role, Timeout
 from dqlite_dbapi.network import dialing, names
 from dqlite_dbapi.protocol.health import HALTED
 from dqlite_node.cluster.member_list import MemberList
@@ -119,13 +119,20 @@ def test_a_waiting_room_does_not_answer_for_the_running_member(make_node, listin
 
 
 @pytest.mark.slow
-def test_a_peer_that_restarts_with_a_rotated_secret(make_node, listing, tmp_path):
-    file = tmp_path / "secret"
-    file.write_text(OLD)
-    node = make_node(secret_file=file)
-    client = listing(node.address, secret_file=str(file)).client(60)
-    for secret in (OLD, NEW):
-        file.write_text(secret)
+def test_it_follows_a_rotated_secret(make_node, listing, tmp_path):
+    """A peer that knows only the old one is no longer believed."""
+    own, theirs = tmp_path / "own", tmp_path / "theirs"
+    for file in (own, theirs):
+        file.write_text(OLD)
+    node = make_node(secret_file=theirs)
+    node.start()
+    client = listing(node.address, secret_file=str(own)).client(60)
+    assert client.inspect(node.address).id == node.id
+    own.write_text(NEW)
+    with pytest.raises(AuthenticationError):
+        client.inspect(node.address)
+    theirs.write_text(NEW)
+    for _ in range(2):  # the second restart closes a kept connection
+        node.stop()
         node.start()
         assert client.inspect(node.address).id == node.id
-        node.stop()
