@@ -58,7 +58,8 @@ class BaseKeeper:
         self._step_begun = 0.0  # monotonic
         self._state: object = None  # `_log_state` before the last step, unless that has left work
         self._is_urgent = False  # the base lacks a large transaction
-        self._watched = (str(self.directory), str(self.base.folder / "mark"))
+        base = self.base.folder
+        self._watched = [*map(str, (self.directory, base / "mark", base / "committed"))]
         self._is_resting = False  # two steps in that state have found nothing to do
         self._task = PeriodicTask(
             "base",
