@@ -143,8 +143,8 @@ class Dialer:
         `check` is called with each address first, and raises if that peer must not be connected to.
         """
         self._timeout = timeout
-        #: Seconds for which the machine of another member may be silent.
-        self.silence = peer_timeout * liveness.BETWEEN_MEMBERS
+        # Seconds for which the machine of another member may be silent.
+        self._silence = peer_timeout * liveness.BETWEEN_MEMBERS
         self._check = check
         self._lock = threading.Lock()
         self._failures: dict[str, BaseException] = {}
@@ -175,7 +175,7 @@ class Dialer:
     def _open(self, address: str) -> socket.socket:
         connection = dialing.connect(address, self._timeout)
         try:
-            liveness.tune(connection, self.silence)
+            liveness.tune(connection, self._silence)
         except BaseException:
             connection.close()
             raise

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from dqlite_dbapi import Client, connect
+from dqlite_dbapi import Client
 from dqlite_dbapi.tls import login_context
 from dqlite_dbapi.wire.constants import WORD, Request, Response
 from dqlite_dbapi.wire.frames import FrameBuffer
@@ -16,6 +16,7 @@ from dqlite_dbapi.wire.requests import HANDSHAKE, HEADER, encode
 from dqlite_node import LocalCluster
 from dqlite_node.gate.dialer import CONNECT
 from tests.support.logins import OLD, replace_secrets
+from tests.support.raw import RawClient
 from tests.support.tunnels import TLSPeer
 
 _KINDS = (*Request, CONNECT, 2, 99)
@@ -30,14 +31,14 @@ class SecuredMember:
         self._folder = TemporaryDirectory()
         secret = replace_secrets(Path(self._folder.name, "secret"), OLD)
         cluster = LocalCluster(1, directory=Path(self._folder.name, "data"), secret_file=secret)
+        self._cluster = cluster  # it holds the port
         cluster.start()
         atexit.register(cluster.members[0].close, handover=False)
         self._address = cluster.addresses[0]
         with Client(self._address, secret_file=secret, timeout=60) as client:
             self._password = client.add_user("fuzz")
-        self._witness = connect(self._address, "witness", secret_file=secret, timeout=60)
-        self._witness.execute("BEGIN")  # so that it cannot reconnect unnoticed
-        self._witness.execute("CREATE TABLE t (a)")
+        (peer := TLSPeer(self._address, login_context())).log_in("fuzz", self._password)
+        self._witness = RawClient(peer, "witness")  # it never connects again
         atexit.register(self._witness.close)
 
     def judge(self, data: bytes) -> None:
@@ -61,7 +62,7 @@ class SecuredMember:
                 break
             assert words, "a request without a body was answered"
             assert kind not in _REFUSED or response.kind == Response.FAILURE, kind
-        assert self._witness.execute("SELECT count(*) FROM t").fetchall() == [(0,)]
+        assert self._witness.query("SELECT 1") == [(1,)]
 
     def _exchange(self, stream: bytes, step: int, *, damages: bool) -> bytes:
         with closing(TLSPeer(self._address, login_context())) as peer:
