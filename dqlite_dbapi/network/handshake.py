@@ -1,0 +1,29 @@
+"""The client's TLS handshake, with the driver's errors; for both runners."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+from dqlite_dbapi.errors import OperationalError
+from dqlite_dbapi.network.tunnel import Tunnel
+from dqlite_dbapi.tls import TLS
+
+
+def tunnel_to(address: str, tls: TLS) -> Tunnel:
+    """Return a tunnel for a new connection; call `shake_hands` next."""
+    try:
+        return Tunnel(tls.context, tls.name_for(address))
+    except ValueError:
+        reason = "the host name cannot be in a certificate"
+        raise OperationalError(reason, address=address) from None
+
+
+def shake_hands(
+    tunnel: Tunnel, address: str, tls: TLS, give_up: float
+) -> Generator[bytes, bytes, None]:
+    """Do the handshake before `give_up` (monotonic); a flow of exchanges outside the tunnel."""
+    try:
+        yield from tunnel.shake_hands(give_up)
+        tls.check_version(tunnel.tls)
+    except OSError as error:
+        raise tls.failure(error, address) from None
