@@ -15,6 +15,7 @@ import math
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from itertools import islice
+from operator import attrgetter
 from typing import NamedTuple
 
 from dqlite_dbapi.errors import Error
@@ -23,7 +24,7 @@ from dqlite_dbapi.protocol.effects import Flow, GetWaiter, Wait, Waiter
 from dqlite_dbapi.util.forks import after_fork, notice_fork
 
 #: Logins at a time. The window grows while they take at most `_SLOWDOWN` times as long as the
-#: fastest one, as on a long line, and shrinks otherwise.
+#: member's fastest one, as on a long line, and shrinks otherwise.
 MIN_WINDOW, INITIAL_WINDOW, MAX_WINDOW = 2, 4, 64
 _SLOWDOWN = 1.5
 #: Seconds that a lease outlasts its step. On a busy machine, overtaking too soon adds to the load.
@@ -66,12 +67,13 @@ class Queue:
         self.window = INITIAL_WINDOW
         #: Returns what the running search has found so far, for a connection that gives up.
         self.explain: Callable[[], Error] | None = None
-        self._fastest = math.inf
+        self._fastest: dict[str, float] = {}  # by address: a follower may be much nearer
 
-    def note_login(self, seconds: float) -> None:
+    def note_login(self, address: str, seconds: float) -> None:
         """Adapt the window to the time that a login has taken."""
-        self.login_time, self._fastest = seconds, min(seconds, self._fastest)
-        step = 1 if seconds <= _SLOWDOWN * self._fastest else -1
+        self.login_time = seconds
+        fastest = self._fastest[address] = min(seconds, self._fastest.get(address, math.inf))
+        step = 1 if seconds <= _SLOWDOWN * fastest else -1
         self.window = min(max(self.window + step, MIN_WINDOW), MAX_WINDOW)
 
 
@@ -88,7 +90,7 @@ class Ticket:
         self._group = Group(None)
         self._waiter: Waiter | None = None
         self._expires = math.inf
-        self._is_waiting = False
+        self._waiting_since = math.inf  # infinite while it does not wait
         self._followers: list[Ticket] = []  # those that were queued when its search began
         self._failure: tuple[Error, Group] | None = None  # of a search that it has waited for
 
@@ -123,6 +125,17 @@ class Ticket:
         elif has_searched or self._group.is_secured:
             self._wake_next()
 
+    def give_up(self) -> None:
+        """Unless it has left already, leave and let the newest of the waiting ones go first.
+
+        The oldest are about to time out as well. While new ones keep coming, each would get its
+        turn too late to finish, and the outage would never end.
+        """
+        if self._waiter is not None:
+            self.queue.line.sort(key=attrgetter("_waiting_since"), reverse=True)
+            self.leave()
+            self._wake_next()
+
     def renew(self, seconds: float) -> None:
         """Keep the place during a step that may take `seconds`."""
         self._expires = self._clock() + seconds + GRACE
@@ -134,7 +147,7 @@ class Ticket:
         """
         if self._waiter is not None and self not in self.queue.line:
             self.queue.line.insert(0, self)  # it has had its turn, in vain
-        self._is_waiting = True
+        self._waiting_since = self._clock()
         try:
             while not self._may_go_on(needs_search):
                 yield Wait(min(_POLL, max(deadline - self._clock(), 0)))
@@ -142,7 +155,7 @@ class Ticket:
                     return False
             return True
         finally:
-            self._is_waiting = False
+            self._waiting_since = math.inf
 
     def _may_go_on(self, needs_search: Callable[[], bool]) -> bool:
         if self._failure is not None:
@@ -156,7 +169,8 @@ class Ticket:
         if self._searcher() is not None:
             return False
         if needs_search():
-            return self.begin_search()
+            waiting = (each for each in self._leased(self.queue.line) if each._is_waiting)
+            return next(waiting, self) is self and self.begin_search()
         return not self._group.is_secured or self in self._next()
 
     @property
@@ -175,10 +189,10 @@ class Ticket:
         self._followers = self.queue.tickets[:]
         return True
 
-    def end_login(self, seconds: float) -> None:
+    def end_login(self, address: str, seconds: float) -> None:
         """Let the next connection log in, however long this one's database takes to open."""
         if self._group.is_secured:
-            self.queue.note_login(seconds)
+            self.queue.note_login(address, seconds)
             _discard(self.queue.line, self)
             self._wake_next()
 
@@ -191,6 +205,10 @@ class Ticket:
         for each in self._followers:
             each._failure = failure
             each._wake()
+
+    @property
+    def _is_waiting(self) -> bool:
+        return self._waiting_since < math.inf
 
     def _leased(self, tickets: list[Ticket]) -> Iterator[Ticket]:
         now = self._clock()

@@ -147,12 +147,13 @@ class LeaderSearch:
             self._view.learn(session)
             ticket.queue.successes += 1
             ticket.queue.explain = None
+            ticket.leave()
         except (NoLeader, AuthenticationError, ClusterConflict) as error:
             if self._clock() < deadline and not _is_final(error):  # else the next one takes over
                 ticket.share(error)
             raise
         finally:
-            ticket.leave()
+            ticket.give_up()
         session.patience = limit
         yield Limit(limit)
         if session.leader:
@@ -354,7 +355,7 @@ class LeaderSearch:
                 self._has_contact = True
             raise
         self._has_contact = True
-        self._ticket.end_login(self._clock() - began)
+        self._ticket.end_login(address, self._clock() - began)
         if self._is_secured and self._ticket.queue.successes and not self._ticket.is_searcher:
             # One of many: the member has just answered, and no other connection waits for this one.
             session.patience = max(patience, self._remaining(self._deadline) / 2)

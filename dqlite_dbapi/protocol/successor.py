@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from dqlite_dbapi.errors import ConnectionLost, Error, Timeout
 from dqlite_dbapi.protocol.connect_queue import Group, Ticket
-from dqlite_dbapi.protocol.effects import SILENCE, Flow, Open
+from dqlite_dbapi.protocol.effects import SILENCE, Flow, Open, Sleep
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
@@ -96,6 +96,7 @@ class SuccessorSearch:
             yield Open(address, timeout)
             yield from session.open(None, lists=False)
         except Error as error:
+            yield Sleep(0)  # raises if the runner was stopped, which says nothing about the member
             if isinstance(error, Timeout) and address != self._view.leader:
                 self._view.forget(address, is_slow=True)
             return None

@@ -6,14 +6,17 @@ import asyncio
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from types import SimpleNamespace
 
 import pytest
 
 import dqlite_dbapi
 import dqlite_dbapi.aio
 from dqlite_dbapi import Client
+from dqlite_dbapi.core import leader_session
 from dqlite_dbapi.protocol import connect_queue, leader_search, login
 from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
@@ -86,6 +89,22 @@ def test_password_functions_run_side_by_side(options, monkeypatch):
 
     with ThreadPoolExecutor(8) as threads:
         assert list(threads.map(read, range(8))) == [(1,)] * 8
+
+
+def test_a_password_function_may_outlast_the_time_limit(options, driver_connect, monkeypatch):
+    skipped = {"seconds": 0}
+    clock = {"monotonic": lambda: time.monotonic() + skipped["seconds"]}
+    monkeypatch.setattr(leader_session, "time", SimpleNamespace(**vars(time) | clock))
+    monkeypatch.setattr(leader_session, "FIRST_ATTEMPT", 60)
+    searches = record(monkeypatch, leader_search.LeaderSearch, "find")
+
+    def prompt():
+        skipped["seconds"] = 1000
+        return PASSWORD
+
+    driver_connect(**options | {"password": prompt}).close()
+    _, deadline, _ = searches[-1]
+    assert deadline > time.monotonic() + 1000
 
 
 def test_tasks_hold_up_neither_a_blocking_call_nor_others_when_cancelled(options):

@@ -14,6 +14,7 @@ from dqlite_dbapi.errors import (
     AuthenticationError,
     ConnectionLost,
     Error,
+    InterfaceError,
     NoLeader,
     PermissionDenied,
     Timeout,
@@ -44,6 +45,7 @@ class Process(ScriptedCluster):
         self.tasks, self.results = [], []
         self.logins = self.under_way = self.peak = 0
         self.login_time = lambda: TICK
+        self.near = ""  # a member whose logins take one tick, whatever `login_time` is
 
     def connect(self, count=1, timeout=10, opening=None, refusal=None, thread=None, **options):
         group = Group.of(self.store, replace(LOGIN, **options))
@@ -103,7 +105,8 @@ class Process(ScriptedCluster):
             yield from self._sleep(effect.timeout)
             return Timeout("silent", address=effect.address)
         self.logins, self.under_way = self.logins + 1, self.under_way + 1
-        self.peak, seconds = max(self.peak, self.under_way), self.login_time()
+        self.peak = max(self.peak, self.under_way)
+        seconds = TICK if effect.address == self.near else self.login_time()
         yield from self._sleep(min(seconds, effect.timeout))
         self.under_way -= 1
         return Timeout("busy", address=effect.address) if seconds > effect.timeout else None
@@ -173,6 +176,29 @@ def test_many_connect_at_once_over_a_long_line(options, rounds):
     process.login_time = lambda: 0.25
     process.connect(100, **options)
     assert process.go((rounds + 0.5) * 0.25) == [Session] * 100
+
+
+def test_a_near_follower_does_not_make_a_distant_leader_look_busy():
+    process = Process(B, B, B)
+    process.near, process.login_time = A, lambda: 0.25
+    process.connect(100)
+    assert process.go(6.5 * 0.25) == [Session] * 100
+
+
+@pytest.mark.parametrize("options", [{}, {"user": None, "password": None}])
+@pytest.mark.parametrize("timeout", [2, 60])
+def test_steady_arrivals_recover_from_an_outage_that_outlasts_their_limit(options, timeout):
+    process, tasks = Process("", "", ""), []
+    process.login_time = lambda: 0.25
+    for turn in range(250):
+        if turn == 100:
+            process.members = dict.fromkeys(ADDRESSES, A)
+        process.connect(timeout=timeout, **options)
+        tasks.append(process.tasks[-1])
+        if turn >= 70:
+            tasks[-70].close()  # as asyncio.wait_for does
+        process.go(2.5 * TICK)
+    assert process.go()[-120:] == [Session] * 120
 
 
 def test_a_refusal_ends_the_connections_with_that_password_only():
@@ -256,6 +282,23 @@ def test_one_connection_looks_for_the_successor(named, result, logins):
         process.tasks.append(process.task(search.check()))
         process.go(TICK)
     assert (process.go(), process.logins) == ([result] * 15, logins)
+
+
+def test_a_check_that_was_stopped_does_not_take_the_leader_for_silent():
+    process = Process(B, B, B)
+    busy, group = Session(A, process.clock, 1), Group.of(process.store, LOGIN)
+    busy.leader = A
+    first, second = (SuccessorSearch(busy, process.store, process.clock, group) for _ in range(2))
+
+    def stopped_at_the_leader(flow):
+        effect = next(flow)
+        while not (isinstance(effect, Open) and effect.address == A):
+            effect = flow.send((yield effect))
+        while True:
+            flow.throw(InterfaceError("the answer has come"))
+
+    process.tasks += map(process.task, (stopped_at_the_leader(first.check()), second.check()))
+    assert process.go() == [InterfaceError, type(None)]
 
 
 def test_a_login_is_not_wasted_on_a_member_that_opens_databases_slowly():
