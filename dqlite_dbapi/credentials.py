@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
-from itertools import takewhile
 
 from dqlite_dbapi.errors import InterfaceError, NoPassword
 from dqlite_dbapi.options import Options, from_environment
@@ -33,8 +32,8 @@ _log = get_logger("dqlite_dbapi.connection")
 class Secrets:
     """The members' secrets, one in each line of `text` or of the file at `path`.
 
-    A member logs in with the first one, and accepts all. A line that begins with `#` is a comment,
-    unless it is the only one: a random secret may begin with that character.
+    A member logs in with the first one, and accepts all. `#` begins a comment. But a random secret
+    may begin with that character, so a long word counts as a secret if there is no other line.
     """
 
     text: str | None = field(default=None, repr=False)
@@ -44,8 +43,8 @@ class Secrets:
         """Return the secrets; `InterfaceError` if there is none, or a short one."""
         return self.parse(())[0]
 
-    def parse(self, in_use: Collection[str]) -> tuple[tuple[str, ...], dict[int, str]]:
-        """Do as `read`, and also return the comments that could be secrets, by line number.
+    def parse(self, in_use: Collection[str]) -> tuple[tuple[str, ...], dict[str, int]]:
+        """Do as `read`, and also return the comments that could be secrets, with their lines.
 
         Those that are `in_use` stay secrets.
         """
@@ -53,17 +52,19 @@ class Secrets:
         text = (self.text or "") if self.path is None else _content("secret_file", self.path)
         lines = [line.split() for line in text.splitlines()]
         has_several = sum(line not in ([], [OPEN]) for line in lines) > 1
-        found, ambiguous = list[str](), dict[int, str]()
+        found, ambiguous = list[str](), dict[str, int]()
         for number, line in enumerate(lines, 1):
-            words = list(takewhile(lambda it: it[0] != "#" or len(it) >= SHORTEST_SECRET, line))
-            if has_several and words and words[0].startswith("#"):
-                if words[0] in in_use or any(map(str.isalnum, words[0])):
-                    ambiguous[number] = words[0]
-                if words[0] not in in_use:
-                    continue
-            for word in words:
+            for word in line:
+                if word.startswith("#"):
+                    is_rule = word != text.strip() and not any(map(str.isalnum, word))
+                    if len(word) < SHORTEST_SECRET or (is_rule and word not in in_use):
+                        break
+                    if has_several:
+                        ambiguous[word] = number
+                        if word not in in_use:
+                            break
                 _check_secret(word, f"line {number} of {place}" if has_several else place, text)
-            found += words
+                found.append(word)
         if set(found) <= {OPEN}:
             hint = COMMENT_HINT if ambiguous else _MAKE
             raise NoPassword(f"{place} is {'missing' if any(lines) else 'empty'}", hint=hint)

@@ -167,6 +167,8 @@ def test_a_line_end_after_a_password_is_ignored(monkeypatch):
         (f"# geändert\n{'#' * 40}\n{NEW}\n #{OLD}\n# {OLD}\n#open", (NEW,)),
         (f"{NEW}  # not open, was {OLD}", (NEW,)),
         (f"\n#{OLD}\n\n", (f"#{OLD}",)),
+        (f"# ours\n{NEW} #{OLD} {OLD}", (NEW,)),
+        (f"{NEW} {'#' * 40}", (NEW,)),
         (f"open\n#{OLD}", ("open", f"#{OLD}")),
         (f"#{OLD} {NEW}", (f"#{OLD}", NEW)),
         (f"{NEW} #{OLD}", (NEW, f"#{OLD}")),

@@ -4,7 +4,7 @@ docs/explanation/archive.md says why it is so.
 
 | name | content |
 |---|---|
-| `secured` | nothing; a member with a secret or a certificate has written the archive |
+| `cluster.secured` | nothing; a member with a secret or a certificate has written the archive |
 | `generation/N` | where the generation begins |
 | `N/term/TERM-STAMP` | the cluster that has written it in this term, and what precedes it |
 | `N/owner` | a member of the cluster to which an operator has assigned the generation |
@@ -42,7 +42,7 @@ AHEAD = 16  #: contents that are fetched at the same time, if they are small
 MOST_AHEAD = 1 << 24  #: bytes of them
 NEAR = 1000  #: entries before one in which its part is looked for first
 FARTHER = 8
-_SECURED = "secured"
+_SECURED = "cluster.secured"
 _GENERATION = re.compile("[0-9]{6}")
 _NAME = re.compile(
     r"generation/\d{6}|\d{6}/(?:(?:log|landmarks|checksums)/\d{16}|clock/\d{20}|term/\d{16}-\d{20}"

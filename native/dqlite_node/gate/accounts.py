@@ -62,7 +62,7 @@ class Accounts:
         self._users: dict[str, Account] = {}
         self._confirmed = -math.inf
         self._problem = ""  # with the newest file
-        self._uses_comment = False  # a secret in use has come to look like a comment
+        self._ambiguous: dict[str, int] = {}  # comments that could be secrets
         try:
             self._read_secrets()
         except Error as error:
@@ -78,7 +78,7 @@ class Accounts:
         """What is wrong with the file of the secret, or ""."""
         if problem := self._problem:
             return f"it keeps its old secrets, and could not restart: {problem}"
-        if self._uses_comment:
+        if any(each in self._ambiguous for each in self.secrets):
             return (
                 f"a secret in use now looks like a comment in {self._source.path}, so a restart"
                 f" would drop it: {COMMENT_HINT}"
@@ -147,10 +147,10 @@ class Accounts:
 
     def _read_secrets(self) -> None:
         found, ambiguous = self._source.parse(self.secrets)
-        self._uses_comment = any(each in found for each in ambiguous.values())
-        for line in () if self.secrets else ambiguous:  # it may have been in use before this start
-            text = "member %s ignores line %d of its secret as a comment; %s"
-            _log.warning(text, self._address, line, COMMENT_HINT)
+        for word in ambiguous.keys() - {*self._ambiguous, *found}:
+            text = "member %s ignores a comment in line %d of its secret; %s"
+            _log.warning(text, self._address, ambiguous[word], COMMENT_HINT)
+        self._ambiguous = ambiguous
         if found == self.secrets:
             return
         if OPEN in found and self._has_certificate:

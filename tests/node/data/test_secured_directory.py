@@ -73,13 +73,14 @@ def test_an_applications_file_of_users_is_no_sign(tmp_path, content):
 
 
 def test_restored_and_recovered_without_users(address, data_dir, tmp_path, eventually):
-    (archive := tmp_path / "archive").mkdir()
+    archive = tmp_path / "archive"
+    (archive / "secured").mkdir(parents=True)  # a folder of the user's
     with Node(address, data_dir, archive=archive):
         execute(address)
         eventually(lambda: list(archive.glob("*/log/0*")))
     with Node(address, data_dir, archive=archive, secret=OLD):
         restore_member(parse_options(address, secret=OLD), tmp_path / "a", address, NEWEST)
-        eventually((archive / "secured").exists)
+        eventually((archive / "cluster.secured").exists)
     restore_member(str(data_dir), tmp_path / "b", address, NEWEST)
     restore_member(str(archive), tmp_path / "c", address, NEWEST)
     assert all(map(is_secured, (tmp_path / "a", tmp_path / "b", link_aside(data_dir))))

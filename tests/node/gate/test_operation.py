@@ -93,7 +93,7 @@ def test_a_login_of_another_kind_gets_a_failure(address, first):
 def test_comments_and_mistakes_in_the_file(make_node, tmp_path, eventually, caplog):
     file = replace_secrets(tmp_path / "secret", OLD, f"#{NEW}")
     with make_node(secret_file=file) as node:
-        eventually(lambda: "ignores line 2 of its secret" in caplog.text)
+        eventually(lambda: "a comment in line 2 of its secret" in caplog.text)
         with pytest.raises(AuthenticationError):
             connect(node.address, secret=f"#{NEW}")
         replace_secrets(file, "short")
@@ -104,7 +104,8 @@ def test_comments_and_mistakes_in_the_file(make_node, tmp_path, eventually, capl
         eventually(lambda: "now looks like a comment" in node.trouble)
         for secret in (f"#{NEW}", OLD):
             connect(node.address, secret=secret).close()
-        replace_secrets(file, NEW, f"#{OLD}")
+        replace_secrets(file, f"#{OLD}", NEW)
+        eventually(lambda: "a comment in line 1 of its secret" in caplog.text)
         eventually(lambda: not node.trouble)
         with pytest.raises(AuthenticationError):
             connect(node.address, secret=OLD)
