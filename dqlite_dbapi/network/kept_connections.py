@@ -94,8 +94,11 @@ class KeepingIO(SyncIO):
         self._trust = _trust(tls)
         self._session: Session | None = None
 
-    def resume(self, address: str, timeout: float) -> Session | None:
-        """Take over an idle connection to a member, and return its session; None without one."""
+    def resume(self, address: str, timeout: float, *, for_files: bool = False) -> Session | None:
+        """Take over an idle connection to a member, and return its session; None without one.
+
+        One to a waiting room serves only `for_files`, which a damaged member gives there.
+        """
         self.drop()
         self._raise_if_stopped()
         while idle := self._kept.take(address):
@@ -107,7 +110,7 @@ class KeepingIO(SyncIO):
             self._set_limit(timeout)
             with suppress(ConnectionLost):
                 self._check()
-                if idle.session.members or not self._is_waiting_room(idle.session):
+                if for_files or idle.session.members or not self._is_waiting_room(idle.session):
                     self._session = idle.session
                     return idle.session
         self.drop()

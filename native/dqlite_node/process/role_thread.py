@@ -74,7 +74,7 @@ class RoleThread:
         keeper, position = self._keeper, libdqlite.led_position()
         if position and position == self._position and keeper.may_rest:
             return
-        self._client = self._members.client(CALL_TIMEOUT)
+        self._client = self._members.listed_client(CALL_TIMEOUT)
         keeper.tick(self._client)
         self._position = position
         news = (keeper.members, keeper.is_settled)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import socket
+import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
 from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, Role, Timeout
 from dqlite_dbapi.network import dialing, names
-from dqlite_dbapi.protocol.health import HALTED
+from dqlite_dbapi.protocol.health import HALTED, WEIGHT_BITS, Mark
+from dqlite_node.cluster import member_list
 from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.process import waiting_room
+from dqlite_node.process.lending import Lending
 from dqlite_node.process.waiting_room import WaitingRoom
 from dqlite_node.settings import Settings
 
@@ -116,6 +121,34 @@ def test_a_waiting_room_does_not_answer_for_the_running_member(make_node, listin
     room.close()
     node.start()
     assert client.inspect(node.address).id == node.id
+
+
+def test_the_files_of_a_damaged_member_are_read_on_one_connection(listing, tmp_path, monkeypatch):
+    monkeypatch.setattr(waiting_room, "PATIENCE", 60)
+    address = f"@lending-{uuid.uuid4()}"
+    client = listing(address).client(60)
+    (tmp_path / "open-1").write_bytes(b"entry")
+    with ExitStack() as stack:
+        room = WaitingRoom(Mark.BEHIND << WEIGHT_BITS, 0, lending=Lending(tmp_path))
+        room.bind(address)
+        stack.callback(room.close)
+        room.start()
+        stack.callback(room.stop)
+        assert client.files(address) == {"open-1": 5}
+        monkeypatch.delattr(dialing, "connect")
+        parts = []
+        client.read_file(address, "open-1", 0, 5, parts.append)
+        assert parts == [b"entry"]
+
+
+def test_a_check_does_not_undo_what_the_leader_has_listed_meanwhile(peer, listing, monkeypatch):
+    known = listing()
+    known.store([NodeInfo(peer.id, "127.0.0.1:2", Role.VOTER, False)])
+    listed = [*known.members, NodeInfo(7, peer.address, Role.VOTER, False)]
+    monkeypatch.setattr(member_list, "PEER_TIMEOUT", 60)
+    monkeypatch.setattr(known, "_id", lambda *_: known.store(listed) or 7)
+    known.check(peer.address)
+    assert known.members == listed
 
 
 @pytest.mark.slow

@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+from dqlite_dbapi import Client, Role
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.process.role_thread import RoleThread
 
@@ -37,3 +38,18 @@ def test_roles_are_managed_after_an_unexpected_error(hosts, eventually, monkeypa
     assert [each.id for each in members] == [app.id]
     assert is_settled
     roles.stop()
+
+
+def test_another_cluster_at_a_given_address_does_not_stop_it(hosts, eventually):
+    """The machine of a removed member may serve a larger cluster by now."""
+    site = hosts(5)
+    own, other = site.addresses[:2], site.addresses[2:]
+    (first,) = site.start([0], cluster=own[:1])
+    site.start([1], cluster=own)
+    first.close(0)
+    site.start([2, 3, 4], cluster=other)
+    site.start([0])
+    with Client(own, timeout=60) as client:
+        follower = next(each for each in client.cluster() if not each.is_leader)
+        client.assign(follower.id, Role.SPARE)
+        eventually(lambda: all(each.role != Role.SPARE for each in client.cluster()), 60)
