@@ -141,6 +141,16 @@ def test_the_files_of_a_damaged_member_are_read_on_one_connection(listing, tmp_p
         assert parts == [b"entry"]
 
 
+def test_a_check_asks_on_a_new_connection(peer, listing, opened, monkeypatch):
+    """As Raft will: a proxy may lead to another cluster by now, and keep its old connections."""
+    monkeypatch.setattr(member_list, "PEER_TIMEOUT", 60)
+    known = listing()
+    known.store([NodeInfo(peer.id, peer.address, Role.VOTER, False)])
+    known.client(60).inspect(peer.address)
+    known.check(peer.address)
+    assert [each.fileno() >= 0 for each in opened] == [True, False]
+
+
 def test_a_check_does_not_undo_what_the_leader_has_listed_meanwhile(peer, listing, monkeypatch):
     known = listing()
     known.store([NodeInfo(peer.id, "127.0.0.1:2", Role.VOTER, False)])
