@@ -12,6 +12,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dqlite_dbapi import Client, Interrupted, MemberCrashed, Role, connect
+from dqlite_dbapi.credentials import OPEN
 from dqlite_node import Node
 from tests.member.test_crashes import ADD, FUNCTIONS
 from tests.node.gate.test_tunnels import ENDLESS
@@ -98,6 +99,24 @@ def test_no_plain_text_is_sent(watched, build_extension, method):
     assert all(map(is_all_tls, streams))
     for word in (MARK, "SQLite format", "crash", "127.0.0.1:", OLD):
         assert not any(word.encode() in each for each in streams)
+
+
+def test_members_encrypt_once_open_is_not_the_first_line(watched, caplog):
+    caplog.set_level(logging.INFO, "dqlite_node")
+    replace_secrets(watched.file, OPEN, OLD)
+    leader, standby = watched.start(), watched.start()
+    client, db = watched.operator_and_user()
+    client.add(standby.id, standby.address, Role.STANDBY)
+
+    def is_replicated_in_plain(word):
+        db.execute(f"CREATE TABLE {word} (a)")
+        standby.wait_caught_up(60)
+        return any(word.encode() in each for one in watched.recorders for each in one.streams)
+
+    assert is_replicated_in_plain("earlier_table")
+    replace_secrets(watched.file, OLD, OPEN)
+    wait_until(lambda: f"member {leader.address} now uses the new secret" in caplog.text, 60)
+    assert not is_replicated_in_plain("later_table")
 
 
 @pytest.mark.timeout(600)

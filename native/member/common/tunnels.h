@@ -32,7 +32,7 @@ struct tunnel {
 	struct sealed_piece *newest;      /* of those that libuv has; there is one as long as there is a `first` */
 };
 
-/* The tunnel of a socket, with its lock held; NULL without TLS. The event loop may use it until it closes the socket. */
+/* The tunnel of a socket, with its lock held; NULL without a gate. The event loop may use it until it closes the socket. */
 struct tunnel *lock_tunnel(int socket);
 /* Let nothing pass any more. libdqlite finds the connection ended when it reads or writes. */
 void cut_tunnel(struct tunnel *t);

@@ -55,6 +55,10 @@ static size_t convert(struct tunnel *t, int step, const char *from, size_t size,
 	if (t->is_cut) {
 		return 0;
 	}
+	if (t->peer->convert == NULL) { /* the secret has the line "open"; such a tunnel is cut and retired like any other */
+		memcpy(to, from, size);
+		return size;
+	}
 	int count = t->peer->convert(t->peer, step, from, (int)size, to, (int)room);
 	if (count >= 0 && (size_t)count < room) { /* a result that fills the room may be incomplete */
 		return (size_t)count;
@@ -66,6 +70,11 @@ static size_t convert(struct tunnel *t, int step, const char *from, size_t size,
 
 static void unseal(struct tunnel *t, const char *received, size_t size)
 {
+	if (t->taken > 0) { /* with peek(), the buffer may never become empty */
+		t->size -= t->taken;
+		memmove(t->plain, t->plain + t->taken, t->size);
+		t->taken = 0;
+	}
 	size_t room = size + RECORD + 1; /* most of the first record may have come earlier */
 	char *larger = realloc(t->plain, t->size + room);
 	if (larger == NULL) {
