@@ -25,6 +25,7 @@ from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
 
 INTERVAL = 0.4  #: seconds between two checks
+MAX_LAG = 0.8  #: seconds; an idle follower counts an election timeout, two heartbeats and a tick
 TIMEOUT = 2.0  #: seconds for a question to the leader
 _REVISION = "SELECT number, decoy FROM revision"
 _ROWS = "SELECT name, role, databases, salt, iterations, keys, old_keys FROM user ORDER BY name"
@@ -70,7 +71,7 @@ class UserCopy:
     def _step(self) -> float:
         table, lag, committed = self._accounts.table, libdqlite.lag(), libdqlite.committed()
         # A change of the users is a commit, of which a member that gets the log would know.
-        if lag is None or lag > INTERVAL or committed != self._read_at:
+        if lag is None or lag > MAX_LAG or committed != self._read_at:
             table, self._read_at = self._read(), committed
         if table != self._accounts.table:
             self._accounts.take(table)
