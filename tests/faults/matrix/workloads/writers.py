@@ -106,8 +106,8 @@ class Writers(SetWorkload):
             asyncio.run(run_all())
 
     async def _write(self, process: int) -> None:
-        addresses, database, options, _ = self.target
-        connection = await aio.connect(addresses, database, **options)
+        target = self.target
+        connection = await aio.connect(target.addresses, target.database, **target.options)
         while not self.stopped.is_set():
             row, started = [process, self.next_number(process)], time.monotonic()
             try:
