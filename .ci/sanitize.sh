@@ -34,7 +34,8 @@ export ASAN_OPTIONS="detect_leaks=0:log_path=$work/fault"
 # libdqlite encodes an empty BLOB by copying 0 bytes from NULL.
 echo 'nonnull-attribute:lib/serialize.h' >"$work/known"
 export UBSAN_OPTIONS="print_stacktrace=1:halt_on_error=1:suppressions=$work/known"
-export TSAN_OPTIONS="exitcode=0:report_signal_unsafe=0:log_path=$work/race"
+# The sanitizer of GCC 12 guesses the size of thread-local storage, and can end the process when it errs.
+export TSAN_OPTIONS="exitcode=0:report_signal_unsafe=0:intercept_tls_get_addr=0:log_path=$work/race"
 export PYTHONPATH="$work/code"
 case " $* " in
 *" tests/"*) codec='' members='' ;;

@@ -91,7 +91,7 @@ def test_no_plain_text_is_sent(watched, build_extension, method):
                     client.cancel(statement.session)
         assert isinstance(running.exception(), Interrupted)
     with pytest.raises(MemberCrashed, match="while it ran this statement"):
-        db.execute("SELECT crash(0)")
+        db.execute("SELECT crash(1)")
     wait_until(lambda: leader.crash, 60)
 
     streams = [bytes(each) for recorder in watched.recorders for each in recorder.streams]
