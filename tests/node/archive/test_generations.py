@@ -144,14 +144,14 @@ def test_a_damaged_leader_is_outvoted_on_the_checksums(eventually):
             leader.data_dir / "base",
         )
         eventually(lambda: any(each.stat().st_size > 2048 for each in base.glob("*.sums")))
-        right = peers.checksums()[1]
+        right = peers.checksums()[1]["app"]  # members may still be storing their tokens
         with max(base.glob("*.sums"), key=lambda each: each.stat().st_size).open("r+b") as file:
             file.seek(1200)
             file.write(b"harm")
-        assert peers.checksums()[1] == right
+        assert peers.checksums()[1]["app"] == right
         cluster.kill(index - 1)
         with suppress(ArchiveError):  # one against one, unless the leader has healed by now
-            assert peers.checksums()[1] == right
+            assert peers.checksums()[1]["app"] == right
 
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["new", "earlier release"])

@@ -49,6 +49,8 @@ def fill(addresses, members, databases=("app",)):
     execute(addresses, *["INSERT INTO filler VALUES (zeroblob(300000))"] * 3, database="filler")
     wait_until(lambda: all(Base(each.data_dir).mark.index >= entry for each in members), 60)
     wait_until_level(addresses)
+    # A member that is killed before it has stored its list starts as a single one.
+    wait_until(lambda: all(len(read_cluster(each.data_dir)) >= len(members) for each in members))
 
 
 def payment_at(address, database="app"):
@@ -68,7 +70,6 @@ def given_payment(address, database="app"):
 
 
 def restart_forged(member, database="app"):
-    wait_until(lambda: len(read_cluster(member.data_dir)) > 1)  # else it starts as a single member
     member.kill()
     forge(member.data_dir, RIGHT, WRONG, database)
     member.start()
