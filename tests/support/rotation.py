@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from dqlite_node.cli.certificates import Pair, issue, make_authority, pair_in
@@ -56,10 +56,11 @@ class Rotation:
     def _places(self) -> tuple[Place, Place]:
         return self.members, self.clients
 
-    def new_authority(self) -> None:
-        """Replace the authority in three steps, so that all connections work at any moment.
+    def new_authority(self, restart: Callable[[], None] = lambda: None) -> None:
+        """Replace the authority in three steps, so that new connections work at any moment.
 
-        Trust the new one as well, replace all certificates, then stop trusting the old one.
+        Trust the new one as well, replace all certificates, then stop trusting the old one. That
+        closes the connections with old certificates, unless `restart` has ended them just before.
         """
         old = self._authority
         self._made += 1
@@ -70,6 +71,7 @@ class Rotation:
         time.sleep(NOTICED if old else 0)
         self.new_pairs()
         time.sleep(NOTICED if old else 0)
+        restart()
         for place in self._places:
             place.trust(self._authority)
         if old:

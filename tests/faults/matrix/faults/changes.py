@@ -106,7 +106,10 @@ class EngineUpgrade(Fault):
 
 
 class RollingCertificates(Fault):
-    """New pairs for all, a restart of one member, and sometimes another authority."""
+    """New pairs for all, a restart of one member, and sometimes another authority.
+
+    As the manual advises, all members restart before the old authority is removed.
+    """
 
     name = "rolling certificates"
     expected = NO_ERROR
@@ -118,9 +121,15 @@ class RollingCertificates(Fault):
         assert rotation is not None
         number, changes_authority = self.chance.randrange(self.hosts), self.chance.random() < 0.3
         if changes_authority:
-            rotation.new_authority()
+            rotation.new_authority(self._restart_all)
         else:
             rotation.new_pairs()
         self.rig.hosts[number].stop()
         what = "authority" if changes_authority else "pairs"
         return f"{self.name}: new {what}, {number} restarts"
+
+    def _restart_all(self) -> None:
+        for host in self.rig.members:
+            host.stop()
+            host.start()
+            self.settle()
