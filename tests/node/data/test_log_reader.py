@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dqlite_dbapi import connect
-from dqlite_dbapi.wire.log import Segments
+from dqlite_dbapi.wire.log import PAGE, Segments
 from dqlite_node import LocalCluster
 from dqlite_node.data.log_reader import ALL, HISTORY, LocalFiles, LogReader, RemoteFiles
 
@@ -33,9 +33,9 @@ def test_a_file_that_a_member_writes_between_two_requests():
         remote.read("base/0")
 
 
-@pytest.mark.parametrize("is_moved", [False, True])
-def test_the_files_are_listed_again_only_if_a_segment_has_gone(tmp_path, is_moved):
-    """With a long history, a listing for each segment would let the archive fall behind."""
+@pytest.fixture
+def folder(tmp_path):
+    """The directory of a stopped member with several closed segments."""
     with (
         LocalCluster(1, directory=tmp_path, kept_log=1 << 20) as cluster,
         closing(connect(cluster.addresses, autocommit=True)) as connection,
@@ -43,7 +43,13 @@ def test_the_files_are_listed_again_only_if_a_segment_has_gone(tmp_path, is_move
         connection.execute("CREATE TABLE t (a)")
         for _ in range(30):
             connection.execute("INSERT INTO t VALUES (randomblob(100000))")
-    folder, listings = cluster.members[0].data_dir, []
+    return cluster.members[0].data_dir
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_the_files_are_listed_again_only_if_a_segment_has_gone(folder, is_moved):
+    """With a long history, a listing for each segment would let the archive fall behind."""
+    listings = []
     first, second, *_, last = Segments.of(LocalFiles(folder).names()).closed
 
     class Files(LocalFiles):
@@ -60,3 +66,19 @@ def test_the_files_are_listed_again_only_if_a_segment_has_gone(tmp_path, is_move
     assert expected
     assert LogReader(Files(folder)).read(first.first - 1, last.last, ALL) == (last.last, expected)
     assert len(listings) == (4 if is_moved else 2)
+
+
+def test_a_segment_is_read_on_from_where_the_reader_has_stopped(folder):
+    """A limit counts pages, and a batch has a little more than these: so `read` goes round."""
+    reads = []
+
+    class Files(LocalFiles):
+        def read(self, name, start=0, size=None):
+            reads.append((name, start))
+            return super().read(name, start, size)
+
+    segment = Segments.of(LocalFiles(folder).names()).closed[1]
+    _, (one, two, *_) = LogReader(LocalFiles(folder)).read(segment.first - 1, segment.last, ALL)
+    most = len(one.pages) * PAGE + 1
+    assert LogReader(Files(folder)).read(segment.first - 1, segment.last, most)[1] == [one, two]
+    assert len(reads) == len(set(reads)) == 2
