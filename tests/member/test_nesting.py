@@ -55,7 +55,8 @@ LIMITS = [
 def member():
     """With a small stack for the threads that do not choose theirs, and little memory."""
     options = {"statement_timeout": 60, "statement_memory": 2**27}
-    with LocalCluster(1, launcher=("prlimit", f"--stack={2**20}"), **options) as cluster:
+    stack = 2**21 if IS_SANITIZED else 2**20  # the sanitizer for threads keeps its state there
+    with LocalCluster(1, launcher=("prlimit", f"--stack={stack}"), **options) as cluster:
         yield cluster.members[0]
         assert IS_SANITIZED or peak_memory(cluster.members[0].pid) < 300
 
