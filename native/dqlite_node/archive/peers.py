@@ -99,17 +99,19 @@ class Peers:
         """Return a recent entry, and the checksum of each database at it.
 
         A member with a damaged file gives wrong ones, and so does a copy of it. So ArchiveError
-        unless most of the voters that answer have the same, counted as in a comparison of copies.
+        unless most of the voters that answer have the same, counted as in a comparison of copies:
+        a standby has no vote, but a single voter cannot outvote it.
         """
         own = NodeInfo(self._own_id(), self._settings.address, Role.VOTER, False)
-        voters = [each for each in self._members() if each.role == Role.VOTER and each.id != own.id]
+        members = [own, *(each for each in self._members() if each.id != own.id)]
         client = self._client()
-        entry, found = client.checksums([own, *voters], CHECKSUMS_TIMEOUT)
+        entry, found = client.checksums(members, CHECKSUMS_TIMEOUT)
+        voters = [e.address for e in members if e.role == Role.VOTER and e.address in found]
         profile = cache(client.profile)
-        verdict = judge(entry, found, list(found), {}, lambda at, name: profile(at).has_say(name))
+        verdict = judge(entry, found, voters, {}, lambda at, name: profile(at).has_say(name))
         agreed = [each for address, each in found.items() if address not in verdict.differing]
         if verdict.undecided or not agreed:
-            raise ArchiveError(f"the voters' checksums differ at entry {entry}")
+            raise ArchiveError(f"the members' checksums differ at entry {entry}")
         return entry, {name: int(each, 16) for name, each in agreed[0].items()}
 
     def confirm_leadership(self) -> None:

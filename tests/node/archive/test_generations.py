@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from dqlite_dbapi import Client, connect
+from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.cli.main import cli
 from dqlite_node import LocalCluster, Node
 from dqlite_node.archive import writer as writer_module
@@ -170,6 +170,26 @@ def test_a_new_copy_is_no_second_vote_for_the_checksums(monkeypatch):
             peers.checksums()
         answers[wrong], answers[new] = answers[right], answers[wrong]
         assert peers.checksums() == (7, {"app": 2})
+
+
+def test_a_single_voter_does_not_outvote_its_standby_on_the_checksums(monkeypatch):
+    """Three members have this shape, too, while one of them is being replaced."""
+    with LocalCluster(2, network_latency_ms=200) as cluster:
+        begin(cluster.addresses)
+        index = cluster.leader_index()
+        leader, real = cluster.members[index], PeerClient.checksums
+        with Client(cluster.addresses) as client:
+            client.assign(cluster.members[1 - index].id, Role.STANDBY)
+
+        def with_a_wrong_leader(*arguments):
+            entry, found = real(*arguments)
+            return entry, {**found, leader.address: {**found[leader.address], "app": "1"}}
+
+        peers = Peers(leader._settings, MemberList(leader._settings), leader.data_dir)
+        assert "app" in peers.checksums()[1]
+        monkeypatch.setattr(PeerClient, "checksums", with_a_wrong_leader)
+        with pytest.raises(ArchiveError, match="checksums differ"):
+            peers.checksums()
 
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["new", "earlier release"])
