@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from dqlite_dbapi import Client, Error, Health, MemberHealth, NodeInfo, Role
@@ -71,10 +71,12 @@ class RoleKeeper:
         known: Sequence[NodeInfo],
         targets: Targets,
         interval: float,
+        is_in_doubt: Callable[[], bool] = lambda: False,
     ) -> None:
         """`known`: the members as last stored, by which another cluster is told from this one.
 
-        `interval`: seconds until a silent member is replaced.
+        `interval`: seconds until a silent member is replaced. `is_in_doubt`: whether this member's
+        copy is not fit to serve clients.
         """
         self.members = [member for member in known if member.id]
         #: This member has the role that it should have, in a cluster that serves.
@@ -83,6 +85,7 @@ class RoleKeeper:
         self._address = address
         self._targets = targets
         self._interval = interval
+        self._is_in_doubt = is_in_doubt
         self._failure_detector = FailureDetector(interval)
         self._since = time.monotonic()
         self._next_check = 0.0
@@ -159,6 +162,11 @@ class RoleKeeper:
             states = self._failure_detector.states(health, refused)
             step = roles.next_change(states, self._targets)
             if step is None:
+                return
+            voters = {each.id for each in states if each.role == Role.VOTER}
+            if voters - {self.id} == {step.id} and self._is_in_doubt():
+                # The last other voter may have the right copy. As a standby, it would withhold it.
+                self._next_check = 0.0
                 return
             if not self._apply(client, step):
                 refused.append(step.id)

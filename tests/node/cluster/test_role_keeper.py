@@ -103,3 +103,23 @@ def test_a_member_that_only_answers_loses_its_vote(clock):
     for clock.now in (11.0, 11.5):
         keeper.tick(cluster)
     assert (cluster.roles["3"], cluster.roles["4"]) == (Role.SPARE, Role.VOTER)
+
+
+def test_a_leader_in_doubt_does_not_become_the_sole_voter(clock):
+    """Three voters are two while a member that has lost its disk joins again."""
+    cluster, doubts = PlayedCluster(), ["its copy has not been compared"]
+    cluster.leader, cluster.roles = OWN, {"1": Role.VOTER, "2": Role.VOTER}
+    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE, lambda: bool(doubts))
+    keeper.tick(cluster)
+    assert cluster.roles["2"] == Role.VOTER
+    assert not keeper.may_rest
+    doubts.clear()
+    keeper.tick(cluster)
+    assert cluster.roles["2"] == Role.STANDBY
+
+
+def test_a_leader_in_doubt_still_gives_votes(clock):
+    cluster = PlayedCluster()
+    cluster.leader, cluster.roles = OWN, {"1": Role.VOTER, "2": Role.VOTER, "3": Role.SPARE}
+    RoleKeeper(1, OWN, [], Targets(), GRACE, lambda: True).tick(cluster)
+    assert set(cluster.roles.values()) == {Role.VOTER}
