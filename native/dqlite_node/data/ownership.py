@@ -9,8 +9,10 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import tempfile
 from contextlib import suppress
 from pathlib import Path
+from typing import IO
 
 from dqlite_dbapi.util.layout import LOCK_FILE, SUBFOLDER
 from dqlite_node.errors import NodeStartError
@@ -21,7 +23,7 @@ CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|open-\d+)")
 _BY_NAME = re.compile(
     rf"((tmp-|merged-)?({_CLOSED}|{SNAPSHOT.pattern})|{CORRUPT.pattern}|first-voters)(\.new)?"
     r"|dqlite-lock|member\.(files|secured|state-[-0-9a-f]+)"
-    r"|\.\w+\.yaml\.[0-9a-f]{16}|\.probe(_fallocate)?"
+    r"|\.\w+\.yaml\.[0-9a-f]{16}|\.probe(_fallocate)?|\.member-tmp\w{8}"
 )
 #: Names of files, and what the first bytes of the member's have somewhere. Any may be empty.
 _BY_CONTENT = {
@@ -42,6 +44,11 @@ _SHARED_FOLDERS = {"history": _IN_HISTORY, "copy": None, "next": None}
 #: A member cannot run beside a file of the user's that has one of these names.
 _RESERVED = re.compile(r"open-\d+|join|founding|moving|restoring|next|tokens\.yaml")
 _SAMPLE = 4096  #: bytes
+
+
+def temporary_file(directory: Path) -> IO[bytes]:
+    """Open a file without a name. On some file systems it has one at first, which a kill leaves."""
+    return tempfile.TemporaryFile(prefix=".member-tmp", dir=directory)
 
 
 def is_own(path: Path) -> bool:

@@ -19,7 +19,7 @@ from tests.faults.outages.trial import KILL, SECOND, TRIED, Plan, carry_out
 
 OUTAGES = (KILL, *FILE_SYSTEMS)
 COLUMNS = (TRIED, SECOND, *VERDICTS)
-_REMOVALS = r"^(unlink|rename|rmdir) #/member/(?!\.|tmp#|snapshot|open|history/)"
+_REMOVALS = r"^(unlink|rename|rmdir) #/member/(?!\.|snapshot|open|history/)"
 _LOG = r"^write #/member/open"
 #: The quick part kills in these situations, once after each sort of operation that matches.
 QUICK = {

@@ -22,7 +22,7 @@ DISK = 1 << 30  #: bytes; only what is written takes room
 BLOCK = 4096  #: bytes that a disk writes as a whole
 KEPT = (0.0, 0.5, 1.0, 0.9)  #: the shares of a disk's cache that power cuts leave
 #: What differs from run to run in a name: the random part of a temporary one, and numbers.
-_VARYING = re.compile(r"(?<=/tmp)\w{8}|[0-9a-f]{12,}|\d+")
+_VARYING = re.compile(r"(?<=[/-]tmp)\w{8}|[0-9a-f]{12,}|\d+")
 _PROBE = re.compile(r"/\.probe")  #: libdqlite finds out with these files what a disk can do
 
 

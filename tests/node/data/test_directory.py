@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import errno
+import os
 import stat
 import subprocess
 import sys
@@ -15,9 +17,11 @@ from dqlite_node.data.directory import (
     end_join,
     generate_id,
     is_joining,
+    prepare_directory,
     read_identity,
     write_identity,
 )
+from dqlite_node.data.ownership import own_files
 
 pytestmark = pytest.mark.slow
 
@@ -89,3 +93,20 @@ def test_backups_beside_the_log(make_node):
         again.open_db("app")
         assert again.query("SELECT * FROM t") == []
     assert [(member.data_dir / name).read_text() for name in names] == list(names)
+
+
+def test_a_temporary_file_that_a_kill_leaves_is_the_members(tmp_path, monkeypatch):
+    """Without O_TMPFILE, as on NFS, such a file has a name for a moment."""
+    real = os.open
+
+    def without_unnamed_files(path, flags, *arguments, **options):
+        if flags & os.O_TMPFILE == os.O_TMPFILE:
+            raise OSError(errno.EOPNOTSUPP, "not supported")
+        return real(path, flags, *arguments, **options)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(os, "open", without_unnamed_files)
+        patched.setattr(os, "unlink", lambda _: None)
+        prepare_directory(tmp_path)
+    (left,) = tmp_path.iterdir()
+    assert own_files(tmp_path) == [left]
