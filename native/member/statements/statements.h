@@ -175,8 +175,6 @@ bool is_interrupted(struct connection *c);
 int note_commit(void *connection);
 /* The running statement is done, or waits until the client has read a part of its result. */
 void statement_rests(struct connection *c, bool waits);
-/* In the event loop: disconnect the clients whose transaction has been idle for longer than the limit. */
-void end_idle_transactions(void);
 
 /* many.c */
 /* Note what an EXEC_MANY request wants, and make an EXEC_SQL of it. If it returns true, end_many() completes the response. */
