@@ -10,7 +10,7 @@ import dqlite_dbapi
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
 from tests.support.large_sql import EXPRESSIONS, SCHEMAS, SELECTS, TABLES, each
-from tests.support.processes import IS_SANITIZED, peak_memory
+from tests.support.processes import HAS_THREAD_SANITIZER, IS_SANITIZED, peak_memory
 from tests.support.raw import Refused
 
 pytestmark = pytest.mark.release
@@ -55,7 +55,7 @@ LIMITS = [
 def member():
     """With a small stack for the threads that do not choose theirs, and little memory."""
     options = {"statement_timeout": 60, "statement_memory": 2**27}
-    stack = 2**21 if IS_SANITIZED else 2**20  # the sanitizer for threads keeps its state there
+    stack = 2**21 if HAS_THREAD_SANITIZER else 2**20  # it keeps its state there
     with LocalCluster(1, launcher=("prlimit", f"--stack={stack}"), **options) as cluster:
         yield cluster.members[0]
         assert IS_SANITIZED or peak_memory(cluster.members[0].pid) < 300

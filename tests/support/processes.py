@@ -13,6 +13,7 @@ from tests.support.pools import wait_until
 
 #: Under `make sanitize`, most of a member's memory is the sanitizer's.
 IS_SANITIZED = "san.so" in os.environ.get("LD_PRELOAD", "")
+HAS_THREAD_SANITIZER = "libtsan.so" in os.environ.get("LD_PRELOAD", "")
 
 
 def _stat_fields(pid: int) -> list[str]:
