@@ -147,9 +147,11 @@ class RoleKeeper:
         steps = roles.changes(states, self._targets)
         if not any(step.id == self.id for step in steps):
             return any(state.is_leader for state in states)
-        if time.monotonic() - self._since > PATIENCE:
-            # The leader runs without role management, such as a plain `Node`.
-            self._apply(client, steps[0])
+        if time.monotonic() - self._since <= PATIENCE:
+            return False
+        if roles.leaves_one_voter(states, steps[0]):
+            return True  # only the leader knows whether its copy is in doubt
+        self._apply(client, steps[0])  # the leader manages no roles, such as a plain `Node`
         return False
 
     def adjust(self, client: Client) -> None:
@@ -163,8 +165,7 @@ class RoleKeeper:
             step = roles.next_change(states, self._targets)
             if step is None:
                 return
-            voters = {each.id for each in states if each.role == Role.VOTER}
-            if voters - {self.id} == {step.id} and self._is_in_doubt():
+            if roles.leaves_one_voter(states, step) and self._is_in_doubt():
                 # The last other voter may have the right copy. As a standby, it would withhold it.
                 self._next_check = 0.0
                 return

@@ -123,3 +123,16 @@ def test_a_leader_in_doubt_still_gives_votes(clock):
     cluster.leader, cluster.roles = OWN, {"1": Role.VOTER, "2": Role.VOTER, "3": Role.SPARE}
     RoleKeeper(1, OWN, [], Targets(), GRACE, lambda: True).tick(cluster)
     assert set(cluster.roles.values()) == {Role.VOTER}
+
+
+def test_a_starting_member_does_not_make_the_leader_the_sole_voter(clock):
+    """It cannot tell a leader in doubt from one that manages no roles."""
+    cluster = PlayedCluster()
+    cluster.roles = {"1": Role.VOTER, "2": Role.VOTER}
+    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
+    keeper.tick(cluster)
+    assert not keeper.is_settled
+    clock.now = role_keeper.PATIENCE + 1
+    keeper.tick(cluster)
+    assert cluster.roles[OWN] == Role.VOTER
+    assert keeper.is_settled
