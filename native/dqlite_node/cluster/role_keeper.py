@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 from dqlite_dbapi import Client, Error, Health, MemberHealth, NodeInfo, Role
@@ -71,12 +71,10 @@ class RoleKeeper:
         known: Sequence[NodeInfo],
         targets: Targets,
         interval: float,
-        is_in_doubt: Callable[[], bool] = lambda: False,
     ) -> None:
         """`known`: the members as last stored, by which another cluster is told from this one.
 
-        `interval`: seconds until a silent member is replaced. `is_in_doubt`: whether this member's
-        copy is not fit to serve clients.
+        `interval`: seconds until a silent member is replaced.
         """
         self.members = [member for member in known if member.id]
         #: This member has the role that it should have, in a cluster that serves.
@@ -85,7 +83,6 @@ class RoleKeeper:
         self._address = address
         self._targets = targets
         self._interval = interval
-        self._is_in_doubt = is_in_doubt
         self._failure_detector = FailureDetector(interval)
         self._since = time.monotonic()
         self._next_check = 0.0
@@ -143,14 +140,15 @@ class RoleKeeper:
 
     def _settle(self, client: Client) -> bool:
         """Return whether the leader has given this member its role; after PATIENCE, take it."""
-        states = self._failure_detector.states(client.health(HEALTH_TIMEOUT))
+        health = client.health(HEALTH_TIMEOUT)
+        states = self._failure_detector.states(health)
         steps = roles.changes(states, self._targets)
         if not any(step.id == self.id for step in steps):
             return any(state.is_leader for state in states)
         if time.monotonic() - self._since <= PATIENCE:
             return False
-        if roles.leaves_one_voter(states, steps[0]):
-            return True  # only the leader knows whether its copy is in doubt
+        if _has_to_wait(client, health, steps[0]):
+            return True
         self._apply(client, steps[0])  # the leader manages no roles, such as a plain `Node`
         return False
 
@@ -165,8 +163,7 @@ class RoleKeeper:
             step = roles.next_change(states, self._targets)
             if step is None:
                 return
-            if roles.leaves_one_voter(states, step) and self._is_in_doubt():
-                # The last other voter may have the right copy. As a standby, it would withhold it.
+            if _has_to_wait(client, health, step):
                 self._next_check = 0.0
                 return
             if not self._apply(client, step):
@@ -183,3 +180,16 @@ class RoleKeeper:
             return False
         _log.info("member %d becomes %s", step.id, step.role.name.lower())
         return True
+
+
+def _has_to_wait(client: Client, health: Health, step: Assignment) -> bool:
+    """Whether a step demotes the last other voter while the leader's copy is in doubt.
+
+    That voter may have the right copy. As a standby, it would withhold it.
+    """
+    others = [each for each in health.members if each.role == Role.VOTER and not each.is_leader]
+    if not health.leader or [each.id for each in others] != [step.id]:
+        return False
+    leader = client.profile(health.leader)
+    can_be_compared = others[0].release is not None
+    return leader.is_withheld or leader.is_undecided or (leader.is_unchecked and can_be_compared)

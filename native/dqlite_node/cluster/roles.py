@@ -197,12 +197,6 @@ def apply(members: Sequence[MemberState], change: Assignment) -> list[MemberStat
     ]
 
 
-def leaves_one_voter(members: Sequence[MemberState], change: Assignment) -> bool:
-    """Return whether a change demotes the last voter beside the leader."""
-    others = [each.id for each in members if each.role == Role.VOTER and not each.is_leader]
-    return others == [change.id] and change.role != Role.VOTER
-
-
 def next_change(members: Sequence[MemberState], targets: Targets) -> Assignment | None:
     """Return the change to make now; None if all roles are right, or nothing can be done."""
     view = _View(members, targets)

@@ -28,17 +28,12 @@ class RoleThread:
         members: MemberList,
         is_serving: Callable[[], bool],
         report: Callable[[list[NodeInfo], bool], None],
-        is_in_doubt: Callable[[], bool],
     ) -> None:
-        """`report` gets the members, and whether this one has its role, when that has changed.
-
-        `is_in_doubt`: see `RoleKeeper`.
-        """
+        """`report` gets the members, and whether this one has its role, when that has changed."""
         self._settings = settings
         self._members = members
         self._is_serving = is_serving
         self._report = report
-        self._is_in_doubt = is_in_doubt
         self._reported: tuple[list[NodeInfo], bool] = ([], False)
         self._keeper: RoleKeeper | None = None
         self._client: Client | None = None
@@ -75,9 +70,7 @@ class RoleThread:
         assert roles is not None  # noqa: S101 - `start` has looked
         if self._keeper is None:
             known, targets = self._members.members, Targets(roles.voters, roles.standbys)
-            self._keeper = RoleKeeper(
-                member_id, settings.address, known, targets, roles.interval, self._is_in_doubt
-            )
+            self._keeper = RoleKeeper(member_id, settings.address, known, targets, roles.interval)
         keeper, position = self._keeper, libdqlite.led_position()
         if position and position == self._position and keeper.may_rest:
             return

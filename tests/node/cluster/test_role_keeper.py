@@ -22,6 +22,7 @@ class PlayedCluster:
     def __init__(self):
         self.leader, self.silent, self.behind = "2", set(), set()
         self.roles = {"1": Role.VOTER, "2": Role.VOTER, "3": Role.VOTER, "4": Role.STANDBY}
+        self.profiles, self.release = {}, "0.3.0"
 
     def cluster(self, _address=None):
         return [
@@ -38,13 +39,14 @@ class PlayedCluster:
                 is_leader=each == self.leader,
                 reachable=each not in self.silent,
                 takes_part=each not in self.silent | self.behind,
+                release=self.release,
             )
             for each, role in self.roles.items()
         )
         return Health(self.leader, members, 2, 3, 3, ())
 
-    def profile(self):
-        return Profile()
+    def profile(self, address=None):
+        return self.profiles.get(address, Profile())
 
     def assign(self, member_id, role):
         self.roles[str(member_id)] = role
@@ -105,34 +107,49 @@ def test_a_member_that_only_answers_loses_its_vote(clock):
     assert (cluster.roles["3"], cluster.roles["4"]) == (Role.SPARE, Role.VOTER)
 
 
-def test_a_leader_in_doubt_does_not_become_the_sole_voter(clock):
+def two_voters(leader, **profile):
     """Three voters are two while a member that has lost its disk joins again."""
-    cluster, doubts = PlayedCluster(), ["its copy has not been compared"]
-    cluster.leader, cluster.roles = OWN, {"1": Role.VOTER, "2": Role.VOTER}
-    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE, lambda: bool(doubts))
+    cluster = PlayedCluster()
+    cluster.leader, cluster.roles = leader, {"1": Role.VOTER, "2": Role.VOTER}
+    cluster.profiles[leader] = Profile(**profile)
+    return cluster
+
+
+@pytest.mark.parametrize("doubt", ["is_unchecked", "is_undecided", "is_withheld"])
+def test_a_leader_in_doubt_does_not_become_the_sole_voter(clock, doubt):
+    cluster = two_voters(OWN, **{doubt: True})
+    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
     keeper.tick(cluster)
     assert cluster.roles["2"] == Role.VOTER
     assert not keeper.may_rest
-    doubts.clear()
+    cluster.profiles.clear()
     keeper.tick(cluster)
     assert cluster.roles["2"] == Role.STANDBY
 
 
+def test_a_leader_does_not_wait_for_a_comparison_with_a_member_of_another_program(clock):
+    cluster = two_voters(OWN, is_unchecked=True)
+    cluster.release = None
+    RoleKeeper(1, OWN, [], Targets(), GRACE).tick(cluster)
+    assert cluster.roles["2"] == Role.STANDBY
+
+
 def test_a_leader_in_doubt_still_gives_votes(clock):
-    cluster = PlayedCluster()
-    cluster.leader, cluster.roles = OWN, {"1": Role.VOTER, "2": Role.VOTER, "3": Role.SPARE}
-    RoleKeeper(1, OWN, [], Targets(), GRACE, lambda: True).tick(cluster)
+    cluster = two_voters(OWN, is_undecided=True)
+    cluster.roles["3"] = Role.SPARE
+    RoleKeeper(1, OWN, [], Targets(), GRACE).tick(cluster)
     assert set(cluster.roles.values()) == {Role.VOTER}
 
 
-def test_a_starting_member_does_not_make_the_leader_the_sole_voter(clock):
-    """It cannot tell a leader in doubt from one that manages no roles."""
-    cluster = PlayedCluster()
-    cluster.roles = {"1": Role.VOTER, "2": Role.VOTER}
+@pytest.mark.parametrize(("is_disputed", "role"), [(False, Role.STANDBY), (True, Role.VOTER)])
+def test_a_starting_member_gives_up_its_vote_unless_the_leader_is_in_doubt(
+    clock, is_disputed, role
+):
+    cluster = two_voters("2", is_undecided=is_disputed)
     keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
     keeper.tick(cluster)
     assert not keeper.is_settled
-    clock.now = role_keeper.PATIENCE + 1
-    keeper.tick(cluster)
-    assert cluster.roles[OWN] == Role.VOTER
+    for clock.now in (role_keeper.PATIENCE + 1, role_keeper.PATIENCE + 2):
+        keeper.tick(cluster)
+    assert cluster.roles[OWN] == role
     assert keeper.is_settled

@@ -19,11 +19,7 @@ def test_roles_are_managed_after_an_unexpected_error(hosts, eventually, monkeypa
     start, failures, reports = threading.Thread.start, [], []
     settings = app.node._settings
     roles = RoleThread(
-        settings,
-        MemberList(settings),
-        lambda: True,
-        lambda *news: reports.append(news),
-        lambda: False,
+        settings, MemberList(settings), lambda: True, lambda *news: reports.append(news)
     )
 
     def fail(thread):
