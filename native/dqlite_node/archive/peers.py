@@ -100,7 +100,8 @@ class Peers:
 
         A member with a damaged file gives wrong ones, and so does a copy of it. So ArchiveError
         unless most of the voters that answer have the same, counted as in a comparison of copies:
-        a standby has no vote, but a single voter cannot outvote it.
+        a standby has no vote, but a single voter cannot outvote it. Nor does a dispute end because
+        the other side has stopped.
         """
         own = NodeInfo(self._own_id(), self._settings.address, Role.VOTER, False)
         members = [own, *(each for each in self._members() if each.id != own.id)]
@@ -110,7 +111,7 @@ class Peers:
         profile = cache(client.profile)
         verdict = judge(entry, found, voters, {}, lambda at, name: profile(at).has_say(name))
         agreed = [each for address, each in found.items() if address not in verdict.differing]
-        if verdict.undecided or not agreed:
+        if verdict.undecided or not agreed or profile(own.address).is_undecided:
             raise ArchiveError(f"the members' checksums differ at entry {entry}")
         return entry, {name: int(each, 16) for name, each in agreed[0].items()}
 

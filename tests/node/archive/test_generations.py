@@ -172,6 +172,19 @@ def test_a_new_copy_is_no_second_vote_for_the_checksums(monkeypatch):
         assert peers.checksums() == (7, {"app": 2})
 
 
+def test_a_disputed_copy_gives_no_checksums_once_the_other_side_has_stopped(monkeypatch):
+    with LocalCluster(1) as cluster:
+        begin(cluster.addresses)
+        member, real = cluster.members[0], PeerClient.profile
+        peers = Peers(member._settings, MemberList(member._settings), member.data_dir)
+        assert "app" in peers.checksums()[1]
+        monkeypatch.setattr(
+            PeerClient, "profile", lambda *given: replace(real(*given), is_undecided=True)
+        )
+        with pytest.raises(ArchiveError, match="checksums differ"):
+            peers.checksums()
+
+
 def test_a_single_voter_does_not_outvote_its_standby_on_the_checksums(monkeypatch):
     """Three members have this shape, too, while one of them is being replaced."""
     with LocalCluster(2, network_latency_ms=200) as cluster:
