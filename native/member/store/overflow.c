@@ -3,13 +3,11 @@
  * Slots are given out in order, group by group, and a page keeps its own when it changes. A group without pages is used again,
  * or given back to the file system. Only the keeper's thread writes.
  */
-#define _GNU_SOURCE /* O_TMPFILE, fallocate */
+#define _GNU_SOURCE /* fallocate */
 #include "inside.h"
 
 #include <errno.h>
 #include <fcntl.h>
-#include <limits.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -102,20 +100,6 @@ void return_slots(void)
 	lock_store();
 }
 
-static int create_file(void)
-{
-	int made = open(member_folder(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
-	if (made < 0 && (errno == EOPNOTSUPP || errno == EISDIR)) {
-		char path[PATH_MAX];
-		snprintf(path, sizeof path, "%s/.overflow", member_folder());
-		made = open(path, O_CREAT | O_TRUNC | O_RDWR | O_CLOEXEC, 0600);
-		if (made >= 0) {
-			unlink(path);
-		}
-	}
-	return made;
-}
-
 static int write_slots(int to, const uint8_t *contents, const uint32_t *slots, int count)
 {
 	for (int i = 0, run; i < count; i += run) {
@@ -147,7 +131,7 @@ int spill(void)
 	}
 	unlock_store();
 	member_sum_pages((const char *)contents, (unsigned)count, sums);
-	int error = count == 0 ? ENOMEM : to < 0 && (to = create_file()) < 0 ? errno : write_slots(to, contents, slots, count);
+	int error = count == 0 ? ENOMEM : to < 0 && (to = open_unnamed(member_folder())) < 0 ? errno : write_slots(to, contents, slots, count);
 	lock_store();
 	file = to;
 	for (int i = 0; i < count; i++) {

@@ -230,12 +230,12 @@ static const sqlite3_io_methods methods = {
 	.xDeviceCharacteristics = get_traits,
 };
 
-static int create(void)
+int open_unnamed(const char *directory)
 {
-	int descriptor = open(folder, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
+	int descriptor = open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
 	if (descriptor < 0 && (errno == EOPNOTSUPP || errno == EISDIR)) { /* a file system without O_TMPFILE, such as NFS */
-		char path[sizeof folder + 32];
-		snprintf(path, sizeof path, "%s/temporary.XXXXXX", folder);
+		char path[PATH_MAX + 32];
+		snprintf(path, sizeof path, "%s/.member-tmp00XXXXXX", directory); /* ownership.py knows this name */
 		descriptor = mkostemp(path, O_CLOEXEC);
 		if (descriptor >= 0) {
 			unlink(path);
@@ -250,7 +250,7 @@ int open_temporary(sqlite3_file *file, int flags, int *given)
 	if (!has_descriptors_left()) {
 		return MEMBER_TOO_MANY_FILES;
 	}
-	int descriptor = create();
+	int descriptor = open_unnamed(folder);
 	if (descriptor < 0) {
 		return errno == EMFILE || errno == ENFILE ? MEMBER_TOO_MANY_FILES : fail_by_system(SQLITE_CANTOPEN);
 	}
