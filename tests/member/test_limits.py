@@ -251,6 +251,36 @@ def test_the_limit_for_an_idle_transaction(strict, database, rows):
             consume(client)
 
 
+def test_a_transaction_that_waits_for_a_named_lock_is_not_idle(database):
+    with (
+        LocalCluster(1, idle_transaction_timeout=1) as cluster,
+        closing(dqlite_dbapi.connect(cluster.addresses, database)) as holder,
+        closing(dqlite_dbapi.connect(cluster.addresses, database)) as client,
+    ):
+        client.execute("CREATE TABLE t (a)")
+        client.commit()
+        holder.acquire_lock("job")
+        client.execute("INSERT INTO t VALUES (1)")
+        assert not client.acquire_lock("job", timeout=2.5)
+        client.commit()
+        assert holder.execute("SELECT a FROM t").fetchall() == [(1,)]
+
+
+def test_a_transaction_is_not_idle_while_the_member_stalls(database):
+    with (
+        LocalCluster(1, idle_transaction_timeout=1) as cluster,
+        RawClient(cluster.addresses[0], database) as client,
+    ):
+        client.execute("BEGIN IMMEDIATE")
+        cluster.members[0].pause()
+        client.send(Request.EXEC_SQL, 0, "CREATE TABLE t (a)", ())
+        time.sleep(1.5)
+        cluster.members[0].resume()
+        client.read()
+        client.execute("COMMIT")
+        assert client.query("SELECT count(*) FROM t") == [(0,)]
+
+
 def test_a_transaction_that_waits_for_another_writer_is_not_idle(database):
     with (
         LocalCluster(1, idle_transaction_timeout=0.3, busy_timeout_ms=60_000) as cluster,

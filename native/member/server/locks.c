@@ -427,10 +427,15 @@ bool has_named_locks(const struct connection *c)
 	return claim != NULL;
 }
 
+bool waits_for_named_lock(const struct connection *c)
+{
+	return c->locker != NULL && c->locker->respond != NULL;
+}
+
 bool is_next_for_lock(const struct connection *c)
 {
 	const struct locker *l = c->locker;
-	return l != NULL && l->respond != NULL && l->wanted != NULL && first_in_queue(l->wanted) == l->wanted;
+	return waits_for_named_lock(c) && l->wanted != NULL && first_in_queue(l->wanted) == l->wanted;
 }
 
 void cancel_lock_wait(sqlite3_int64 session)

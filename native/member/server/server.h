@@ -61,6 +61,8 @@ int handle_lock(struct gateway *g, struct handle *request, struct buffer *out,
 		void (*respond)(struct handle *request, int status, uint8_t type, uint8_t schema));
 /* Whether a connection holds a lock, and does not merely wait for one. */
 bool has_named_locks(const struct connection *c);
+/* Whether its LOCK request has not been answered yet. */
+bool waits_for_named_lock(const struct connection *c);
 /* Whether its LOCK request waits for nothing but a barrier. */
 bool is_next_for_lock(const struct connection *c);
 /* Called before libdqlite handles a request of a connection that has a `locker`. */
@@ -129,6 +131,8 @@ bool is_allowed(struct gateway *g, struct handle *request, int type, struct buff
 bool is_early_change(int type);
 
 /* writers.c */
+/* Disconnect the clients whose transaction has been idle for longer than the limit. */
+void end_idle_transactions(void);
 /* Write a line to the log for each lock that is held for long. Called between libdqlite's work. */
 void log_long_writers(void);
 /* dqlite_writers([database]): who holds write locks, as a JSON array. */

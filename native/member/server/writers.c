@@ -1,4 +1,5 @@
-/* Tells who holds the write lock of each database, and lets operators end that connection (protocol.md, 2.5).
+/* Tells who holds the write lock of each database, and lets operators end that connection (protocol.md, 2.5). Ends the
+ * connections whose transaction is idle for too long.
  *
  * All of this happens in the thread of the event loop.
  */
@@ -13,8 +14,11 @@
 enum {
 	MOST_LISTED = 100, /* locks, the oldest ones: 8 KB each at most */
 	LONG_MS = 5000,    /* after which other writers give up by default */
-	LOOK_MS = 1000
+	LOOK_MS = 1000,
+	IDLE_LOOK_MS = 100
 };
+
+static unsigned idle_limit; /* ms; 0: none */
 
 /* The event loop must not wait for a parent that does not read the log. */
 static bool can_log(void)
@@ -43,6 +47,44 @@ void log_long_writers(void)
 	if (now_ms() - looked_at >= LOOK_MS) {
 		looked_at = now_ms();
 		each_connection(log_if_long, NULL);
+	}
+}
+
+void member_limit_idle_transactions(unsigned ms)
+{
+	idle_limit = ms;
+}
+
+/* It waits for another writer or for a named lock, or its next request came while the member stalled. */
+static bool waits_for_member(struct connection *c)
+{
+	struct pollfd next = { .fd = c->socket, .events = POLLIN };
+	return !atomic_load(&c->waits) && (c->leader->pending > 0 || waits_for_named_lock(c) || poll(&next, 1, 0) > 0);
+}
+
+static bool end_if_idle(struct connection *c, void *time)
+{
+	long long now = *(long long *)time, since = atomic_load(&c->run->idle_since);
+	if (since != 0 && waits_for_member(c)) {
+		atomic_compare_exchange_strong(&c->run->idle_since, &since, now);
+	} else if (since != 0 && now - since > idle_limit) {
+		if (can_log()) {
+			fprintf(stderr, "<30>%s (session %lld) is disconnected: its transaction has exceeded idle_transaction_timeout\n",
+				peer_address(c->socket), c->session);
+		}
+		atomic_store(&c->run->idle_since, 0);
+		shutdown(c->socket, SHUT_RDWR);
+	}
+	return false;
+}
+
+void end_idle_transactions(void)
+{
+	static long long looked_at;
+	long long now = now_ms();
+	if (idle_limit != 0 && now - looked_at >= IDLE_LOOK_MS) {
+		looked_at = now;
+		each_connection(end_if_idle, &now);
 	}
 }
 
