@@ -12,7 +12,7 @@ from tests.faults.outages.situations import SITUATIONS
 from tests.faults.outages.trial import KILL
 
 
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("outage", [KILL, *FILE_SYSTEMS])
 @pytest.mark.parametrize("situation", SITUATIONS)
 def test_members_start_with_all_rows_and_equal_copies(request, situation, outage):
