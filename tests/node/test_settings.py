@@ -42,6 +42,18 @@ def test_a_wrong_size(name, size):
         Node("127.0.0.1:9001", "unused", **{name: size})
 
 
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("statement_timeout", "idle_transaction_timeout", "handover_timeout", "busy_timeout_ms"),
+        *("kept_log", "weight"),
+    ],
+)
+def test_a_number_that_would_overflow_in_the_member_is_refused(name):
+    with pytest.raises(NodeError, match=rf"{name} must be from .* not {2**64}"):
+        App("unused", **{name: 2**64})
+
+
 @pytest.mark.parametrize("name", [name for name in OPTIONS if OPTIONS[name].minimum is not None])
 def test_a_wrong_number_is_named_by_app_and_url(name):
     for value in (OPTIONS[name].minimum - 1, "5", float("nan")):

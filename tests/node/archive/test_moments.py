@@ -187,3 +187,10 @@ def test_a_clock_that_is_ahead_removes_nothing(make_node, monkeypatch, tmp_path,
     settings = make_node(archive_keep=7)._settings
     upkeep = Upkeep(settings, BaseKeeper(settings, threading.Event()), lambda: None)
     assert upkeep._kept_since(archive, 1) == pytest.approx(true - 7 * DAY * 10**6, abs=HOUR * 10**6)
+
+
+def test_an_archive_can_be_kept_for_ever(make_node, tmp_path):
+    archive = _archive_with(tmp_path, {"at": now()})
+    settings = make_node(archive_keep=float("inf"))._settings
+    upkeep = Upkeep(settings, BaseKeeper(settings, threading.Event()), lambda: None)
+    assert upkeep._kept_since(archive, 1) == 0
