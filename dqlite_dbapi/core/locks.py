@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-import platform
 import reprlib
 import time
 
@@ -180,6 +179,8 @@ def _connect(executor: Executor, deadline: float) -> Flow[None]:
 
 def _ask(executor: Executor, operation: int, name: str, seconds: float = 0) -> Flow[bool]:
     """Send one LOCK request, which may wait for `seconds` in the member."""
+    import platform  # on Python 3.10, it loads subprocess
+
     client = f"{platform.node().encode('ascii', 'replace').decode()[:200]}:{os.getpid()}"
     message = encode(Request.LOCK, operation, math.ceil(seconds * 1000), name, client)
     try:
