@@ -301,7 +301,7 @@ def arrows() -> frozenset[tuple[str, str]]:
 
 def circle(pairs: frozenset[tuple[str, str]]) -> list[str]:
     """The modules of a circle, each of which imports the next; none if there is no circle."""
-    sorter = TopologicalSorter[str]()
+    sorter: TopologicalSorter[str] = TopologicalSorter()
     for importer, imported in sorted(pairs):
         sorter.add(imported, importer)
     try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import sqlite3
 import struct
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -139,13 +140,15 @@ class Member:
                 changed += step().rowcount
                 done += 1
         except sqlite3.Error as error:
-            code = error.sqlite_errorcode
+            expected = error
             if is_own:
                 self._local.execute("ROLLBACK")
                 changed = 0
         else:
-            code = None
+            expected = None
             if is_own:
                 self._local.execute("COMMIT")
         assert (found.done, found.changed) == (done, changed), found
-        assert (found.failure and found.failure.code) == code, (found, code)
+        assert (found.failure and found.failure.message) == (expected and str(expected)), found
+        if expected and sys.version_info >= (3, 11):
+            assert found.failure.code == expected.sqlite_errorcode, found
