@@ -11,6 +11,7 @@ import os
 import shlex
 import shutil
 import tempfile
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -144,6 +145,8 @@ def _download(address: str, target: Path) -> None:
         with urllib.request.urlopen(address, timeout=SILENCE) as answer:  # noqa: S310 - a pin's
             target.write_bytes(answer.read(LARGEST))
     except (OSError, http.client.HTTPException) as error:
+        if isinstance(error, urllib.error.HTTPError):
+            error.close()
         raise BuildError(str(error)) from None
 
 
