@@ -135,9 +135,11 @@ def test_a_leader_that_differs_is_replaced_under_a_writer(three, caplog, tmp_pat
 @pytest.mark.release
 def test_two_that_differ_copy_the_third(three, caplog):
     cluster, client = three
-    forged = cluster.members[:2]
+    *forged, right = cluster.members
+    right.pause()  # or it might find a dispute while one is down, and its copy would prove nothing
     for member, database in zip(forged, ["app", "other"], strict=True):
         restart_forged(member, database=database)
+    right.resume()
     wait_until(lambda: all(map(is_replaced, forged)), 120)
     wait_until(lambda: is_well(client), 60)
     found = {given_payment(each, name) for each in cluster.addresses for name in ("app", "other")}
