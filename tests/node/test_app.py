@@ -115,6 +115,13 @@ def test_a_lost_directory_founds_nothing_while_the_others_are_down(hosts, eventu
     assert read(first) == ["kept"]
 
 
+@pytest.mark.parametrize("given", [None, float("inf")])
+def test_a_handover_may_take_any_time(hosts, given):
+    (app,) = hosts(1).start(handover_timeout=float("inf"))
+    app.close(given)
+    assert not app.node.is_running
+
+
 def test_a_member_alone_waits_and_says_for_whom(hosts, eventually):
     two = hosts(2)
     app = two.make(1)

@@ -44,10 +44,7 @@ def test_a_wrong_size(name, size):
 
 @pytest.mark.parametrize(
     "name",
-    [
-        *("statement_timeout", "idle_transaction_timeout", "handover_timeout", "busy_timeout_ms"),
-        *("kept_log", "weight"),
-    ],
+    ["statement_timeout", "idle_transaction_timeout", "busy_timeout_ms", "kept_log", "weight"],
 )
 def test_a_number_that_would_overflow_in_the_member_is_refused(name):
     with pytest.raises(NodeError, match=rf"{name} must be from .* not {2**64}"):

@@ -34,7 +34,7 @@ def try_hand_over(
 
     thread = threading.Thread(target=attempt, daemon=True)
     thread.start()
-    thread.join(timeout)
+    thread.join(min(timeout, threading.TIMEOUT_MAX))
     if thread.is_alive():
         _log.warning("member %s did not hand over in time", address)
 

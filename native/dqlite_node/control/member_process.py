@@ -145,7 +145,7 @@ class MemberProcess:
             if not self.is_private:  # else `exit_stop` waits for it
                 self.leave()
             return
-        if not self._has_ended.wait(stop_timeout + handover_timeout):
+        if not self._has_ended.wait(min(stop_timeout + handover_timeout, threading.TIMEOUT_MAX)):
             self.kill()
             reason = "no answer in time"
         elif self.has_stopped or self._has_left:
