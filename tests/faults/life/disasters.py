@@ -37,6 +37,7 @@ class Disaster(SiteFault):
         site.application.recreate(self.chance.choice(NAMES), Random(self.chance.random()))
         site.model.note()
         site.wait_archived()
+        site.model.close()
         site.model.databases = before
 
     def begin_again(self, module: str, *words: object) -> None:

@@ -97,6 +97,11 @@ class Model:
             each.backup(copies[name])
         return copies
 
+    def close(self) -> None:
+        """Close the databases."""
+        for each in self.databases.values():
+            each.close()
+
     def describe(self, name: str, found: Content) -> str:
         """Say when a database had this content."""
         numbers = [each.number for each in self.moments if each.contents.get(name) == found]

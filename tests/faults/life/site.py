@@ -108,7 +108,7 @@ def running_site(folder: Path, setup: Setup, seed: int) -> Iterator[Site]:
         )  # fmt: skip
         stack.enter_context(store.serving(rig))
         rig.present = list(range(setup.hosts))
-        model = Model()
+        model = stack.enter_context(closing(Model()))
         application = stack.enter_context(closing(Application(rig, model)))
         site = Site(folder, setup, rig, store, archive, model, application)
         site.start()
