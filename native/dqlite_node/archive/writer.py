@@ -208,7 +208,7 @@ class ArchiveWriter:
         if is_late and place is not None and not self._upkeep.has_base(place):
             return self._upkeep.trouble or (
                 f"the archive {self._location} cannot be restored until it has a first copy of the"
-                " databases, which is being made"
+                " databases, which is being made unless the members' copies differ"
             )
         if is_late and libdqlite.committed() > self._looked:
             moment = time.time() - (time.monotonic() - self._complete_at)

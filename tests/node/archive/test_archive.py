@@ -464,7 +464,7 @@ def test_older_parts_are_removed(folder, tmp_path, eventually, monkeypatch):
     shutil.rmtree(folder)
 
 
-def test_a_disputed_copy_is_stored_only_if_the_generation_has_no_other(eventually):
+def test_a_disputed_copy_is_stored_only_when_the_dispute_has_ended(eventually):
     with LocalCluster(1, kept_log=KEPT) as cluster:
         begin(cluster.addresses)
         insert(cluster.addresses, 40, 60_000)
@@ -472,11 +472,15 @@ def test_a_disputed_copy_is_stored_only_if_the_generation_has_no_other(eventuall
         eventually(lambda: Base(member.data_dir).mark.index > 2)
         member.stop()
         upkeep = Upkeep(member._settings, BaseKeeper(member._settings, threading.Event()), None)
-        whole, after_gap = (Place(1, Start(first, 0, 0, 0), 50, 1 << 30) for first in (1, 2))
-        assert upkeep._is_due(whole)
+        small, large, after_gap = (
+            Place(1, Start(first, 0, 0, 0), 50, size)
+            for first, size in ((1, 0), (1, 1 << 30), (2, 0))
+        )
+        assert [upkeep._is_due(each) for each in (small, large, after_gap)] == [False, True, True]
         write_finding(member.data_dir, Finding(is_undecided=True))
-        assert not upkeep._is_due(whole)
-        assert upkeep._is_due(after_gap)
+        assert not any(upkeep._is_due(each) for each in (small, large, after_gap))
+        write_finding(member.data_dir, Finding())
+        assert upkeep._is_due(small)
 
 
 KILLED_RESTORE = """
