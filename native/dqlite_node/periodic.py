@@ -82,7 +82,7 @@ class PeriodicTask:
     def _run(self) -> None:
         pause, is_last = self._delay, False
         while not is_last:
-            self._wake_up.wait(pause)
+            self._wake_up.wait(min(pause, threading.TIMEOUT_MAX))
             self._wake_up.clear()  # before the flags are read, or a wake-up could get lost
             if self._stopping.is_set():
                 return

@@ -72,3 +72,13 @@ def test_no_step_begins_after_the_shared_event():
     task.wake()
     task.join(30)
     assert not steps
+
+
+def test_an_infinite_pause_ends_when_the_task_is_woken():
+    steps = []
+    task = task_of(lambda: steps.append(1) or float("inf"))
+    task.start(float("inf"))
+    for count in (1, 2):
+        task.wake()
+        wait_until(lambda count=count: len(steps) == count, 30)
+    task.stop()
