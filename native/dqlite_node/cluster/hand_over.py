@@ -10,7 +10,7 @@ from dqlite_dbapi import Client, Error, Health, MemberHealth, Profile, Role
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.copy_rules import may_lead
-from dqlite_node.cluster.role_keeper import FailureDetector
+from dqlite_node.cluster.role_keeper import FailureDetector, has_to_wait
 from dqlite_node.cluster.roles import Assignment, MemberState
 
 HEALTH_TIMEOUT = 1.0  #: seconds to answer: a member that takes longer is no good successor
@@ -22,13 +22,13 @@ _log = get_logger("dqlite_node")
 
 
 def try_hand_over(
-    client: Client, member_id: int, address: str, timeout: float, *, with_role: bool
+    client: Client, member_id: int, address: str, timeout: float, *, with_role: bool, is_app: bool
 ) -> None:
     """Do `hand_over` in a thread, since one call can exceed `timeout`; a failure is logged."""
 
     def attempt() -> None:
         try:
-            hand_over(client, member_id, with_role=with_role)
+            hand_over(client, member_id, with_role=with_role, is_app=is_app)
         except Error as error:
             _log.info("member %s did not hand over: %s", address, error.details)
 
@@ -39,10 +39,11 @@ def try_hand_over(
         _log.warning("member %s did not hand over in time", address)
 
 
-def hand_over(client: Client, member_id: int, *, with_role: bool = True) -> None:
+def hand_over(client: Client, member_id: int, *, with_role: bool, is_app: bool) -> None:
     """Give leadership, and `with_role` the member's role as well, to others that can take them.
 
-    Raises the cluster client's errors.
+    `is_app`: roles are assigned automatically, so the member needs no successor for a vote that it
+    can get back. Raises the cluster client's errors.
 
     Leadership is offered to one voter only, which has heard from the present leader. A voter that
     has just restarted accepts the offer too late. With an offer to another voter as well there
@@ -62,6 +63,10 @@ def hand_over(client: Client, member_id: int, *, with_role: bool = True) -> None
         leads = new_leader is None or not _try_transfer(client, new_leader)
     if not leads and (has_successor or any(_try_assign(client, step) for step in successors)):
         client.assign(member_id, Role.SPARE)
+    elif not leads and with_role and is_app and _is_one_of_two_voters(states, member_id):
+        step = Assignment(member_id, Role.STANDBY)  # the leader may not have got round to it
+        if not has_to_wait(client, client.health(HEALTH_TIMEOUT), step):
+            _try_assign(client, step)
 
 
 def _states(health: Health) -> list[MemberState]:
@@ -86,6 +91,13 @@ def _passes_comparison(client: Client, member_id: int, member: MemberHealth) -> 
 
 def _is_other_voter(state: MemberState, member_id: int) -> bool:
     return state.id != member_id and state.role == Role.VOTER and state.online
+
+
+def _is_one_of_two_voters(states: list[MemberState], member_id: int) -> bool:
+    """Whether the quorum would be lost with this member, but not if it had no vote."""
+    voters = {state.id for state in states if state.role == Role.VOTER}
+    has_leader = any(state.is_leader for state in states)
+    return has_leader and member_id in voters and len(voters - {member_id}) == 1
 
 
 def _find_new_leader(client: Client, member_id: int) -> int | None:

@@ -142,12 +142,15 @@ class RoleKeeper:
         """Return whether the leader has given this member its role; after PATIENCE, take it."""
         health = client.health(HEALTH_TIMEOUT)
         states = self._failure_detector.states(health)
+        is_early = time.monotonic() - self._since <= PATIENCE
+        if is_early:  # a member that has just started shows as behind
+            states = [replace(it, eligible=True) if it.id == self.id else it for it in states]
         steps = roles.changes(states, self._targets)
         if not any(step.id == self.id for step in steps):
             return any(state.is_leader for state in states)
-        if time.monotonic() - self._since <= PATIENCE:
+        if is_early:
             return False
-        if _has_to_wait(client, health, steps[0]):
+        if has_to_wait(client, health, steps[0]):
             return True
         self._apply(client, steps[0])  # the leader manages no roles, such as a plain `Node`
         return False
@@ -163,7 +166,7 @@ class RoleKeeper:
             step = roles.next_change(states, self._targets)
             if step is None:
                 return
-            if _has_to_wait(client, health, step):
+            if has_to_wait(client, health, step):
                 self._next_check = 0.0
                 return
             if not self._apply(client, step):
@@ -182,7 +185,7 @@ class RoleKeeper:
         return True
 
 
-def _has_to_wait(client: Client, health: Health, step: Assignment) -> bool:
+def has_to_wait(client: Client, health: Health, step: Assignment) -> bool:
     """Whether a step demotes the last other voter while the leader's copy is in doubt.
 
     That voter may have the right copy. As a standby, it would withhold it.

@@ -7,6 +7,7 @@ import pytest
 from dqlite_dbapi import Health, MemberHealth, NodeInfo, Role
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node.cluster import role_keeper
+from dqlite_node.cluster.hand_over import hand_over
 from dqlite_node.cluster.role_keeper import RoleKeeper
 from dqlite_node.cluster.roles import Targets
 
@@ -153,3 +154,24 @@ def test_a_starting_member_gives_up_its_vote_unless_the_leader_is_in_doubt(
         keeper.tick(cluster)
     assert cluster.roles[OWN] == role
     assert keeper.is_settled
+
+
+@pytest.mark.parametrize(
+    ("is_app", "is_disputed", "role"),
+    [(True, False, Role.STANDBY), (True, True, Role.VOTER), (False, False, Role.VOTER)],
+)
+def test_one_of_two_voters_gives_up_its_vote_before_it_stops(is_app, is_disputed, role):
+    cluster = two_voters("2", is_undecided=is_disputed)
+    hand_over(cluster, 1, with_role=True, is_app=is_app)
+    assert cluster.roles[OWN] == role
+
+
+def test_a_spare_that_still_shows_as_behind_waits_for_its_role(clock):
+    cluster = PlayedCluster()
+    cluster.roles, cluster.behind = {"1": Role.SPARE, "2": Role.VOTER}, {OWN}
+    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
+    keeper.tick(cluster)
+    assert not keeper.is_settled
+    clock.now = role_keeper.PATIENCE + 1
+    keeper.tick(cluster)
+    assert (keeper.is_settled, cluster.roles[OWN]) == (True, Role.SPARE)
