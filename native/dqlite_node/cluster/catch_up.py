@@ -54,6 +54,8 @@ _OLDER = (
 )
 _LAGS = "it is not ready: it has no leader, or is several seconds behind the leader"
 _TABLE = "CREATE TABLE IF NOT EXISTS token (member TEXT PRIMARY KEY, value TEXT)"
+_HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE name = 'token'"
+_TOKEN = "SELECT value FROM token WHERE member = ?"  # noqa: S105 - no password
 #: An archive has no list of members but this one, from which a restored member knows whom to ask.
 _ADDRESSES = "CREATE TABLE IF NOT EXISTS address (member TEXT PRIMARY KEY, value TEXT)"
 #: Stands in the file until the cluster is known to have one of the member's tokens.
@@ -118,9 +120,8 @@ class CatchUp:
             members = client.cluster(leader)
             # The answer to this read confirms the list: all earlier changes are committed then.
             with closing(self._connect(leader)) as connection:
-                row = connection.execute(
-                    "SELECT value FROM token WHERE member = ?", [str(self._id)]
-                ).fetchone()
+                has_tokens = connection.execute(_HAS_TABLE).fetchall()  # none in a young cluster
+                row = connection.execute(_TOKEN, [str(self._id)]).fetchone() if has_tokens else None
         except Error as error:
             _log.debug("member %s cannot ask for its token: %s", self._address, error.details)
             return ""
@@ -250,6 +251,12 @@ class CatchUp:
             copy = client.dump(MEMBERS_DATABASE, self._address)
             self._is_token_back = any(self._token.encode() in part for _, part in copy)
         return self._is_token_back
+
+    def note_join(self) -> None:
+        """Note that the cluster may have none of the directory's tokens: they are an old id's."""
+        if (known := self._known()) and NO_TOKEN not in known:
+            check_not_foreign(self._path)
+            write_yaml(self._path, [NO_TOKEN, *known])
 
     def keep_token(self, role: int) -> None:
         """Write a new token if it is time, and if the member has copies of the databases."""

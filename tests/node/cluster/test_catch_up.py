@@ -16,13 +16,17 @@ from dqlite_node.data.directory import put_aside
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.killed import killed_at
-from tests.support.launchers import with_constants
+from tests.support.launchers import running_first, with_constants
 from tests.support.leaders import wait_until_level
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
 
 ROWS = 150
+WITHOUT_TOKENS = """
+from dqlite_node.cluster.catch_up import CatchUp
+CatchUp.keep_token = lambda *_: None
+"""
 
 
 def tokens(directory):
@@ -267,3 +271,22 @@ def test_a_removed_member_whose_first_token_was_not_stored_joins_anew(hosts, eve
         client.remove(before)
     (again,) = three.start([2])
     eventually(lambda: again.id != before)
+
+
+@pytest.mark.parametrize("had_token", [False, True])
+def test_a_member_that_is_removed_before_it_writes_a_token_joins_anew(hosts, eventually, had_token):
+    """`had_token`: under its previous id. Otherwise no member has written one yet."""
+    two = hosts(2)
+    tokenless = {"launcher": running_first(WITHOUT_TOKENS)}
+    (first,) = two.start([0], cluster=[], **({} if had_token else tokenless))
+    ids = set()
+    for is_first in (True, False, False):
+        writes_token = is_first and had_token
+        (second,) = two.start([1], cluster=[first.address], **({} if writes_token else tokenless))
+        if writes_token:
+            eventually(lambda: len(tokens(two.directories[1])) == 1)
+        ids.add(removed := second.id)
+        second.close()
+        with first.client() as client:
+            client.remove(removed)
+    assert len(ids) == 3
