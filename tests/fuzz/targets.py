@@ -13,7 +13,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError
 from dqlite_dbapi.nodestore import MemoryNodeStore
 from dqlite_dbapi.options import Options, check_database, parse, parse_address
 from dqlite_dbapi.protocol import membership as admin
-from dqlite_dbapi.protocol.effects import Flow, Into, Limit, Open
+from dqlite_dbapi.protocol.effects import Aside, Flow, Into, Limit, Open
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import pyrows, rows
 from dqlite_dbapi.wire.constants import Request
@@ -119,8 +119,8 @@ def _everything(session: Session) -> Flow[int]:
     return count
 
 
-def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> None:
-    """Drive `flow` with `chunks`, and with a closed connection behind them."""
+def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> object:
+    """Drive `flow` with `chunks`, and with a closed connection behind them; return its result."""
     rest = b""
     try:
         effect = next(flow)
@@ -130,6 +130,13 @@ def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> None:
             if isinstance(effect, Open | Limit):
                 rest = chunk
                 effect = flow.send(None)
+            elif isinstance(effect, Aside):
+                try:
+                    result = _feed(effect.flow, itertools.chain([chunk], chunks))
+                except Error as error:
+                    effect = flow.throw(error)
+                else:
+                    effect = flow.send(result)
             elif not chunk:
                 effect = flow.throw(ConnectionLost("closed"))
             elif isinstance(effect, Into):
@@ -139,8 +146,8 @@ def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> None:
                 effect = flow.send(count)
             else:
                 effect = flow.send(chunk)
-    except StopIteration:
-        return
+    except StopIteration as end:
+        return end.value
 
 
 _secured = cache(SecuredMember)
