@@ -34,6 +34,7 @@ SEEDS: dict[str, dict[str, bytes]] = {
         "comment-after": b"\0DELETE FROM t WHERE a=?2/**/;/* ; */",
         "named-parameters": b"\0SELECT $n::m(x), @\xc3\xa9, :n, ?3",
         "nested-with": (b'\0WITH "insert" AS (SELECT 1) REPLACE INTO t(a) SELECT replace(1,2,3)'),
+        "quote-in-a-parameter": b"\0SELECT $n::m('x), :n",
         "quoted-pragma": b'\0PRAGMA "main" . "synchronous"(+2)',
     },
 }

@@ -42,7 +42,9 @@ class Judge:
             return
         assert not split(sent.tail), f"a second statement {sent.tail!r} would be sent: {sql!r}"
         assert self._sqlite.compile(sent.tail) is None, f"more than one statement: {sql!r}"
-        assert self._sqlite.is_complete(statement.text + "\n;"), f"not complete: {sql!r}"
+        # Unlike the parser, sqlite3_complete() sees quotes and comments in a name such as $a(').
+        if not any(name and name.endswith(")") for name in sent.names):
+            assert self._sqlite.is_complete(statement.text + "\n;"), f"not complete: {sql!r}"
         _same_parameters(statement, sent)
         for finding in _misrouted(statement, sent):
             raise AssertionError(f"{finding}: {sql!r}")
