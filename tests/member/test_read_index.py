@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import select
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
-from dqlite_dbapi import Client, Role
+from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.errors import NOT_LEADER, STATEMENT_ENDED, ConnectionLost
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import frame
@@ -140,12 +140,13 @@ def test_a_standby_does_not_count_and_a_sole_voter_needs_nobody(scene):
     assert rows(ask(reader)) == [(1,)]
 
 
-def test_a_replaced_leader_refuses(scene):
+def test_a_replaced_leader_refuses(scene, database):
     reader = scene.open()
     scene.freeze()
     others = depose(scene.cluster, scene.leader)
-    with Client(others) as client:
-        scene.open(client.leader()).execute("UPDATE t SET v = 2")
+    # The driver waits if the new leader has restarted, and has yet to compare its copy.
+    with closing(connect(others, database, autocommit=True, connect_timeout=PATIENCE)) as writer:
+        writer.execute("UPDATE t SET v = 2")
     scene.freeze()
     ask(reader)
     scene.cluster.resume(scene.leader)

@@ -40,7 +40,9 @@ def contexts() -> list[click.Context]:
 def _walk(
     command: click.Command, name: str, parent: click.Context | None
 ) -> Iterator[click.Context]:
-    yield (context := click.Context(command, parent, name, terminal_width=80))
+    # With its settings, since a command keeps the help option of the first context that asks.
+    context = click.Context(command, parent, name, terminal_width=80, **command.context_settings)
+    yield context
     if isinstance(command, click.Group):
         for each in command.list_commands(context):
             below = command.get_command(context, each)
