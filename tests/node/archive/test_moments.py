@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sysconfig
 import threading
 import time
 from contextlib import ExitStack, closing
@@ -30,6 +31,10 @@ from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 pytestmark = pytest.mark.release
 
 HOUR, DAY = 3600, 86400
+needs_monotonic_waits = pytest.mark.skipif(
+    not sysconfig.get_config_var("HAVE_SEM_CLOCKWAIT"),
+    reason="this Python's threads wait by the time of day, so they oversleep if it is set back",
+)
 
 
 def count_at(source, moment, tmp_path):
@@ -53,7 +58,7 @@ def wait_for(moment, eventually):
     return moment
 
 
-@pytest.mark.parametrize("error", [HOUR, -30 * DAY])
+@pytest.mark.parametrize("error", [pytest.param(HOUR, marks=needs_monotonic_waits), -30 * DAY])
 def test_a_clock_that_was_wrong(interposer, folder, tmp_path, eventually, error):
     """Each moment comes back, also those in between, and when the log has been cut."""
     options = {"archive": folder, "archive_interval": SOON, "kept_log": KEPT}
@@ -122,6 +127,7 @@ def test_leaders_with_different_clocks(interposer, folder, tmp_path, eventually)
         assert "ahead between" in run("history", folder).stdout
 
 
+@needs_monotonic_waits
 def test_a_start_with_a_clock_that_is_ahead(interposer, folder, tmp_path, eventually):
     """Stamps stay ahead then, also in a cluster that is restored and goes on in the archive."""
     options = {"archive": folder, "archive_interval": SOON, "launcher": interposer.launcher}
