@@ -197,6 +197,21 @@ def test_close_hands_over_lead_and_vote(hosts, eventually):
     eventually(lambda: four.roles(rest) == roles)
 
 
+def test_two_of_three_are_stopped_and_removed_without_a_pause(hosts, eventually):
+    """The second one is one of two voters, and would take the quorum with it."""
+    three = hosts(3, adjust_interval=600)
+    apps = three.start()
+    eventually(lambda: three.roles() == [VOTER] * 3)
+    last = apps.pop(three.leader())
+    with last.client() as client:
+        for app in apps:
+            member_id = app.id
+            app.close()
+            client.remove(member_id)
+    write(last, "alone")
+    assert read(last) == ["alone"]
+
+
 def test_a_removed_member_stays_out(hosts):
     three = hosts(3)
     apps = three.start()
