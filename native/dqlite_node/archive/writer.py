@@ -59,10 +59,11 @@ class ArchiveWriter:
         members: MemberList,
         keeper: BaseKeeper,
         is_in_doubt: Callable[[], bool] = lambda: False,
+        is_disputed: Callable[[], bool] = lambda: False,
     ) -> None:
         """A store that fails is only a warning later; for what is wrong see `check`.
 
-        `is_in_doubt`: see `Upkeep`.
+        `is_in_doubt` and `is_disputed`: see `Upkeep`.
         """
         self._settings = settings
         self._keeper = keeper
@@ -107,7 +108,7 @@ class ArchiveWriter:
             lambda _: RETRY,
             log_prefix=f"member {settings.address} cannot look for claims to the archive",
         )
-        self._upkeep = Upkeep(settings, keeper, lambda: self._place, is_in_doubt)
+        self._upkeep = Upkeep(settings, keeper, lambda: self._place, is_in_doubt, is_disputed)
         self._checksums = ChecksumWriter(settings, self._peers, lambda: self._progress)
 
     def check(self) -> None:

@@ -18,15 +18,13 @@ from dqlite_dbapi import Client, connect
 from dqlite_node import LocalCluster, Node, NodeStartError
 from dqlite_node.archive import contents as contents_module
 from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.contents import Place, Start, decode_part
+from dqlite_node.archive.contents import Start, decode_part
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.owner import assign
 from dqlite_node.archive.restore import restore_file, restore_member, survey
-from dqlite_node.archive.upkeep import Upkeep, remove_older
+from dqlite_node.archive.upkeep import remove_older
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base import Base
-from dqlite_node.data.checkpointer import BaseKeeper
-from dqlite_node.data.finding import Finding, write_finding
 from dqlite_node.data.log import closed_segments
 from dqlite_node.errors import ArchiveError
 from dqlite_node.local_cluster import reserve_port
@@ -462,25 +460,6 @@ def test_older_parts_are_removed(folder, tmp_path, eventually, monkeypatch):
     with pytest.raises(ArchiveError, match="does not reach back"):
         restore_file(str(folder), "app", tmp_path / "then", first)
     shutil.rmtree(folder)
-
-
-def test_a_disputed_copy_is_stored_only_when_the_dispute_has_ended(eventually):
-    with LocalCluster(1, kept_log=KEPT) as cluster:
-        begin(cluster.addresses)
-        insert(cluster.addresses, 40, 60_000)
-        member = cluster.members[0]
-        eventually(lambda: Base(member.data_dir).mark.index > 2)
-        member.stop()
-        upkeep = Upkeep(member._settings, BaseKeeper(member._settings, threading.Event()), None)
-        small, large, after_gap = (
-            Place(1, Start(first, 0, 0, 0), 50, size)
-            for first, size in ((1, 0), (1, 1 << 30), (2, 0))
-        )
-        assert [upkeep._is_due(each) for each in (small, large, after_gap)] == [False, True, True]
-        write_finding(member.data_dir, Finding(is_undecided=True))
-        assert not any(upkeep._is_due(each) for each in (small, large, after_gap))
-        write_finding(member.data_dir, Finding())
-        assert upkeep._is_due(small)
 
 
 KILLED_RESTORE = """

@@ -1,0 +1,87 @@
+"""What gets into the archive while the members' copies differ, and no majority agrees."""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from contextlib import closing, contextmanager
+
+import pytest
+
+from dqlite_dbapi import Client, Role
+from dqlite_node import LocalCluster
+from dqlite_node.archive.restore import restore_file
+from dqlite_node.data.base import Base
+from tests.node.cluster.test_verifier import OPTIONS, RIGHT, WRONG, execute, fill
+from tests.support.forgery import forge
+from tests.support.launchers import running_first
+from tests.support.pools import wait_until
+
+pytestmark = pytest.mark.slow
+
+SOON = """
+from dqlite_node.archive import upkeep
+from dqlite_node.cluster import verifier
+upkeep.MIN_COST, upkeep.PAUSE, verifier.INTERVAL = 4 << 20, 0.05, 0.5
+"""
+FULL_DISK = """
+import errno
+def write_finding(*_):
+    raise OSError(errno.ENOSPC, "No space left on device")
+verifier.write_finding = write_finding
+"""
+COUNT_LOOKS = """
+def look(self, place, real=upkeep.Upkeep._look):
+    real(self, place)
+    with open({!r}, "ab") as file:
+        file.write(b".")
+upkeep.Upkeep._look = look
+"""
+
+
+@contextmanager
+def dispute(folder, code=""):
+    """Yield a voter with a wrong copy, a standby with the right one, and a client."""
+    options = {"archive": folder, "archive_interval": 0.1, "launcher": running_first(SOON + code)}
+    with (
+        LocalCluster(2, **options, **OPTIONS) as cluster,
+        Client(cluster.addresses, timeout=60) as client,
+    ):
+        voter, standby = cluster.members
+        client.assign(standby.id, Role.STANDBY)
+        fill(cluster.addresses, cluster.members)
+        forge(voter.data_dir, RIGHT, WRONG)
+        wait_until(lambda: client.profile(voter.address).is_undecided, 60)
+        yield voter, standby, client
+
+
+def restored_payment(folder, file):
+    restore_file(str(folder), "app", file, time.time())
+    with closing(sqlite3.connect(file)) as copy:
+        return copy.execute("SELECT what FROM payment").fetchone()[0].encode()
+
+
+@pytest.mark.parametrize("code", ["", FULL_DISK], ids=["on disk", "only in memory"])
+def test_a_disputed_copy_becomes_no_base(folder, tmp_path, code):
+    looks = tmp_path / "looks"
+    looks.touch()
+    with dispute(folder, code + COUNT_LOOKS.format(str(looks))) as (voter, _, client):
+        entry = client.inspect().entries
+        grow = ["INSERT INTO filler VALUES (randomblob(1000000))"] * 10
+        execute([voter.address], *grow, database="filler")
+        wait_until(lambda: Base(voter.data_dir).mark.index > entry, 60)
+        wait_until(lambda: sum(each.stat().st_size for each in folder.glob("*/log/0*")) > 9e6, 60)
+        before = looks.stat().st_size  # a base would be due now
+        wait_until(lambda: looks.stat().st_size > before + 2, 60)
+    assert not list(folder.glob("*/base/*"))
+    assert restored_payment(folder, tmp_path / "app.db") == RIGHT
+
+
+def test_the_copy_that_was_kept_becomes_a_base(folder, tmp_path):
+    """Otherwise the archive would not restore what the cluster has."""
+    with dispute(folder) as (voter, standby, client):
+        execute([voter.address], "CREATE TABLE during (a)")
+        standby.stop()
+        client.remove(standby.id)
+        wait_until(lambda: list(folder.glob("*/base/*")), 60)
+    assert restored_payment(folder, tmp_path / "app.db") == WRONG
