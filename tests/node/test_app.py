@@ -23,6 +23,7 @@ from dqlite_node import (
     NodeStartError,
 )
 from tests.support.hosts import Hosts, read, write
+from tests.support.launchers import with_constants
 from tests.support.leaders import STEADY
 
 pytestmark = pytest.mark.slow
@@ -197,19 +198,18 @@ def test_close_hands_over_lead_and_vote(hosts, eventually):
     eventually(lambda: four.roles(rest) == roles)
 
 
-def test_two_of_three_are_stopped_and_removed_without_a_pause(hosts, eventually):
-    """The second one is one of two voters, and would take the quorum with it."""
-    three = hosts(3, adjust_interval=600)
-    apps = three.start()
-    eventually(lambda: three.roles() == [VOTER] * 3)
-    last = apps.pop(three.leader())
-    with last.client() as client:
-        for app in apps:
-            member_id = app.id
-            app.close()
-            client.remove(member_id)
-    write(last, "alone")
-    assert read(last) == ["alone"]
+def test_one_of_two_voters_stops_before_the_leader_has_changed_its_role(hosts):
+    """As when two of three are stopped and removed without a pause. The quorum stays."""
+    slow = {"process.role_thread.LEADER_TICK": 600, "cluster.role_keeper.PATIENCE": 0}
+    two = hosts(2, adjust_interval=600, launcher=with_constants(slow))
+    apps = two.start()
+    first = two.leader()
+    leader, other = apps[first], apps[1 - first]
+    with leader.client() as client:
+        client.assign(other.id, VOTER)
+    other.close()
+    assert two.roles(first)[1 - first] == STANDBY
+    write(leader, "alone")
 
 
 def test_a_removed_member_stays_out(hosts):
