@@ -30,7 +30,10 @@ from tests.support.hosts import is_process
 
 CREATE, SELECT = "CREATE TABLE IF NOT EXISTS t (n)", "SELECT n FROM t"
 INSERT = "INSERT INTO t VALUES (1)"
+#: The garbage collector closes a socket, like a connection of `sqlite3`, in any order with others.
 LATE_COMMIT = """
+import sys
+sys.kept = db
 class Store:
     def __del__(self, db=db):
         db.execute("COMMIT")
