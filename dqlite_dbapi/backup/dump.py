@@ -11,13 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from dqlite_dbapi.backup.base_files import FileDownload, PagedSink
-from dqlite_dbapi.backup.sources import (
-    ASK_TIMEOUT,
-    Sources,
-    copy_state,
-    difference_warning,
-    lag_warning,
-)
+from dqlite_dbapi.backup.sources import ASK_TIMEOUT, Sources, difference_warning, lag_warning
 from dqlite_dbapi.errors import (
     Error,
     NoLeader,
@@ -26,7 +20,7 @@ from dqlite_dbapi.errors import (
     ProtocolViolation,
     from_failure,
 )
-from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
 from dqlite_dbapi.protocol.leader_search import LeaderSearch
 from dqlite_dbapi.protocol.member_view import MemberView
@@ -198,7 +192,8 @@ class Fetch:
         yield Limit(self.patience)
         with suppress(NotSupportedError):  # another program hosts it
             is_large = (yield from membership.size(session, self.database)) >= _LARGE
-            warnings.append(difference_warning((yield from copy_state(session)), session.address))
+            state = (yield from profile.read(session)).copy_state
+            warnings.append(difference_warning(state, session.address))
         if not (is_large and (yield from self._file.run(session))):
             self._file.start_over()
             yield from _Download(self, session).run()

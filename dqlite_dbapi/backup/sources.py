@@ -40,9 +40,15 @@ _DIFFERENCES = {
 }
 
 
-def can_replace_leader(follower: CopyState, leader: CopyState) -> bool:
-    """Whether a follower's copy is as good a source as the leader's, which clients read."""
-    return follower == CopyState.CONFIRMED and leader != CopyState.DISPUTED
+def can_replace_leader(follower: Profile, leader: Profile) -> bool:
+    """Whether a follower's copy is as good a source as the one that clients read.
+
+    That is the leader's, unless it is suspect or not compared yet: then it may be handing over.
+    """
+    if follower.copy_state == CopyState.CONFIRMED:
+        return leader.is_suspect or leader.copy_state != CopyState.DISPUTED
+    is_in_doubt = leader.is_suspect or (leader.is_unchecked and not leader.is_undecided)
+    return is_in_doubt and follower.copy_state == CopyState.DISPUTED and not follower.is_suspect
 
 
 def difference_warning(state: CopyState, source: str) -> str:
@@ -65,11 +71,6 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
             text += f", is complete until {show_moment(now - found.age)}"
             text += f", and was made at {show_moment(now)}"
     return text
-
-
-def copy_state(session: Session) -> Flow[CopyState]:
-    """Ask a member what it knows about its copy."""
-    return (yield from profile.read(session)).copy_state
 
 
 @dataclass(frozen=True)
@@ -96,13 +97,13 @@ class Sources:
                 if self.clock() >= until:
                     return None
             yield Sleep(_PAUSE)
-        state = yield from copy_state(leader)
-        if size <= _SMALL and state == CopyState.CONFIRMED:
+        leaders = yield from profile.read(leader)
+        if size <= _SMALL and leaders.copy_state == CopyState.CONFIRMED:
             return None
 
         def compete(address: str) -> Flow[Session]:
             session = yield from greet(address, self.clock, self.timeout)
-            if not can_replace_leader((yield from copy_state(session)), state):
+            if not can_replace_leader((yield from profile.read(session)), leaders):
                 raise OperationalError("the leader has the better copy", address=address)
             yield from self.catch_up(session, entries)
             return session

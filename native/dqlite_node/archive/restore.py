@@ -18,7 +18,7 @@ from dqlite_dbapi.backup.sources import (
 )
 from dqlite_dbapi.network.kept_connections import KeptConnections
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
-from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
@@ -108,22 +108,21 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
             least = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
             least = 0
-        states = {each.address: _follower_state(source, each.address) for each in members[:-1]}
-        profile = client.profile(leader)
-        states[leader] = profile.copy_state
+        profiles = {each.address: _follower_profile(source, each.address) for each in members[:-1]}
+        profiles[leader] = profile = client.profile(leader)
 
         def rank(address: str) -> tuple[bool, bool, CopyState]:
-            is_first = address != leader and can_replace_leader(states[address], states[leader])
-            return not is_first, address != leader, states[address]
+            is_first = address != leader and can_replace_leader(profiles[address], profile)
+            return not is_first, address != leader, profiles[address].copy_state
 
         yield [
             MemberHistory(
                 RemoteFiles(client, address, least),
                 partial(_ids_at, client, leader),
-                [difference_warning(states[address], address)],
+                [difference_warning(profiles[address].copy_state, address)],
                 is_secured=_is_secured(source, profile.access),
             )
-            for address in sorted(states, key=rank)
+            for address in sorted(profiles, key=rank)
         ]
 
 
@@ -145,11 +144,11 @@ def _directory_history(folder: Path) -> MemberHistory:
     )
 
 
-def _follower_state(options: Options, address: str) -> CopyState:
+def _follower_profile(options: Options, address: str) -> Profile:
     """Ask a member about its copy; one that is down must not hold up the restore."""
     with suppress(Error), Client(options, timeout=ASK_TIMEOUT) as client:
-        return client.profile(address).copy_state
-    return CopyState.UNCONFIRMED
+        return client.profile(address)
+    return Profile(is_unchecked=True)
 
 
 def _ids_at(client: Client, address: str) -> list[int]:

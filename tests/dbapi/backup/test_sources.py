@@ -14,8 +14,9 @@ from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.data.base import Base
-from dqlite_node.data.directory import read_identity
+from dqlite_node.data.directory import read_cluster, read_identity
 from tests.support.forgery import forge
+from tests.support.launchers import with_constants
 from tests.support.leaders import wait_for_tokens, wait_until_level
 from tests.support.pools import wait_until
 
@@ -62,6 +63,28 @@ def test_copies_that_differ(caplog, tmp_path):
         forged.kill()
         assert restored(str(forged.data_dir), tmp_path) == "wrong"
         assert f"the copy at {forged.data_dir} differs" in caplog.text
+
+
+def test_a_suspect_that_leads_is_not_the_source(tmp_path):
+    """It can win an election, and lead until it has handed over. Here it never does."""
+    launcher = with_constants({"cluster.verifier.MAX_REFUSAL": 0})
+    with (
+        LocalCluster(2, kept_log=1 << 20, launcher=launcher) as cluster,
+        Client(cluster.addresses, timeout=60) as client,
+    ):
+        execute(cluster, "CREATE TABLE t AS SELECT 'right' AS v; CREATE TABLE filler (b)")
+        execute(cluster, "INSERT INTO filler VALUES (zeroblob(400000));" * 4)
+        forged = cluster.members[1]
+        wait_until(lambda: Base(forged.data_dir).size > 400_000, 60)
+        wait_until(lambda: len(read_cluster(forged.data_dir)) > 1)
+        forged.kill()
+        forge(forged.data_dir, b"right", b"wrong")
+        forged.start()
+        wait_until(lambda: client.profile(forged.address).is_suspect, 60)
+        if client.leader() != forged.address:
+            client.transfer(forged.id)
+        options = parse(cluster.addresses, "app")
+        assert (copied(options), restored(options, tmp_path)) == ("right", "right")
 
 
 def test_a_spare_that_was_a_voter(caplog, tmp_path):
