@@ -137,7 +137,8 @@ def test_a_large_schema_is_read_in_another_thread(raw, connect, victim, database
         return worked() - before
 
     wait_until_idle([pid])  # other threads follow the log, and write a base
-    by_calls = spent(lambda: [raw.query("SELECT 1") for _ in range(2000)])
+    # No statement, which the loop may leave to the pool.
+    by_calls = spent(lambda: [raw.ask(Request.LEADER, 0) for _ in range(4000)])
     loop = max(by_calls.keys() - {"all"}, key=by_calls.__getitem__)
     clients = []
 
