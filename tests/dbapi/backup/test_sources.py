@@ -28,6 +28,18 @@ def execute(cluster, script, database="app"):
         connection.executescript(script)
 
 
+def write_until_checkpoint(cluster, member):
+    """A member's files only get the closed segments of its log, and writes close those."""
+
+    def has_filler():
+        if Base(member.data_dir).size > 400_000:
+            return True
+        execute(cluster, "UPDATE filler SET b = randomblob(400000) WHERE rowid = 1")
+        return False
+
+    wait_until(has_filler, 60, pause=0.2)
+
+
 def copied(options, **arguments):
     with snapshot(options, **arguments) as copy:
         return copy.execute("SELECT v FROM t").fetchone()[0]
@@ -45,7 +57,7 @@ def test_copies_that_differ(caplog, tmp_path):
         execute(cluster, "INSERT INTO filler VALUES (zeroblob(400000));" * 4)
         at = cluster.leader_index()
         leader, forged, away = (cluster.members[(at + each) % 3] for each in range(3))
-        wait_until(lambda: Base(forged.data_dir).size > 400_000, 60)
+        write_until_checkpoint(cluster, forged)
         forged.kill()
         forge(forged.data_dir, b"right", b"wrong")
         execute(cluster, "CREATE TABLE later (a)")  # so the forged member cannot win an election
@@ -75,7 +87,7 @@ def test_a_suspect_that_leads_is_not_the_source(tmp_path):
         execute(cluster, "CREATE TABLE t AS SELECT 'right' AS v; CREATE TABLE filler (b)")
         execute(cluster, "INSERT INTO filler VALUES (zeroblob(400000));" * 4)
         forged = cluster.members[1]
-        wait_until(lambda: Base(forged.data_dir).size > 400_000, 60)
+        write_until_checkpoint(cluster, forged)
         wait_until(lambda: len(read_cluster(forged.data_dir)) > 1)
         forged.kill()
         forge(forged.data_dir, b"right", b"wrong")
