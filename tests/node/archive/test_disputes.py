@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import sqlite3
-import time
-from contextlib import closing, contextmanager
+import shutil
+from contextlib import contextmanager
 
 import pytest
 
 from dqlite_dbapi import Client, Role
 from dqlite_node import LocalCluster
-from dqlite_node.archive.restore import restore_file
 from dqlite_node.data.base import Base
-from tests.node.cluster.test_verifier import OPTIONS, RIGHT, WRONG, execute, fill
-from tests.support.forgery import forge
+from dqlite_node.data.log import closed_segments
+from tests.support.forgery import OPTIONS, RIGHT, WRONG, execute, fill, forge, restored_payment
 from tests.support.launchers import running_first
 from tests.support.pools import wait_until
 
@@ -55,10 +53,18 @@ def dispute(folder, code=""):
         yield voter, standby, client
 
 
-def restored_payment(folder, file):
-    restore_file(str(folder), "app", file, time.time())
-    with closing(sqlite3.connect(file)) as copy:
-        return copy.execute("SELECT what FROM payment").fetchone()[0].encode()
+def grow(voter, client):
+    """Write 10 MB, and wait until the voter's files have some of it."""
+    entry = client.inspect().entries
+    inserts = ["INSERT INTO filler VALUES (randomblob(1000000))"] * 10
+    execute([voter.address], *inserts, database="filler")
+    wait_until(lambda: Base(voter.data_dir).mark.index > entry, 60)
+
+
+def wait_for_looks(looks):
+    """Wait until the member has decided anew whether a base is due."""
+    before = looks.stat().st_size
+    wait_until(lambda: looks.stat().st_size > before + 2, 60)
 
 
 @pytest.mark.parametrize("code", ["", FULL_DISK], ids=["on disk", "only in memory"])
@@ -66,15 +72,30 @@ def test_a_disputed_copy_becomes_no_base(folder, tmp_path, code):
     looks = tmp_path / "looks"
     looks.touch()
     with dispute(folder, code + COUNT_LOOKS.format(str(looks))) as (voter, _, client):
-        entry = client.inspect().entries
-        grow = ["INSERT INTO filler VALUES (randomblob(1000000))"] * 10
-        execute([voter.address], *grow, database="filler")
-        wait_until(lambda: Base(voter.data_dir).mark.index > entry, 60)
+        grow(voter, client)
         wait_until(lambda: sum(each.stat().st_size for each in folder.glob("*/log/0*")) > 9e6, 60)
-        before = looks.stat().st_size  # a base would be due now
-        wait_until(lambda: looks.stat().st_size > before + 2, 60)
+        wait_for_looks(looks)  # a base would be due now
     assert not list(folder.glob("*/base/*"))
-    assert restored_payment(folder, tmp_path / "app.db") == RIGHT
+    assert restored_payment(str(folder), tmp_path) == RIGHT
+
+
+def test_a_disputed_copy_does_not_become_the_first_base(folder, tmp_path):
+    """Although the archive cannot be restored without one, since it lacks the start of the log."""
+    looks = tmp_path / "looks"
+    looks.touch()
+    with dispute(folder, COUNT_LOOKS.format(str(looks))) as (voter, standby, client):
+        grow(voter, client)
+        wait_until(lambda: closed_segments(voter.data_dir)[0].first > 1, 60)
+        voter.kill()
+        shutil.rmtree(folder)
+        folder.mkdir()
+        voter.start()
+        grow(voter, client)
+        wait_for_looks(looks)
+        assert not list(folder.glob("*/base/*"))
+        standby.stop()
+        client.remove(standby.id)
+        wait_until(lambda: list(folder.glob("*/base/*")), 60)
 
 
 def test_the_copy_that_was_kept_becomes_a_base(folder, tmp_path):
@@ -84,4 +105,4 @@ def test_the_copy_that_was_kept_becomes_a_base(folder, tmp_path):
         standby.stop()
         client.remove(standby.id)
         wait_until(lambda: list(folder.glob("*/base/*")), 60)
-    assert restored_payment(folder, tmp_path / "app.db") == WRONG
+    assert restored_payment(str(folder), tmp_path) == WRONG

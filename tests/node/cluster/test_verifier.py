@@ -16,41 +16,15 @@ from dqlite_dbapi.protocol.profile import CopyState
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.data.base import Base
-from dqlite_node.data.directory import read_cluster
 from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.log import closed_segments
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
-from tests.support.forgery import forge
+from tests.support.forgery import OPTIONS, RIGHT, WRONG, execute, fill, forge, restart_forged
 from tests.support.hosts import Hosts
 from tests.support.launchers import running_first, with_constants
-from tests.support.leaders import wait_until_level
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
-
-OPTIONS = {"kept_log": 1 << 20, "min_free": 0}
-RIGHT, WRONG = b"pay 1000", b"pay 9000"
-
-
-def execute(addresses, *statements, database="app"):
-    options = {"autocommit": True, "timeout": 60, "connect_timeout": 60}
-    with closing(connect(addresses, database, **options)) as connection:
-        cursor = [connection.execute(each) for each in statements][-1]
-        return cursor.fetchall() if cursor.description else None
-
-
-def fill(addresses, members, databases=("app",)):
-    """Write a payment, and so much after it that the members' files have it."""
-    for name in databases:
-        execute(addresses, "CREATE TABLE payment AS SELECT 'pay 1000' AS what", database=name)
-    with Client(addresses) as client:
-        entry = client.inspect().entries
-    execute(addresses, "CREATE TABLE filler (b)", database="filler")
-    execute(addresses, *["INSERT INTO filler VALUES (zeroblob(300000))"] * 3, database="filler")
-    wait_until(lambda: all(Base(each.data_dir).mark.index >= entry for each in members), 60)
-    wait_until_level(addresses)
-    # A member that is killed before it has stored its list starts as a single one.
-    wait_until(lambda: all(len(read_cluster(each.data_dir)) >= len(members) for each in members))
 
 
 def payment_at(address, database="app"):
@@ -67,12 +41,6 @@ def given_payment(address, database="app"):
     found = []
     wait_until(lambda: found.append(payment_at(address, database)) or found[-1], 60)
     return found[-1]
-
-
-def restart_forged(member, database="app"):
-    member.kill()
-    forge(member.data_dir, RIGHT, WRONG, database)
-    member.start()
 
 
 def is_replaced(member):
