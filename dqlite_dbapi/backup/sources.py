@@ -41,14 +41,11 @@ _DIFFERENCES = {
 
 
 def can_replace_leader(follower: Profile, leader: Profile) -> bool:
-    """Whether a follower's copy is as good a source as the one that clients read.
-
-    That is the leader's, unless it is suspect or not compared yet: then it may be handing over.
-    """
-    if follower.copy_state == CopyState.CONFIRMED:
-        return leader.is_suspect or leader.copy_state != CopyState.DISPUTED
-    is_in_doubt = leader.is_suspect or (leader.is_unchecked and not leader.is_undecided)
-    return is_in_doubt and follower.copy_state == CopyState.DISPUTED and not follower.is_suspect
+    """Whether a follower's copy is as good a source as the leader's, or a better one."""
+    if leader.is_suspect:
+        is_compared = follower.copy_state in (CopyState.CONFIRMED, CopyState.DISPUTED)
+        return is_compared and not follower.is_suspect
+    return follower.copy_state == CopyState.CONFIRMED and leader.copy_state != CopyState.DISPUTED
 
 
 def difference_warning(state: CopyState, source: str) -> str:

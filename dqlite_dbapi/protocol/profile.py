@@ -37,6 +37,7 @@ _TYPES: Mapping[str, Callable[[Any], Any]] = {
     "warning": str,
     "is_unchecked": bool,
     "is_suspect": bool,
+    "refuses_clients": bool,
     "access": str,
     "users_revision": lambda number: None if number is None else int(number),
     "release": str,
@@ -82,6 +83,7 @@ class Profile:
     differ. `outvoted_in`: the databases in which a majority has outvoted it. `warning`: a sentence
     if its copy was not compared in time. `is_unchecked`: the comparison after its start is pending.
     `is_suspect`: its copy has differed since a start, so it avoids leading until that is decided.
+    `refuses_clients`: because of its copy, it opens no database if it leads.
 
     `access`: `open` to everybody, `secured`, or `half` with a secret and the line `open`; "" if it
     does not report this. `users_revision`: the last change of the users that it knows; None without
@@ -112,6 +114,7 @@ class Profile:
     is_unchecked: bool = False
     is_suspect: bool = False
     tls_method: str = ""
+    refuses_clients: bool = False
 
     @property
     def copy_state(self) -> CopyState:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -48,6 +49,7 @@ NOTHING = "there was no database at that time"
 _FIRST_TERM = 1
 _OWN = frozenset({MEMBERS_DATABASE, USERS_DATABASE})  #: restored only with a whole cluster
 _MAX_NAMED = 50  #: databases in a message
+_PAUSE = 0.2  #: seconds until a leader that refuses clients is asked again
 
 _log = get_logger("dqlite_node")
 
@@ -100,6 +102,7 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
     with closing(KeptConnections()) as kept, PeerClient(source, kept) as client:
+        _wait_for_serving_leader(client, source.timeout / 2)
         members = [each for each in client.cluster() if each.role != Role.SPARE]
         members.sort(key=lambda each: each.is_leader)
         kept.keep_only(each.address for each in members)
@@ -124,6 +127,13 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
             )
             for address in sorted(profiles, key=rank)
         ]
+
+
+def _wait_for_serving_leader(client: Client, timeout: float) -> None:
+    """Wait as clients do for a leader whose copy may be served; after `timeout` seconds, go on."""
+    until = time.monotonic() + timeout
+    while client.profile(client.leader()).refuses_clients and time.monotonic() < until:
+        time.sleep(_PAUSE)
 
 
 def _is_secured(cluster: Options, access: str) -> bool:

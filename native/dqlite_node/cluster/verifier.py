@@ -63,12 +63,12 @@ class Verifier:
         settings: Settings,
         members: MemberList,
         is_level: Callable[[], bool],
-        publish: Callable[[Finding, bool], None],
+        publish: Callable[[Finding, bool, bool], None],
         stopping: threading.Event,
     ) -> None:
         """`is_level`: whether the member runs and has caught up.
 
-        `publish` gets each finding, and whether the first comparison is pending.
+        `publish` gets each finding, with `is_unchecked` and `refuses_clients`.
         """
         self._directory = Path(settings.data_dir)
         self._settings = settings
@@ -160,7 +160,7 @@ class Verifier:
     def _apply(self) -> None:
         is_awaited = self.is_awaited or (self._is_in_doubt and not self.finding.is_withheld)
         libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=is_awaited)
-        self._publish(self.finding, self.is_unchecked)
+        self._publish(self.finding, self.is_unchecked, self.refuses_clients)
 
     def _store(self, finding: Finding) -> None:
         self.finding = finding

@@ -7,6 +7,7 @@ import pytest
 from dqlite_dbapi import Client, OperationalError, Role
 from dqlite_dbapi.backup.sources import can_replace_leader
 from dqlite_dbapi.options import parse
+from dqlite_dbapi.protocol import profile
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
@@ -22,11 +23,18 @@ from tests.support.forgery import (
     restart_forged,
     restored_payment,
 )
-from tests.support.launchers import with_constants
+from tests.support.launchers import running_first, with_constants
 from tests.support.leaders import wait_for_tokens, wait_until_level
 from tests.support.pools import wait_until
 
 pytestmark = pytest.mark.slow
+
+#: Members compare no copies while a file exists.
+HOLD_COMPARISON = """
+import os
+from dqlite_node.cluster.verifier import Verifier
+Verifier._step = lambda self, real=Verifier._step: 0.05 if os.path.exists({!r}) else real(self)
+"""
 
 
 def copied(options, **arguments):
@@ -48,12 +56,10 @@ SUSPECT = Profile(is_undecided=True, is_suspect=True)
         (CONFIRMED, OUTVOTED, True),
         (CONFIRMED, DISPUTED, False),
         (DISPUTED, SUSPECT, True),
-        (DISPUTED, UNCHECKED, True),
-        (DISPUTED, Profile(is_unchecked=True, is_undecided=True), False),
+        (DISPUTED, UNCHECKED, False),
         (DISPUTED, DISPUTED, False),
         (DISPUTED, CONFIRMED, False),
         (SUSPECT, SUSPECT, False),
-        (SUSPECT, UNCHECKED, False),
         (UNCHECKED, SUSPECT, False),
         (OUTVOTED, SUSPECT, False),
     ],
@@ -102,6 +108,36 @@ def test_a_suspect_that_leads_is_not_the_source(tmp_path):
             client.transfer(forged.id)
         options = parse(cluster.addresses, "app")
         assert (copied(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+
+
+@pytest.mark.parametrize("way", ["dump", "restore"])
+def test_a_backup_waits_for_the_comparison_after_a_start(way, monkeypatch, tmp_path):
+    """After a power cut, the member with the wrong copy can win the election."""
+    hold, answers = tmp_path / "hold", []
+
+    def read_and_count(session, real=profile.read):
+        answers.append((yield from real(session)))
+        if len(answers) > 5:  # more than it takes to choose a source
+            hold.unlink(missing_ok=True)
+        return answers[-1]
+
+    launcher = running_first(HOLD_COMPARISON.format(str(hold)))
+    with LocalCluster(3, launcher=launcher, network_latency_ms=200, **OPTIONS) as cluster:
+        fill(cluster.addresses, cluster.members)
+        for member in cluster.members:
+            member.kill()
+        forged = cluster.members[0]
+        forge(forged.data_dir, RIGHT, WRONG)
+        hold.touch()
+        for member in cluster.members:
+            member.start()
+        with Client(cluster.addresses, timeout=60) as client:
+            if client.leader() != forged.address:
+                client.transfer(forged.id)
+        monkeypatch.setattr(profile, "read", read_and_count)
+        options = parse(cluster.addresses, "app", timeout=120)
+        found = copied(options) if way == "dump" else restored_payment(options, tmp_path)
+        assert found == RIGHT
 
 
 def test_a_spare_that_was_a_voter(caplog, tmp_path):
