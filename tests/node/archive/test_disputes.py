@@ -35,10 +35,21 @@ def look(self, place, real=upkeep.Upkeep._look):
         file.write(b".")
 upkeep.Upkeep._look = look
 """
+#: Creates a file when the first base is begun, and waits until that file is removed.
+HOLD_BASE = """
+import os, time
+def store_file(self, *arguments, real=upkeep.Upkeep._store_file):
+    upkeep.Upkeep._store_file = real
+    open({0!r}, "x").close()
+    while os.path.exists({0!r}):
+        time.sleep(0.05)
+    return real(self, *arguments)
+upkeep.Upkeep._store_file = store_file
+"""
 
 
 @contextmanager
-def dispute(folder, code=""):
+def dispute(folder, code="", before=lambda voter, client: None):
     """Yield a voter with a wrong copy, a standby with the right one, and a client."""
     options = {"archive": folder, "archive_interval": 0.1, "launcher": running_first(SOON + code)}
     with (
@@ -48,6 +59,7 @@ def dispute(folder, code=""):
         voter, standby = cluster.members
         client.assign(standby.id, Role.STANDBY)
         fill(cluster.addresses, cluster.members)
+        before(voter, client)
         forge(voter.data_dir, RIGHT, WRONG)
         wait_until(lambda: client.profile(voter.address).is_undecided, 60)
         yield voter, standby, client
@@ -96,6 +108,21 @@ def test_a_disputed_copy_does_not_become_the_first_base(folder, tmp_path):
         standby.stop()
         client.remove(standby.id)
         wait_until(lambda: list(folder.glob("*/base/*")), 60)
+
+
+def test_a_base_is_given_up_when_a_dispute_begins(folder, tmp_path):
+    looks, hold = tmp_path / "looks", tmp_path / "hold"
+
+    def begin_base(voter, client):
+        grow(voter, client)
+        wait_until(hold.exists, 60)
+
+    code = COUNT_LOOKS.format(str(looks)) + HOLD_BASE.format(str(hold))
+    with dispute(folder, code, begin_base):
+        hold.unlink()
+        wait_for_looks(looks)
+    assert not list(folder.glob("*/base/*"))
+    assert restored_payment(str(folder), tmp_path) == RIGHT
 
 
 def test_the_copy_that_was_kept_becomes_a_base(folder, tmp_path):

@@ -11,7 +11,7 @@ from dqlite_node.archive import upkeep
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.contents import Place, Start, StoredBase
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.upkeep import Replaced, Upkeep, remove_older
+from dqlite_node.archive.upkeep import Abandoned, Upkeep, remove_older
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.clock import MAX_JUMPS, Jump
@@ -67,9 +67,9 @@ def test_a_copy_outlives_a_failure_of_the_store(monkeypatch, make_node):
     places = iter([None, place, None, place._replace(generation=2)])
     copies = Upkeep(settings, BaseKeeper(settings, threading.Event()), lambda: next(places))
     assert copies._check(place) == place
-    with pytest.raises(Replaced):
+    with pytest.raises(Abandoned):
         copies._check(place)
     monkeypatch.setattr(upkeep, "PATIENCE", 0.1)
     places = repeat(None)
-    with pytest.raises(Replaced):
+    with pytest.raises(Abandoned):
         copies._check(place)
