@@ -80,9 +80,11 @@ class Verification:
         holders = "; ".join(", ".join(group) for group in groups)
         remedy = f"bring back or upgrade {', '.join(self.skipped)}, or " if self.skipped else ""
         remedy += (
-            "compare their rows and choose the copy to keep. For the leader's, stop a member that"
-            " differs from it, move its directory away and start it again; for another, recover"
-            " the cluster from it. Until then, writes can overwrite the right copy"
+            "compare their rows and choose the copy to keep. For the leader's, take a member that"
+            " differs from it. If the others have no quorum without it, use `dqlite-py cluster"
+            " remove` on any lost members and then on it. Then stop it, move its directory away and"
+            " start it again. For another copy, recover the cluster from it. Until then, writes can"
+            " overwrite the right copy"
         )
         return (
             f"the copies differ in {name_databases(self.undecided)} ({holders}), and no majority of"

@@ -215,6 +215,31 @@ def test_a_standby_that_differs_from_the_only_voter_never_takes_over(tmp_path):
         assert not is_replaced(standby)
 
 
+@pytest.mark.release
+def test_the_leaders_copy_is_kept_as_the_message_says_when_only_two_voters_run(tmp_path):
+    with ExitStack() as stack:
+        hosts = Hosts(3, tmp_path, stack, **OPTIONS)
+        apps = hosts.start()
+        wait_until(lambda: hosts.roles() == [Role.VOTER] * 3, 60)
+        fill(hosts.addresses, apps)
+        client = stack.enter_context(Client(hosts.addresses, timeout=60))
+        at = hosts.leader()
+        leader, forged, lost = ((at + each) % 3 for each in range(3))
+        apps[forged].close(0)
+        forge(hosts.directories[forged], RIGHT, WRONG)
+        execute(hosts.addresses, "CREATE TABLE later (a)")  # which the forged member misses
+        apps[lost].close(0)
+        hosts.make(forged).start()
+        wait_until(lambda: "cluster remove" in client.profile(hosts.addresses[leader]).trouble, 90)
+        for each in (lost, forged):
+            done = tool("cluster", "remove", hosts.addresses[leader], hosts.addresses[each])
+            assert done.exit_code == 0, done.stderr
+        hosts.lose(forged)
+        hosts.start([forged])
+        wait_until(lambda: is_well(client), 120)
+        assert [given_payment(hosts.addresses[each]) for each in (leader, forged)] == [RIGHT] * 2
+
+
 def damage_log(addresses, member):
     """Change an entry in the log of a running member, and write until it reads that entry."""
     execute(addresses, "CREATE TABLE later AS SELECT 'pay 2000' AS what", "VACUUM")
