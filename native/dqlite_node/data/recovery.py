@@ -77,7 +77,7 @@ class Survivor:
     """A data directory that is left.
 
     `last`: the highest term in its log, and the index of the last entry. `damaged`: names of the
-    files whose end is lost. `differs`: the member has found that its copy differs from a majority.
+    files whose end is lost. `differs`: the member has found that its copy must not be served.
     `obstacle`: damage to pages or log with which a member cannot start; "" for none.
     `damaged_segment`: damage to an older part of its log, which a start does not read.
     `last_commit`: the stamp of its last transaction. `state`: what was known about its copy.
@@ -418,7 +418,7 @@ def describe(survivor: Survivor) -> str:
     term, index = survivor.last
     who = f"member {survivor.identity.id} at {survivor.identity.address}"
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
-    doubt = "; its copy differed from a majority of the voters" if survivor.differs else ""
+    doubt = "; its copy was found to differ, and was not served" if survivor.differs else ""
     if survivor.state == CopyState.DISPUTED:
         doubt += "; its copy differed from another member's, and no majority decided"
     damage = "".join(f"; {it}" for it in (survivor.obstacle, survivor.damaged_segment) if it)
