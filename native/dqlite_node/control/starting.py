@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 import time
 from collections.abc import Callable, Sequence
 
@@ -71,7 +72,7 @@ def _wait(process: MemberProcess, hello: Message, timeout: float | None, began: 
             hint="resume that process if it is paused, or end it",
         )
     left = None if timeout is None else max(began + timeout - time.monotonic(), PAUSE)
-    if not process.is_decided.wait(left):
+    if not process.is_decided.wait(left and min(left, threading.TIMEOUT_MAX)):
         raise NodeStartError(
             f"member {process.name} did not start within {timeout:g} s",
             address=process.address,

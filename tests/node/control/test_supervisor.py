@@ -138,6 +138,12 @@ def test_a_start_that_takes_too_long(make_node):
     assert not node.is_running
 
 
+def test_a_start_may_take_any_time(make_node):
+    node = make_node(start_timeout=float("inf"))
+    node.start()
+    assert node.is_running
+
+
 def test_a_launcher_that_is_not_there(make_node):
     node = make_node(launcher=["/no/such/loader"])
     with pytest.raises(NodeStartError):
