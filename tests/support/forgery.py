@@ -21,6 +21,7 @@ PAYMENT = "CREATE TABLE payment AS SELECT 'pay 1000' AS what"
 
 
 def execute(addresses, *statements, database="app"):
+    """Run statements in autocommit mode, and return the rows of the last one, if it has any."""
     options = {"autocommit": True, "timeout": 60, "connect_timeout": 60}
     with closing(connect(addresses, database, **options)) as connection:
         cursor = [connection.execute(each) for each in statements][-1]
@@ -61,6 +62,7 @@ def forge(directory, old: bytes, new: bytes, database: str = "app") -> None:
 
 
 def restart_forged(member, database="app"):
+    """Kill a member, change the payment in its copy, and start it again."""
     member.kill()
     forge(member.data_dir, RIGHT, WRONG, database)
     member.start()
