@@ -418,7 +418,7 @@ def describe(survivor: Survivor) -> str:
     term, index = survivor.last
     who = f"member {survivor.identity.id} at {survivor.identity.address}"
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
-    doubt = "; its copy was found to differ, and was not served" if survivor.differs else ""
+    doubt = "; its copy differed from others, and was not served" if survivor.differs else ""
     if survivor.state == CopyState.DISPUTED:
         doubt += "; its copy differed from another member's, and no majority decided"
     damage = "".join(f"; {it}" for it in (survivor.obstacle, survivor.damaged_segment) if it)
