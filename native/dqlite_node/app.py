@@ -194,7 +194,7 @@ class App(EarlierApp):
 
         While other processes use the member, it goes on running for them. The application cannot be
         started again; `close` may be called again. `handover_timeout`: in seconds, by default the
-        option if it was given; 0 stops at once. NodeStopError as for `Node.close`.
+        option if it was given; 0 or less stops at once. NodeStopError as for `Node.close`.
 
         A signal handler may call it. If it interrupts `start`, this happens when `start` ends.
         """

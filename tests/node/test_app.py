@@ -123,6 +123,14 @@ def test_a_handover_may_take_any_time(hosts, given):
     assert not app.node.is_running
 
 
+@pytest.mark.parametrize("seconds", [-3600, float("nan")])
+def test_closing_without_time_for_a_handover_does_not_kill_the_member(hosts, seconds):
+    """A program may pass what is left until a deadline."""
+    (app,) = hosts(1).start()
+    app.close(seconds)
+    assert not app.node.is_running
+
+
 def test_a_member_alone_waits_and_says_for_whom(hosts, eventually):
     two = hosts(2)
     app = two.make(1)

@@ -138,6 +138,7 @@ class MemberProcess:
         """Leave; without other users the member hands over and stops. NodeStopError if killed."""
         if handover_timeout is None:
             handover_timeout = self.options["handover_timeout"]
+        handover_timeout = max(0.0, handover_timeout)  # or it would use up `stop_timeout`
         self.is_end_expected = True
         self.send_signal(signal.SIGCONT)  # it may be paused
         self._send({"stop": giving, "seconds": handover_timeout})
