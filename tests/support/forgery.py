@@ -7,6 +7,7 @@ import time
 from contextlib import closing
 
 from dqlite_dbapi import Client, connect
+from dqlite_dbapi.snapshot import snapshot
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.data.base import Base
@@ -68,8 +69,17 @@ def restart_forged(member, database="app"):
     member.start()
 
 
+def dumped_payment(*target, **options):
+    """Return the payment that a dump gives; the arguments are those of `snapshot`."""
+    return _payment_in(snapshot(*target, **options))
+
+
 def restored_payment(source, folder):
     """Return the payment that a restore from an archive, a cluster or a data directory gives."""
     restore_file(source, "app", folder / "restored.db", time.time())
-    with closing(sqlite3.connect(folder / "restored.db")) as copy:
+    return _payment_in(sqlite3.connect(folder / "restored.db"))
+
+
+def _payment_in(copy):
+    with closing(copy):
         return copy.execute("SELECT what FROM payment").fetchone()[0].encode()

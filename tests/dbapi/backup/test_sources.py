@@ -9,7 +9,6 @@ from dqlite_dbapi.backup.sources import can_replace_leader
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol import profile
 from dqlite_dbapi.protocol.profile import Profile
-from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.data.directory import read_identity
 from tests.support.forgery import (
@@ -17,6 +16,7 @@ from tests.support.forgery import (
     PAYMENT,
     RIGHT,
     WRONG,
+    dumped_payment,
     execute,
     fill,
     forge,
@@ -35,11 +35,6 @@ import os
 from dqlite_node.cluster.verifier import Verifier
 Verifier._step = lambda self, real=Verifier._step: 0.05 if os.path.exists({!r}) else real(self)
 """
-
-
-def copied(options, **arguments):
-    with snapshot(options, **arguments) as copy:
-        return copy.execute("SELECT what FROM payment").fetchone()[0].encode()
 
 
 CONFIRMED, UNCHECKED = Profile(), Profile(is_unchecked=True)
@@ -80,13 +75,13 @@ def test_copies_that_differ(caplog, tmp_path):
         away.kill()
         forged.start()
         options = parse(cluster.addresses, "app")
-        assert (copied(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
 
         wait_until(lambda: all("differ" in each.trouble for each in (leader, forged)), 60)
         caplog.clear()
-        assert (copied(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
         assert caplog.text.count(f"the copy at {leader.address} differs") == 2
-        assert copied(options, address=forged.address) == WRONG
+        assert dumped_payment(options, address=forged.address) == WRONG
         assert f"the copy at {forged.address} differs" in caplog.text
         forged.kill()
         assert restored_payment(str(forged.data_dir), tmp_path) == WRONG
@@ -107,7 +102,7 @@ def test_a_suspect_that_leads_is_not_the_source(tmp_path):
         if client.leader() != forged.address:
             client.transfer(forged.id)
         options = parse(cluster.addresses, "app")
-        assert (copied(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
 
 
 @pytest.mark.parametrize("way", ["dump", "restore"])
@@ -136,7 +131,7 @@ def test_a_backup_waits_for_the_comparison_after_a_start(way, monkeypatch, tmp_p
                 client.transfer(forged.id)
         monkeypatch.setattr(profile, "read", read_and_count)
         options = parse(cluster.addresses, "app", timeout=120)
-        found = copied(options) if way == "dump" else restored_payment(options, tmp_path)
+        found = dumped_payment(options) if way == "dump" else restored_payment(options, tmp_path)
         assert found == RIGHT
 
 
@@ -150,16 +145,16 @@ def test_a_spare_that_was_a_voter(caplog, tmp_path):
         client.assign(spare.id, Role.SPARE)
         execute(cluster.addresses, "UPDATE payment SET what = 'paid'")
         options = parse(spare.address, "app")
-        assert copied(options, address=voter.address) == b"paid"
+        assert dumped_payment(options, address=voter.address) == b"paid"
         assert "may lack" not in caplog.text
-        assert copied(options, address=spare.address, timeout=2) == RIGHT
+        assert dumped_payment(options, address=spare.address, timeout=2) == RIGHT
         assert f"from {spare.address} may lack the newest writes" in caplog.text
         wait_until(lambda: read_identity(spare.data_dir).role == Role.SPARE, 30)
         assert restored_payment(str(spare.data_dir), tmp_path) == RIGHT
         assert "belongs to a spare" in caplog.text
         assert "before the requested time" in caplog.text
         leader.kill()
-        assert copied(options, timeout=2) == b"paid"
+        assert dumped_payment(options, timeout=2) == b"paid"
         assert f"no leader: the copy from {voter.address} may lack" in caplog.text
         assert "is complete until" in caplog.text
 
@@ -168,13 +163,14 @@ def test_a_linearizable_copy_needs_a_majority(patient_cluster, database):
     cluster = patient_cluster
     execute(cluster.addresses, PAYMENT, database=database)
     options = parse(cluster.addresses, database, consistency="linearizable")
-    assert [copied(options, address=each) for each in (*cluster.addresses, None)] == [RIGHT] * 4
+    for address in (*cluster.addresses, None):
+        assert dumped_payment(options, address=address) == RIGHT
     leader = cluster.leader_index()
     try:
         for follower in {0, 1, 2} - {leader}:
             cluster.pause(follower)
         for address in (None, cluster.addresses[leader]):
             with pytest.raises(OperationalError, match="needs a quorum"):
-                copied(options, address=address, timeout=0.5)
+                dumped_payment(options, address=address, timeout=0.5)
     finally:
         cluster.heal(60)

@@ -28,6 +28,7 @@ def write_finding(*_):
     raise OSError(errno.ENOSPC, "No space left on device")
 verifier.write_finding = write_finding
 """
+#: Adds a byte to a file each time the member has decided whether a base is due.
 COUNT_LOOKS = """
 def look(self, place, real=upkeep.Upkeep._look):
     real(self, place)
@@ -46,6 +47,14 @@ def store_file(self, *arguments, real=upkeep.Upkeep._store_file):
     return real(self, *arguments)
 upkeep.Upkeep._store_file = store_file
 """
+
+
+@pytest.fixture
+def looks(tmp_path):
+    """The file for COUNT_LOOKS."""
+    path = tmp_path / "looks"
+    path.touch()
+    return path
 
 
 @contextmanager
@@ -79,10 +88,14 @@ def wait_for_looks(looks):
     wait_until(lambda: looks.stat().st_size > before + 2, 60)
 
 
+def end_dispute_and_wait_for_base(folder, standby, client):
+    standby.stop()
+    client.remove(standby.id)
+    wait_until(lambda: list(folder.glob("*/base/*")), 60)
+
+
 @pytest.mark.parametrize("code", ["", FULL_DISK], ids=["on disk", "only in memory"])
-def test_a_disputed_copy_becomes_no_base(folder, tmp_path, code):
-    looks = tmp_path / "looks"
-    looks.touch()
+def test_a_disputed_copy_becomes_no_base(folder, tmp_path, looks, code):
     with dispute(folder, code + COUNT_LOOKS.format(str(looks))) as (voter, _, client):
         grow(voter, client)
         wait_until(lambda: sum(each.stat().st_size for each in folder.glob("*/log/0*")) > 9e6, 60)
@@ -91,10 +104,8 @@ def test_a_disputed_copy_becomes_no_base(folder, tmp_path, code):
     assert restored_payment(str(folder), tmp_path) == RIGHT
 
 
-def test_a_disputed_copy_does_not_become_the_first_base(folder, tmp_path):
+def test_a_disputed_copy_does_not_become_the_first_base(folder, looks):
     """Although the archive cannot be restored without one, since it lacks the start of the log."""
-    looks = tmp_path / "looks"
-    looks.touch()
     with dispute(folder, COUNT_LOOKS.format(str(looks))) as (voter, standby, client):
         grow(voter, client)
         wait_until(lambda: closed_segments(voter.data_dir)[0].first > 1, 60)
@@ -105,13 +116,11 @@ def test_a_disputed_copy_does_not_become_the_first_base(folder, tmp_path):
         grow(voter, client)
         wait_for_looks(looks)
         assert not list(folder.glob("*/base/*"))
-        standby.stop()
-        client.remove(standby.id)
-        wait_until(lambda: list(folder.glob("*/base/*")), 60)
+        end_dispute_and_wait_for_base(folder, standby, client)
 
 
-def test_a_base_is_given_up_when_a_dispute_begins(folder, tmp_path):
-    looks, hold = tmp_path / "looks", tmp_path / "hold"
+def test_a_base_is_given_up_when_a_dispute_begins(folder, tmp_path, looks):
+    hold = tmp_path / "hold"
 
     def begin_base(voter, client):
         grow(voter, client)
@@ -129,7 +138,5 @@ def test_the_copy_that_was_kept_becomes_a_base(folder, tmp_path):
     """Otherwise the archive would not restore what the cluster has."""
     with dispute(folder) as (voter, standby, client):
         execute([voter.address], "CREATE TABLE during (a)")
-        standby.stop()
-        client.remove(standby.id)
-        wait_until(lambda: list(folder.glob("*/base/*")), 60)
+        end_dispute_and_wait_for_base(folder, standby, client)
     assert restored_payment(str(folder), tmp_path) == WRONG

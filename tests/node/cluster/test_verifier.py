@@ -13,13 +13,21 @@ from click.testing import CliRunner
 from dqlite_dbapi import Client, Error, NoLeader, Role, connect, run_transaction
 from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.protocol.profile import CopyState
-from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
 from dqlite_node.data.base import Base
 from dqlite_node.data.finding import Finding, read_finding, write_finding
 from dqlite_node.data.log import closed_segments
 from dqlite_node.data.replacement import Replacement, read_replacement, write_replacement
-from tests.support.forgery import OPTIONS, RIGHT, WRONG, execute, fill, forge, restart_forged
+from tests.support.forgery import (
+    OPTIONS,
+    RIGHT,
+    WRONG,
+    dumped_payment,
+    execute,
+    fill,
+    forge,
+    restart_forged,
+)
 from tests.support.hosts import Hosts
 from tests.support.launchers import running_first, with_constants
 from tests.support.pools import wait_until
@@ -30,8 +38,7 @@ pytestmark = pytest.mark.slow
 def payment_at(address, database="app"):
     """Return what a member's own copy has; None while it gives none."""
     try:
-        with closing(snapshot([address], database, address=address)) as copy:
-            return copy.execute("SELECT what FROM payment").fetchone()[0].encode()
+        return dumped_payment([address], database, address=address)
     except Error:
         return None
 
