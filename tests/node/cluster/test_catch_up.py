@@ -73,6 +73,7 @@ def test_an_older_copy_of_the_directory_joins_as_a_new_member(hosts, eventually)
     three.start()
     write(three.apps[0], "old")
     one = three.directories[1]
+    eventually(lambda: tokens(one))  # the member refuses such a file unless it has made it
     three.apps[1].close()
     shutil.copytree(one, one.with_name("last night"))
     with (one / catch_up.TOKENS_FILE).open("a") as file:
