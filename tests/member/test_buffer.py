@@ -18,7 +18,7 @@ ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x <
 def test_a_wide_row_near_the_end_of_a_part(connect, columns):
     named = ", ".join(map(str, range(1, columns)))
     client = connect()
-    for page in (4096, 32768):
+    for page in (32 << 10, 120 << 10, 128 << 10):
         for gap in range(0, 56, 8):
             size = max(page - 24 * columns - gap, 0)
             rows = client.query(f"{ROWS} SELECT zeroblob({size}), {named} FROM c")

@@ -16,7 +16,7 @@ enum {
 	WORTH_MEASURING = 5,     /* uses */
 	MOST_QUICK_MS = 2,       /* of compiling: SQLite may compile a statement again whenever it runs */
 	MOST_PREPARED = 10000,   /* statements of a connection that PREPARE requests have made */
-	MOST_NAMES = 30000,      /* bytes; see PART in buffer.c */
+	MOST_NAMES = 30000,      /* bytes; each part of a result repeats them */
 	MOST_SHORT_MS = 8,       /* of a write: one that takes longer, as on large rows, has to prove itself again */
 };
 
@@ -199,7 +199,7 @@ bool has_long_names(struct connection *c, sqlite3_stmt *handle)
 {
 	size_t size = 0;
 	for (int i = 0; i < sqlite3_column_count(handle); i++) {
-		size += strlen(__wrap_sqlite3_column_name(handle, i)) + 8;
+		size += strlen(column_name(handle, i)) + 8;
 	}
 	if (size > MOST_NAMES) {
 		refuse(c, SQLITE_TOOBIG, "the column names of the result have more than %d bytes in total", MOST_NAMES);

@@ -23,7 +23,7 @@ static const char *shortened(const char *name)
 /* Returns the name, and behind it, after a separator, the first word of the declared type. The text lives until the next
  * call in the same thread.
  */
-const char *__wrap_sqlite3_column_name(sqlite3_stmt *statement, int i)
+const char *column_name(sqlite3_stmt *statement, int i)
 {
 	static __thread char *typed;
 	const char *name = shortened(sqlite3_column_name(statement, i));
