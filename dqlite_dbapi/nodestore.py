@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
-from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.identity import are_strangers
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
@@ -41,6 +41,8 @@ class MemoryNodeStore:
         """`addresses` are always kept; `known` are replaced by the first list from the cluster."""
         self.given = addresses  #: with the option `dir`, that member's address is the first
         self._learned = _ranked(known)
+        #: The addresses that the program has named: without any others, those of its file.
+        self.seeds = addresses or self._learned
         self._leader = ""
         self.preferred = ""  #: from `prefer`, until it is confirmed as the leader or fails
         self._slow: frozenset[str] = frozenset()

@@ -22,9 +22,10 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
+from dqlite_dbapi.protocol.identity import greet
 from dqlite_dbapi.protocol.leader_search import LeaderSearch
 from dqlite_dbapi.protocol.member_view import MemberView
-from dqlite_dbapi.protocol.near import greet, no_member_error
+from dqlite_dbapi.protocol.near import no_member_error
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import responses
 from dqlite_dbapi.wire.constants import Request, Response
@@ -199,6 +200,7 @@ class Fetch:
         asked, is_large, warnings = self.clock(), False, [warning]
         session.patience = self.patience
         yield Limit(self.patience)
+        is_leader = yield from membership.is_leader(session)
         with suppress(NotSupportedError):  # another program hosts it
             is_large = (yield from membership.size(session, self.database)) >= _LARGE
             state = (yield from profile.read(session)).copy_state
@@ -206,7 +208,6 @@ class Fetch:
         if not (is_large and (yield from self._file.run(session))):
             self._file.start_over()
             yield from _Download(self, session).run()
-        is_leader = session.leader == session.address
         return Origin(session.address, is_leader, asked, tuple(filter(None, warnings)))
 
 

@@ -19,10 +19,9 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
 from dqlite_dbapi.protocol.fan_out import FanOut
-from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_strangers, greet, greet_member
 from dqlite_dbapi.protocol.leader_search import WIDTH
 from dqlite_dbapi.protocol.member_view import MemberView
-from dqlite_dbapi.protocol.near import greet
 from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.times import show_moment
@@ -99,7 +98,7 @@ class Sources:
             return None
 
         def compete(address: str) -> Flow[Session]:
-            session = yield from greet(address, self.clock, self.timeout)
+            session = yield from self._greet_peer(leader, address)
             if not can_replace_leader((yield from profile.read(session)), leaders):
                 raise OperationalError("the leader has the better copy", address=address)
             yield from self.catch_up(session, entries)
@@ -108,10 +107,14 @@ class Sources:
         racing = tuple(
             partial(compete, member.address)
             for member in leader.members
-            if member.role != Role.SPARE and member.address != leader.address
+            if member.role != Role.SPARE and member.address != leader.leader
         )
         found = (yield Race(racing, WIDTH)) if racing else None
         return found.value if found else None
+
+    def _greet_peer(self, session: Session, address: str) -> Flow[Session]:
+        """Greet a member that the one of `session` has listed."""
+        return greet_member(address, session.members, self.view.seeds, self.clock, self.timeout)
 
     def catch_up(self, session: Session, entries: int) -> Flow[None]:
         """Wait until a member has applied so many `entries` of the log; else raise `Timeout`."""
@@ -126,13 +129,13 @@ class Sources:
         """Let a member catch up with its leader; return a warning if it does not, else ""."""
 
         def leaders_entries() -> Flow[int]:
-            leader = yield from greet(session.leader, self.clock, self.timeout)
+            leader = yield from self._greet_peer(session, session.leader)
             return (yield from membership.inspect(leader)).entries
 
         if not session.leader:
             return (yield from lag_warning(session, "the member knows no leader"))
         try:
-            if session.leader != session.address:
+            if not (yield from membership.is_leader(session)):
                 yield from self.catch_up(session, (yield Aside(leaders_entries())))
         except NotSupportedError:  # another program hosts one of them
             pass
@@ -165,7 +168,7 @@ class Sources:
 
         def ask(session: Session) -> Flow[tuple[int, Profile]]:
             if are_strangers(known[session.address], session.members):
-                raise NotLeader("it belongs to another cluster", address=session.address)
+                raise NotLeader(OTHER_CLUSTER, address=session.address)
             entries = 0
             with suppress(NotSupportedError):  # another program hosts it
                 entries = (yield from membership.inspect(session)).entries

@@ -6,8 +6,9 @@ that hangs delays none of the others. Of a process's connections, one searches f
 (`connect_queue`).
 Standbys know no leader, but list the other members, which then take part in the race.
 
-A client stays with the cluster that it knows; another one's leader is believed only if that has
-none for a while. Before it takes up a cluster, it checks that its addresses lead to no second one.
+A client stays with the cluster that it knows. It believes another one's leader only if the known
+one has none for a while, and the program's own addresses lead there (`identity`). Before it takes
+up a cluster, it checks that its addresses lead to no second one.
 
 A refused login or certificate ends the search, unless another member lets the client in: then the
 first may have yet to learn of a change, or belong to another cluster.
@@ -41,7 +42,7 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.protocol.backoff import delays
 from dqlite_dbapi.protocol.connect_queue import Group, Ticket
 from dqlite_dbapi.protocol.effects import Flow, Limit, Open, Race, Sleep, Watch
-from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, REACH_HINT, TrustedMembers, are_strangers
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.second_cluster import LONGEST, require_one_cluster
 from dqlite_dbapi.protocol.session import Session
@@ -120,6 +121,8 @@ class LeaderSearch:
         self._race_began = math.inf
         self._known: tuple[ListedMember, ...] = ()  # the members of the cluster that is wanted
         self._has_answer = False  # whether one of them has answered in this search
+        self._trusted = TrustedMembers(view.seeds, ())
+        self._named_leaders: dict[str, str] = {}  # by the address of each member that has answered
         self._told: tuple[ListedMember, ...] = ()  # the last list that a member has given
         self._took = 0.0  # seconds of the attempt that has succeeded
         self._has_contact = False  # whether any address was ever reached
@@ -139,11 +142,10 @@ class LeaderSearch:
         try:
             yield from ticket.join(self._group)
             session = yield from self._connect(deadline)
-            addresses = self._view.candidates()
             is_new = not self._known or are_strangers(self._known, session.members)
-            if is_new and session.members and len(addresses) > 1:
+            if is_new and session.members and len(self._view.candidates()) > 1:
                 ticket.renew(2 * LONGEST)
-                yield from require_one_cluster(session, addresses, self._took, self._clock)
+                yield from require_one_cluster(session, self._view, self._took, self._clock)
             self._view.learn(session)
             ticket.queue.successes += 1
             ticket.queue.explain = None
@@ -167,6 +169,7 @@ class LeaderSearch:
         while (yield from ticket.wait(deadline, lambda: not view.leader)):
             first, successes = view.candidates()[0], queue.successes
             self._known = self._told = view.members
+            self._trusted, self._named_leaders = TrustedMembers(view.seeds, self._known), {}
             self._has_answer, self._has_contact = False, bool(self._known)
             self._outcomes, self._admitting, self._leads = {}, set(), ""
             try:
@@ -242,6 +245,9 @@ class LeaderSearch:
             usual = "check host and port, and that the member is running"
             return NoLeader(reasons, hint="; ".join(filter(None, (self._hint, hint))) or usual)
         usual = "check host, port and TLS; if they are right, check that most members are running"
+        named = self._named_leaders.copy()
+        if hint != REACH_HINT and any(each and each not in named for each in named.values()):
+            hint = "; ".join(filter(None, (hint, f"if the leader runs, {REACH_HINT}")))
         return NoLeader(f"no leader found: {reasons}", hint=hint or usual)
 
     def _remaining(self, deadline: float) -> float:
@@ -318,21 +324,24 @@ class LeaderSearch:
             try:
                 yield from self._opening(session)
             except NotLeader:
+                self._require_trusted(session)
                 self._admitting.add(address)
-                self._refuse_reused(session)
                 self._note_list(session.members)
-                target = session.leader
+                target = self._named_leaders[address] = session.leader
                 if not target or target in tried or target in follow or len(tried) > _MAX_HOPS:
                     raise
                 address = target
             except Error as error:
+                if not isinstance(error, Interrupted):
+                    self._require_trusted(session)  # or its refusal would end the search
                 if session.leader and _is_about_database(error):
+                    self._named_leaders[address] = session.leader
                     self._step_aside(session)
                 if isinstance(error, NotSupportedError) and error.code == NOT_AUTHORISED:
                     raise _as_no_leader(error) from None
                 raise
             else:
-                self._refuse_reused(session)
+                self._require_trusted(session)
                 if self._is_stranger(session):
                     raise NotLeader("it leads another cluster", address=address)
                 self._took = self._clock() - began
@@ -373,11 +382,13 @@ class LeaderSearch:
                 self._view.prefer(session.address)
             self._ticket.leave()
 
-    def _refuse_reused(self, session: Session) -> None:
-        """Never follow another cluster that was reached at the old address of a host name."""
+    def _require_trusted(self, session: Session) -> None:
+        """Raise `NotLeader` for another cluster at an address that the program has not named."""
         if session.is_stale and are_strangers(self._known, session.members):
             reason = "the host name does not resolve, and its last address is another cluster's"
             raise NotLeader(reason, address=session.address) from None
+        if not self._trusted.accept(session.address, session.members):
+            raise NotLeader(OTHER_CLUSTER, address=session.address, hint=REACH_HINT) from None
 
     def _note_list(self, members: tuple[ListedMember, ...]) -> None:
         """Let the members that a follower lists take part, unless there is a better list."""

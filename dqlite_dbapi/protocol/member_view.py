@@ -11,6 +11,7 @@ from dqlite_dbapi.wire.responses import ListedMember
 class MemberView(Protocol):
     """What a search needs of a node store."""
 
+    seeds: tuple[str, ...]  #: the addresses that the program has named
     members: tuple[ListedMember, ...]
     preferred: str  #: the address from `prefer`, until it is confirmed as the leader or fails
 

@@ -115,6 +115,7 @@ class Usage(NamedTuple):
 
 
 _INSPECT = "SELECT dqlite_id(), dqlite_age(), dqlite_index(), dqlite_statements()"
+_ID = "SELECT dqlite_id()"
 _APPLIED = "SELECT dqlite_index(), dqlite_size(?)"
 _DATABASES = "SELECT dqlite_databases()"
 _SIZE = "SELECT dqlite_size(?)"
@@ -147,6 +148,31 @@ def inspect(session: Session) -> Flow[Inspection]:
     ((number, age, entries, statements),) = yield from _read(session, _INSPECT)
     running = [RunningStatement(who, ms / 1000, sql) for who, ms, sql in json.loads(statements)]
     return Inspection(number % 2**64, None if age is None else age / 1000, entries, running)
+
+
+def member_id(session: Session) -> Flow[int | None]:
+    """Return the id of the asked member; None if another program hosts it."""
+    try:
+        rows = yield from _read(session, _ID)
+    except NotSupportedError:
+        return None
+    match rows:
+        case [(int(number),)]:
+            return number % 2**64
+    raise ProtocolViolation("the member sent an id that cannot be read", address=session.address)
+
+
+def own_address(session: Session) -> Flow[str]:
+    """Return the greeted member's address in its list; if it cannot tell, the one dialled."""
+    addresses = {each.id: each.address for each in session.members}
+    if not addresses or session.address in addresses.values():
+        return session.address
+    return addresses.get((yield from member_id(session)) or 0, session.address)
+
+
+def is_leader(session: Session) -> Flow[bool]:
+    """Return whether the greeted member leads, also if it was reached through a forwarded port."""
+    return bool(session.leader) and session.leader == (yield from own_address(session))
 
 
 def archive_age(session: Session) -> Flow[float | None]:
@@ -420,14 +446,14 @@ def remove(session: Session, member_id: int) -> Flow[None]:
 def transfer(session: Session, member_id: int) -> Flow[None]:
     """Hand leadership to a voter, 0 for any other one; nothing to do when it leads."""
     members = yield from cluster(session)
-    others = [each for each in members if each.address != session.address]
+    others = [each for each in members if each.address != session.leader]
     if not member_id and all(each.role != Role.VOTER for each in others):
         raise OperationalError(
             "there is no other voter that could become the leader", address=session.address
         )
     if member_id:
         member = _named(member_id, members)
-        if member.address == session.address:
+        if member.address == session.leader:
             return
         if member.role != Role.VOTER:
             raise OperationalError(
@@ -477,7 +503,7 @@ def _change(session: Session, request: bytes) -> Flow[None]:
 def greet(session: Session) -> Flow[None]:
     """Open a session without a database, if the member itself leads; else `NotLeader`."""
     yield from session.open(None)
-    if session.leader != session.address:
+    if not (yield from is_leader(session)):
         known = (
             f"it reports {session.leader} as the leader" if session.leader else "it knows no leader"
         )

@@ -6,13 +6,15 @@ common with the first. A single member with such a list may have been removed lo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
 from dqlite_dbapi.errors import ClusterConflict, Error
 from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
-from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.identity import TrustedMembers, are_strangers
+from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.membership import is_leader
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
@@ -23,16 +25,17 @@ _MAX_ASKED = 32  # addresses that are asked at a time
 
 
 def require_one_cluster(
-    leader: Session, addresses: Iterable[str], took: float, clock: Callable[[], float]
+    leader: Session, view: MemberView, took: float, clock: Callable[[], float]
 ) -> Flow[None]:
-    """Raise `ClusterConflict` if another cluster than that of `leader` answers at `addresses`.
+    """Raise `ClusterConflict` if `view` also leads to another cluster than that of `leader`.
 
     `took`: seconds that it took to open the session with the leader.
     """
     patience = min(took + GRACE, LONGEST)
-    asked = {leader.address}
+    asked, addresses = {leader.address}, view.candidates()
+    trusted = TrustedMembers(view.seeds, view.members)
     listed = {member.address for member in leader.members}
-    foreign: list[Session] = []
+    foreign: dict[Session, bool] = {}  # whether each one leads
     # The second round is for the members that the foreign ones list: their leader is among them.
     for _ in range(2):
         fresh = [each for each in dict.fromkeys(addresses) if each not in asked][:_MAX_ASKED]
@@ -40,19 +43,22 @@ def require_one_cluster(
             return
         asked.update(fresh)
         answers = yield Aside(_greet_all(fresh, patience, clock))
-        foreign += [each for each in answers if are_strangers(leader.members, each.members)]
+        for each in sorted(answers, key=lambda it: it.address not in view.seeds):  # seeds first
+            is_trusted = trusted.accept(each.address, each.members)
+            if is_trusted and are_strangers(leader.members, each.members):
+                foreign[each] = answers[each]
         outside = [each for each in foreign if each.address not in listed]  # no new members
-        for each in foreign:
-            if each.leader == each.address or _has_majority(each.members, outside):
+        for each, leads in foreign.items():
+            if leads or _has_majority(each.members, outside):
                 raise _conflict(leader, each)
-        addresses = [member.address for each in foreign for member in each.members]
+        addresses = tuple(member.address for each in foreign for member in each.members)
 
 
 def _greet_all(
     addresses: Sequence[str], patience: float, clock: Callable[[], float]
-) -> Flow[list[Session]]:
-    """Return the sessions of the members that answer within `patience` seconds."""
-    answers: list[Session] = []
+) -> Flow[dict[Session, bool]]:
+    """Return the sessions that open within `patience` seconds, and whether each member leads."""
+    answers: dict[Session, bool] = {}
     waiting = set(addresses)
 
     def greet(address: str) -> Flow[bool]:
@@ -60,7 +66,7 @@ def _greet_all(
         with suppress(Error):
             yield Open(address, LONGEST)
             yield from session.open(None)
-            answers.append(session)
+            answers[session] = yield from is_leader(session)
         waiting.discard(address)
         if waiting:
             raise Error  # the race is over when one flow returns, so only the last one does
@@ -72,7 +78,7 @@ def _greet_all(
 
     greetings = [partial(greet, each) for each in addresses]
     yield Race((*greetings, give_up), len(greetings) + 1)
-    return list(answers)
+    return answers.copy()
 
 
 def _has_majority(members: tuple[ListedMember, ...], answers: Sequence[Session]) -> bool:

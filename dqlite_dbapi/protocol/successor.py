@@ -13,7 +13,8 @@ from weakref import WeakValueDictionary
 
 from dqlite_dbapi.errors import ConnectionLost, Error, Timeout
 from dqlite_dbapi.protocol.connect_queue import Group, Ticket
-from dqlite_dbapi.protocol.effects import SILENCE, Flow, Open, Sleep
+from dqlite_dbapi.protocol.effects import SILENCE, Flow, Sleep
+from dqlite_dbapi.protocol.identity import greet, greet_member
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
@@ -74,30 +75,30 @@ class SuccessorSearch:
         silent, view = self._silent, self._view
         voters = {each.address for each in view.members if each.role == Role.VOTER}
         others = [each for each in view.candidates() if each in voters and each != silent.leader]
+        seeds = [each for each in view.seeds if each != silent.address]
         while others:
             address = others.pop(0)
-            leader = yield from self._leader_of(address, timeout)
-            if leader == silent.leader:  # a follower hears from it several times a second
+            greeting = greet_member(address, view.members, seeds, self._clock, timeout)
+            if (session := (yield from self._if_answered(address, greeting))) is None:
+                continue
+            if session.leader == silent.leader:  # a follower hears from it several times a second
                 break
-            if leader == address:
-                if (yield from self._leader_of(silent.address, _TIMEOUT)) is not None:
+            if session.leader == address:
+                greeting = greet(silent.address, self._clock, _TIMEOUT)
+                if (yield from self._if_answered(silent.address, greeting)):
                     break
                 view.forget(silent.address, is_slow=True)
-                view.prefer(address)
+                view.prefer(session.address)
                 return address
-            if leader in others:
-                others.sort(key=leader.__ne__)
+            others.sort(key=session.leader.__ne__)
         return ""
 
-    def _leader_of(self, address: str, timeout: float) -> Flow[str | None]:
-        """Return the leader that a member names, "" for none; None if it does not answer."""
-        session = Session(address, self._clock, timeout)
+    def _if_answered(self, address: str, greeting: Flow[Session]) -> Flow[Session | None]:
+        """Return the session of `greeting`; None if the member at `address` does not answer."""
         try:
-            yield Open(address, timeout)
-            yield from session.open(None, lists=False)
+            return (yield from greeting)
         except Error as error:
             yield Sleep(0)  # raises if the runner was stopped, which says nothing about the member
             if isinstance(error, Timeout) and address != self._view.leader:
                 self._view.forget(address, is_slow=True)
             return None
-        return session.leader

@@ -23,7 +23,6 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE, check_database
 from dqlite_dbapi.protocol import login, membership, profile
 from dqlite_dbapi.protocol.effects import Flow, Sleep
-from dqlite_dbapi.protocol.near import greet
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import encode
@@ -276,17 +275,23 @@ class Change:
 
 
 def await_revision(
-    address: str, revision: int, deadline: float, clock: Callable[[], float], *, is_own: bool
+    greet: Callable[[float], Flow[Session]],
+    revision: int,
+    deadline: float,
+    clock: Callable[[], float],
+    *,
+    is_own: bool,
 ) -> Flow[str]:
     """Wait until a member enforces this revision of the users; return "", or why it does not.
 
+    `greet` connects to that member, within the given seconds.
     `is_own`: the operator has changed their own user, so a refusal shows that the member knows.
     """
     session: Session | None = None
     has_failed = False
     while True:
         try:
-            session = session or (yield from greet(address, clock, _ANSWER))
+            session = session or (yield from greet(_ANSWER))
             told = yield from profile.read(session)
         except (AuthenticationError, PermissionDenied) as error:
             return "" if is_own else error.message

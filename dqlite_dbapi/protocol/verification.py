@@ -15,9 +15,9 @@ from dqlite_dbapi.errors import (
     ProtocolViolation,
 )
 from dqlite_dbapi.protocol import membership, profile
-from dqlite_dbapi.protocol.effects import Flow, Open, timed_out
+from dqlite_dbapi.protocol.effects import Flow, timed_out
 from dqlite_dbapi.protocol.fan_out import FanOut, Job, poll_pause
-from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.identity import greet_member
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
@@ -173,12 +173,14 @@ class Comparison:
         *,
         quick: bool,
         majority_with: str = "",
+        seeds: Sequence[str] = (),
     ) -> None:
         """`token`: a random number. `timeout`: seconds. `quick`: use cached checksums.
 
         `majority_with`: skip slow members once the one at this address and a majority answer.
+        `seeds`: as for `greet_member`.
         """
-        self._members = members
+        self._members, self._seeds = members, seeds
         self._voters = [each.address for each in members if each.role == Role.VOTER]
         addresses = [each.address for each in members if each.role != Role.SPARE]
         self._fan_out = FanOut(addresses, self._connect, partial(_checked, self._state), clock)
@@ -270,16 +272,12 @@ class Comparison:
     # -- at one member
 
     def _connect(self, address: str) -> Flow[Session]:
-        session = Session(address, self._clock, _ANSWER_TIMEOUT)
-        yield Open(address, _ANSWER_TIMEOUT, session)
-        yield from session.open(None)
-        if are_strangers(self._members, session.members):
-            raise Error("it belongs to another cluster", address=address)
-        return session
+        return greet_member(address, self._members, self._seeds, self._clock, _ANSWER_TIMEOUT)
 
     def _scrub(self, session: Session, scrub: Scrub) -> Flow[bool]:
         """Return whether the member has done what `scrub` asks of it; `Error` if it is damaged."""
-        began, is_asked = self._clock(), session.address in scrub.addresses
+        began = self._clock()
+        is_asked = (yield from membership.own_address(session)) in scrub.addresses
         try:
             text = yield from membership.read_recent(session, _SCRUB, int(is_asked))
         except NotSupportedError:

@@ -399,17 +399,17 @@ def test_a_change_whose_answer_is_lost_is_made_once(secured, name, monkeypatch):
 
 
 def test_a_member_that_refuses_the_operator_is_named(secured, name, monkeypatch, caplog):
-    greet, odd_one, cut = users.greet, secured.addresses[2], set()
+    greet, odd_one, cut = Client._greet, secured.addresses[2], set()
 
-    def refuse_at_one(address, *rest):
+    def refuse_at_one(client, address, *rest):
         if address not in cut:  # as when the change ends the connection during its greeting
             cut.add(address)
             raise dqlite_dbapi.ConnectionLost("the server has closed the connection")
         if address == odd_one:
             raise AuthenticationError("the member does not have this secret")
-        return greet(address, *rest)
+        return greet(client, address, *rest)
 
-    monkeypatch.setattr(users, "greet", refuse_at_one)
+    monkeypatch.setattr(Client, "_greet", refuse_at_one)
     with Client(secured.addresses, secret=SECRET) as client:
         password = client.add_user(name, role="operator")
     assert f"{odd_one} may not have received the change" in caplog.text

@@ -195,18 +195,20 @@ def test_a_redirect_to_a_plain_address_is_not_followed_plainly(connect, cluster,
     assert connect(*(proxy.address for proxy in proxies)).server.address == proxies[leader].address
 
 
-def follower_that_names(address):
+def follower_that_names(address, cluster):
     def answer(peer):
-        peer.sendall(refusals(address, peer.recv(65536)))
+        peer.sendall(refusals(address, peer.recv(65536), {1: cluster.addresses[0], 2: address}))
         peer.recv(1)
 
     return answer
 
 
 @pytest.mark.parametrize("shared_name", [None, "127.0.0.1"])
-def test_a_redirect_is_verified_by_the_name_in_it(shared_name, connect, proxy, authority, serve):
+def test_a_redirect_is_verified_by_the_name_in_it(
+    shared_name, single, connect, proxy, authority, serve
+):
     leader = proxy.address.replace("127.0.0.1", "localhost")
-    follower = serve(FakeServer(follower_that_names(leader)))
+    follower = serve(FakeServer(follower_that_names(leader, single)))
     front = serve(TLSProxy(follower.address, authority.server("127.0.0.1")))
     if shared_name is None:
         with pytest.raises(NoLeader):

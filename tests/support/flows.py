@@ -45,14 +45,20 @@ def about() -> bytes:
     return message(7, struct.pack("<Q", 2) + names + values + b"\xff" * 8)
 
 
-def _greeting(named: str, messages: bytes) -> bytes:
-    listing = struct.pack("<QQ", 1, 1) + text(named) + bytes(8) if named else bytes(8)
-    return server(named) + (message(3, listing) if CLUSTER in messages else b"")
+def listing(voters: dict[int, str]) -> bytes:
+    """Return a SERVERS response with these ids and addresses."""
+    rows = [struct.pack("<Q", number) + text(each) + bytes(8) for number, each in voters.items()]
+    return message(3, struct.pack("<Q", len(rows)) + b"".join(rows))
 
 
-def refusals(named: str, messages: bytes = CLUSTER) -> bytes:
+def _greeting(named: str, messages: bytes, voters: dict[int, str] | None) -> bytes:
+    voters = voters or ({1: named} if named else {})
+    return server(named) + (listing(voters) if CLUSTER in messages else b"")
+
+
+def refusals(named: str, messages: bytes = CLUSTER, voters: dict[int, str] | None = None) -> bytes:
     """Return a follower's response to the messages that open a database; it names the leader."""
-    return _greeting(named, messages) + failure(NOT_LEADER, "not leader") * 2
+    return _greeting(named, messages, voters) + failure(NOT_LEADER, "not leader") * 2
 
 
 class ScriptedCluster:
@@ -65,6 +71,7 @@ class ScriptedCluster:
 
     def __init__(self, members: dict[str, str], step: Callable[[], None] | None = None) -> None:
         self.members = members
+        self.voters: dict[int, str] = {}  #: that all list; by default, only the leader
         self.now = 0.0
         self.opened: list[str] = []
         self._step = step
@@ -119,7 +126,7 @@ class ScriptedCluster:
         """Return the responses of the member at `address` to the first messages of a connection."""
         named = self.members[address]
         if LEADER in messages and b"dqlite_member" not in messages:
-            return _greeting(named, messages)
+            return _greeting(named, messages, self.voters)
         if named != address:
-            return refusals(named, messages)
-        return _greeting(named, messages) + OPENED + about()
+            return refusals(named, messages, self.voters)
+        return _greeting(named, messages, self.voters) + OPENED + about()

@@ -13,7 +13,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from dqlite_dbapi import Error, NodeInfo, Role
-from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark, are_strangers
+from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark
+from dqlite_dbapi.protocol.identity import are_strangers
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.member_list import MemberList

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from dqlite_dbapi import Client, Error, Health, MemberHealth, NodeInfo, Role
-from dqlite_dbapi.protocol.health import are_strangers
+from dqlite_dbapi.protocol.identity import are_strangers
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.roles import Assignment, MemberState, Targets

@@ -42,6 +42,7 @@ class Process(ScriptedCluster):
     def __init__(self, *named):
         super().__init__(dict(zip(ADDRESSES, named, strict=True)))
         self.store = MemoryNodeStore(ADDRESSES, MEMBERS)
+        self.voters = {each.id: each.address for each in MEMBERS}
         self.tasks, self.results = [], []
         self.logins = self.under_way = self.peak = 0
         self.login_time = lambda: TICK

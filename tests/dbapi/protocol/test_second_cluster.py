@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import struct
-
 import pytest
 
 from dqlite_dbapi import ClusterConflict
@@ -12,7 +10,7 @@ from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.leader_search import LeaderSearch
 from dqlite_dbapi.protocol.second_cluster import GRACE
 from dqlite_dbapi.wire.responses import ListedMember
-from tests.support.flows import ScriptedCluster, message, server, text
+from tests.support.flows import ScriptedCluster, failure, listing, server
 
 OURS = {1: "a:1", 2: "b:1", 3: "c:1"}
 THEIRS = {7: "x:1", 8: "y:1", 9: "z:1"}
@@ -27,10 +25,9 @@ class Clusters(ScriptedCluster):
         self._lists = {address: listed for address, (_, listed) in known.items()}
 
     def answers(self, address, messages=b""):
-        listed = self._lists[address]
-        rows = [struct.pack("<Q", n) + text(each) + bytes(8) for n, each in listed.items()]
-        listing = message(3, struct.pack("<Q", len(rows)) + b"".join(rows))
-        return server(self.members[address]) + listing
+        if b"dqlite_id" in messages:
+            return failure(membership.UNKNOWN_REQUEST, "unknown request")
+        return server(self.members[address]) + listing(self._lists[address])
 
     def leader(self, store):
         search = LeaderSearch(store, membership.greet, self.clock, lambda: 0.5)
@@ -109,3 +106,22 @@ def test_a_client_follows_to_another_cluster_only_if_its_own_is_gone(caplog):
     clusters.members["b:1"] = "refused"
     assert clusters.leader(store) == "x:1"
     assert "continuing with another cluster, led by x:1" in caplog.text
+
+
+def test_members_that_were_replaced_one_by_one_are_followed():
+    store, voters = MemoryNodeStore(("a:1",)), list({**OURS, **THEIRS}.items())
+    for first in range(4):
+        listed = dict(voters[first : first + 3])
+        *_, newest = listed.values()
+        gone = dict.fromkeys(OURS.values(), ("refused", {}))
+        assert (
+            Clusters(gone | dict.fromkeys(listed.values(), (newest, listed))).leader(store)
+            == newest
+        )
+
+
+def test_a_third_cluster_at_learned_addresses_does_not_hide_a_restored_one():
+    store = MemoryNodeStore(("a:1",))
+    Clusters({}).leader(store)
+    clusters = Clusters({"a:1": ("a:1", {4: "a:1"}), "b:1": ("b:1", {5: "b:1"}), "c:1": ("", {})})
+    assert clusters.leader(store) == "a:1"

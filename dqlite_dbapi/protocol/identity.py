@@ -1,0 +1,109 @@
+"""Tells which cluster and which member answers at an address.
+
+An address is not an identity. A member's own address, such as `db1:9001`, may lead to another
+cluster from the client's network, and a forwarded port leads to a member that has another address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import Protocol
+
+from dqlite_dbapi.errors import OperationalError
+from dqlite_dbapi.protocol import membership
+from dqlite_dbapi.protocol.effects import Flow, Open, Race
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.wire.responses import ListedMember
+
+OTHER_CLUSTER = "it belongs to another cluster"
+REACH_HINT = (
+    "connect from a machine that reaches the members' own addresses, or put an address for each"
+    " member into the URL"
+)
+
+
+class _Member(Protocol):
+    @property
+    def id(self) -> int: ...
+
+    @property
+    def address(self) -> str: ...
+
+
+def are_strangers(some: Iterable[_Member], others: Iterable[_Member]) -> bool:
+    """Whether two lists of members are those of two clusters: they have no member in common.
+
+    A member keeps its id and its address. Both count, since members that were numbered by hand have
+    the same ids in every cluster. An empty list says nothing.
+    """
+    one, other = ({(each.id, each.address) for each in members} for members in (some, others))
+    return bool(one and other) and one.isdisjoint(other)
+
+
+class TrustedMembers:
+    """The members to which a client's seeds have led it; threads may share it.
+
+    The program has chosen whichever cluster answers at a seed, even a restored one. At any other
+    address, the cluster that named this address has to answer.
+    """
+
+    def __init__(self, seeds: Collection[str], known: Iterable[ListedMember]) -> None:
+        """`seeds`: the addresses that the program has named. `known`: members from earlier."""
+        self._seeds = seeds
+        self._members = set(known)
+
+    def accept(self, address: str, members: Sequence[ListedMember]) -> bool:
+        """Return whether to believe an answer that lists `members`; if so, trust these too."""
+        if address not in self._seeds and are_strangers(self._members.copy(), members):
+            return False
+        self._members.update(members)
+        return True
+
+
+def greet(address: str, clock: Callable[[], float], patience: float) -> Flow[Session]:
+    """Connect to one member, leader or not, and ask it for the leader and the members."""
+    session = Session(address, clock, patience)
+    yield Open(address, patience, session)
+    yield from session.open(None)
+    return session
+
+
+def aliases(seeds: Iterable[str], members: Sequence[ListedMember]) -> list[str]:
+    """Return the seeds that are no member's own address, such as forwarded ports."""
+    return [seed for seed in seeds if all(seed != each.address for each in members)]
+
+
+def greet_member(
+    address: str,
+    members: Sequence[ListedMember],
+    seeds: Iterable[str],
+    clock: Callable[[], float],
+    patience: float,
+) -> Flow[Session]:
+    """Greet the one of `members` whose own address is `address`: there, or through a seed.
+
+    Raises the error of `address`, which is an `OperationalError` if another cluster answers there.
+    """
+    ids = [each.id for each in members if each.address == address]
+
+    def attempt(target: str) -> Flow[Session]:
+        session = yield from greet(target, clock, patience)
+        if target == address and not are_strangers(members, session.members):
+            return session
+        # A new member may have a list of long ago, which does not contain it yet.
+        number = yield from membership.member_id(session)
+        listed_at = [each.address for each in session.members if each.id == number]
+        if number in ids and listed_at in ([], [address]):
+            return session
+        session.drop()  # so that it is not kept for the next call
+        raise OperationalError(OTHER_CLUSTER, address=target, hint=REACH_HINT)
+
+    others = aliases(seeds, members)
+    if not others:
+        return (yield from attempt(address))
+    attempts = tuple(partial(attempt, each) for each in (address, *others))
+    outcome = yield Race(attempts, len(attempts))
+    if not isinstance(outcome.value, Session):
+        raise outcome.errors[0]
+    return outcome.value
