@@ -1,7 +1,8 @@
 """The queue in which a process's connections to one cluster, with one login, wait to connect.
 
 While one of them searches for the leader, all others wait. Otherwise the first few log in: more
-logins would only wait in the member, and time out there.
+logins would only wait in the member, and time out there. But if the member's answers are
+there, and the process is too busy to read them, holding logins back helps nobody: more are let in.
 
 A place in the queue is a lease, so a connection that hangs is overtaken. There is no lock, which a
 signal handler or a forked child could find taken: each change is one operation on a list, and at
@@ -29,6 +30,7 @@ MIN_WINDOW, INITIAL_WINDOW, MAX_WINDOW = 2, 4, 64
 _SLOWDOWN = 1.5
 #: Seconds that a lease outlasts its step. On a busy machine, overtaking too soon adds to the load.
 GRACE = 3.0
+_ANSWER_POLL = 0.01  # seconds between two checks whether the member has answered
 _POLL = 0.5  # seconds between two checks for leases that have expired
 
 
@@ -150,12 +152,34 @@ class Ticket:
         self._waiting_since = self._clock()
         try:
             while not self._may_go_on(needs_search):
-                yield Wait(min(_POLL, max(deadline - self._clock(), 0)))
+                is_next = self._is_next_in_line()
+                yield Wait(
+                    min(_ANSWER_POLL if is_next else _POLL, max(deadline - self._clock(), 0))
+                )
+                if is_next:
+                    self._widen_if_answered()
                 if self._failure is None and self._clock() >= deadline:
                     return False
             return True
         finally:
             self._waiting_since = math.inf
+
+    def _is_next_in_line(self) -> bool:
+        """Whether this connection is the first one that a wider window would let in."""
+        can_widen = self._group.is_secured and self.queue.window < MAX_WINDOW
+        return can_widen and self._searcher() is None and self in self._next(1)
+
+    def _widen_if_answered(self) -> None:
+        """Double the window if the oldest logins wait for this process, and not for the member."""
+        queue = self.queue
+        oldest = islice(self._leased(queue.line), MIN_WINDOW)
+        if all(each._has_answer() for each in oldest):
+            queue.window = min(2 * queue.window, MAX_WINDOW)
+            self._wake_next()
+
+    def _has_answer(self) -> bool:
+        waiter = self._waiter
+        return waiter is not None and not self._is_waiting and waiter.has_answer()
 
     def _may_go_on(self, needs_search: Callable[[], bool]) -> bool:
         if self._failure is not None:
@@ -217,13 +241,13 @@ class Ticket:
     def _searcher(self) -> Ticket | None:
         return next(self._leased(self.queue.searchers), None)
 
-    def _next(self) -> Iterator[Ticket]:
-        window = self.queue.window if self._group.is_secured else None
+    def _next(self, more: int = 0) -> Iterator[Ticket]:
+        window = self.queue.window + more if self._group.is_secured else None
         return islice(self._leased(self.queue.line), window)
 
     def _wake_next(self) -> None:
         if self._searcher() is None:
-            for each in self._next():
+            for each in self._next(1):  # the one after the window has to watch for answers
                 each._wake()
 
     def _wake(self) -> None:

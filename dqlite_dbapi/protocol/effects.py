@@ -87,6 +87,9 @@ class Waiter(NamedTuple):
     wake: Callable[[], None]  #: ends the `Wait` that the flow is in, or is about to yield
     scheduler: Hashable  #: flows can only wait for those with the same one, such as an event loop
     thread: int | None  #: the thread or greenlet that a `Wait` blocks, if any
+    #: Whether the runner is connected, and the peer has answered its last message. The flow then
+    #: waits only for its own event loop or interpreter lock.
+    has_answer: Callable[[], bool] = lambda: False
 
 
 @dataclass(frozen=True)

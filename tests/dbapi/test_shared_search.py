@@ -17,6 +17,8 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 from dqlite_dbapi import Client
 from dqlite_dbapi.core import leader_session
+from dqlite_dbapi.network.async_io import AsyncIO
+from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.protocol import connect_queue, leader_search, login
 from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
@@ -55,6 +57,8 @@ def record(monkeypatch, owner, name):
 
 
 def test_waiting_connections_do_not_log_in(pair, options, driver_connect, monkeypatch):
+    # Until the first has heard that there is no leader, a busy machine would let more of them in.
+    monkeypatch.setattr(connect_queue, "MAX_WINDOW", connect_queue.INITIAL_WINDOW)
     with ExitStack() as stack, ThreadPoolExecutor(16) as threads:
         opened = [stack.enter_context(closing(driver_connect(**options))) for _ in range(16)]
         for db in opened:
@@ -177,3 +181,54 @@ def test_one_searches_after_ctrl_c_and_a_child_does_not_wait_for_it(options, kin
     line = [sys.executable, "-c", PROGRAM.format(options=options), kind]
     done = subprocess.run(line, capture_output=True, text=True, timeout=90, check=False)
     assert done.stdout.split() == ["1", "8"], done.stderr
+
+
+@pytest.mark.parametrize("way", ["threads", "tasks"])
+def test_logins_that_wait_for_their_own_process_hold_up_no_others(options, way, monkeypatch):
+    """Each login pauses after the handshake, as in a busy program, until all have got that far."""
+    count, paused = 20, []
+    dqlite_dbapi.connect(**options).close()
+    shake_hands, shake_hands_in_loop = SyncIO._shake_hands, AsyncIO._shake_hands
+
+    def pause(*arguments):
+        paused.append(certificate := shake_hands(*arguments))
+        wait_until(lambda: len(paused) >= count)
+        return certificate
+
+    async def pause_in_loop(*arguments):
+        paused.append(certificate := await shake_hands_in_loop(*arguments))
+        await asyncio.to_thread(wait_until, lambda: len(paused) >= count)
+        return certificate
+
+    async def connect():
+        if way == "tasks":
+            await (await dqlite_dbapi.aio.connect(**options)).close()
+        else:
+            (await asyncio.to_thread(dqlite_dbapi.connect, **options)).close()
+
+    async def main():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(count))
+        await asyncio.gather(*(connect() for _ in range(count)))
+
+    monkeypatch.setattr(SyncIO, "_shake_hands", pause)
+    monkeypatch.setattr(AsyncIO, "_shake_hands", pause_in_loop)
+    asyncio.run(main())
+    assert len(paused) >= count
+
+
+def test_logins_that_wait_for_the_member_hold_up_the_others(
+    pair, options, driver_connect, monkeypatch
+):
+    driver_connect(**options).close()
+    leader = pair.leader_index(60)
+    checks = record(monkeypatch, connect_queue.Ticket, "_widen_if_answered")
+    with ThreadPoolExecutor(12) as threads:
+        pair.pause(leader)
+        try:
+            opened = threads.map(lambda _: driver_connect(**options), range(12))
+            wait_until(lambda: len(checks) > 10)
+            assert checks[-1][0].queue.window == connect_queue.INITIAL_WINDOW
+        finally:
+            pair.heal(60)
+            for each in opened:
+                each.close()

@@ -134,3 +134,16 @@ def test_the_advice_is_that_of_the_cause():
     with pytest.raises(NoLeader) as caught:
         cluster.run(found.find(1.0, 1.0))
     assert caught.value.hint == "trust it"
+
+
+def test_answers_that_a_busy_program_reads_late_still_count(monkeypatch):
+    cluster, _, find = search({"a:1": "a:1"}, ["a:1"])
+    answers = cluster.answers
+
+    def late(*arguments):
+        cluster.now += 2
+        return answers(*arguments)
+
+    monkeypatch.setattr(cluster, "answers", late)
+    find()
+    assert cluster.opened == ["a:1"]
