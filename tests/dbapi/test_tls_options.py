@@ -6,6 +6,7 @@ import base64
 import ssl
 import traceback
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -202,3 +203,15 @@ def test_a_file_that_was_saved_otherwise_is_told(authority, ca, tmp_path, option
     with pytest.raises(InterfaceError, match=said) as caught:
         tls_context(**{name[4:]: path for name, path in {**options, option: other}.items()})
     assert str(other) in caught.value.message
+
+
+def test_the_systems_authorities_are_shared_for_a_minute(monkeypatch, ca):
+    def context_at(seconds):
+        monkeypatch.setattr("dqlite_dbapi.tls.time", SimpleNamespace(monotonic=lambda: seconds))
+        return from_options(parse("m:1", ssl=True)).context
+
+    first = context_at(0)
+    assert context_at(59) is first
+    assert context_at(60) is not first
+    monkeypatch.setenv("SSL_CERT_FILE", ca)
+    assert context_at(0) is not first
