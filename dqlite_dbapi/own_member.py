@@ -128,6 +128,14 @@ class MemberHold:
             raise _converted(error, OperationalError) from error
         _require_no_error(member)
 
+    def has_moved(self, store: MemoryNodeStore) -> bool:
+        """Whether the member has another address than when `start` returned `store`.
+
+        A private member restarts with the address that another process brings.
+        """
+        member = _members.get(self.key)
+        return member is not None and bool(member.address) and member.address not in store.given
+
     def explain(self, error: NoLeader) -> None:
         """Give `error` the member's trouble as its hint, or raise what has ended the member."""
         member = _members.get(self.key)

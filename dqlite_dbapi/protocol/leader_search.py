@@ -98,6 +98,7 @@ class LeaderSearch:
 
     `hint`: advice for the case that no address can be reached. `group`: the connections with which
     to share the search. Administration has none, since it may be what they are waiting for.
+    `has_moved`: whether the addresses of `view` are known to be outdated, which ends the search.
     """
 
     def __init__(
@@ -109,7 +110,9 @@ class LeaderSearch:
         hint: str | None = None,
         *,
         group: Group | None = None,
+        has_moved: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._has_moved = has_moved
         self._group, self._ticket = group, Ticket(clock)
         self._is_secured = group is not None and group.is_secured
         self._deadline = math.inf
@@ -283,13 +286,20 @@ class LeaderSearch:
                 # The last attempt may have had no time: then the one before it tells more.
                 had_time = patience >= RACED_ATTEMPT or not isinstance(error, Timeout)
                 reason = error if reason is None or had_time else reason
-                is_hopeless = not self._has_contact and self._clock() > self._race_began + HOPELESS
-                if not error.is_retryable or is_hopeless or self._clock() >= deadline:
+                if not error.is_retryable or self._is_hopeless(racing) or self._clock() >= deadline:
                     raise reason from None
                 if not racing.issuperset(self._listed()):
                     return self._listed()
                 pause = _BETWEEN_LOGINS if error.code == LOGIN_LATER else next(pauses)
                 yield Sleep(min(pause, self._remaining(deadline)))
+
+    def _is_hopeless(self, racing: frozenset[str]) -> bool:
+        """Whether to stop before the deadline.
+
+        All addresses are given up together: while one is silent, a member may start at another.
+        """
+        have_failed = not self._has_contact and len(self._outcomes) >= min(len(racing), WIDTH)
+        return self._has_moved() or (have_failed and self._clock() > self._race_began + HOPELESS)
 
     def _await_change(self, refusal: Error, deadline: float, racing: frozenset[str]) -> Flow[bool]:
         """Wait until a member that has refused is worth asking again; False if it never is."""

@@ -27,6 +27,7 @@ from dqlite_dbapi import (
 from dqlite_dbapi.aio.pool import AsyncConnectionPool
 from dqlite_dbapi.core import locks
 from dqlite_dbapi.pool import ConnectionPool
+from dqlite_dbapi.protocol.leader_search import LeaderSearch
 from dqlite_dbapi.snapshot import dump
 from dqlite_node import App, NodeStartError
 from dqlite_node.shared import SharedMember
@@ -324,3 +325,21 @@ def test_only_dir_uses_the_members_tls(driver_connect, data_dir, addresses, cert
             assert rows(second) == [1]
         with pytest.raises(OperationalError):
             dqlite_dbapi.connect(address, connect_timeout=0.2)
+
+
+@pytest.mark.slow
+def test_a_search_follows_a_member_that_restarts_with_an_address(
+    driver_connect, data_dir, addresses, monkeypatch
+):
+    find = LeaderSearch.find
+
+    def find_after_the_restart(*arguments):
+        monkeypatch.setattr(LeaderSearch, "find", find)
+        stack.enter_context(App(data_dir, addresses[0]))
+        return find(*arguments)
+
+    with ExitStack() as stack:
+        add(stack.enter_context(closing(driver_connect(url_in(data_dir)))), 1)
+        monkeypatch.setattr(LeaderSearch, "find", find_after_the_restart)
+        worker = stack.enter_context(closing(driver_connect(url_in(data_dir), connect_timeout=60)))
+        assert (rows(worker), worker.server.address) == ([1], addresses[0])

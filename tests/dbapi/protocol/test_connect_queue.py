@@ -23,7 +23,16 @@ from dqlite_dbapi.nodestore import MemoryNodeStore
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol import connect_queue
 from dqlite_dbapi.protocol.connect_queue import Group
-from dqlite_dbapi.protocol.effects import GetWaiter, Open, Race, RaceResult, Sleep, Wait, Waiter
+from dqlite_dbapi.protocol.effects import (
+    Aside,
+    GetWaiter,
+    Open,
+    Race,
+    RaceResult,
+    Sleep,
+    Wait,
+    Waiter,
+)
 from dqlite_dbapi.protocol.leader_search import LeaderSearch
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.protocol.successor import SuccessorSearch
@@ -78,6 +87,8 @@ class Process(ScriptedCluster):
                     answer = Waiter(lambda: woken.append(True), None, thread)
                 elif isinstance(effect, Race):
                     answer = yield from self._first([self.task(f(), refusal) for f in effect.flows])
+                elif isinstance(effect, Aside):
+                    answer = yield from self.task(effect.flow, refusal)
                 elif isinstance(effect, bytes):
                     answer = self.answers(address, effect)
         except StopIteration as stop:
@@ -337,3 +348,12 @@ def test_whoever_is_cancelled_the_others_connect_and_nothing_is_left(seed):
         process.go(chance.uniform(0, 0.05))
     assert process.go(0.3) == [Session] * 40
     assert (Group.of(process.store, LOGIN).key, None) not in connect_queue._queues
+
+
+def test_a_member_that_starts_is_found_while_another_address_is_silent():
+    process = Process("refused", "silent", "refused")
+    process.store = MemoryNodeStore(ADDRESSES)
+    process.connect(timeout=30)
+    assert process.go(5) == []
+    process.members[A] = A
+    assert process.go(0.5) == [Session]
