@@ -45,7 +45,7 @@ demo: ready-demo ## start a cluster and kill its leader (KEEP=1: keep it running
 test: ready-test-core $(if $(named),ready-network) ## run the quick tests, on real clusters (ARGS=PATH: the tests there, slow ones too)
 	@$(run) -m pytest -m "not ($(if $(named),programs,$(second) or release))" $(if $(named),,$(other_levels)) $(or $(ARGS),$(spread))
 
-test-all: ready-test ready-network ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
+test-all: ready-test ready-network $(if $(named),,ready-valgrind) ## run the tests of test, test-slow, test-release and upgrade (half an hour; some need root)
 	@$(run) -m pytest $(or $(ARGS),$(spread))
 	@$(if $(ARGS),,$(MAKE) --no-print-directory upgrade)
 
@@ -96,10 +96,10 @@ pin: ready-environment ## pin another version of a library (ARGS=sqlite: Debian'
 test-slow: ready-test ready-network ## the tests that CI adds to `make test`: marks slow, root and programs
 	@$(run) -m pytest -m "($(second)) and not release" $(or $(ARGS),$(spread))
 
-test-release: ready-test ready-network ## the tests that CI leaves out: mark release; one at a time, since some measure time
+test-release: ready-test ready-network ready-valgrind ## the tests that CI leaves out: mark release; one at a time, since some measure time
 	@$(run) -m pytest -m release $(ARGS)
 
-hazards: ready-test-core ready-network ## the tests of the C code in members
+hazards: ready-test-core ready-network ready-valgrind ## the tests of the C code in members
 	@$(run) -m pytest $(if $(named),,tests/member) -m hazards $(or $(ARGS),$(spread))
 
 programs: ready-test ready-network ## the tests of installs, services, whole programs and large libraries
@@ -233,3 +233,6 @@ ready-outages:
 
 ready-network:
 	@sh .ci/bootstrap.sh network
+
+ready-valgrind:
+	@sh .ci/bootstrap.sh valgrind

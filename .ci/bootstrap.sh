@@ -1,9 +1,10 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network
+# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network|valgrind
 # Makes what `make` needs: system packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
-# only installs FUSE's library and the programs that make file systems, and `network` only `ip`.
+# only installs FUSE's library and the programs that make file systems, `network` only `ip`,
+# and `valgrind` only that.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
 # compares file times.
 set -eu
@@ -59,6 +60,10 @@ missing_packages() {
     if [ "$extra" = network ]; then
         # Without root, the tests that need it are skipped.
         [ "$(id -u)" -ne 0 ] || command -v ip >/dev/null || echo iproute2
+        return
+    fi
+    if [ "$extra" = valgrind ]; then
+        command -v valgrind >/dev/null || echo valgrind
         return
     fi
     if [ "$extra" = outages ]; then
@@ -149,7 +154,7 @@ make_venv() {
     fi
 }
 
-if [ "$extra" = browser ] || [ "$extra" = outages ] || [ "$extra" = network ]; then
+if [ "$extra" = browser ] || [ "$extra" = outages ] || [ "$extra" = network ] || [ "$extra" = valgrind ]; then
     install_packages
     exit 0
 fi

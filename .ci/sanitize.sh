@@ -31,9 +31,7 @@ run() {
 export DQLITE_NATIVE=require DQLITE_DBAPI_ACCEL=c PYTHONMALLOC=malloc
 # Reports go to files: of what a member prints, tests show only the end, and only if they look.
 export ASAN_OPTIONS="detect_leaks=0:log_path=$work/fault"
-# libdqlite encodes an empty BLOB by copying 0 bytes from NULL.
-echo 'nonnull-attribute:lib/serialize.h' >"$work/known"
-export UBSAN_OPTIONS="print_stacktrace=1:halt_on_error=1:suppressions=$work/known"
+export UBSAN_OPTIONS="print_stacktrace=1:halt_on_error=1"
 # The sanitizer of GCC 12 guesses the size of thread-local storage, and can end the process when it errs.
 export TSAN_OPTIONS="exitcode=0:report_signal_unsafe=0:intercept_tls_get_addr=0:log_path=$work/race"
 export PYTHONPATH="$work/code"
@@ -46,11 +44,11 @@ status=0
 # measure or limit memory or processor time, which the sanitizer needs itself.
 unfit='build or only_one_member_ends or without_memory_for_the_rest or kept or do_not_each_keep or does_not_load_the_log'
 unfit="$unfit or counts_the_stacks or leave_the_member_a_reserve or abandoned_transaction_comes_back"
-unfit="$unfit or (says_what_it_lacks and memory) or read_a_large_schema"
+unfit="$unfit or (says_what_it_lacks and memory) or read_a_large_schema or no_old_memory or allocator_fills or valgrind or realloc_fails"
 
 # shellcheck disable=SC2086
 if [ "${SANITIZER:-address}" = address ]; then
-    build '-fsanitize=address,undefined -fno-sanitize-recover=all -fsanitize-recover=nonnull-attribute'
+    build '-fsanitize=address,undefined -fno-sanitize-recover=all'
     run 'libasan.so libubsan.so' $codec $members -k "not ($unfit or leaks or much_memory or schema_is_read_in)" "$@" ||
         status=1
     if cat "$work"/fault.* 2>/dev/null; then

@@ -7,9 +7,9 @@ from contextlib import suppress
 import pytest
 
 from dqlite_dbapi.errors import ConnectionLost
-from dqlite_dbapi.wire.constants import Request
-from dqlite_dbapi.wire.requests import HEADER
-from tests.support.raw import RawClient, Refused
+from dqlite_dbapi.wire.constants import Request, Response
+from dqlite_dbapi.wire.requests import HEADER, encode
+from tests.support.raw import FOREVER, RawClient, Refused
 
 pytestmark = [pytest.mark.slow, pytest.mark.sanitizer]
 
@@ -76,3 +76,20 @@ def test_the_last_voter_stays(connect, request_):
 def test_another_format_of_metadata(connect):
     with pytest.raises((ConnectionLost, ConnectionError)):
         connect().ask(Request.DESCRIBE, 1)
+
+
+@pytest.mark.parametrize("length", [8, 2**31, 2**64 - 8, 2**64 - 7, 2**64 - 1])
+def test_a_blob_that_is_longer_than_its_request(raw, database, length):
+    insert = "INSERT INTO t (a) VALUES (?)"
+    for request in (
+        (Request.QUERY_SQL, 0, "SELECT ?"),
+        (Request.LONG_READ, FOREVER, 0, database, "SELECT ?"),
+        (Request.EXEC_SQL, 0, insert),
+        (Request.EXEC_MANY, 1, insert),
+    ):
+        raw.query("SELECT length(?)", "earlier" * 100)
+        raw.socket.sendall(encode(*request, [b""])[:-8] + length.to_bytes(8, "little"))
+        answer = raw.receive()
+        assert b"earlier" not in answer.body
+        assert answer.kind == Response.FAILURE
+    assert raw.query("SELECT a FROM t") == [("x",)]

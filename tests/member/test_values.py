@@ -85,16 +85,20 @@ def test_each_column_of_a_wide_row_has_its_own_type(raw, columns):
 
 
 @pytest.mark.slow
-def test_a_write_whose_row_gets_no_memory_fails_and_stores_nothing(interposer, database):
+@pytest.mark.parametrize(
+    ("size", "code"),
+    [(3_000_000, TOO_BIG), (30_000_000, NO_MEMORY)],
+    ids=["realloc_fails", "limit"],
+)
+def test_a_row_that_gets_no_memory_fails_its_statement(interposer, database, size, code):
     with (
         LocalCluster(1, launcher=interposer.launcher, statement_memory=16 << 20) as cluster,
         RawClient(cluster.addresses[0], database) as client,
         interposer("no memory", 4 << 20),  # for the response
     ):
         client.execute("CREATE TABLE t (a)")
-        for size, code in ((3_000_000, TOO_BIG), (30_000_000, NO_MEMORY)):
-            for sql in ("SELECT zeroblob(?), 1", "INSERT INTO t VALUES (1) RETURNING zeroblob(?)"):
-                with pytest.raises(Refused) as caught:
-                    client.query(sql, size)
-                assert caught.value.code == code
-                assert client.query("SELECT count(*) FROM t") == [(0,)]
+        for sql in ("SELECT zeroblob(?), 1", "INSERT INTO t VALUES (1) RETURNING zeroblob(?)"):
+            with pytest.raises(Refused) as caught:
+                client.query(sql, size)
+            assert caught.value.code == code
+            assert client.query("SELECT count(*) FROM t") == [(0,)]

@@ -26,7 +26,6 @@ int __wrap_uvSegmentBufferAppend(struct uvSegmentBuffer *buffer, const struct ra
 	char *larger = needed > buffer->arena.len && needed < doubled ? raft_aligned_alloc(buffer->block_size, doubled) : NULL;
 	if (larger != NULL) { /* else libdqlite makes room, or fails */
 		memcpy(larger, buffer->arena.base, buffer->n);
-		memset(larger + buffer->n, 0, doubled - buffer->n); /* headers have unused bytes, which go to the disk */
 		raft_aligned_free(buffer->block_size, buffer->arena.base);
 		buffer->arena.base = larger;
 		buffer->arena.len = doubled;
