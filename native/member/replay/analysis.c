@@ -236,8 +236,9 @@ static void observe(struct connection *c, int action, const char *a, const char 
 }
 
 /* The EXPLAIN of a write resets changes(). No footprint tells who inserts into a virtual table. */
-static void analyze_footprint(struct connection *c, struct reads *reads, sqlite3_stmt *operations)
+static void analyze_footprint(struct connection *c, struct analysis *a, sqlite3_stmt *operations)
 {
+	struct reads *reads = &a->reads;
 	*reads = (struct reads){ .is_incomplete = operations == NULL || seen.counts_changes || seen.reads_virtual, .names_rowid = seen.names_rowid };
 	if (!reads->is_incomplete) {
 		find_reads(operations, reads);
@@ -245,6 +246,9 @@ static void analyze_footprint(struct connection *c, struct reads *reads, sqlite3
 	const char *written = sqlite3_str_value(seen.written);
 	for (int at = 0; at < sqlite3_str_length(seen.written); at += (int)strlen(written + at) + 1) {
 		reads->is_incomplete |= describe_table(c, written + at) == NULL;
+		if (a->writes.count < MAX_WRITES && strcmp(written + at, TOKEN_TABLE) != 0) {
+			a->writes.tables[a->writes.count++] = hash_of_name(written + at);
+		}
 	}
 }
 
@@ -261,7 +265,7 @@ static struct analysis *new_analysis(struct connection *c, const char *text, boo
 	int rc = explain == NULL ? SQLITE_NOMEM : sqlite3_prepare_v2(c->db, explain, -1, &trial, NULL);
 	c->run->observer = NULL;
 	*a = (struct analysis){ .obstacle = rc == SQLITE_OK && !seen.is_unsafe ? NULL : UNSAFE, .table = seen.table };
-	analyze_footprint(c, &a->reads, trial);
+	analyze_footprint(c, a, trial);
 	sqlite3_finalize(trial);
 	sqlite3_free(explain);
 	strcpy(a->text, text);

@@ -96,6 +96,7 @@ void merge_footprint(struct footprint *into, const struct footprint *from)
 		sum->highest = higher(sum->highest, use->highest);
 		sum->first_chosen = lower(sum->first_chosen, use->first_chosen);
 		sum->has_hidden_key |= use->has_hidden_key;
+		sum->is_written |= use->is_written;
 		sum->has_changes |= use->has_changes;
 		sum->has_more_rows |= use->has_more_rows || (!fits && use->has_changes);
 	}

@@ -18,6 +18,7 @@ struct table_use {
 	sqlite3_int64 lowest, highest; /* of the inserted keys; ALL_KEYS and NO_KEY without any */
 	sqlite3_int64 first_chosen;    /* the lowest of those that the member has chosen; ALL_KEYS without any */
 	bool has_hidden_key;           /* its primary key is not the rowid */
+	bool is_written;               /* by a statement or its triggers, even if no row has changed */
 	bool has_changes;              /* of rows that were there before */
 	bool has_more_rows;            /* than `locks` has room for */
 };

@@ -6,6 +6,7 @@
 #include "order.h"
 #include "replay.h"
 
+#define TOKEN_TABLE "dqlite_transactions" /* each run_transaction inserts a row, and some delete the expired ones */
 #define TOO_LARGE "it is too large to replay"
 #define HAS_FAILED "one of its statements has failed, or was not read to its end"
 
@@ -44,6 +45,7 @@ struct analysis {
 	struct analysis *next;
 	const char *obstacle; /* why it cannot be replayed; NULL if it can */
 	struct reads reads;
+	struct writes writes;
 	bool hides_last_key;  /* last_insert_rowid() tells nothing after it */
 	char *table;          /* into which it inserts, if it has `rewritten` */
 	char *rewritten;      /* the INSERT with keys that the member chooses; NULL without one */
@@ -82,6 +84,7 @@ struct request {
 	bool has_run;             /* one of its statements */
 	bool has_released;        /* the locks of a transaction that it has ended */
 	bool wakes_others;        /* that wait with FOR_EARLIER_KEY */
+	bool is_behind;           /* others waited for the turn when it arrived */
 	bool is_refused;          /* its first statement, which has to wait */
 	enum wait_reason reason;
 	uint64_t lock;
@@ -243,7 +246,7 @@ bool waits_before(struct connection *c, enum wait_reason reason, uint64_t table)
 bool repeats_request(struct connection *c);
 /* The client gets the answer, or the connection is being closed. */
 void end_request(struct connection *c);
-/* Whether a request in its database waits with FOR_RESERVED_KEY. */
-bool has_waiter_for_keys(const struct connection *c);
+/* Whether a request in its database waits for that reason. */
+bool has_waiter(const struct connection *c, enum wait_reason reason);
 
 #endif

@@ -2,10 +2,11 @@
 #include "inside.h"
 
 #include <pthread.h>
+#include <stdlib.h>
 
-/* Of the list, and of all that `struct order` has for other connections. */
+/* Of the list, of `struct contended`, and of all that `struct order` has for other connections. */
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static struct replay_state *listed; /* the concurrent transactions that have written, or asked for the time; the newest first */
+static struct replay_state *listed; /* the concurrent transactions that have written, asked for the time, or met turns; the newest first */
 static uint64_t last_number;
 
 /* The first one from `r` on that another connection has in the same database. */
@@ -22,6 +23,136 @@ static struct replay_state *other_from(struct replay_state *r, const struct conn
 bool owns_lock(const struct order *o, uint64_t lock)
 {
 	return has_lock(&o->held, lock) || has_lock(&o->pending, lock);
+}
+
+static void list_transaction(struct connection *c)
+{
+	struct order *o = &c->replay->order;
+	if (o->lock == 0) {
+		o->lock = lock_of(++last_number, TRANSACTION_LOCK);
+		o->next = listed;
+		listed = c->replay;
+		atomic_fetch_add(&c->view->store->concurrent, 1);
+	}
+}
+
+/* --- turns ---------------------------------------------------------------------------------------- */
+
+enum { MAX_CONTENDED = 256, CONTENDED_MS = 10000 };
+
+/* The tables of a database whose writers take turns. The store owns it. */
+struct contended {
+	int count;
+	struct contended_table {
+		uint64_t table;
+		long long until; /* ms */
+	} tables[MAX_CONTENDED];
+};
+
+/* Forget the tables whose time is over, and return whether any are left. */
+static bool has_contended(struct contended *all)
+{
+	for (int i = all == NULL ? 0 : all->count; i-- > 0;) {
+		if (all->tables[i].until <= now_ms()) {
+			all->tables[i] = all->tables[--all->count];
+		}
+	}
+	return all != NULL && all->count > 0;
+}
+
+static struct contended_table *find_contended(struct contended *all, uint64_t table)
+{
+	for (int i = 0; all != NULL && i < all->count; i++) {
+		if (all->tables[i].table == table) {
+			return &all->tables[i];
+		}
+	}
+	return NULL;
+}
+
+/* The latest end of turns among the tables that it has written to; 0 if none is contended. */
+static long long contended_until(struct contended *all, const struct footprint *f)
+{
+	long long until = 0;
+	for (const struct table_use *use = f->tables; use < f->tables + f->table_count; use++) {
+		const struct contended_table *t = use->is_written ? find_contended(all, use->table) : NULL;
+		until = t == NULL ? until : higher(until, t->until);
+	}
+	return until;
+}
+
+/* Add the tables that `user` uses and `writer` writes to, as far as there is room. */
+static void add_contended(struct contended *all, const struct footprint *user, const struct footprint *writer, long long until)
+{
+	for (const struct table_use *use = writer->tables; use < writer->tables + writer->table_count; use++) {
+		if (!use->is_written || find_table(user, use->table) == NULL) {
+			continue;
+		}
+		struct contended_table *t = find_contended(all, use->table);
+		if (t != NULL) {
+			t->until = higher(t->until, until);
+		} else if (all->count < MAX_CONTENDED) {
+			all->tables[all->count++] = (struct contended_table){ use->table, until };
+		}
+	}
+}
+
+void mark_contended(struct connection *c)
+{
+	const struct order *o = &c->replay->order;
+	const struct footprint *writers[] = { &o->held, &o->by_time.footprint, &o->predecessors, NULL };
+	struct store *store = c->view->store;
+	pthread_mutex_lock(&mutex);
+	if (store->contended == NULL) {
+		store->contended = calloc(1, sizeof(struct contended));
+	}
+	for (int i = 0; store->contended != NULL && !o->is_slow && writers[i] != NULL; i++) {
+		add_contended(store->contended, &o->held, writers[i], now_ms() + CONTENDED_MS);
+	}
+	pthread_mutex_unlock(&mutex);
+}
+
+bool needs_turn(struct connection *c, const struct writes *writes)
+{
+	const struct order *o = &c->replay->order;
+	struct contended *all = c->view->store->contended;
+	pthread_mutex_lock(&mutex);
+	long long until = has_contended(all) ? contended_until(all, &o->held) : 0;
+	for (int i = 0; i < writes->count; i++) {
+		const struct contended_table *t = find_contended(all, writes->tables[i]);
+		until = t == NULL ? until : higher(until, t->until);
+	}
+	if (until != 0) {
+		add_contended(all, &o->held, &o->held, until);
+	}
+	pthread_mutex_unlock(&mutex);
+	return until != 0 && !o->has_turn;
+}
+
+void take_turn(struct connection *c)
+{
+	bool is_free = holder_of(c, TURN_LOCK) == NULL; /* it stays so, since the connection has the write lock */
+	pthread_mutex_lock(&mutex);
+	c->replay->order.has_turn = is_free;
+	list_transaction(c);
+	pthread_mutex_unlock(&mutex);
+}
+
+/* Whether the running request could have led to a conflict without turns: the transaction has a key or a time already, and comes to depend
+ * on a predecessor, or on any other of its own kind.
+ */
+static bool relies_on_turn(const struct order *o)
+{
+	return o->has_turn && (has_chosen_keys(&o->held) || o->held.first_time != 0) &&
+	       (are_dependent(&o->pending, &o->predecessors) || are_dependent(&o->pending, &o->held));
+}
+
+/* Those that wrote to a table before it became contended go first. */
+static bool holds_turn_against(const struct order *holder, struct connection *c)
+{
+	struct contended *all = c->view->store->contended;
+	return !holder->by_key.is_dependent &&
+	       (holder->has_turn || (contended_until(all, &holder->held) != 0 && contended_until(all, &c->replay->order.held) == 0));
 }
 
 /* --- a transaction's own footprint ---------------------------------------------------------------- */
@@ -47,14 +178,19 @@ void accept_footprint(struct connection *c)
 	pthread_mutex_lock(&mutex);
 	o->by_key.is_dependent = is_overtaken(&o->by_key, &o->pending);
 	o->by_time.is_dependent = is_overtaken(&o->by_time, &o->pending);
+	bool extends_turns = relies_on_turn(o);
 	merge_footprint(&o->held, &o->pending);
-	if (o->lock == 0 && phase_of(c) != IS_ORDINARY && (c->replay->transaction.has_written || o->held.first_time != 0)) {
-		o->lock = lock_of(++last_number, TRANSACTION_LOCK);
-		o->next = listed;
-		listed = c->replay;
-		atomic_fetch_add(&c->view->store->concurrent, 1);
+	struct contended *all = c->view->store->contended;
+	if (o->has_turn) {
+		add_contended(all, &o->held, &o->held, contended_until(all, &o->held));
+	}
+	if (phase_of(c) != IS_ORDINARY && (has_contended(all) || c->replay->transaction.has_written || o->held.first_time != 0)) {
+		list_transaction(c);
 	}
 	pthread_mutex_unlock(&mutex);
+	if (extends_turns) {
+		mark_contended(c);
+	}
 	clear_footprint(&o->pending);
 }
 
@@ -84,6 +220,8 @@ void end_footprint(struct connection *c)
 	clear_footprint(&o->pending);
 	forget_overtakers(&o->by_key);
 	forget_overtakers(&o->by_time);
+	clear_footprint(&o->predecessors);
+	o->has_turn = o->is_slow = false;
 	o->requests = 0;
 	o->is_followed = false;
 	c->replay->request.has_released = true;
@@ -115,8 +253,12 @@ void note_overtaking(struct connection *c)
 	}
 	accept_footprint(c);
 	pthread_mutex_lock(&mutex);
+	bool is_contended = contended_until(c->view->store->contended, committed) != 0;
 	EACH_OTHER(r, c) {
 		struct order *o = &r->order;
+		if (is_contended) {
+			merge_footprint(&o->predecessors, committed);
+		}
 		if (has_later_key(committed, &o->held)) {
 			add_overtaker(&o->by_key, &o->held, committed);
 		}
@@ -180,7 +322,8 @@ struct connection *holder_of(struct connection *c, uint64_t lock)
 	struct connection *holder = NULL;
 	pthread_mutex_lock(&mutex);
 	EACH_OTHER(r, c) {
-		holder = holds_against(&r->order, &c->replay->order, lock) ? r->connection : holder;
+		bool holds = lock == TURN_LOCK ? holds_turn_against(&r->order, c) : holds_against(&r->order, &c->replay->order, lock);
+		holder = holds ? r->connection : holder;
 	}
 	pthread_mutex_unlock(&mutex);
 	return holder;

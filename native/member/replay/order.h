@@ -4,8 +4,9 @@
 
 #include "footprint.h"
 
-enum { MAX_READS = 32, MAX_INDEXES = 32 }; /* of a statement, and of a table */
+enum { MAX_READS = 32, MAX_WRITES = 32, MAX_INDEXES = 32 }; /* of a statement, and of a table */
 enum { BRIEF_WAIT_MS = 100 };
+enum { TURN_LOCK = TRANSACTION_LOCK }; /* each database has one; no transaction has the number 0 */
 
 /* What a statement reads: see reads.c. */
 struct reads {
@@ -17,6 +18,12 @@ struct reads {
 	} all[MAX_READS];
 	int count;
 	bool is_incomplete, names_rowid;
+};
+
+/* The tables that a statement and its triggers write to, without TOKEN_TABLE. */
+struct writes {
+	uint64_t tables[MAX_WRITES];
+	int count;
 };
 
 /* A table that a statement writes to: see writes.c. An index has a bit for each of its columns. */
@@ -40,6 +47,9 @@ struct order {
 	struct footprint pending; /* of the running request. Other connections use only the fields below */
 	struct footprint held;    /* of the requests that were answered */
 	struct overtakers by_key, by_time;
+	struct footprint predecessors; /* the writers of contended tables that have committed since its BEGIN */
+	bool has_turn;
+	atomic_bool is_slow;      /* a wait for it has lasted to its limit */
 	atomic_int requests;      /* that have run, from the first one that was given a key */
 	atomic_bool is_resuming;  /* the last of those has waited, and is about to run again */
 	uint64_t lock;            /* on the transaction itself; 0 unless it is listed */
@@ -47,7 +57,7 @@ struct order {
 };
 
 /* README.md explains them. */
-enum wait_reason { FOR_WRITE_LOCK, FOR_ROW, FOR_DEPENDENT, FOR_EARLIER_KEY, FOR_RESERVED_KEY };
+enum wait_reason { FOR_WRITE_LOCK, FOR_ROW, FOR_DEPENDENT, FOR_EARLIER_KEY, FOR_RESERVED_KEY, FOR_TURN };
 
 /* order.c */
 /* Follow the open transaction, or the next one, unless that is done already; add `pending` to `held`; release all. */
@@ -68,6 +78,12 @@ sqlite3_int64 highest_reserved(struct connection *c, uint64_t table);
 uint64_t needed_lock(struct connection *c, enum wait_reason reason, uint64_t table);
 /* NULL if the connection need not wait for it any more. */
 struct connection *holder_of(struct connection *c, uint64_t lock);
+/* Let the writers of the transaction's tables take turns, from now on or for longer. */
+void mark_contended(struct connection *c);
+/* Whether the transaction lacks the turn, and needs it for a statement. The tables of one that has or needs it become contended. */
+bool needs_turn(struct connection *c, const struct writes *writes);
+/* Unless another transaction has it. */
+void take_turn(struct connection *c);
 
 /* reads.c: step through an EXPLAIN; the statement is about to run, and has its values. */
 void find_reads(sqlite3_stmt *operations, struct reads *reads);
@@ -77,6 +93,7 @@ void note_reads(struct connection *c, const struct reads *reads);
 /* Look up the indexes of a table that a statement writes to; NULL after an error. */
 const struct written_table *describe_table(struct connection *c, const char *name);
 uint64_t row_lock(uint64_t table, sqlite3_int64 key);
+void note_writes(struct connection *c, const struct writes *writes);
 void watch_writes(struct connection *c, bool is_on);
 
 #endif

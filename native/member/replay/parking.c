@@ -94,7 +94,7 @@ void schedule_parking(struct connection *holder)
 	if (phase_of(holder) == IS_RECORDING && can_write_log()) {
 		long long patience = PATIENCE * r->transaction.cost / NS_PER_MS;
 		long long idle = now_ms() - atomic_load(&holder->run->writing.answered_at);
-		bool would_reserve = !r->transaction.was_parked && has_waiter_for_keys(holder); /* that one would never get its turn */
+		bool would_reserve = !r->transaction.was_parked && has_waiter(holder, FOR_RESERVED_KEY); /* that one would starve */
 		patience = lower(patience, MOST_PATIENCE_MS) + (would_reserve ? MAX_DELAY_MS : lower(r->transaction.delay, MAX_DELAY_MS));
 		raft_timer_stop(member_raft(), &r->timer);
 		raft_timer_start(member_raft(), &r->timer, patience > idle ? (uint64_t)(patience - idle) : 0, 0, park_if_idle);

@@ -4,8 +4,6 @@
  */
 #include "inside.h"
 
-#define TOKEN_TABLE "dqlite_transactions" /* each run_transaction inserts a row, and some delete the expired ones */
-
 enum { ADDRESS, OPERATION, P1, P2, P3 }; /* the columns of an EXPLAIN */
 enum { MAX_CURSORS = 256 };
 

@@ -119,7 +119,11 @@ void end_by_conflict(struct connection *c, const char *format, ...)
 static void end_by_difference(struct connection *c, const struct entry *last)
 {
 	const char *text = last == NULL ? "BEGIN" : text_of_entry(last);
+	const struct analysis *a = c->replay->analysis;
 	if (c->code == 0) {
+		if (a != NULL && a->writes.count > 0 && has_chosen_keys(&c->replay->order.held)) { /* earlier keys do not wait for its rows */
+			mark_contended(c);
+		}
 		end_by_conflict(c, "another transaction has changed the result of: %s", text);
 	} else {
 		end_by_conflict(c, "its replay has failed (%s) at: %s", c->text, text);

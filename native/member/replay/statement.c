@@ -82,10 +82,26 @@ static void run_unrecorded(struct connection *c, sqlite3_stmt *statement, const 
 	}
 }
 
+/* An ordinary transaction needs no turn of its own, since it keeps the write lock. */
+static bool waits_for_turn(struct connection *c, const struct writes *tables)
+{
+	if (!needs_turn(c, tables)) {
+		return false;
+	}
+	bool waits = waits_before(c, FOR_TURN, 0);
+	if (!waits && phase_of(c) == IS_RECORDING) {
+		take_turn(c);
+	}
+	return waits;
+}
+
 static bool choose_by_analysis(struct connection *c, sqlite3_stmt **statement)
 {
 	struct analysis *a = c->replay->analysis = analyze(c, *statement);
 	bool is_ready = a != NULL;
+	if (a != NULL && phase_of(c) == IS_RECORDING && writes(c, *statement) && waits_for_turn(c, &a->writes)) {
+		return true;
+	}
 	if (a != NULL && a->obstacle != NULL) {
 		run_unrecorded(c, *statement, a->obstacle);
 	}
@@ -119,17 +135,26 @@ bool choose_statement(struct connection *c, sqlite3_stmt **statement)
 	return true;
 }
 
-/* SQLite would give the rows of an INSERT with SELECT keys that are reserved. Only a transaction that holds nothing can wait. */
+/* An INSERT waits for the turn even if it keeps the lock, and SQLite would give the rows of one with SELECT keys that are reserved. Only a
+ * transaction that holds nothing can wait; so this comes before the analysis, which may begin a snapshot.
+ */
 static bool waits_for_keys(struct connection *c, sqlite3_stmt *statement)
 {
 	bool can_wait = phase_of(c) == IS_RECORDING || sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_NONE;
+	if (!can_wait || (statement_actions(c, statement) & ACTION_INSERT) == 0 || !writes(c, statement)) {
+		return false;
+	}
+	bool has_select = !inserts_values(sqlite3_sql(statement));
 	names tables = NULL;
-	if (can_wait && (statement_actions(c, statement) & ACTION_INSERT) != 0 && !inserts_values(sqlite3_sql(statement))) {
+	if (has_select || c->view->store->contended != NULL) {
 		find_insert_targets(sqlite3_sql(statement), &tables);
 	}
-	bool waits = sqlite3_str_value(tables) != NULL && waits_before(c, FOR_RESERVED_KEY, hash_of_name(sqlite3_str_value(tables)));
+	uint64_t table = sqlite3_str_value(tables) == NULL ? 0 : hash_of_name(sqlite3_str_value(tables));
 	free_names(&tables);
-	return waits;
+	if (has_select && c->replay->order.has_turn && has_chosen_keys(&c->replay->order.held)) { /* two of its kind could deadlock */
+		mark_contended(c);
+	}
+	return table != 0 && (waits_for_turn(c, &(struct writes){ { table }, 1 }) || (has_select && waits_before(c, FOR_RESERVED_KEY, table)));
 }
 
 static bool waits_to_commit(struct connection *c, sqlite3_stmt *statement)
@@ -150,6 +175,7 @@ static bool check_order(struct connection *c)
 	const char *value = sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE ? overtaken_value(c) : NULL;
 	if (value != NULL && !is_event_loop()) {
 		empty_transaction(c);
+		mark_contended(c);
 		end_by_conflict(c, "another transaction has committed a later %s first, and both change the same row, or one reads a table into"
 				   " which the other inserts", value);
 	}

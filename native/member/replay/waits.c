@@ -2,6 +2,7 @@
  *
  * Which rows a statement changes is known only when it has run. So its answer is dropped, its transaction is parked without it, and
  * libdqlite gets the request again later. A wait only avoids a conflict: when its time is over, the request goes on without the lock.
+ * But a wait for the turn fails then, like one for the write lock.
  */
 #include "common/wire.h"
 #include "inside.h"
@@ -36,13 +37,18 @@ static long long time_left(const struct connection *c, enum wait_reason reason)
 	const struct waiter *w = c->replay->waiter;
 	unsigned patience = c->run->patience != 0 ? c->run->patience : c->leader->db->config->busy_timeout;
 	long long limit = lower(patience / 2, reason == FOR_EARLIER_KEY ? BRIEF_WAIT_MS : MAX_WAIT_MS);
-	return c->replay->transaction.has_stopped_waiting ? 0 : limit - (w == NULL ? 0 : now_ms() - w->since);
+	long long waited = w == NULL ? 0 : now_ms() - w->since;
+	return reason == FOR_TURN ? patience - waited : c->replay->transaction.has_stopped_waiting ? 0 : limit - waited;
 }
 
 static bool has_to_wait(struct connection *c, enum wait_reason reason, uint64_t table)
 {
 	struct request *q = &c->replay->request;
 	q->reason = reason;
+	if (reason == FOR_TURN) {
+		q->lock = TURN_LOCK;
+		return q->is_behind || holder_of(c, TURN_LOCK) != NULL;
+	}
 	bool may_wait = time_left(c, reason) > 0 && !(reason == FOR_EARLIER_KEY && is_counted(c->replay->waiter));
 	q->lock = may_wait ? needed_lock(c, reason, table) : 0;
 	return q->lock != 0;
@@ -64,10 +70,10 @@ static bool is_in_database(const struct waiter *w, const struct connection *c)
 	return w->connection != NULL && w->connection->view->store == c->view->store;
 }
 
-bool has_waiter_for_keys(const struct connection *c)
+bool has_waiter(const struct connection *c, enum wait_reason reason)
 {
 	const struct waiter *w = waiters;
-	while (w != NULL && (w->reason != FOR_RESERVED_KEY || !is_in_database(w, c))) {
+	while (w != NULL && (w->reason != reason || !is_in_database(w, c))) {
 		w = w->next;
 	}
 	return w != NULL;
@@ -98,6 +104,21 @@ static bool is_deadlocked(const struct waiter *start)
 		}
 	}
 	return false;
+}
+
+/* The victim is one that waits for the turn, so that its holder commits; else the one that has closed the circle. */
+static void end_deadlock(struct waiter *last)
+{
+	struct waiter *victim = last, *w = last;
+	for (long long left = concurrent_counters.waiting; left > 0 && w != NULL && w->is_waiting; left--) {
+		struct connection *holder = holder_of(w->connection, w->lock);
+		mark_contended(w->connection);
+		victim = w->reason == FOR_TURN ? w : victim;
+		w = holder == NULL || holder == last->connection ? NULL : holder->replay->waiter;
+	}
+	end_by_conflict(victim->connection, "deadlock: it and another transaction wait for each other, at: %s",
+			victim->connection->run->writing.last);
+	victim->lock = 0;
 }
 
 /* Of two waiters for one row, only the one with later keys than its holder may be blocked. */
@@ -162,6 +183,16 @@ static void fail(struct waiter *w, unsigned code, const char *text)
 	call.respond(call.request, 0, (uint8_t)write_failure(call.buffer, code, text), 0);
 }
 
+/* The holder may have a conflict now. That starts no turns, or all writers would wait for its next attempt. */
+static void stop_waiting(const struct waiter *w)
+{
+	struct connection *holder = holder_of(w->connection, w->lock);
+	if (holder != NULL) {
+		holder->replay->order.is_slow = true;
+	}
+	w->connection->replay->transaction.has_stopped_waiting = phase_of(w->connection) != IS_ORDINARY;
+}
+
 static void resume(struct raft_timer *timer)
 {
 	struct waiter *w = (struct waiter *)timer;
@@ -173,8 +204,14 @@ static void resume(struct raft_timer *timer)
 		fail(w, SQLITE_IOERR_NOT_LEADER, "not leader");
 		return;
 	}
+	if (w->reason == FOR_TURN && time_left(c, FOR_TURN) <= 0 && is_blocked(w)) {
+		fail(w, SQLITE_BUSY, "database is locked");
+		return;
+	}
+	if (w->reason != FOR_TURN && time_left(c, FOR_ROW) <= 0) {
+		stop_waiting(w);
+	}
 	w->is_waiting = false;
-	c->replay->transaction.has_stopped_waiting = phase_of(c) != IS_ORDINARY && time_left(c, FOR_ROW) <= 0;
 	c->run->waited = (unsigned)(now_ms() - w->since);
 	statement_rests(c, false);
 	note_request();
@@ -215,6 +252,7 @@ void keep_request(struct connection *c, const struct request_call *call)
 		.call = *call,
 		.body = call->request->cursor,
 		.was_concurrent = phase_of(c) != IS_ORDINARY,
+		.is_behind = r->waiter == NULL && has_waiter(c, FOR_TURN),
 		.record_size = r->transaction.record.complete,
 		.last_key = sqlite3_last_insert_rowid(c->db),
 		.changes = sqlite3_total_changes64(c->db) - r->repeated_changes,
@@ -276,8 +314,7 @@ bool repeats_request(struct connection *c)
 	w->is_waiting = true;
 	c->replay->order.is_resuming = false;
 	if (is_deadlocked(w)) {
-		end_by_conflict(c, "deadlock: it and another transaction wait for each other, at: %s", c->run->writing.last);
-		w->lock = 0;
+		end_deadlock(w);
 	}
 	atomic_store(&c->run->idle_since, 0);
 	resume_in(w, time_left(c, w->reason));

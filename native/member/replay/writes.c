@@ -144,6 +144,13 @@ static void note_change(void *connection, sqlite3 *db, int operation, const char
 	}
 }
 
+void note_writes(struct connection *c, const struct writes *writes)
+{
+	for (int i = 0; i < writes->count; i++) {
+		use_table(&c->replay->order.pending, writes->tables[i])->is_written = true;
+	}
+}
+
 void watch_writes(struct connection *c, bool is_on)
 {
 	sqlite3_preupdate_hook(c->db, is_on ? note_change : NULL, c);
