@@ -32,6 +32,7 @@ SERVICE = {
     "service-call": "a call of 20 ms after the flush",
     "service-slow": "one request in 100 takes a second",
     "service-hot": "like TPC-B, one hot row",
+    "service-lines": "add a row and count one's own, three times",
 }
 #: With TLS and passwords on both sides. Cursors are in autocommit.
 SECURED = {

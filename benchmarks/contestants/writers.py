@@ -13,6 +13,7 @@ import itertools
 import os
 import random
 import sys
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -26,7 +27,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from dqlite_dbapi import Busy
 
-ACCOUNTS, TELLERS = 1000, 10
+ACCOUNTS, TELLERS, LINES = 1000, 10, 3
 #: Seconds that a service's statement takes on the network, and that its requests wait for others.
 NETWORK, CALL, SLOW_CALL, SLEEP = 0.001, 0.02, 1.0, 10.0
 PROCESS = int(os.environ["PROCESS"])
@@ -54,12 +55,20 @@ class Account(Base):
 
 
 class Order(Base):
-    """Each commit adds one."""
+    """Each commit adds one, unless it adds lines."""
 
     __tablename__ = "account_order"
     id: Mapped[int] = mapped_column(primary_key=True)
     account: Mapped[int]
     text: Mapped[str]
+
+
+class Line(Base):
+    """A commit adds `LINES` of them, or none."""
+
+    __tablename__ = "line"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    writer: Mapped[int] = mapped_column(index=True)
 
 
 class Total(Base):
@@ -143,6 +152,14 @@ def _hot_rows(session: Session) -> None:
     connection.execute(sa.insert(Order), {"account": number, "text": TEXT})
 
 
+def _add_lines(session: Session) -> None:
+    """Add a row and count this thread's rows, three times: such transactions take turns."""
+    writer = threading.get_native_id()
+    for _ in range(LINES):
+        session.add(Line(writer=writer))
+        session.scalar(sa.select(sa.func.count(Line.id)).filter_by(writer=writer))  # flushes first
+
+
 def _order_and_wait(session: Session, seconds: float) -> None:
     _place_order(session)
     session.flush()
@@ -195,7 +212,8 @@ class Contestant:
 
     def count(self, _n: int, _m: int) -> Reply:
         """Count the commits that the database has kept."""
-        return {"rows": self._scalar(sa.select(sa.func.count(Order.id)))}
+        orders, lines = (self._scalar(sa.select(sa.func.count(key))) for key in (Order.id, Line.id))
+        return {"rows": orders + lines // LINES}
 
     def insert(self, begin: int, threads: int) -> Reply:
         """One INSERT in `engine.begin()`."""
@@ -250,6 +268,10 @@ class Contestant:
     def service_hot(self, begin: int, threads: int) -> Reply:
         """Like TPC-B."""
         return self._serve(_hot_rows, begin, threads)
+
+    def service_lines(self, begin: int, threads: int) -> Reply:
+        """Three INSERTs, each with a read of that table."""
+        return self._serve(_add_lines, begin, threads)
 
     def service_sleeper(self, begin: int, threads: int) -> Reply:
         """The first process has one request that sleeps after its flush; the others are timed."""
