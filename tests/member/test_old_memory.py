@@ -147,5 +147,6 @@ def test_valgrind_finds_nothing_uninitialised_in_system_calls(tmp_path, secret):
     run_trial(tmp_path, ("env", "PYTHONMALLOC=malloc", "valgrind", *options), secret)
     reports = "".join(path.read_text() for path in tmp_path.glob("valgrind-*"))
     assert reports.count("ERROR SUMMARY") >= 2
-    faults = re.findall(r"Syscall param .*\n(?:==\d+==  .*\n)*", reports)
+    # Behind a gate, libdqlite binds an address without a path; valgrind reads that path anyway.
+    faults = re.findall(r"Syscall param (?!socketcall.bind).*\n(?:==\d+==  .*\n)*", reports)
     assert not faults, "\n".join(faults)
