@@ -172,7 +172,10 @@ class ClientClosed(InterfaceError, ClientError):
 
 
 class ConnectionLost(OperationalError, ClientError):
-    """The connection broke, and nothing was applied: an open transaction is rolled back."""
+    """The connection broke, and nothing was applied: an open transaction is rolled back.
+
+    It is not retryable if an operator has terminated the session.
+    """
 
     is_disconnect = True
     is_retryable = True
@@ -454,6 +457,18 @@ def commit_unknown(
         address=cause.address if cause else None,
         hint=f"{hint}; {advice}" if advice else hint,
     )
+
+
+def terminated(address: str | None = None, kind: type[Error] = ConnectionLost) -> Error:
+    """Return the error for work that an operator has ended, which must not be repeated."""
+    error = kind(
+        "an operator has closed the connection, and nothing was applied",
+        address=address,
+        hint="the session was terminated, or its database dropped; find out why before you repeat"
+        " the work",
+    )
+    error.is_retryable = False
+    return error
 
 
 def lock_lost(names: Collection[str], reason: str = "", address: str | None = None) -> LockLost:

@@ -130,6 +130,7 @@ class Transaction:
 
     def _commit(self) -> Flow[None]:
         if self._is_outermost:
+            yield from self._executor.check_lost_transaction()
             self._executor.require_transaction_usable()
             self._state.blocks.remove(self)
             yield from self._executor.commit()

@@ -128,6 +128,7 @@ class AsyncTransaction:
 
     def _commit(self) -> Flow[None]:
         if self._is_outermost:
+            yield from self._executor.check_lost_transaction()
             self._executor.require_transaction_usable()
             self._state.blocks.remove(self)
             yield from self._executor.commit()

@@ -82,6 +82,7 @@ def acquire(executor: Executor, name: str, give_up: float) -> Flow[bool]:
         yield from executor.stream.give_way()
     attempts: StatementRetries | None = None  # since the last answer
     while True:
+        yield from executor.check_lost_transaction()
         executor.require_transaction_usable()
         started = time.monotonic() if attempts is None else attempts.started
         yield from _connect(executor, started + executor.timeout)
@@ -189,14 +190,14 @@ def _ask(executor: Executor, operation: int, name: str, seconds: float = 0) -> F
         frame = yield from executor.session.call(message)
     except Error as error:
         if error.is_disconnect:
-            _drop(executor)
+            _drop(executor, error)
         raise
     return bool(decode_result(frame.body).rows_affected)
 
 
-def _drop(executor: Executor) -> None:
+def _drop(executor: Executor, cause: Error | None = None) -> None:
     executor.session.drop()
-    executor.transaction.lost()
+    executor.transaction.lost(cause)
 
 
 def _recover(
@@ -214,6 +215,7 @@ def _recover(
         raise executor.lock_lost(executor.locks, error) from error
     pause = None if attempts is None or executor.locks else attempts.pause(error)
     if pause is None:
+        yield from executor.check_lost_transaction()
         raise error
     executor.tell("retry", f"asking for the lock {name!r} again after: {error.details}")
     yield Sleep(pause)

@@ -3,6 +3,8 @@
 Such a request has a number, and its commit leaves a receipt with that number at all members. If the
 connection breaks, the driver asks the leader for the receipt. It concludes nothing itself: whatever
 the leader does not prove stays `CommitUnknown`. The manual has the invariants ("Exactly once").
+
+The same question tells whether an operator has terminated a session, whose work is not repeated.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from dqlite_dbapi.core.leader_session import LONGEST_CALL, LeaderSession
 from dqlite_dbapi.core.progress import Listener, RequestProgress
+from dqlite_dbapi.core.transaction import TransactionState, is_silent
 from dqlite_dbapi.errors import (
     AMBIGUOUS_CODES,
     STATEMENT_ENDED,
@@ -21,6 +24,7 @@ from dqlite_dbapi.errors import (
     Interrupted,
     ResultLost,
     commit_unknown,
+    terminated,
 )
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol import receipts
@@ -43,6 +47,10 @@ _RENEWAL_AGE = 5.0
 _MAX_ENROLMENT_AGE = 60.0
 #: Seconds to search for an outcome if the call has no time limit.
 MAX_SEARCH = 60.0
+#: Seconds to connect, only to ask why a transaction was lost. A leader that has terminated it needs
+#: no election; without any leader, the program's error is this much later.
+_REASON_TIMEOUT = 3.0
+_OPENS = (Kind.BEGIN, Kind.SAVEPOINT)
 _CHECK = Check()
 _WRITE = Kind.WRITE
 _CANCELLED = "the call was cancelled"
@@ -61,9 +69,16 @@ class OutcomeTracker(LeaderSession):
         self._progress: RequestProgress | None = None  # of that one, once it was slow
         self._started = 0.0  # monotonic time from which its `timeout` counts
         self._unapplied: Error | None = None  # its error, if it is proven not to be applied
-        self._wants_receipts = options.failover == "outcome"
 
     # -- sending
+
+    @property
+    def _wants_receipts(self) -> bool:
+        """Whether to ask for a lost outcome, as `core.retry` does with a token and no locks."""
+        if self.options.failover == "outcome":
+            return True
+        transaction = self.transaction
+        return bool(transaction.token and transaction.outcome_deadline) and not self.locks
 
     def _prepare_commit(self, started: float) -> Flow[None]:
         """Make sure that the session is alive and enrolled, while a failure is still harmless."""
@@ -77,13 +92,20 @@ class OutcomeTracker(LeaderSession):
 
     def _sending(self, statement: Statement, started: float) -> None:
         """Record that a call which began at `started` sends `statement`, which is no plain read."""
-        session = self.session
-        self.transaction.sending(statement)
+        transaction = self.transaction
+        transaction.sending(statement)
         self._sent, self._progress, self._started = statement, None, started
         if statement.kind is _WRITE:
-            self.written_in = session
-        if started > session.enrolled + _RENEWAL_AGE and self.transaction.may_have_written:
-            session.enrols = self._wants_receipts and session.has_receipts
+            self.written_in = self.session
+        if transaction.may_have_written or statement.kind in _OPENS:
+            self._enrol_if_due(started)
+
+    def _enrol_if_due(self, now: float) -> None:
+        """Have the next request take an ENROL along, unless the enrolment is recent."""
+        session = self.session
+        if now > session.enrolled + _RENEWAL_AGE:
+            is_needed = self._wants_receipts or not self.transaction.is_committing
+            session.enrols = is_needed and session.has_receipts
 
     def exchange_commit(self, exchange: Exchange[T], session: Session, message: bytes) -> Flow[T]:
         """Run `exchange` for a request that commits. A lost answer is taken from the receipt.
@@ -91,13 +113,12 @@ class OutcomeTracker(LeaderSession):
         The caller must pass any error but `_unapplied` through `transaction.outcome`.
         """
         self.transaction.is_committing = True  # an adapter may have run a statement meanwhile
-        if not session.enrolment:
+        if not (session.enrolment and self._wants_receipts):
             return (yield from exchange(session, message))
         try:
             return (yield from exchange(session, session.numbered(message)))
         except Error as error:
-            is_silent = isinstance(error, ConnectionLost) and error.code is None
-            if not (is_silent or error.code in AMBIGUOUS_CODES) or self._is_left_to_token:
+            if not (is_silent(error) or error.code in AMBIGUOUS_CODES):
                 raise
             leader, answer = yield from self._lost_answer(session, error)
         result = receipts.read_answer(exchange, message, answer, leader.address)
@@ -109,13 +130,6 @@ class OutcomeTracker(LeaderSession):
     def _has_own_state(self) -> bool:
         """Whether the session has something that a new one would lack."""
         return bool(self.locks) or self.has_own_schema
-
-    @property
-    def _is_left_to_token(self) -> bool:
-        """Whether `core.retry` will look for the token, which survives any restart."""
-        transaction = self.transaction
-        asks = transaction.token is not None and transaction.outcome_deadline is not None
-        return asks and not self._has_own_state
 
     # -- while the member is silent
 
@@ -148,7 +162,8 @@ class OutcomeTracker(LeaderSession):
     def can_repeat(self) -> bool:
         """Whether the running call loses nothing with its connection, and would go on."""
         transaction = self.transaction
-        stays_unknown = transaction.is_committing and not self.session.enrolment
+        has_receipt = self.session.enrolment and self._wants_receipts
+        stays_unknown = transaction.is_committing and not has_receipt
         is_open = transaction.is_open or self.stream.is_open
         return not (is_open or stays_unknown or self._has_own_state)
 
@@ -159,14 +174,56 @@ class OutcomeTracker(LeaderSession):
             self.transaction.lost()
         return super().interrupted(anywhere=anywhere)
 
-    # -- after the loss
+    # -- after the loss of work that was not being committed
+
+    def _reconnect(self, deadline: float, *, may_be_terminated: bool) -> Flow[None]:
+        """Do as `connect`, but raise an error if an operator has ended the work to be repeated.
+
+        The question also closes the old session, which may still have the write lock.
+        """
+        lost = self.session
+        if may_be_terminated and lost.enrolment:
+            leader, outcome = yield from self._ask_leaders(lost, lost.serial + 1, deadline)
+            if outcome.status == Status.TERMINATED:
+                self.transaction.is_terminated = self.transaction.state is TransactionState.LOST
+                raise self._telling(terminated(lost.address))
+            if not self._has_own_state:  # else `connect` reports that loss
+                self._use(leader)
+                return
+        yield from self.connect(deadline)
+
+    def check_lost_transaction(self) -> Flow[None]:
+        """Raise an error if the transaction turns out to be lost because of an operator."""
+        transaction = self.transaction
+        is_due, transaction.may_be_terminated = transaction.may_be_terminated, False
+        if is_due and (yield from self._was_terminated()):
+            transaction.is_terminated = True
+            raise self._telling(terminated(self.session.address))
+
+    def _was_terminated(self) -> Flow[bool]:
+        """Ask whether an operator has ended the broken session; False if no leader can tell."""
+        lost, now = self.session, time.monotonic()
+        if self.locks or not lost.enrolment:  # `LockLost` is urgent, and never retryable
+            return False
+        deadline = min(now + min(self._timeout, MAX_SEARCH), self.give_up)
+        try:
+            leader = yield from self._open_session(min(deadline, now + _REASON_TIMEOUT))
+            # No request has had this number, so the answer is about the session alone.
+            _, outcome = yield from self._ask_leaders(lost, lost.serial + 1, deadline, leader)
+        except Interrupted:
+            raise
+        except Error:
+            return False
+        return outcome.status == Status.TERMINATED
+
+    # -- after the loss of a commit
 
     def _lost_answer(self, lost: Session, error: Error) -> Flow[tuple[Session, bytes]]:
         """Return a session with the leader, and the answer that was lost with `error`."""
         # The connection has no session during the search, so `cancel` ends that at once.
         lost.drop()
         try:
-            leader, (status, answer) = yield from self._find_outcome(lost, self._search_deadline())
+            leader, (status, answer) = yield from self._find_outcome(lost)
         except Interrupted:
             raise Interrupted(_CANCELLED, address=lost.address) from error
         except Error as failure:  # raised as it is, it would mean "not applied"
@@ -197,9 +254,7 @@ class OutcomeTracker(LeaderSession):
         if self.is_cancelled:
             return Interrupted(_CANCELLED, address=address)
         if status == Status.TERMINATED:
-            kind = ConnectionLost if self.transaction.is_open else Interrupted
-            reason = "an operator has closed the connection, and nothing was applied"
-            return kind(reason, address=address)
+            return terminated(address, ConnectionLost if self.transaction.is_open else Interrupted)
         # Without a code, `Losses` counts it: the write itself may be what fails each member.
         code = cause.code if cause.is_disconnect else None
         return ConnectionLost(f"{cause.message}; nothing was applied", code=code, address=address)
@@ -215,17 +270,22 @@ class OutcomeTracker(LeaderSession):
             deadline = min(deadline, self.transaction.outcome_deadline())
         return deadline if deadline < now + LONGEST_CALL else now + MAX_SEARCH
 
-    def _find_outcome(self, lost: Session, deadline: float) -> Flow[tuple[Session, Outcome]]:
+    def _find_outcome(self, lost: Session) -> Flow[tuple[Session, Outcome]]:
+        """Return a session with the leader, and what became of the last commit of `lost`."""
+        return self._ask_leaders(lost, lost.serial, self._search_deadline())
+
+    def _ask_leaders(
+        self, lost: Session, serial: int, deadline: float, leader: Session | None = None
+    ) -> Flow[tuple[Session, Outcome]]:
         """Ask one leader after the other, until one has a final answer or `deadline` has come."""
-        leader: Session | None = None
         pauses = delays(0.005, 0.1, draw)
         while time.monotonic() < deadline:
             if self.is_cancelled:
-                raise Interrupted
+                raise Interrupted(_CANCELLED, address=lost.address)
             try:
                 leader = leader or (yield from self._open_session(deadline))
                 yield Limit(max(deadline - time.monotonic(), 0.001))
-                outcome = yield from receipts.ask(leader, lost)
+                outcome = yield from receipts.ask(leader, lost, serial)
                 if outcome.status != Status.PENDING:
                     yield Limit(self._timeout)
                     return leader, outcome

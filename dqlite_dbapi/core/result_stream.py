@@ -86,7 +86,7 @@ class ResultStream:
             self.end()
             if error.is_disconnect:
                 self.session.drop()
-                self._transaction.lost()
+                self._transaction.lost(error)
             elif self.session.is_unfinished:  # the part was invalid, and others follow
                 yield from self.abandon(is_read=False)
             raise
@@ -147,9 +147,9 @@ class ResultStream:
             seconds = _PATIENCE if is_read else session.patience
             try:
                 yield from session.interrupt(math.inf if has_to_stay else seconds)
-            except Error:
+            except Error as error:
                 session.drop()
-                self._transaction.lost()
+                self._transaction.lost(error)
             return
         # Members of earlier releases end a statement only for another connection.
         can_end = bool(session.number) and is_read
@@ -177,4 +177,4 @@ class ResultStream:
             except Error as error:
                 if error.is_disconnect:
                     session.drop()
-                    self._transaction.lost()
+                    self._transaction.lost(error)

@@ -23,6 +23,7 @@ from dqlite_dbapi.errors import (
     ProtocolViolation,
     Timeout,
     commit_unknown,
+    terminated,
 )
 from dqlite_dbapi.options import BEGIN_MODES
 from dqlite_dbapi.sql import BEGIN_CONCURRENT, Kind, Statement
@@ -102,6 +103,16 @@ def may_change_data(statement: Statement) -> bool:
     return statement.pragma is None or statement.pragma.name in _DURABLE_PRAGMAS
 
 
+def begins_with_lock(statement: Statement) -> bool:
+    """True for BEGIN IMMEDIATE and BEGIN EXCLUSIVE, which wait for other writers."""
+    return statement.kind is Kind.BEGIN and _LOCKS.search(statement.encoded) is not None
+
+
+def is_silent(error: Error | None) -> bool:
+    """True if the connection broke without an answer, as after a crash or `terminate`."""
+    return isinstance(error, ConnectionLost) and error.code is None
+
+
 class TransactionState(Enum):
     """Whether the server holds a transaction for this connection."""
 
@@ -118,6 +129,7 @@ class Transaction:
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
         *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new", "is_concurrent"),
         *("aborted_by", "preamble", "repeatable", "outcome_deadline"),
+        *("may_be_terminated", "is_terminated"),
     )
 
     def __init__(self) -> None:
@@ -146,6 +158,8 @@ class Transaction:
         #: session.
         self.lost_commit: Error | None = None
         self.aborted_by: Error | None = None  #: why it is LOST, if its connection is not
+        self.may_be_terminated = False  #: whether the leader has yet to be asked why it is LOST
+        self.is_terminated = False  #: whether it is LOST because an operator has ended the session
         self.is_drivers = False  #: whether the program does not know of it
         self.is_implicit = False  #: whether the driver sent its BEGIN, for a statement
         #: None is open, but the program may think so: the driver has left it out, or ended it. The
@@ -210,7 +224,7 @@ class Transaction:
             self.state, self.opening = TransactionState.OPEN, statement
             self.may_have_written = self.has_work = self.is_committing = False
             self.is_assumed, self.lost_commit = False, None
-            self.has_write_lock = _LOCKS.search(statement.encoded) is not None
+            self.has_write_lock = begins_with_lock(statement)
             self.is_concurrent = statement.text.startswith(BEGIN_CONCURRENT)
             self.preamble = () if self.has_write_lock else (statement,)
         elif kind is Kind.WRITE:
@@ -247,14 +261,15 @@ class Transaction:
         self.is_implicit = self.is_assumed = self.is_concurrent = False
         self.token, self.has_write_lock, self.lost_commit = None, False, None
         self.aborted_by = None
+        self.may_be_terminated = self.is_terminated = False
         self.serial += 1
 
-    def lost(self) -> None:
+    def lost(self, cause: Error | None = None) -> None:
         """Record that the connection broke: the server rolls an open transaction back."""
         if self.is_drivers:
             self.ended()
         if self.is_open:
-            self.state = TransactionState.LOST
+            self.state, self.may_be_terminated = TransactionState.LOST, is_silent(cause)
 
     def is_aborted_by(self, statement: Statement, error: Error) -> bool:
         """True if no later COMMIT may store the transaction, now that `statement` has failed.
@@ -306,6 +321,8 @@ class Transaction:
         hint = "run the whole transaction again, not only commit()"
         if not error.is_disconnect:
             raise _rolled_back("the last commit", error, hint) from error
+        if isinstance(error, ConnectionLost) and not error.is_retryable:
+            raise error
         raise ConnectionLost(
             "the last commit failed with its connection, and nothing of it was applied", hint=hint
         ) from error
@@ -325,6 +342,8 @@ class Transaction:
             if self.is_committing:
                 advice = "call rollback() to use this connection again"
                 raise commit_unknown("the commit was interrupted", advice=advice)
+            if self.is_terminated:
+                raise terminated()
             hint = _LEAVE_BLOCK if self.blocks else "call rollback() and run the transaction again"
             if cause := self.aborted_by:
                 raise _rolled_back("the end of a savepoint", cause, hint) from cause

@@ -41,11 +41,11 @@ class Outcome(NamedTuple):
     answer: bytes = b""
 
 
-def ask(leader: Session, lost: Session) -> Flow[Outcome]:
-    """Return what `leader` knows of the last numbered request of the session `lost`."""
+def ask(leader: Session, lost: Session, serial: int) -> Flow[Outcome]:
+    """Return what `leader` knows of the request `serial` of the session `lost`."""
     if not leader.has_receipts:
         return Outcome(Status.UNKNOWN)
-    request = frame(Request.OUTCOME, U64.pack(lost.serial) + lost.enrolment)
+    request = frame(Request.OUTCOME, U64.pack(serial) + lost.enrolment)
     body = bytes((yield from leader.call(request)).body)
     if len(body) < _HEAD.size:
         raise ProtocolViolation(f"an outcome of {len(body)} bytes", address=leader.address)

@@ -11,6 +11,7 @@ import pytest
 
 import dqlite_dbapi
 import dqlite_dbapi.aio
+from dqlite_dbapi.protocol.session import Session
 from tests.support.runners import Aio, Sync
 from tests.support.swallow import SwallowingProxy
 from tests.support.tlsproxy import Authority
@@ -64,6 +65,12 @@ def proxy(single):
     """In front of a single member; it loses requests and answers when it is told to."""
     with SwallowingProxy(single.addresses[0]) as proxy:
         yield proxy
+
+
+@pytest.fixture
+def no_receipts(monkeypatch):
+    """Let all members seem to be of a release without receipts, so that only tokens can tell."""
+    monkeypatch.setattr(Session, "has_receipts", False)
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from dqlite_dbapi import Busy, CommitUnknown, ConnectionLost, ProgrammingError
 
 
 @pytest.fixture
-def connect(driver_open, proxy):
+def connect(driver_open, proxy, no_receipts):
     """Open connections through the proxy, which have only tokens to tell an outcome."""
     return partial(driver_open, [proxy.address], failover="raise")
 

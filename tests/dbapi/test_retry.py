@@ -15,6 +15,7 @@ import dqlite_dbapi
 import dqlite_dbapi.aio
 from dqlite_dbapi import Busy, BusySnapshot, CommitUnknown, IntegrityError, ProgrammingError
 from dqlite_dbapi.aio import retry as aio_retry
+from dqlite_dbapi.protocol import receipts
 from tests.support.cancellation import raised_in_task
 
 
@@ -35,6 +36,21 @@ def connection(connect):
 def spoiled(connection, connect, proxy):
     """A connection through the proxy."""
     return connect([proxy.address])
+
+
+@pytest.fixture(params=["older members", "forgotten receipts"])
+def only_tokens(request, monkeypatch):
+    """No receipt tells the outcome of a COMMIT."""
+    if request.param == "older members":
+        request.getfixturevalue("no_receipts")
+        return
+    ask = receipts.ask
+
+    def ask_in_vain(leader, lost, serial):
+        lost.enrolment = bytes(len(lost.enrolment))  # of which the member has no record
+        return ask(leader, lost, serial)
+
+    monkeypatch.setattr(receipts, "ask", ask_in_vain)
 
 
 def insert(connection):
@@ -66,6 +82,7 @@ def left_by(connection):
     ],
     ids=lambda value: "-".join(value) if isinstance(value, list) else "",
 )
+@pytest.mark.usefixtures("only_tokens")
 def test_a_lost_answer_is_settled(driver, connection, spoiled, proxy, mishaps, runs, left):
     proxy.mishaps[:] = mishaps
     calls = []
@@ -88,6 +105,7 @@ def test_a_lost_answer_is_settled(driver, connection, spoiled, proxy, mishaps, r
     ],
     ids=str,
 )
+@pytest.mark.usefixtures("only_tokens")
 def test_settling_does_not_depend_on_the_connections_settings(
     driver, connection, connect, proxy, options
 ):
@@ -95,6 +113,42 @@ def test_settling_does_not_depend_on_the_connections_settings(
     proxy.mishaps[:] = ["answer", "request"]
     assert [driver.run(spoiled, insert) for _ in range(2)] == [1, 2]
     assert (count(connection), left_by(connection)) == (2, (2, 1))
+
+
+@pytest.mark.parametrize("failover", ["outcome", "raise"])
+@pytest.mark.parametrize(("mishap", "runs"), [("answer", 1), ("request", 2), ("one-sided", 2)])
+def test_a_receipt_needs_no_blocking_row(
+    driver, connection, connect, proxy, failover, mishap, runs
+):
+    proxy.mishaps[:] = [mishap]
+    calls = []
+    driver.run(connect([proxy.address], failover=failover), lambda db: calls.append(insert(db)))
+    assert (len(calls), count(connection), left_by(connection)) == (runs, 1, (1, 0))
+
+
+@pytest.mark.parametrize("earlier", ["commit", "rollback"])
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_asking_leaves_an_open_transaction_alone(driver, connection, earlier, end):
+    token = driver.begin(connection)
+    getattr(connection, earlier)()
+    insert(connection)
+    with pytest.raises(ProgrammingError, match="commit or roll back first"):
+        driver.was_applied(connection, token)
+    getattr(connection, end)()
+    assert count(connection) == (end == "commit")
+    assert driver.was_applied(connection, token) is (earlier == "commit")
+
+
+def test_asking_ends_a_lost_transaction_only_for_its_own_token(driver, spoiled, proxy):
+    earlier = driver.begin(spoiled)
+    spoiled.commit()
+    own = driver.begin(spoiled)
+    proxy.cut()
+    with pytest.raises(dqlite_dbapi.ConnectionLost):
+        insert(spoiled)
+    with pytest.raises(ProgrammingError):
+        driver.was_applied(spoiled, earlier)
+    assert driver.was_applied(spoiled, own) is False
 
 
 @pytest.mark.parametrize(("mishap", "was_applied"), [("answer", True), ("request", False)])

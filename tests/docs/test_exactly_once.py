@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from dqlite_dbapi.core.retry import DDL
+from dqlite_dbapi.protocol.session import Session
 from tests.support.reader import blocks
 from tests.support.swallow import SwallowingProxy
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
-@pytest.mark.parametrize("mishaps", [["answer"], ["request"], ["request", "request"]], ids="-".join)
-def test_each_recipe_transfers_the_money_once(single, database, mishaps):
+@pytest.mark.parametrize(
+    ("lost", "has_receipts"),
+    [*product(["answer", "request"], [True, False]), ("request request", False)],
+)
+def test_each_recipe_transfers_the_money_once(single, database, monkeypatch, lost, has_receipts):
+    monkeypatch.setattr(Session, "has_receipts", has_receipts)
+    mishaps = lost.split()  # a second one hits the COMMIT of the blocking row
     # The last block retries nothing: it leaves that to a framework.
     *recipes, _ = blocks(DOCS / "how-to" / "exactly-once.md", "python")
     program, balances = {}, []

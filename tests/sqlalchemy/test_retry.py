@@ -120,7 +120,9 @@ def test_commits_and_returns(run, stored):
 
 
 @pytest.mark.parametrize("mishap", ["request", "answer"])
-def test_a_lost_commit_is_settled(run, stored, proxy, mishap):
+@pytest.mark.parametrize("has_receipts", [True, False])
+def test_a_lost_commit_is_settled(run, stored, proxy, monkeypatch, mishap, has_receipts):
+    monkeypatch.setattr("dqlite_dbapi.protocol.session.Session.has_receipts", has_receipts)
     calls, told = [], []
     work = add("once")
 
@@ -133,6 +135,24 @@ def test_a_lost_commit_is_settled(run, stored, proxy, mishap):
     assert stored() == ["once"]
     assert len(calls) == (2 if mishap == "request" else 1)
     assert len(told) == len(calls) - 1
+
+
+@pytest.mark.parametrize("exactly_once", [True, False])
+@pytest.mark.parametrize("goes_on", [True, False])
+def test_a_terminated_function_is_not_run_again(run, stored, single, exactly_once, goes_on):
+    def work(given):
+        add("a")(given)
+        sessions.append(given.scalar(sa.select(sa.func.dqlite_session())))
+        with dqlite_dbapi.Client(single.addresses) as operator:
+            assert operator.terminate(sessions[-1])
+        if goes_on:
+            add("b")(given)
+
+    sessions = []
+    with pytest.raises(OperationalError, match="an operator"):
+        run(work, exactly_once=exactly_once)
+    assert (len(sessions), stored()) == (1, [])
+    assert run(add("c")) == 1
 
 
 def test_without_a_token_the_receipt_tells(run, proxy, stored):

@@ -12,7 +12,7 @@ from tests.support.fakeserver import FakeServer
 
 #: What happens to a COMMIT. "request": the member never gets it. "answer": the driver never gets
 #: the response. "silence": the same, but the connection stays open. A function is called first;
-#: after that it is "silence".
+#: after that it is "silence". "one-sided": as "request", but the member's connection stays open.
 Mishap = str | Callable[[], object]
 _ENROL = encode(Request.ENROL, 0)
 
@@ -54,6 +54,11 @@ class SwallowingProxy(FakeServer):
         if self.trigger in data and self.mishaps:
             mishap = self.mishaps.pop(0)
             if mishap == "request":
+                return False
+            if mishap == "one-sided":
+                client.shutdown(socket.SHUT_RDWR)
+                member.settimeout(120)
+                member.recv(1)  # until the member closes it
                 return False
             if data.startswith(_ENROL):  # which has an answer of its own
                 member.sendall(_ENROL)

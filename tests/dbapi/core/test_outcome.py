@@ -140,6 +140,48 @@ def test_blocks_and_functions(driver, driver_open, proxy, lose, stored):
     assert stored() == [1, "immediate", "concurrent", 4]
 
 
+@pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT s"])
+@pytest.mark.parametrize("loss", ["answer", "request", "one-sided"])
+def test_a_transaction_that_has_only_begun_goes_on(db, lose, stored, begin, loss):
+    db.execute(begin)
+    lose("INSERT", loss)
+    assert db.executemany(INSERT, [(1,), (2,)]).rowcount == 2
+    assert stored() == []
+    db.commit()
+    assert stored() == [1, 2]
+
+
+def test_a_transaction_is_begun_twice_at_most(db, lose):
+    lose("INSERT", "answer", "answer")
+    with pytest.raises(ConnectionLost) as caught:
+        db.execute("BEGIN").execute(INSERT, [1])
+    assert caught.value.is_retryable
+
+
+@pytest.mark.usefixtures("no_receipts")
+def test_an_older_member_may_have_terminated_what_has_only_begun(db, lose):
+    lose("INSERT", "answer")
+    with pytest.raises(ConnectionLost):
+        db.execute("BEGIN").execute(INSERT, [1])
+
+
+def test_a_loss_amid_returned_rows_loses_the_transaction(db, proxy, stored, monkeypatch):
+    def cut_once(session):
+        monkeypatch.setattr(Session, "next_part", next_part)
+        proxy.cut()
+        return next_part(session)
+
+    next_part = Session.next_part
+    db.executemany(INSERT, [(1,)] * 300)
+    db.execute("BEGIN").execute(INSERT, [2])
+    monkeypatch.setattr(Session, "next_part", cut_once)
+    with pytest.raises(ConnectionLost):
+        db.execute("DELETE FROM t RETURNING zeroblob(100000)")
+    with pytest.raises(ConnectionLost):
+        db.commit()
+    assert stored() == [1] * 300
+
+
 def test_a_write_is_sent_twice_at_most(db, lose, stored):
     lose("INSERT", "request", "answer", "request", "request")
     db.execute(INSERT, [1])
@@ -252,8 +294,8 @@ def test_a_write_that_an_operator_has_ended_is_not_sent_again(db, single, stored
     assert stored() == []
 
 
-def test_readers_and_the_option_raise_do_not_enrol(db, driver_open, proxy, lose):
-    db.execute("BEGIN").execute("SELECT * FROM t").execute("COMMIT")
+def test_outside_transactions_reads_and_the_option_raise_do_not_enrol(db, driver_open, proxy, lose):
+    db.execute("SELECT * FROM t")
     other = driver_open([proxy.address], autocommit=True, failover="raise")
     lose("INSERT", "answer")
     with pytest.raises(CommitUnknown):
@@ -347,6 +389,34 @@ def test_ctrl_c_in_the_search(proxy, database, lose, stored, monkeypatch):
         with db:
             db.execute(INSERT, [2])
     assert stored() == [1, 2]
+
+
+@pytest.mark.slow
+def test_writers_that_wait_after_begin_survive_a_crash(driver_connect):
+    def write(number):
+        with closing(connect()) as db:
+            db.execute("BEGIN").execute(INSERT, [number]).execute("COMMIT")
+
+    def connect():
+        limits = {"timeout": 60, "busy_timeout": 30}
+        return driver_connect(cluster.addresses, autocommit=True, secret=secret, **limits)
+
+    secret = secrets.token_hex(32)
+    with (
+        LocalCluster(3, secret=secret, network_latency_ms=100) as cluster,
+        Client(cluster.addresses, secret=secret) as client,
+        ThreadPoolExecutor(3) as threads,
+        closing(connect()) as holder,
+    ):
+        holder.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES (-1)")
+        writers = threads.map(write, range(3))
+        wait_until(lambda: any(lock.waiting == 3 for lock in client.write_locks()))
+        cluster.kill(cluster.addresses.index(holder.server.address))
+        with pytest.raises(ConnectionLost) as caught:
+            holder.commit()
+        assert caught.value.is_retryable
+        list(writers)
+        assert holder.execute("SELECT a FROM t ORDER BY a").fetchall() == [(0,), (1,), (2,)]
 
 
 @pytest.mark.slow

@@ -1,0 +1,199 @@
+"""Work that an operator has terminated is not repeated, by the driver or by `run_transaction`."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from functools import partial
+
+import pytest
+
+import dqlite_dbapi
+from dqlite_dbapi import Client, CommitUnknown, ConnectionLost, Interrupted
+from tests.support.pools import wait_until
+
+ROWS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n)"
+ENDLESS = f"{ROWS} SELECT max(i) FROM n"
+MANY_ROWS = f"{ROWS} SELECT zeroblob(1000) FROM n"
+RUNAWAY = f"DELETE FROM t WHERE ({ENDLESS})"
+INSERT = "INSERT INTO t VALUES (2)"
+WRITES = {
+    "small": lambda db: db.execute(RUNAWAY),
+    "large": lambda db: db.execute(f"{RUNAWAY} AND a != ?", [bytes(2 << 20)]),
+    "many": lambda db: db.executemany(f"{RUNAWAY} AND a != ?", [(2,), (3,)]),
+    "script": lambda db: db.executescript(f"{RUNAWAY}; {INSERT}"),
+    "script with BEGIN": lambda db: db.executescript(f"BEGIN; {RUNAWAY}; {INSERT}; COMMIT"),
+}
+
+
+@pytest.fixture
+def other(single, database):
+    """Another connection. In the end, the table `t` must be as it was."""
+    with closing(dqlite_dbapi.connect(single.addresses, database, autocommit=True)) as db:
+        db.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+        yield db
+        assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
+
+
+@pytest.fixture(params=["outcome", "raise"])
+def connect(request, driver_open, other):
+    return partial(driver_open, failover=request.param)
+
+
+@pytest.fixture
+def operator(single):
+    with Client(single.addresses) as client:
+        yield client
+
+
+@pytest.fixture
+def terminate(operator):
+    def end(db):
+        assert operator.terminate(db.executor.session.number)
+
+    return end
+
+
+@pytest.fixture
+def error_of(operator, terminate, single, database):
+    """Return the error of `call`, which is terminated once it runs away or waits for the lock."""
+
+    def is_stuck(db):
+        running = operator.inspect(single.addresses[0]).statements
+        number = db.executor.session.number
+        return any(each.session == number and "RECURSIVE" in each.sql for each in running) or any(
+            lock.database == database and lock.waiting for lock in operator.write_locks()
+        )
+
+    def run(db, call):
+        with ThreadPoolExecutor(1) as thread:
+            result = thread.submit(call, db)
+            wait_until(lambda: is_stuck(db))
+            terminate(db)
+            return result.exception()
+
+    return run
+
+
+def assert_terminated(error, kind=ConnectionLost):
+    assert (type(error), error.is_retryable) == (kind, False)
+    assert "an operator" in error.message
+
+
+@pytest.mark.parametrize("write", ["small", "large", "many", "script with BEGIN"])
+@pytest.mark.parametrize("begin", ["deferred", "immediate", "concurrent"])
+def test_the_first_write_of_a_transaction(connect, error_of, begin, write):
+    db = connect(begin=begin)
+    assert_terminated(error_of(db, WRITES[write]))
+    db.rollback()
+    assert db.execute(INSERT).rowcount == 1
+
+
+@pytest.mark.parametrize("write", ["small", "large", "many", "script"])
+def test_an_autocommit_write(connect, error_of, write):
+    db = connect(autocommit=True)
+    error = error_of(db, WRITES[write])
+    if db.options.failover == "raise":
+        assert type(error) is CommitUnknown
+    else:
+        assert_terminated(error, Interrupted)
+
+
+@pytest.mark.parametrize("write", ["large", "many"])
+@pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT s"])
+def test_a_write_after_only_begin(connect, error_of, begin, write):
+    db = connect(autocommit=True)
+    db.execute(begin)
+    assert_terminated(error_of(db, WRITES[write]))
+    with pytest.raises(ConnectionLost) as again:
+        db.commit()
+    assert_terminated(again.value)
+
+
+@pytest.mark.parametrize("write", ["large", "script with BEGIN"])
+def test_a_write_that_was_sent_again_after_a_loss(connect, error_of, proxy, write):
+    proxy.trigger, proxy.mishaps = b"DELETE", ["request"]
+    assert_terminated(error_of(connect([proxy.address]), WRITES[write]))
+
+
+def test_a_connection_with_a_temporary_table(connect, error_of):
+    db = connect()
+    db.executescript("CREATE TEMP TABLE own (a)")
+    assert_terminated(error_of(db, WRITES["small"]))
+
+
+@pytest.mark.parametrize(
+    ("begin", "sql"), [("deferred", INSERT), ("immediate", INSERT), ("deferred", "BEGIN IMMEDIATE")]
+)
+def test_a_wait_for_the_write_lock(connect, error_of, other, begin, sql):
+    other.execute("BEGIN IMMEDIATE")
+    assert_terminated(error_of(connect(begin=begin), lambda db: db.execute(sql)))
+
+
+@pytest.mark.parametrize("sql", [INSERT, "BEGIN", "BEGIN IMMEDIATE", "SELECT 1"])
+def test_a_session_without_work_is_replaced(connect, terminate, sql):
+    db = connect()
+    db.execute(INSERT)
+    db.rollback()
+    terminate(db)
+    db.execute(sql)
+    assert db.execute(INSERT).rowcount == 1
+
+
+@pytest.mark.parametrize("sql", [RUNAWAY, ENDLESS], ids=["write", "read"])
+@pytest.mark.parametrize("exactly_once", [True, False])
+@pytest.mark.parametrize("begin", ["immediate", "concurrent"])
+def test_a_function_that_runs_away(driver, connect, error_of, begin, exactly_once, sql):
+    db = connect()
+    pool = driver.lender(db)
+    run = partial(driver.run, pool, begin=begin, exactly_once=exactly_once)
+    assert_terminated(error_of(db, lambda _: run(lambda tx: tx.execute(sql))))
+    assert pool.lent == 1
+
+
+@pytest.mark.parametrize("then", ["commit", "write", "catch", "lock", "fetch", "close", "skip"])
+def test_a_function_that_is_idle(driver, connect, terminate, then):
+    def function(tx):
+        runs.append(tx.execute(INSERT))
+        rows = tx.execute(MANY_ROWS if then in ("fetch", "close", "skip") else "SELECT 1")
+        terminate(tx)
+        write = partial(tx.execute, INSERT)
+        steps = {"lock": partial(tx.acquire_lock, "a"), "fetch": rows.fetchall, "close": rows.close}
+        if then == "catch":
+            with suppress(ConnectionLost):
+                write()
+        elif then != "commit":
+            steps.get(then, write)()
+
+    runs = []
+    with pytest.raises(ConnectionLost) as caught:
+        driver.run(connect(), function)
+    assert_terminated(caught.value)
+    assert len(runs) == 1
+
+
+def test_a_function_whose_commit_waits(driver, connect, operator, terminate, other, database):
+    def function(tx):
+        tx.execute(INSERT)
+        runs.append(other.execute("BEGIN IMMEDIATE"))
+
+    def commit_waits():
+        return runs and any(x.database == database and x.waiting for x in operator.write_locks())
+
+    db, runs = connect(begin="concurrent"), []
+    with ThreadPoolExecutor(1) as thread:
+        call = thread.submit(driver.run, db, function)
+        wait_until(commit_waits)
+        terminate(db)
+        assert_terminated(call.exception())
+    assert len(runs) == 1
+
+
+def test_a_second_commit_is_not_retryable_either(connect, terminate):
+    db = connect()
+    db.execute(INSERT)
+    terminate(db)
+    for _ in range(2):
+        with pytest.raises(ConnectionLost) as caught:
+            db.commit()
+        assert_terminated(caught.value)
