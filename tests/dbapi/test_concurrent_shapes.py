@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
@@ -48,6 +49,13 @@ STATEMENTS = (
 )
 
 
+def shuffled(shape: list[str], chance: random.Random) -> list[str]:
+    """Shared rows keep their order: otherwise writers deadlock in any database with row locks."""
+    is_shared = re.compile("INTO sale|'all'|id = 99").search
+    shared = filter(is_shared, shape)
+    return [next(shared) if is_shared(sql) else sql for sql in chance.sample(shape, len(shape))]
+
+
 def run(db: Connection, statements: list[str], user: int, pauses: random.Random) -> None:
     for sql in statements:
         if sql == MANY:
@@ -68,7 +76,7 @@ def test_each_writer_fails_at_most_once(single, database, seed):
     url = f"dqlite://{single.addresses[0]}/{database}?begin=concurrent&busy_timeout=60"
     chance = random.Random(seed)
     shape = chance.choices(STATEMENTS, k=chance.randint(2, 8))
-    orders = [chance.sample(shape, len(shape)) for _ in range(chance.choice((1, 1, 2, WRITERS)))]
+    orders = [shuffled(shape, chance) for _ in range(chance.choice((1, 1, 2, WRITERS)))]
     has_begin = chance.random() < 0.3
 
     def failures(user: int) -> list[str]:

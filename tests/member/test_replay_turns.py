@@ -124,6 +124,19 @@ def test_a_changed_read_starts_no_turns(writers):
     assert_side_by_side(writers, NEW)
 
 
+def test_a_deadlock_over_rows_starts_no_turns(writers):
+    writers.plain.execute("INSERT INTO t (id) VALUES (1), (2)")
+    first, second = (f"UPDATE t SET v = id WHERE id = {n}" for n in (1, 2))
+    a, b = writers.begin(), writers.begin()
+    a.execute(first)
+    b.execute(second)
+    writers.send_to_wait(a, second)
+    assert code_of(b, first) == CONFLICT
+    rows_of(a)
+    a.execute("COMMIT")
+    assert_side_by_side(writers, NEW)
+
+
 def test_a_transaction_that_outlasts_a_wait_starts_no_turns(writers):
     slow, hasty = writers.begin(), writers.begin(patience=400)
     for client in (slow, hasty):

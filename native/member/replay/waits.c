@@ -106,15 +106,29 @@ static bool is_deadlocked(const struct waiter *start)
 	return false;
 }
 
-/* The victim is one that waits for the turn, so that its holder commits; else the one that has closed the circle. */
+/* The waiter that `w` waits for; NULL if the circle is back at `start`. */
+static struct waiter *next_in_circle(const struct waiter *w, const struct waiter *start)
+{
+	struct connection *holder = holder_of(w->connection, w->lock);
+	struct waiter *next = holder == NULL ? NULL : holder->replay->waiter;
+	return next != NULL && next != start && next->is_waiting ? next : NULL;
+}
+
+/* The victim is one that waits for the turn, so that its holder commits; else the one that has closed the circle. A deadlock over rows
+ * alone starts no turns: the victim's next attempt simply waits for the others.
+ */
 static void end_deadlock(struct waiter *last)
 {
-	struct waiter *victim = last, *w = last;
-	for (long long left = concurrent_counters.waiting; left > 0 && w != NULL && w->is_waiting; left--) {
-		struct connection *holder = holder_of(w->connection, w->lock);
-		mark_contended(w->connection);
+	struct waiter *victim = last;
+	bool is_over_keys = false;
+	long long count = 0;
+	for (struct waiter *w = last; w != NULL && count < concurrent_counters.waiting; w = next_in_circle(w, last), count++) {
+		is_over_keys |= w->reason != FOR_ROW || has_chosen_keys(&w->connection->replay->order.held);
 		victim = w->reason == FOR_TURN ? w : victim;
-		w = holder == NULL || holder == last->connection ? NULL : holder->replay->waiter;
+	}
+	for (struct waiter *w = last, *next; is_over_keys && w != NULL && count-- > 0; w = next) {
+		next = next_in_circle(w, last);
+		mark_contended(w->connection);
 	}
 	end_by_conflict(victim->connection, "deadlock: it and another transaction wait for each other, at: %s",
 			victim->connection->run->writing.last);
