@@ -22,7 +22,7 @@ from dqlite_dbapi.errors import (
 )
 from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
-from dqlite_dbapi.protocol.identity import greet
+from dqlite_dbapi.protocol.identity import greet, greet_at
 from dqlite_dbapi.protocol.leader_search import LeaderSearch
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.near import no_member_error
@@ -118,9 +118,11 @@ class Fetch:
         entries, warning = 0, ""
         if self.is_linearizable:
             _, entries, warning = yield from self._leader()
+        seeds = self.view.seeds
+        members = () if address in seeds else (yield from self._sources().members())
         while True:
             try:
-                session = yield from greet(address, self.clock, self.left)
+                session = yield from greet_at(address, members, seeds, self.clock, self.left)
                 if entries:
                     yield from self._sources(self.left).catch_up(session, entries)
                 lag = (yield from self._sources().check_lag(session)) if checks_lag else ""

@@ -69,9 +69,17 @@ def greet(address: str, clock: Callable[[], float], patience: float) -> Flow[Ses
     return session
 
 
-def aliases(seeds: Iterable[str], members: Sequence[ListedMember]) -> list[str]:
-    """Return the seeds that are no member's own address, such as forwarded ports."""
-    return [seed for seed in seeds if all(seed != each.address for each in members)]
+def greet_at(
+    address: str,
+    members: Sequence[ListedMember],
+    seeds: Collection[str],
+    clock: Callable[[], float],
+    patience: float,
+) -> Flow[Session]:
+    """Greet `address`. If it is in `members` and not in `seeds`, it stands for that member."""
+    if address not in seeds and any(each.address == address for each in members):
+        return greet_member(address, members, seeds, clock, patience)
+    return greet(address, clock, patience)
 
 
 def greet_member(
@@ -99,10 +107,10 @@ def greet_member(
         session.drop()  # so that it is not kept for the next call
         raise OperationalError(OTHER_CLUSTER, address=target, hint=REACH_HINT)
 
-    others = aliases(seeds, members)
-    if not others:
+    aliases = [seed for seed in seeds if all(seed != each.address for each in members)]
+    if not aliases:
         return (yield from attempt(address))
-    attempts = tuple(partial(attempt, each) for each in (address, *others))
+    attempts = tuple(partial(attempt, each) for each in (address, *aliases))
     outcome = yield Race(attempts, len(attempts))
     if not isinstance(outcome.value, Session):
         raise outcome.errors[0]

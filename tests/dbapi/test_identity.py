@@ -167,3 +167,12 @@ def test_backups_through_a_port_that_leads_to_the_leader(outside, tmp_path, capl
         for each in followers:
             with pytest.raises(dqlite_dbapi.Error):
                 each.check()
+
+
+def test_a_dump_from_a_named_member(crossed, tmp_path):
+    options, path = parse_options(crossed.ports[0], **LOGIN), tmp_path / "copy.db"
+    with pytest.raises(OperationalError, match="another cluster"):
+        dump(options, path, address=crossed.own[1])
+    dump(options, path, address=crossed.own[0])
+    with closing(sqlite3.connect(path)) as db:
+        assert site(db) == "production"
