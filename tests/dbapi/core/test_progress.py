@@ -165,7 +165,7 @@ def test_a_change_of_the_schema_may_take_longer_than_the_default(
         connection.execute(f"CREATE TABLE t AS {ENDLESS}")
 
 
-def test_other_limits_of_statements_hold(connect, table, short_default):
+def test_other_limits_of_statements_hold(short_default, connect, table):
     with pytest.raises(Timeout):
         connect().execute(f"INSERT INTO t (value) {ENDLESS}")
     with pytest.raises(Timeout):  # as much as the default, but chosen
