@@ -53,6 +53,7 @@ class Error(standard.Error):
     is_disconnect: bool = False  #: The connection is lost, and so is its transaction.
     is_retryable: bool = False  #: Nothing was applied, and another attempt may succeed.
     is_ambiguous: bool = False  #: The work may or may not have been applied.
+    _losses = 0  # see `protocol.backoff.Losses`
 
     def __init__(
         self,

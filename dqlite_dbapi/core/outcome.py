@@ -30,6 +30,7 @@ from dqlite_dbapi.options import Options
 from dqlite_dbapi.protocol import receipts
 from dqlite_dbapi.protocol.backoff import delays, draw
 from dqlite_dbapi.protocol.effects import Check, Flow, Limit, Sleep, timed_out
+from dqlite_dbapi.protocol.leader_search import FIRST_ATTEMPT
 from dqlite_dbapi.protocol.receipts import Exchange, Outcome, Status
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql import Kind, Statement
@@ -195,6 +196,8 @@ class OutcomeTracker(LeaderSession):
     def check_lost_transaction(self) -> Flow[None]:
         """Raise an error if the transaction turns out to be lost because of an operator."""
         transaction = self.transaction
+        if self.locks:  # the question stays open until the program has released them
+            return
         is_due, transaction.may_be_terminated = transaction.may_be_terminated, False
         if is_due and (yield from self._was_terminated()):
             transaction.is_terminated = True
@@ -206,6 +209,8 @@ class OutcomeTracker(LeaderSession):
         if self.locks or not lost.enrolment:  # `LockLost` is urgent, and never retryable
             return False
         deadline = min(now + min(self._timeout, MAX_SEARCH), self.give_up)
+        if self.transaction.deadline is not None:
+            deadline = min(deadline, max(self.transaction.deadline, now + FIRST_ATTEMPT))
         try:
             leader = yield from self._open_session(min(deadline, now + _REASON_TIMEOUT))
             # No request has had this number, so the answer is about the session alone.

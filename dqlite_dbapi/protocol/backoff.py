@@ -35,8 +35,12 @@ class Losses:
     def allow(self, error: Error) -> bool:
         """Record why an attempt failed; False if no member should be given the work again."""
         is_silent = isinstance(error, (ConnectionLost, Timeout)) and error.code is None
-        self._count += is_silent and not isinstance(error, NotLeader)
+        self._count += error._losses or (is_silent and not isinstance(error, NotLeader))
         return self._count < _MAX_LOSSES
+
+    def pass_on(self, error: Error) -> None:
+        """Let an outer loop that gets `error`, such as `run_transaction`, count all of these."""
+        error._losses = self._count
 
 
 class Retries:
@@ -58,7 +62,7 @@ class Retries:
         self._clock = clock
         self._most = most
         self._pauses = delays(0.01, 0.25, chance)
-        self._losses = Losses()
+        self.losses = Losses()
         self._conflicts = 0
 
     @property
@@ -75,7 +79,7 @@ class Retries:
         self.failures += 1
         self._conflicts += isinstance(error, BusySnapshot)
         is_repeatable = error.is_retryable or (is_harmless and error.is_ambiguous)
-        if not (self._losses.allow(error) and is_repeatable):
+        if not (self.losses.allow(error) and is_repeatable):
             return None
         if self._most is not None and self.failures > self._most:
             return None

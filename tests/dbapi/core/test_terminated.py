@@ -9,7 +9,15 @@ from functools import partial
 import pytest
 
 import dqlite_dbapi
-from dqlite_dbapi import Client, CommitUnknown, ConnectionLost, Interrupted
+from dqlite_dbapi import (
+    Client,
+    CommitUnknown,
+    ConnectionLost,
+    Interrupted,
+    LockLost,
+    OperationalError,
+    Timeout,
+)
 from tests.support.pools import wait_until
 
 ROWS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n)"
@@ -170,6 +178,49 @@ def test_a_function_that_is_idle(driver, connect, terminate, then):
         driver.run(connect(), function)
     assert_terminated(caught.value)
     assert len(runs) == 1
+
+
+@pytest.mark.parametrize("other_error", ["timeout", "lock", "rows"])
+def test_another_error_does_not_hide_it(driver, connect, terminate, other_error, monkeypatch):
+    def function(tx):
+        runs.append(tx.execute(INSERT))
+        if other_error == "lock":
+            tx.acquire_lock("a")
+        rows = tx.execute(MANY_ROWS if other_error == "rows" else "SELECT 1")
+        terminate(tx)
+        if other_error == "timeout":
+            tx.executor.transaction.deadline = 0.0
+            return
+        with suppress(OperationalError):
+            tx.execute(INSERT)
+        with suppress(LockLost):
+            tx.release_lock("a") if other_error == "lock" else rows.fetchall()
+
+    monkeypatch.setattr("dqlite_dbapi.core.outcome.FIRST_ATTEMPT", 60)
+    runs = []
+    with pytest.raises(ConnectionLost):
+        driver.run(connect(transaction_timeout=600), function)
+    assert len(runs) == 1
+
+
+def test_the_question_ends_with_the_transactions_time(connect, proxy, monkeypatch):
+    monkeypatch.setattr("dqlite_dbapi.core.outcome._REASON_TIMEOUT", 3600)
+    monkeypatch.setattr("dqlite_dbapi.core.outcome.MAX_SEARCH", 3600)
+    db = connect([proxy.address], timeout=3600, transaction_timeout=3600)
+    db.execute(INSERT)
+    proxy.is_cut = True
+    proxy.cut()
+    db.executor.transaction.deadline = 0.0
+    with pytest.raises(Timeout):
+        db.commit()
+
+
+def test_a_statement_that_breaks_each_connection_is_sent_twice(driver, connect, proxy):
+    proxy.trigger, proxy.mishaps = INSERT.encode(), ["request"] * 3
+    db = connect([proxy.address])
+    with pytest.raises(ConnectionLost):
+        driver.run(db, lambda tx: tx.execute(INSERT), begin="deferred", exactly_once=False)
+    assert proxy.mishaps == ["request"]
 
 
 def test_a_function_whose_commit_waits(driver, connect, operator, terminate, other, database):
