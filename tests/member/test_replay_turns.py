@@ -115,6 +115,27 @@ def test_the_holder_of_the_turn_survives_a_deadlock(writers):
     holder.execute("COMMIT")
 
 
+def test_the_other_tables_of_an_independent_writer_stay_free(writers):
+    start_turns(writers)
+    client = writers.begin()
+    for sql in (OTHER, NEW, "COMMIT"):
+        client.query(sql)
+    assert_side_by_side(writers, OTHER)
+
+
+def test_a_writer_that_cannot_wait_makes_only_one_holder_fail(writers):
+    start_turns(writers)
+    first, second = writers.begin(), writers.begin()
+    first.query(NEW)
+    first.query(SCAN)
+    for sql in ("BEGIN IMMEDIATE", NEW, "COMMIT"):
+        writers.plain.query(sql)
+    assert code_of(first, "COMMIT") == CONFLICT
+    second.query(NEW)
+    writers.assert_locked()
+    second.execute("COMMIT")
+
+
 def test_a_changed_read_starts_no_turns(writers):
     a = writers.begin()
     a.query(NEW)

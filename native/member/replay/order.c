@@ -42,6 +42,7 @@ enum { MAX_CONTENDED = 256, CONTENDED_MS = 10000 };
 
 /* The tables of a database whose writers take turns. The store owns it. */
 struct contended {
+	long long exclusive_until; /* ms; until then, the holder of the turn is not parked for other writers */
 	int count;
 	struct contended_table {
 		uint64_t table;
@@ -122,9 +123,6 @@ bool needs_turn(struct connection *c, const struct writes *writes)
 		const struct contended_table *t = find_contended(all, writes->tables[i]);
 		until = t == NULL ? until : higher(until, t->until);
 	}
-	if (until != 0) {
-		add_contended(all, &o->held, &o->held, until);
-	}
 	pthread_mutex_unlock(&mutex);
 	return until != 0 && !o->has_turn;
 }
@@ -136,6 +134,25 @@ void take_turn(struct connection *c)
 	c->replay->order.has_turn = is_free;
 	list_transaction(c);
 	pthread_mutex_unlock(&mutex);
+}
+
+void note_overtaken(struct connection *c)
+{
+	const struct order *o = &c->replay->order;
+	mark_contended(c);
+	pthread_mutex_lock(&mutex);
+	if (o->has_turn && contended_until(c->view->store->contended, &o->by_key.footprint) != 0) { /* by a writer that could not wait */
+		c->view->store->contended->exclusive_until = now_ms() + CONTENDED_MS;
+	}
+	pthread_mutex_unlock(&mutex);
+}
+
+bool has_exclusive_turn(struct connection *c)
+{
+	pthread_mutex_lock(&mutex);
+	bool is_so = c->replay->order.has_turn && now_ms() < c->view->store->contended->exclusive_until;
+	pthread_mutex_unlock(&mutex);
+	return is_so;
 }
 
 /* Whether the running request could have led to a conflict without turns: the transaction has a key or a time already, and comes to depend
@@ -181,7 +198,8 @@ void accept_footprint(struct connection *c)
 	bool extends_turns = relies_on_turn(o);
 	merge_footprint(&o->held, &o->pending);
 	struct contended *all = c->view->store->contended;
-	if (o->has_turn) {
+	o->is_dependent |= extends_turns || are_dependent(&o->held, &o->predecessors);
+	if (o->has_turn && o->is_dependent) {
 		add_contended(all, &o->held, &o->held, contended_until(all, &o->held));
 	}
 	if (phase_of(c) != IS_ORDINARY && (has_contended(all) || c->replay->transaction.has_written || o->held.first_time != 0)) {
@@ -221,7 +239,7 @@ void end_footprint(struct connection *c)
 	forget_overtakers(&o->by_key);
 	forget_overtakers(&o->by_time);
 	clear_footprint(&o->predecessors);
-	o->has_turn = o->is_slow = false;
+	o->has_turn = o->is_dependent = o->is_slow = false;
 	o->requests = 0;
 	o->is_followed = false;
 	c->replay->request.has_released = true;
@@ -253,7 +271,11 @@ void note_overtaking(struct connection *c)
 	}
 	accept_footprint(c);
 	pthread_mutex_lock(&mutex);
-	bool is_contended = contended_until(c->view->store->contended, committed) != 0;
+	struct contended *all = c->view->store->contended;
+	bool is_contended = contended_until(all, committed) != 0;
+	if (is_contended && !c->replay->order.has_turn && now_ms() < all->exclusive_until) {
+		all->exclusive_until = now_ms() + CONTENDED_MS;
+	}
 	EACH_OTHER(r, c) {
 		struct order *o = &r->order;
 		if (is_contended) {

@@ -49,6 +49,7 @@ struct order {
 	struct overtakers by_key, by_time;
 	struct footprint predecessors; /* the writers of contended tables that have committed since its BEGIN */
 	bool has_turn;
+	bool is_dependent;        /* on a predecessor, or on others of its own kind */
 	atomic_bool is_slow;      /* a wait for it has lasted to its limit */
 	atomic_int requests;      /* that have run, from the first one that was given a key */
 	atomic_bool is_resuming;  /* the last of those has waited, and is about to run again */
@@ -80,10 +81,13 @@ uint64_t needed_lock(struct connection *c, enum wait_reason reason, uint64_t tab
 struct connection *holder_of(struct connection *c, uint64_t lock);
 /* Let the writers of the transaction's tables take turns, from now on or for longer. */
 void mark_contended(struct connection *c);
-/* Whether the transaction lacks the turn, and needs it for a statement. The tables of one that has or needs it become contended. */
+/* Whether the transaction lacks the turn, and needs it for a statement. */
 bool needs_turn(struct connection *c, const struct writes *writes);
 /* Unless another transaction has it. */
 void take_turn(struct connection *c);
+/* The transaction fails since another one has overtaken it. If even the turn has not prevented that, the next holders keep the write lock. */
+void note_overtaken(struct connection *c);
+bool has_exclusive_turn(struct connection *c);
 
 /* reads.c: step through an EXPLAIN; the statement is about to run, and has its values. */
 void find_reads(sqlite3_stmt *operations, struct reads *reads);

@@ -70,7 +70,7 @@ static void park_if_idle(struct raft_timer *timer)
 	struct connection *c = ((struct replay_state *)timer)->connection;
 	raft_timer_stop(member_raft(), timer);
 	/* A request that is under way comes here again with its answer. A writer that has given up meanwhile may ask again. */
-	if (holds_lock(c) && c->leader->pending == 0 && phase_of(c) == IS_RECORDING && can_write_log() && park(c)) {
+	if (holds_lock(c) && c->leader->pending == 0 && phase_of(c) == IS_RECORDING && can_write_log() && !has_exclusive_turn(c) && park(c)) {
 		pass_lock(c);
 	}
 }

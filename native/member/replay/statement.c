@@ -175,7 +175,7 @@ static bool check_order(struct connection *c)
 	const char *value = sqlite3_txn_state(c->db, "main") == SQLITE_TXN_WRITE ? overtaken_value(c) : NULL;
 	if (value != NULL && !is_event_loop()) {
 		empty_transaction(c);
-		mark_contended(c);
+		note_overtaken(c);
 		end_by_conflict(c, "another transaction has committed a later %s first, and both change the same row, or one reads a table into"
 				   " which the other inserts", value);
 	}
