@@ -118,11 +118,9 @@ class Fetch:
         entries, warning = 0, ""
         if self.is_linearizable:
             _, entries, warning = yield from self._leader()
-        seeds = self.view.seeds
-        members = () if address in seeds else (yield from self._sources().members())
         while True:
             try:
-                session = yield from greet_at(address, members, seeds, self.clock, self.left)
+                session = yield from greet_at(address, self.view, self.clock, self.left)
                 if entries:
                     yield from self._sources(self.left).catch_up(session, entries)
                 lag = (yield from self._sources().check_lag(session)) if checks_lag else ""

@@ -27,7 +27,6 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.times import show_moment
 from dqlite_dbapi.wire.constants import Request, Role
 from dqlite_dbapi.wire.requests import encode
-from dqlite_dbapi.wire.responses import ListedMember
 
 ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the source is chosen
 #: The leader itself gives copies up to this size in bytes: that takes it about a millisecond.
@@ -78,17 +77,6 @@ class Sources:
     database: str
     clock: Callable[[], float]
     timeout: float
-
-    def members(self) -> Flow[tuple[ListedMember, ...]]:
-        """Return the list of the first seed that gives one, or else the last known members."""
-
-        def ask(address: str) -> Flow[tuple[ListedMember, ...]]:
-            if found := (yield from greet(address, self.clock, self.timeout)).members:
-                return found
-            raise OperationalError("it lists no members", address=address)
-
-        outcome = yield Race(tuple(partial(ask, each) for each in self.view.seeds), WIDTH)
-        return outcome.value or self.view.members
 
     def follower(self, leader: Session) -> Flow[Session | None]:
         """Return a follower with all that the leader has applied; None to read the leader."""

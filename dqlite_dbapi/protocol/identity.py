@@ -13,9 +13,11 @@ from typing import Protocol
 from dqlite_dbapi.errors import OperationalError
 from dqlite_dbapi.protocol import membership
 from dqlite_dbapi.protocol.effects import Flow, Open, Race
+from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.responses import ListedMember
 
+_SEED_TIMEOUT = 2.0  # seconds for a seed to list the members
 OTHER_CLUSTER = "it belongs to another cluster"
 REACH_HINT = (
     "connect from a machine that reaches the members' own addresses, or put an address for each"
@@ -70,16 +72,30 @@ def greet(address: str, clock: Callable[[], float], patience: float) -> Flow[Ses
 
 
 def greet_at(
-    address: str,
-    members: Sequence[ListedMember],
-    seeds: Collection[str],
-    clock: Callable[[], float],
-    patience: float,
+    address: str, view: MemberView, clock: Callable[[], float], patience: float
 ) -> Flow[Session]:
-    """Greet `address`. If it is in `members` and not in `seeds`, it stands for that member."""
-    if address not in seeds and any(each.address == address for each in members):
-        return greet_member(address, members, seeds, clock, patience)
-    return greet(address, clock, patience)
+    """Greet `address`. If the seeds' cluster lists it, it stands for that member."""
+
+    def attempt(members: Sequence[ListedMember]) -> Flow[Session]:
+        if any(each.address == address for each in members):
+            return greet_member(address, members, view.seeds, clock, patience)
+        return greet(address, clock, patience)
+
+    def ask(seed: str) -> Flow[Sequence[ListedMember]]:
+        if members := (yield from greet(seed, clock, min(patience, _SEED_TIMEOUT))).members:
+            return members
+        raise OperationalError("it lists no members", address=seed)
+
+    if address in view.seeds:
+        return (yield from greet(address, clock, patience))
+    if known := view.members:
+        try:
+            return (yield from attempt(known))
+        except OperationalError as error:
+            if error.message != OTHER_CLUSTER:  # else the cluster may have been restored since
+                raise
+    outcome = yield Race(tuple(partial(ask, seed) for seed in view.seeds), len(view.seeds))
+    return (yield from attempt(outcome.value or known))
 
 
 def greet_member(

@@ -16,6 +16,7 @@ from dqlite_dbapi import Client, NoLeader, OperationalError, parse_options
 from dqlite_dbapi.network import dialing, names
 from dqlite_dbapi.protocol import leader_search
 from dqlite_dbapi.snapshot import dump
+from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node import LocalCluster
 from dqlite_node.archive.restore import open_histories
 from tests.support.hosts import Hosts
@@ -149,9 +150,17 @@ def test_administration_through_forwarded_ports(outside, database, caplog):
         assert client.leader() == members[leader.id % 3].address
 
 
-def test_a_listed_address_must_lead_to_that_member(crossed):
+def test_a_client_asks_the_members_of_a_rebuilt_cluster(network):
+    network.routes |= {each: each for each in network.own}
+    with Client(network.ports[0], **LOGIN) as client:
+        client._store.expect([ListedMember(99, each, 0) for each in network.own])
+        assert {client.inspect(each).id for each in network.own} == {1, 2, 3}
+
+
+@pytest.mark.parametrize("first_call", [Client.leader, Client.health])
+def test_a_listed_address_must_lead_to_that_member(crossed, first_call):
     with Client(crossed.ports[-1], **LOGIN) as client:
-        client.leader()
+        first_call(client)
         with pytest.raises(OperationalError, match="another cluster"):
             client.weight(crossed.own[0], 1)
 
