@@ -15,6 +15,10 @@ _KNOWS = '"writers": true'  #: in the description of a member
 _ALL, _OF_ONE = "SELECT dqlite_writers()", "SELECT dqlite_writers(?)"
 _TERMINATE = "SELECT dqlite_terminate(?)"
 _PAUSE, _LASTING = 0.02, 0.1  # seconds
+_TURNS = (
+    "no other session has the write lock now, but writers with begin=concurrent take turns after a"
+    " conflict over keys; shorten their transactions, or raise `busy_timeout`"
+)
 _ADVICE = (
     "with begin=concurrent, idle transactions let others write, but must be retried after a"
     " conflict, as run_transaction does"
@@ -88,6 +92,8 @@ def name_holder(error: Busy, session: Session, database: str, is_concurrent: boo
                 error.hint += f"; its transaction cannot be parked, since {reason}"
             elif session.has_concurrent and not is_concurrent:
                 error.hint += f"; {_ADVICE}"
+    if error.hint is None and is_concurrent and session.has_concurrent:
+        error.hint = _TURNS
 
 
 def terminate(session: Session, number: int) -> Flow[bool]:

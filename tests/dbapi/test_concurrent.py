@@ -395,3 +395,17 @@ def test_a_commit_that_is_cancelled_while_it_waits_is_not_stored_later(other):
         other.execute("ROLLBACK")
         with pytest.raises(dqlite_dbapi.OperationalError):
             db.commit()
+
+
+def test_a_wait_for_the_turn_has_a_hint(connect, other):
+    db = connect(begin="concurrent")
+    db.execute(INSERT)
+    db.execute("SELECT count(*) FROM t WHERE n < 0").fetchall()
+    other.execute(INSERT)
+    with pytest.raises(BusySnapshot):
+        db.commit()
+    db.rollback()
+    db.execute(INSERT)
+    with pytest.raises(dqlite_dbapi.Busy) as caught:
+        connect(begin="concurrent", busy_timeout=1).execute(INSERT)
+    assert "take turns" in caught.value.hint

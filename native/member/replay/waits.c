@@ -70,13 +70,27 @@ static bool is_in_database(const struct waiter *w, const struct connection *c)
 	return w->connection != NULL && w->connection->view->store == c->view->store;
 }
 
-bool has_waiter(const struct connection *c, enum wait_reason reason)
+static const struct waiter *first_waiter(const struct connection *c, enum wait_reason reason)
 {
 	const struct waiter *w = waiters;
 	while (w != NULL && (w->reason != reason || !is_in_database(w, c))) {
 		w = w->next;
 	}
-	return w != NULL;
+	return w;
+}
+
+bool has_waiter(const struct connection *c, enum wait_reason reason)
+{
+	return first_waiter(c, reason) != NULL;
+}
+
+/* Once the first waiter queues for the write lock, a new request only queues behind it there. Otherwise a single writer of contended tables
+ * would pass for each round of all the others.
+ */
+static bool has_queue_for_turn(const struct connection *c)
+{
+	const struct waiter *first = first_waiter(c, FOR_TURN);
+	return first != NULL && first->is_waiting;
 }
 
 /* --- the queue ------------------------------------------------------------------------------------ */
@@ -266,7 +280,7 @@ void keep_request(struct connection *c, const struct request_call *call)
 		.call = *call,
 		.body = call->request->cursor,
 		.was_concurrent = phase_of(c) != IS_ORDINARY,
-		.is_behind = r->waiter == NULL && has_waiter(c, FOR_TURN),
+		.is_behind = r->waiter == NULL && has_queue_for_turn(c),
 		.record_size = r->transaction.record.complete,
 		.last_key = sqlite3_last_insert_rowid(c->db),
 		.changes = sqlite3_total_changes64(c->db) - r->repeated_changes,
