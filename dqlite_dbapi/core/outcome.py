@@ -19,6 +19,7 @@ from dqlite_dbapi.core.transaction import TransactionState, is_silent
 from dqlite_dbapi.errors import (
     AMBIGUOUS_CODES,
     STATEMENT_ENDED,
+    TOO_MANY_CONNECTIONS,
     ConnectionLost,
     Error,
     Interrupted,
@@ -54,6 +55,10 @@ _REASON_TIMEOUT = 3.0
 _OPENS = (Kind.BEGIN, Kind.SAVEPOINT)
 _CHECK = Check()
 _WRITE = Kind.WRITE
+_LEADER_IS_FULL = (
+    "the connection broke, and nothing was applied; the leader has too many connections to be"
+    " asked whether an operator has closed it"
+)
 _CANCELLED = "the call was cancelled"
 
 
@@ -217,8 +222,13 @@ class OutcomeTracker(LeaderSession):
             _, outcome = yield from self._ask_leaders(lost, lost.serial + 1, deadline, leader)
         except Interrupted:
             raise
-        except Error:
-            return False
+        except Error as error:
+            if error.code != TOO_MANY_CONNECTIONS or error.address != lost.address:
+                return False
+            # It has not crashed, and clients pile up just when operators terminate.
+            unexplained = ConnectionLost(_LEADER_IS_FULL, address=lost.address, hint=error.hint)
+            unexplained.is_retryable = False
+            raise self._telling(unexplained) from error
         return outcome.status == Status.TERMINATED
 
     # -- after the loss of a commit

@@ -18,6 +18,7 @@ from dqlite_dbapi import (
     OperationalError,
     Timeout,
 )
+from dqlite_node import LocalCluster
 from tests.support.pools import wait_until
 
 ROWS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n)"
@@ -248,3 +249,18 @@ def test_a_second_commit_is_not_retryable_either(connect, terminate):
         with pytest.raises(ConnectionLost) as caught:
             db.commit()
         assert_terminated(caught.value)
+
+
+@pytest.mark.slow
+def test_a_full_leader_is_not_taken_for_a_crashed_one(driver_open):
+    with LocalCluster(1, launcher=("sh", "-c", 'ulimit -n 256; exec "$@"', "sh")) as cluster:
+        db = driver_open(cluster.addresses)
+        db.execute("CREATE TABLE t (a)")
+        with Client(cluster.addresses) as client:
+            client.terminate(db.executor.session.number)
+        with suppress(OperationalError):
+            for _ in range(256):
+                driver_open(cluster.addresses)
+        with pytest.raises(ConnectionLost, match="an operator") as caught:
+            db.execute(INSERT)
+        assert not caught.value.is_retryable
