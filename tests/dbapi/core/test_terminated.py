@@ -264,3 +264,13 @@ def test_a_full_leader_is_not_taken_for_a_crashed_one(driver_open):
         with pytest.raises(ConnectionLost, match="an operator") as caught:
             db.execute(INSERT)
         assert not caught.value.is_retryable
+
+
+def test_an_autocommit_executemany_says_which_rows_stay(driver_open, error_of, monkeypatch):
+    monkeypatch.setattr("dqlite_dbapi.core.executemany._MAX_ROWS", 1)
+    db = driver_open(autocommit=True)
+    db.execute("CREATE TABLE u (a)")
+    sql = f"INSERT INTO u SELECT CASE WHEN ? THEN ({ENDLESS}) END"
+    error = error_of(db, lambda _: db.executemany(sql, [(0,), (0,), (1,)]))
+    assert db.execute("SELECT count(*) FROM u").fetchone() == (2,)
+    assert "row 3 and later ones; the earlier rows are committed" in error.hint
