@@ -13,7 +13,7 @@ from dqlite_dbapi.errors import ConnectionLost, Error, InterfaceError
 from dqlite_dbapi.nodestore import MemoryNodeStore
 from dqlite_dbapi.options import Options, check_database, parse, parse_address
 from dqlite_dbapi.protocol import membership as admin
-from dqlite_dbapi.protocol.effects import Aside, Flow, Into, Limit, Open
+from dqlite_dbapi.protocol.effects import Aside, Flow, Into, Limit, Open, Race, RaceResult
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import pyrows, rows
 from dqlite_dbapi.wire.constants import Request
@@ -137,6 +137,8 @@ def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> object:
                     effect = flow.throw(error)
                 else:
                     effect = flow.send(result)
+            elif isinstance(effect, Race):
+                effect = flow.send(_race(effect, itertools.chain([chunk], chunks)))
             elif not chunk:
                 effect = flow.throw(ConnectionLost("closed"))
             elif isinstance(effect, Into):
@@ -148,6 +150,17 @@ def _feed(flow: Flow[object], chunks: Iterator[bytes]) -> object:
                 effect = flow.send(chunk)
     except StopIteration as end:
         return end.value
+
+
+def _race(race: Race, chunks: Iterator[bytes]) -> RaceResult:
+    """Feed the flows one after the other, until one succeeds."""
+    errors = []
+    for flow in race.flows:
+        try:
+            return RaceResult(_feed(flow(), chunks), ())
+        except Error as error:
+            errors.append(error)
+    return RaceResult(None, tuple(errors))
 
 
 _secured = cache(SecuredMember)
