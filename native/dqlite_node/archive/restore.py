@@ -23,7 +23,7 @@ from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
-from dqlite_node.addresses import check_advertised
+from dqlite_node.addresses import PRIVATE, check_advertised
 from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.copy import TOGETHER, Copy, Period, Survey
 from dqlite_node.archive.folder import Folder
@@ -47,6 +47,7 @@ from dqlite_node.errors import ArchiveError, NodeError
 T = TypeVar("T")
 NOTHING = "there was no database at that time"
 _FIRST_TERM = 1
+_PRIVATE_ADDRESS = f"{PRIVATE}restored"  #: its first start chooses the real one
 _OWN = frozenset({MEMBERS_DATABASE, USERS_DATABASE})  #: restored only with a whole cluster
 _MAX_NAMED = 50  #: databases in a message
 _PAUSE = 0.2  #: seconds until a leader that refuses clients is asked again
@@ -251,16 +252,19 @@ def restore_member(
 ) -> Restored:
     """Make the data directory of a new cluster's first member, with the databases as they were.
 
-    `directory` must be missing or empty, but for what a volume has by itself. `address`: under
-    which the member will be reached. Others as for `restore_file`.
+    `directory` must not have a member yet. `address`: under which the member will be reached, or
+    "" for a private member. Others as for `restore_file`.
     """
 
     def restore(history: History) -> Restored:
-        return _restore_all(history, directory, address, until, verify=verify)
+        return _restore_all(history, folder, address or _PRIVATE_ADDRESS, until, verify=verify)
 
-    check_advertised(address)
-    directory = find_folder(directory)
-    with restoring(directory), open_histories(source, key_file) as histories:
+    if address:
+        check_advertised(address)
+    with (
+        restoring(directory, wants_subfolder=not address) as folder,
+        open_histories(source, key_file) as histories,
+    ):
         return _first(histories, restore)
 
 

@@ -79,10 +79,10 @@ key_option = click.option("--key", metavar="FILE", help="Key file of an encrypte
 def history(url: Options | str, key: str | None, most: int, check: bool) -> None:
     """Show how far back you can restore, and large changes.
 
-    A cluster's members keep the last hours; an archive reaches further. A large change is a
-    transaction that deleted or updated many rows, dropped a table, removed a database, or wrote
-    more than 8 MB, as migrations do. Each is listed with the last time before it, which you can
-    pass to `restore --at`. Jumps of the leader's clock are listed too.
+    By default, members keep about 200,000 small commits; an archive reaches further. A large change
+    is a transaction that deleted or updated many rows, dropped a table, removed a database, or
+    wrote more than 8 MB, as migrations do. Each is listed with the last time before it, which you
+    can pass to `restore --at`. Jumps of the leader's clock are listed too.
     """
     from dqlite_node.archive.moments import show_stamp
     from dqlite_node.archive.restore import check_all, periods
@@ -155,30 +155,40 @@ def restore_at(
     check: bool,
     no_verify: bool,
     address: str | None,
+    private: bool,
     output: Output,
 ) -> None:
     """Do what `restore --at` is told."""
+    from dqlite_node.addresses import check_advertised
     from dqlite_node.archive.restore import restore_file, restore_member
 
     table, sql, style = output
     name = database or (source.database if isinstance(source, Options) else None)
     if isinstance(moment, float) and time.time() < moment < NEWEST:
         say("dqlite-py: by this machine's clock, this time is in the future", err=True)
-    if address is not None:
+    if private or address is not None:
+        flag = "--private" if private else "--address"
+        if private and address is not None:
+            raise click.UsageError("--private cannot be combined with --address")
         if target is None:
-            raise click.UsageError("--address needs the new member's directory in place of FILE")
+            raise click.UsageError(f"{flag} needs the new member's directory in place of FILE")
         if check or any(each is not None for each in (database, table, sql)):
             raise click.UsageError(
-                "--address restores all databases: it cannot be combined with --check, --database,"
+                f"{flag} restores all databases: it cannot be combined with --check, --database,"
                 " --table or --sql"
             )
+        address = "" if address is None else check_advertised(address)
         done = restore_member(source, target, address, moment, key_file=key, verify=not no_verify)
         say(f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}")
         say(_reached(done))
-        say(f"start the member at {address} with this data directory")
+        if private:
+            say("name this directory as `dir` in your URL")
+        else:
+            say(f"start the member at {address} with this data directory")
         return
     if target is not None and target.exists():
-        raise click.ClickException(f"{target} exists already; name a new file")
+        other = ", or add --private or --address to restore a member" if target.is_dir() else ""
+        raise click.ClickException(f"{target} exists already; name a new file{other}")
     with tempfile.TemporaryDirectory() as folder:
         path = target or Path(folder) / "then.db"
         done = restore_file(

@@ -21,6 +21,12 @@ def _back_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options of `restore` that go back in time, in the order of the help."""
     for add in (
         click.option(
+            "--private",
+            is_flag=True,
+            help="With --at: create FILE as the data directory of a private member, for a URL with"
+            " `dir`.",
+        ),
+        click.option(
             "--address",
             metavar="HOST:PORT",
             help="With --at: create FILE as the data directory of a new cluster's first member,"
@@ -89,7 +95,7 @@ def _note_load_options(options: dict[str, Any]) -> None:
             say(f"dqlite-py: --{name} has no effect with --at", err=True)
 
 
-_FOR_BACK = ("database", "key", "address", "table", "sql", "no_verify", "style")
+_FOR_BACK = ("database", "key", "address", "private", "table", "sql", "no_verify", "style")
 
 
 @click.command(

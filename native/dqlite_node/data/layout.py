@@ -44,9 +44,9 @@ def claim_folder(settings: Settings, *, is_shared: bool, wants_subfolder: bool) 
     try:
         make_folder(directory, 0o700)
         is_nested = find_folder(directory) != directory
-        is_new = not (is_nested or directory.name == SUBFOLDER or _has_member(directory))
+        is_new = not (is_nested or directory.name == SUBFOLDER or has_member(directory))
         if is_nested or (is_new and (wants_subfolder or _has_other_files(settings))):
-            for path in _nest(directory):
+            for path in nest(directory):
                 if is_shared and not os.geteuid():  # the member runs as the directory's owner
                     with suppress(OSError):
                         os.lchown(path, directory.stat().st_uid, directory.stat().st_gid)
@@ -55,7 +55,7 @@ def claim_folder(settings: Settings, *, is_shared: bool, wants_subfolder: bool) 
     return member_folder(directory).resolve()
 
 
-def _nest(directory: Path) -> Iterator[Path]:
+def nest(directory: Path) -> Iterator[Path]:
     """Make the marker and the subfolder where they are missing, and yield each new path."""
     marker, subfolder = directory / LOCK_FILE, directory / SUBFOLDER
     # Of two new members, the one decides that first makes this name, as a folder or as its lock.
@@ -78,7 +78,7 @@ def _has_data(directory: Path) -> bool:
     return any(has_own_content(directory / name) for name in ("metadata1", "metadata2"))
 
 
-def _has_member(directory: Path) -> bool:
+def has_member(directory: Path) -> bool:
     """Whether a member has begun to use the directory itself, or a restore for one has."""
     flags = [directory / name for name in (LOCK_FILE, LIBDQLITE_LOCK, "restoring")]
     return (

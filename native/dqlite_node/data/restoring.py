@@ -8,11 +8,13 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dqlite_dbapi.util.durable import clear_flag, set_flag
+from dqlite_dbapi.util.layout import SUBFOLDER
 from dqlite_node.data.directory import prepare_directory
+from dqlite_node.data.layout import find_folder, has_member, nest
 from dqlite_node.data.ownership import check_not_foreign, own_files
 from dqlite_node.errors import ArchiveError, NodeStartError
 
@@ -22,22 +24,33 @@ _HINT = "wait for `dqlite-py restore`; if it was interrupted, run it again with 
 
 
 @contextmanager
-def restoring(directory: Path) -> Iterator[None]:
-    """Mark a directory as incomplete during the block, and empty it again if the block fails.
+def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
+    """Yield the folder for a new member, marked as incomplete; empty it again if the block fails.
 
-    ArchiveError unless the directory is missing or empty.
+    As at a first start, that is the subfolder if the directory has other files, or with
+    `wants_subfolder`. ArchiveError if the directory has a member's files.
     """
-    flag = directory / _FLAG
-    if any(not _OF_VOLUME.match(path.name) for path in directory.glob("*")):
-        raise ArchiveError(f"{directory} is not empty", hint=_HINT if flag.exists() else None)
-    prepare_directory(directory)
+    folder = find_folder(directory)
+    has_files = any(not _OF_VOLUME.match(path.name) for path in folder.glob("*"))
+    if has_files and (folder.name == SUBFOLDER or has_member(folder)):
+        remedy = "name a new directory, or stop that member and move this folder away"
+        hint = _HINT if (folder / _FLAG).exists() else remedy
+        raise ArchiveError(f"{folder} is not empty: it has a member's files", hint=hint)
+    prepare_directory(folder)
+    nests = folder.name != SUBFOLDER and (has_files or wants_subfolder)
+    made = list(nest(directory)) if nests else []
+    folder = find_folder(directory)
+    flag = folder / _FLAG
     try:
         set_flag(flag)
-        yield
+        yield folder
     except BaseException:
-        for path in set(own_files(directory)) - {flag}:
+        for path in set(own_files(folder)) - {flag}:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         clear_flag(flag)
+        with suppress(OSError):
+            for path in made:
+                path.rmdir() if path.is_dir() else path.unlink()
         raise
     clear_flag(flag)
 

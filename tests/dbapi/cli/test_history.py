@@ -135,6 +135,11 @@ def test_what_cannot_be_given(run, orders, tmp_path, words, text):
         (["-", "--at", "now"], "Missing argument 'FILE'"),
         (["backup.db", "--table", "orders"], "--table needs --at TIME"),
         (["new", "--at", "now", "--address", "a:1", "--table", "orders"], "all databases"),
+        (["new", "--at", "now", "--private", "--address", "a:1"], "cannot be combined"),
+        (["new", "--at", "now", "--address", ""], "is not an address"),
+        (["backup.db", "--at", "now", "--private"], "cannot be used"),
+        (["backup.db", "--private"], "--private needs --at TIME"),
+        ([".", "--at", "now"], "add --private or --address"),
     ],
 )
 def test_what_is_there_stays(run, orders, tmp_path, monkeypatch, words, text):
