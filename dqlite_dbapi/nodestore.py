@@ -156,9 +156,20 @@ def read_members(path: Path) -> tuple[ListedMember, ...]:
         return ()
     except (OSError, ValueError, TypeError, KeyError, InterfaceError, yaml.YAMLError) as error:
         raise InterfaceError(
-            f"{path} cannot be read as a node store: {error!r}",
+            f"{path} cannot be read as a node store: {yaml_problem(error)}",
             hint="it must be a YAML list of mappings with ID, Address and Role",
         ) from error
+
+
+def yaml_problem(error: Exception) -> str:
+    """Say in one line why a YAML file could not be read, or has the wrong content."""
+    if mark := getattr(error, "problem_mark", None):
+        return f"invalid YAML in line {mark.line + 1}"
+    if isinstance(error, KeyError):
+        return f"the key {error} is missing"
+    if isinstance(error, TypeError):
+        return "it is empty, or has another structure"
+    return str(error).partition("\n")[0]
 
 
 def write_members(path: Path, members: Sequence[ListedMember]) -> None:

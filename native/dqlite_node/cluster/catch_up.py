@@ -37,10 +37,10 @@ from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.ownership import check_not_foreign
+from dqlite_node.data.state_files import TOKENS_FILE
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
-TOKENS_FILE = "tokens.yaml"
 VALIDITY = 3600.0  #: seconds until a new token is written, so that a later copy is told from others
 KEPT = 8  #: tokens of which the cluster may have the last, if writes ended without an answer
 TIMEOUT = 2.0  #: seconds for the leader, and for each other answer

@@ -19,10 +19,10 @@ from dqlite_node.addresses import same
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.shared_settings import first_voters
 from dqlite_node.cluster.succession import Answers
+from dqlite_node.data.state_files import FIRST_VOTERS_FILE
 from dqlite_node.errors import NodeStartError
 from dqlite_node.settings import Settings
 
-FILE = "first-voters"  #: the founder's id and the number of voters, for as long as it waits
 MAX_JOIN_WAIT = 5.0  #: seconds for the other listed members, once the cluster has its voters
 WARN_AFTER = 10.0  #: seconds
 
@@ -34,7 +34,7 @@ class FoundingWait:
         """`settings`: as given, since a shorter list or `bootstrap=True` ends the wait sooner."""
         self._settings = settings
         self._members = members
-        self._path = Path(settings.data_dir, FILE)
+        self._path = Path(settings.data_dir, FIRST_VOTERS_FILE)
         self._voters = 0  # that it waits for
         self._give_up = math.inf  # on members that are not needed as voters (monotonic)
         self._since = 0.0

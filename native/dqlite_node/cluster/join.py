@@ -20,13 +20,13 @@ from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
-    INFO_FILE,
     Identity,
     has_data,
     is_joining,
     read_cluster,
     read_identity,
 )
+from dqlite_node.data.state_files import INFO_FILE
 from dqlite_node.errors import ClusterJoinError, NodeStartError
 from dqlite_node.settings import Settings
 

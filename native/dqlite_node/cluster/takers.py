@@ -16,8 +16,8 @@ import yaml
 
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_node.data.ownership import is_foreign
+from dqlite_node.data.state_files import TAKERS_FILE
 
-TAKERS_FILE = "parts.yaml"
 MAX_RECORDS = 200  #: those of members that are no longer listed go first
 
 

@@ -19,7 +19,7 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.ownership import is_foreign
-from dqlite_node.data.secured import USERS_FILE
+from dqlite_node.data.state_files import USERS_FILE
 from dqlite_node.gate.accounts import Accounts, UserTable
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings

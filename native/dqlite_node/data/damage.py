@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dqlite_node.data.directory import damage_hint
+from dqlite_node.data.state_files import BASE
 from dqlite_node.errors import NodeStartError
 
 SHORTAGE_HINT = (
@@ -26,7 +27,7 @@ def unreadable_hint(directory: Path | str) -> str:
 def damaged(path: Path, how: str) -> NodeStartError:
     """Return the error for a data directory, a file in it, or one in its folder `base`."""
     directory = path.parent if path.is_file() else path
-    directory = directory.parent if directory.name == "base" else directory
+    directory = directory.parent if directory.name == BASE else directory
     return NodeStartError(f"{path} is damaged: {how}", hint=damage_hint(directory))
 
 

@@ -25,13 +25,10 @@ from dqlite_node.data.log import (
     read_segment,
     write_segment,
 )
-from dqlite_node.data.log_reader import HISTORY
 from dqlite_node.data.log_repair import repair_log
 from dqlite_node.data.ownership import check_not_foreign, is_foreign, remove_own
+from dqlite_node.data.state_files import BASE, HISTORY, METADATA_FILES, NEXT, OLD_DATA_FILE
 from dqlite_node.errors import NodeStartError
-
-_NEXT = "next"
-_OLD_IS_THERE = "old-data"  #: a file in `next` until the old data is gone
 
 
 def exchange(
@@ -58,12 +55,12 @@ def exchange(
         return False
     for path in open_segments(copy):  # nothing tells which entries these have
         path.unlink()
-    (copy / _OLD_IS_THERE).touch()
+    (copy / OLD_DATA_FILE).touch()
     sync_tree(copy)
-    check_not_foreign(directory / _NEXT)
+    check_not_foreign(directory / NEXT)
     if keeps_old:
         link_aside(directory)
-    copy.rename(directory / _NEXT)
+    copy.rename(directory / NEXT)
     finish_exchange(directory)
     return True
 
@@ -122,25 +119,25 @@ def _term(directory: Path, index: int) -> int:
 
 def is_unfinished(directory: Path) -> bool:
     """Whether an exchange was interrupted."""
-    return (directory / _NEXT).exists() and not is_foreign(directory / _NEXT)
+    return (directory / NEXT).exists() and not is_foreign(directory / NEXT)
 
 
 def finish_exchange(directory: Path) -> None:
     """Do what is left of an exchange, if there was one."""
     if not is_unfinished(directory):
         return
-    new = directory / _NEXT
-    if (new / _OLD_IS_THERE).exists():
+    new = directory / NEXT
+    if (new / OLD_DATA_FILE).exists():
         sync(directory)  # for the name `next`, also if the member was killed after the renaming
         segments = closed_segments(new)
         terms = [entry.term for segment in segments[-1:] for entry in read_segment(segment)]
         _raise_term(directory, max([Base(new).mark.term, *terms]))
-        for name in ("base", HISTORY):
+        for name in (BASE, HISTORY):
             remove_own(directory / name)
         for path in log_files(directory):
             path.unlink()
         sync(directory)
-        clear_flag(new / _OLD_IS_THERE)
+        clear_flag(new / OLD_DATA_FILE)
     for path in new.iterdir():
         if path.is_dir():  # a member that runs on after an error has begun another one
             shutil.rmtree(directory / path.name, ignore_errors=True)
@@ -152,7 +149,7 @@ def finish_exchange(directory: Path) -> None:
 
 def _raise_term(directory: Path, term: int) -> None:
     """Let the member be in `term` at least. It cannot have voted there if that is new to it."""
-    paths = [directory / "metadata1", directory / "metadata2"]
+    paths = [directory / name for name in METADATA_FILES]
     known = [
         METADATA.unpack(path.read_bytes())
         for path in paths

@@ -24,8 +24,7 @@ from dqlite_node.data.directory import (
     remove_data,
     write_identity,
 )
-
-_UNFINISHED = "founding"  #: a file that is there while the others are of no use
+from dqlite_node.data.state_files import FOUNDING_FILE, METADATA_FILES
 
 
 def found(identity: Identity, directory: Path) -> None:
@@ -35,7 +34,7 @@ def found(identity: Identity, directory: Path) -> None:
     """
     if has_log(directory):  # of an earlier member whose metadata is gone
         put_aside(directory)
-    set_flag(directory / _UNFINISHED)
+    set_flag(directory / FOUNDING_FILE)
     remove_data(directory)
     with closing(Handle(BOOTSTRAP_ID, identity.address, str(directory))) as handle:
         handle.bind("@")  # where nobody else can connect
@@ -45,16 +44,16 @@ def found(identity: Identity, directory: Path) -> None:
         handle.recover(identity.id, identity.address)
     write_identity(directory, identity)
     end_join(directory)
-    clear_flag(directory / _UNFINISHED)
+    clear_flag(directory / FOUNDING_FILE)
 
 
 def undo_founding(directory: Path) -> None:
     """Remove what an interrupted founding has left, that of `found` or of libdqlite itself."""
-    if (directory / _UNFINISHED).exists():
+    if (directory / FOUNDING_FILE).exists():
         if is_joining(directory):  # otherwise `found` has failed after its last write
             remove_data(directory)
-        clear_flag(directory / _UNFINISHED)
-    elif data_files(directory) == [directory / "metadata1"]:
+        clear_flag(directory / FOUNDING_FILE)
+    elif data_files(directory) == [directory / METADATA_FILES[0]]:
         # libdqlite writes the first term, and then the first entry. With only the term it would
         # neither found the cluster again, nor ever have one.
         identity = read_identity(directory)

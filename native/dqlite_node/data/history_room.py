@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dqlite_node.data.directory import MIB, disk_space
+from dqlite_node.data.state_files import BASE
 
 MAX_BYTES = 2**30  #: bytes, by default; less on a small disk
 TIMES = 10  #: large transactions may add so many times the size of the databases to the default
@@ -104,6 +105,6 @@ class Room:
 
     def _size(self, kept: Sequence[Kept]) -> int:
         """Return the size of the databases; or what a step has replaced, if they have shrunk."""
-        files = (each for each in (self._directory / "base").glob("*") if each.name.isdecimal())
+        files = (each for each in (self._directory / BASE).glob("*") if each.name.isdecimal())
         steps = (each.size for each in kept if each.kind == BEFORE)
         return max([sum(each.stat().st_size for each in files), *steps])

@@ -10,8 +10,16 @@ from pathlib import Path
 from dqlite_dbapi.util.durable import make_folder, sync
 from dqlite_dbapi.util.layout import LOCK_FILE, SUBFOLDER, member_folder
 from dqlite_dbapi.wire.log import Segments
-from dqlite_node.data.directory import INFO_FILE, LIBDQLITE_LOCK, MEMBERS_FILE, unusable
+from dqlite_node.data.directory import unusable
 from dqlite_node.data.ownership import has_own_content, is_own
+from dqlite_node.data.state_files import (
+    BASE,
+    INFO_FILE,
+    LIBDQLITE_LOCK,
+    MEMBERS_FILE,
+    METADATA_FILES,
+    RESTORING_FILE,
+)
 from dqlite_node.errors import NodeStartError
 from dqlite_node.settings import Settings
 
@@ -75,17 +83,17 @@ def _has_data(directory: Path) -> bool:
     with suppress(PermissionError):  # only the subfolder may be open to this user
         if Segments.of(os.listdir(directory)).closed:
             return True
-    return any(has_own_content(directory / name) for name in ("metadata1", "metadata2"))
+    return any(has_own_content(directory / name) for name in METADATA_FILES)
 
 
 def has_member(directory: Path) -> bool:
     """Whether a member has begun to use the directory itself, or a restore for one has."""
-    flags = [directory / name for name in (LOCK_FILE, LIBDQLITE_LOCK, "restoring")]
+    flags = [directory / name for name in (LOCK_FILE, LIBDQLITE_LOCK, RESTORING_FILE)]
     return (
         any(path.is_file() and is_own(path) for path in flags)
         or has_own_content(directory / INFO_FILE)
         or _has_data(directory)
-        or (directory / "base" / "0.sums").exists()
+        or (directory / BASE / "0.sums").exists()
     )
 
 

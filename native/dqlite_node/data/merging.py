@@ -16,11 +16,11 @@ from dqlite_dbapi.wire import log
 from dqlite_node.data.base import Base
 from dqlite_node.data.damage import read_whole
 from dqlite_node.data.log import Segment, closed_segments, intact
+from dqlite_node.data.state_files import MERGED
 from dqlite_node.errors import NodeStartError
 
 SMALL = 1 << 18  #: bytes of a segment
 MAX_SMALL = 16  #: segments that are left as they are
-_MERGED = "merged-"
 _VERSION_SIZE = 8  #: bytes before the first batch of a segment
 
 
@@ -56,16 +56,16 @@ def _merge(directory: Path, group: Sequence[Segment]) -> None:
     content = head + b"".join(each[_VERSION_SIZE:] for each in rest)
     first, last = group[0].first, group[-1].last
     if intact(content) == (len(content), last - first + 1):  # damage stays where it is
-        write_file(directory / f"{_MERGED}{log.Segment.name_of(first, last)}", content)
+        write_file(directory / f"{MERGED}{log.Segment.name_of(first, last)}", content)
 
 
 def _replace_parts(directory: Path) -> None:
-    names = [each[len(_MERGED) :] for each in os.listdir(directory) if each.startswith(_MERGED)]
+    names = [each[len(MERGED) :] for each in os.listdir(directory) if each.startswith(MERGED)]
     segments = closed_segments(directory) if names else []
     for first, last, name in log.Segments.of(names).closed:
         for segment in segments:
             if first <= segment.first and segment.last <= last:
                 segment.path.unlink()
         sync(directory)
-        (directory / f"{_MERGED}{name}").rename(directory / name)
+        (directory / f"{MERGED}{name}").rename(directory / name)
         sync(directory)

@@ -14,41 +14,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from dqlite_dbapi.util.layout import LOCK_FILE, SUBFOLDER
+from dqlite_dbapi.util.layout import SUBFOLDER
+from dqlite_node.data.state_files import ANY_NAME, SNAPSHOT, TEMPORARY, look_up
 from dqlite_node.errors import NodeStartError
 
-SNAPSHOT = re.compile(r"snapshot-\d+-\d+-\d+(\.meta)?")
-_CLOSED = r"\d{16}-\d{16}"
-CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|open-\d+)")
-_BY_NAME = re.compile(
-    rf"((tmp-|merged-)?({_CLOSED}|{SNAPSHOT.pattern})|{CORRUPT.pattern}|first-voters)(\.new)?"
-    r"|dqlite-lock|member\.(files|secured|state-[-0-9a-f]+)"
-    r"|\.\w+\.yaml\.[0-9a-f]{16}|\.probe(_fallocate)?|\.member-tmp\w{8}"
-)
-#: Names of files, and what the first bytes of the member's have somewhere. Any may be empty.
-_BY_CONTENT = {
-    r"open-\d+|metadata[12]": rb"\A.\0{7}",
-    r"snapshot-\d+-\d+-\d+": rb"\A[\1\2]\0{7}",  # if it has lost its .meta file
-    r"join|founding|moving|restoring|old-data": rb"\A\Z",
-    r"(info|cluster)\.yaml": rb"Role: \d|ID: \d+\s+Address|\A\[\]",
-    r"(origin|replaced)\.yaml": rb"member: \d|addresses:",
-    r"parts\.yaml": rb"\d{12}: \d|\A(\d+: \d+\n)+\Z|\A\{\}",
-    r"tokens\.yaml": rb"\A- '?(\d+-)?[0-9a-f]{8}|\d-[0-9a-f]{32}",
-    r"users\.json(\.new)?": rb'\A\[\d+, "[^"]*", \[',
-    re.escape(LOCK_FILE): rb"\A.{16}\Z",
-}
-_IN_HISTORY = re.compile(rf"{_CLOSED}\..+|(all)?\.(clock|limit)|\.(before|landmarks|log)")
-_OWN_FOLDERS = ("base", "base.new", "older-copy")
-#: Folders whose files are told apart one by one.
-_SHARED_FOLDERS = {"history": _IN_HISTORY, "copy": None, "next": None}
-#: A member cannot run beside a file of the user's that has one of these names.
-_RESERVED = re.compile(r"open-\d+|join|founding|moving|restoring|next|tokens\.yaml")
 _SAMPLE = 4096  #: bytes
 
 
 def temporary_file(directory: Path) -> IO[bytes]:
     """Open a file without a name. On some file systems it has one at first, which a kill leaves."""
-    return tempfile.TemporaryFile(prefix=".member-tmp", dir=directory)
+    return tempfile.TemporaryFile(prefix=TEMPORARY, dir=directory)
 
 
 def is_own(path: Path) -> bool:
@@ -57,10 +32,10 @@ def is_own(path: Path) -> bool:
         return own_parts(path) == [path]
     if SNAPSHOT.fullmatch(path.name) and os.path.exists(f"{path}.meta"):
         return True
-    for name, signature in _BY_CONTENT.items():
-        if re.fullmatch(name, path.name):
-            return _has_signature(path, signature)
-    return bool(_BY_NAME.fullmatch(path.name))
+    kind = look_up(path.name)
+    if kind is None or kind.is_folder:
+        return False
+    return kind.signature is None or _has_signature(path, kind.signature)
 
 
 def has_own_content(path: Path) -> bool:
@@ -82,10 +57,13 @@ def own_parts(path: Path) -> list[Path]:
     """Return `[path]` if all of it is the member's; else those files in it that are."""
     if not path.is_dir():
         return [path] if path.exists() and is_own(path) else []
-    if path.name not in _SHARED_FOLDERS:
-        return [path] if path.name in _OWN_FOLDERS else []
-    names, content = _SHARED_FOLDERS[path.name], list(path.iterdir())
-    own = [each for each in content if (names.fullmatch(each.name) if names else is_own(each))]
+    kind = look_up(path.name)
+    if kind is None or not kind.is_folder:
+        return []
+    if kind.contents == ANY_NAME:
+        return [path]
+    names, content = kind.contents, list(path.iterdir())
+    own = [each for each in content if (re.fullmatch(names, each.name) if names else is_own(each))]
     return [path] if own == content else own
 
 
@@ -131,5 +109,6 @@ def check_not_foreign(path: Path) -> None:
 
 def check_reserved_names(directory: Path) -> None:
     """Raise NodeStartError for a file of the user's that a start would take for the member's."""
-    for name in filter(_RESERVED.fullmatch, os.listdir(directory)):
-        check_not_foreign(directory / name)
+    for name in os.listdir(directory):
+        if (kind := look_up(name)) and kind.is_reserved:
+            check_not_foreign(directory / name)

@@ -29,7 +29,6 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.clock import Tick
 from dqlite_node.data.comparison import Damage, StoredDatabase
 from dqlite_node.data.directory import (
-    LIBDQLITE_LOCK,
     DirectoryLock,
     Identity,
     data_files,
@@ -63,6 +62,7 @@ from dqlite_node.data.ownership import check_reserved_names, move_files, own_fil
 from dqlite_node.data.replacement import forget_replacement, read_replacement
 from dqlite_node.data.salvage import drop_damaged, restore_metadata
 from dqlite_node.data.snapshots import drop_newest_snapshot
+from dqlite_node.data.state_files import LIBDQLITE_LOCK
 from dqlite_node.errors import NodeError
 
 CONNECT_TIMEOUT = 1.0  #: seconds in which a running member accepts a connection

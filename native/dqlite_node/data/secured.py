@@ -10,11 +10,9 @@ from pathlib import Path
 from dqlite_dbapi.util.durable import set_flag
 from dqlite_dbapi.util.escaping import shell_words
 from dqlite_node.data.ownership import has_own_content
+from dqlite_node.data.state_files import SECURED_FILE, USERS_FILE
 from dqlite_node.errors import NodeStartError
 from dqlite_node.pinning import with_real_path
-
-SECURED_FILE = "member.secured"
-USERS_FILE = "users.json"  #: only members with a secret write it; 0.2.0 leaves no other sign
 
 
 def mark_secured(directory: Path) -> None:
@@ -43,5 +41,6 @@ def check_not_secured(directory: Path, address: str) -> None:
 
 
 def _signs(directory: Path) -> list[Path]:
+    # Only members with a secret write USERS_FILE; 0.2.0 leaves no other sign.
     flag, users = directory / SECURED_FILE, directory / USERS_FILE
     return [*filter(Path.exists, [flag]), *filter(has_own_content, [users])]

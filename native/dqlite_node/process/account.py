@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from dqlite_node.data.directory import INFO_FILE
 from dqlite_node.data.recovery import keep_owner
+from dqlite_node.data.state_files import INFO_FILE
 from dqlite_node.settings import Settings
 
 

@@ -11,9 +11,9 @@ from pathlib import Path
 from dqlite_dbapi.util.durable import clear_flag
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.addresses import PRIVATE, bind_problem, numeric_address
-from dqlite_node.cluster import founding_wait
 from dqlite_node.data.directory import Identity, has_data, read_identity, write_identity
 from dqlite_node.data.moving import is_alone, is_moving, move
+from dqlite_node.data.state_files import FIRST_VOTERS_FILE
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.settings import Settings
 
@@ -89,7 +89,7 @@ def _move(settings: Settings, identity: Identity) -> None:
     )
     is_kept = settings.node_id == identity.id or (turns_private and not settings.archive)
     new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
-    clear_flag(Path(settings.data_dir, founding_wait.FILE))  # it waited under its old address
+    clear_flag(Path(settings.data_dir, FIRST_VOTERS_FILE))  # it waited under its old address
     move(settings, replace(new, address=settings.address))
     if turns_private:
         _log.warning(

@@ -13,6 +13,7 @@ from dqlite_node import LocalCluster, NodeNotRunningError
 from dqlite_node.cluster import catch_up
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.directory import put_aside
+from dqlite_node.data.state_files import TOKENS_FILE
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.killed import killed_at
@@ -31,7 +32,7 @@ CatchUp.keep_token = lambda *_: None
 
 def tokens(directory):
     with suppress(FileNotFoundError):
-        return (directory / catch_up.TOKENS_FILE).read_text().splitlines()
+        return (directory / TOKENS_FILE).read_text().splitlines()
     return []
 
 
@@ -76,7 +77,7 @@ def test_an_older_copy_of_the_directory_joins_as_a_new_member(hosts, eventually)
     eventually(lambda: tokens(one))  # the member refuses such a file unless it has made it
     three.apps[1].close()
     shutil.copytree(one, one.with_name("last night"))
-    with (one / catch_up.TOKENS_FILE).open("a") as file:
+    with (one / TOKENS_FILE).open("a") as file:
         file.write("- 50-token\n")  # it has run for days
     three.start([1])
     write(three.apps[0], "new")
@@ -242,7 +243,7 @@ def test_a_removed_member_that_starts_without_a_leader_joins_once_there_is_one(
     first.start()
     second = make_node(two.addresses[1], two.directories[1], None, cluster=two.addresses, restart=0)
     second.start()
-    eventually((second.data_dir / catch_up.TOKENS_FILE).exists)
+    eventually((second.data_dir / TOKENS_FILE).exists)
     before = second.id
     with Client(first.address) as client:
         client.remove(before)
@@ -264,7 +265,7 @@ def test_a_removed_member_whose_first_token_was_not_stored_joins_anew(hosts, eve
         eventually(lambda directory=directory: len(tokens(directory)) == 1)
     before = apps[2].id
     apps[2].close()
-    path = three.directories[2] / catch_up.TOKENS_FILE
+    path = three.directories[2] / TOKENS_FILE
     path.write_text(f"- {catch_up.NO_TOKEN}\n{path.read_text()}")
     with closing(connect(three.addresses, catch_up.MEMBERS_DATABASE, autocommit=True)) as own:
         own.execute("DELETE FROM token WHERE member = ?", [str(before)])

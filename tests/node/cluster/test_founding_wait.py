@@ -10,8 +10,8 @@ import pytest
 from dqlite_dbapi import Client, NoLeader, Role, connect
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node import ClusterJoinError, Node
-from dqlite_node.cluster.founding_wait import FILE
 from dqlite_node.cluster.join import waiting_mark
+from dqlite_node.data.state_files import FIRST_VOTERS_FILE
 from dqlite_node.process.waiting_room import WaitingRoom
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
@@ -104,7 +104,7 @@ def test_a_ready_application_knows_all_members(hosts, size, voters):
     apps = many.start(adjust_interval=10, **AWAITS_ALL)
     assert [len(app.members) for app in apps] == [size] * size
     assert many.roles().count(Role.VOTER) == voters
-    assert not any((directory / FILE).exists() for directory in many.directories)
+    assert not any((directory / FIRST_VOTERS_FILE).exists() for directory in many.directories)
 
 
 @pytest.mark.release

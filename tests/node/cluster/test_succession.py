@@ -16,8 +16,9 @@ from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_node import NodeStartError
 from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.cli import doctor
-from dqlite_node.data.lineage import ORIGIN_FILE, REPLACED_FILE, read_origin
+from dqlite_node.data.lineage import read_origin
 from dqlite_node.data.recovery import Recovery
+from dqlite_node.data.state_files import ORIGIN_FILE, REPLACED_FILE
 from tests.support.crashes import crashes
 from tests.support.hosts import Hosts, read, write
 from tests.support.leaders import wait_until_level

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dqlite_node.cluster.takers import MAX_RECORDS, TAKERS_FILE, Takers
+from dqlite_node.cluster.takers import MAX_RECORDS, Takers
+from dqlite_node.data.state_files import TAKERS_FILE
 
 
 def test_an_old_record_does_not_undo_a_change(tmp_path):
