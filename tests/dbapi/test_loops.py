@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -12,9 +13,14 @@ from dqlite_dbapi.aio import connect
 from dqlite_dbapi.network import async_io
 from dqlite_dbapi.protocol.effects import Sleep
 from dqlite_dbapi.protocol.successor import SuccessorSearch
+from dqlite_node import LocalCluster
 from tests.support.twins import Watchless
 
 pytestmark = pytest.mark.slow
+MANY_ROWS = (
+    "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 3000)"
+    " SELECT i, zeroblob(2000) FROM n"
+)
 
 
 def test_each_statement_runs_once_in_the_next_loop(single, database):
@@ -34,36 +40,89 @@ def test_each_statement_runs_once_in_the_next_loop(single, database):
     asyncio.run(connection.close())
 
 
-def test_a_transaction_ends_with_its_loop(single, database):
-    async def begin():
-        connection = await connect(single.addresses, database)
-        await connection.execute("CREATE TABLE t (a)")
-        return connection
+async def begin_with_a_row(cluster, database):
+    connection = await connect(cluster.addresses, database, **cluster.client_options)
+    await connection.execute("CREATE TABLE t (a)")
+    await connection.execute("INSERT INTO t VALUES (1)")
+    return connection
 
-    async def go_on(connection):
-        with pytest.raises(ConnectionLost):
-            await connection.execute("INSERT INTO t VALUES (1)")
-        await connection.rollback()
-        await connection.execute("CREATE TABLE t (a)")
+
+async def count(connection, **options):
+    return (await (await connection.execute("SELECT count(*) FROM t", **options)).fetchone())[0]
+
+
+@pytest.fixture(scope="module")
+def secured():
+    with LocalCluster(1, secret="hush" * 8) as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=["closed", "stopped", "running"])
+def in_other_loop(request, loop_thread):
+    """Runs a coroutine in a loop, which is in that state afterwards."""
+    with closing(asyncio.new_event_loop()) as loop:
+        ways = {"closed": asyncio.run, "stopped": loop.run_until_complete}
+        yield ways.get(request.param, loop_thread.run)
+
+
+def test_a_transaction_goes_from_loop_to_loop(secured, database, in_other_loop):
+    connection = in_other_loop(begin_with_a_row(secured, database))
+    for rows in range(2, 30):
+        asyncio.run(connection.execute("INSERT INTO t VALUES (zeroblob(100))"))
+        assert in_other_loop(count(connection)) == rows
+    asyncio.run(connection.commit())
+    for run in in_other_loop, asyncio.run:
+        assert run(count(connection, consistency="session")) == 29
+    in_other_loop(connection.close())
+
+
+@pytest.mark.parametrize("moves", [True, False])
+def test_a_blocked_loop_keeps_no_transaction_that_is_closed(secured, database, moves):
+    async def close_and_write(connection):
+        if moves:
+            await count(connection)
         await connection.close()
+        connection = await begin_with_a_row(secured, database)
+        rows = await count(connection)
+        await connection.close()
+        return rows
 
-    asyncio.run(go_on(asyncio.run(begin())))
+    async def block():
+        connection = await begin_with_a_row(secured, database)
+        with ThreadPoolExecutor() as threads:
+            return threads.submit(asyncio.run, close_and_write(connection)).result()
+
+    assert asyncio.run(block()) == 1
 
 
-def test_two_loops_at_the_same_time(single, database):
-    async def begin():
-        return await connect(single.addresses, database)
+def test_rows_are_fetched_in_the_next_loop(secured, database):
+    connection = asyncio.run(begin_with_a_row(secured, database))
+    cursor = asyncio.run(connection.execute(MANY_ROWS))
+    assert [row[0] for row in asyncio.run(cursor.fetchall())] == list(range(1, 3001))
+    asyncio.run(connection.close())
 
-    other = asyncio.new_event_loop()
-    thread = threading.Thread(target=other.run_forever)
-    thread.start()
-    connection = asyncio.run_coroutine_threadsafe(begin(), other).result(10)
-    with pytest.raises(InterfaceError):
-        asyncio.run(connection.execute("SELECT 1"))
-    asyncio.run_coroutine_threadsafe(connection.close(), other).result(10)
-    other.call_soon_threadsafe(other.stop)
-    thread.join()
-    other.close()
+
+def test_two_loops_at_the_same_time(single, database, loop_thread):
+    connection = loop_thread.run(begin_with_a_row(single, database))
+    cursor = loop_thread.run(connection.execute(MANY_ROWS))
+    with pytest.raises(InterfaceError, match="while the event loop"):
+        asyncio.run(count(connection))
+    assert len(loop_thread.run(cursor.fetchall())) == 3000
+    assert asyncio.run(count(connection)) == 1
+    asyncio.run(connection.close())
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_transaction_that_cannot_go_along_names_the_loops(single, database, step):
+    with closing(Watchless()) as watchless, closing(asyncio.new_event_loop()) as plain:
+        first, second = [watchless.run_until_complete, plain.run_until_complete][::step]
+        connection = first(begin_with_a_row(single, database))
+        with pytest.raises(ConnectionLost, match="event loop Watchless"):
+            second(count(connection))
+        first(asyncio.sleep(0))
+        second(connection.rollback())
+        second(connection.execute("CREATE TABLE t (a)"))
+        second(connection.close())
 
 
 def test_a_look_for_another_leader_ends_with_the_answer(single, database, monkeypatch):
