@@ -64,19 +64,28 @@ def dqlite_node(dqlite_session_node: LocalCluster) -> Iterator[Node]:
 
 
 @pytest.fixture
-def dqlite_url(dqlite_cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> str:
+def dqlite_url(
+    dqlite_cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[str]:
     """URL of a new, empty database, for the driver's `connect` and for SQLAlchemy.
 
-    It has the files of the members' secret or certificate, if they have one.
+    It has the files of the members' secret or certificate, if they have one. The database is
+    dropped after the test, and connections that the test has left open are disconnected.
     """
     import uuid
+
+    from dqlite_dbapi import Client
 
     options = dqlite_cluster.client_options
     if "secret" in options:  # pytest prints the URL when a test fails
         path = options["secret_file"] = tmp_path_factory.getbasetemp() / "dqlite-secret"
         path.touch(0o600)
         path.write_text(options.pop("secret"))
-    return url_of(dqlite_cluster.addresses, f"test_{uuid.uuid4().hex}", **options)
+    database = f"test_{uuid.uuid4().hex}"
+    yield url_of(dqlite_cluster.addresses, database, **options)
+    dqlite_cluster.heal()
+    with Client(dqlite_cluster.addresses, **dqlite_cluster.client_options) as client:
+        client.drop_database(database, missing_ok=True, force=True)
 
 
 def url_of(addresses: Sequence[str], database: str, scheme: str = "dqlite", **options: Any) -> str:

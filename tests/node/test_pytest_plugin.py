@@ -12,6 +12,8 @@ pytestmark = pytest.mark.programs
 EVERY_FIXTURE = """
 import sqlalchemy as sa
 
+import dqlite_dbapi
+
 
 def test_a_node(dqlite_node):
     assert dqlite_node.is_running
@@ -37,6 +39,18 @@ def test_async_engine(dqlite_async_engine):
             return await connection.scalar(sa.text("SELECT count(*) FROM sqlite_master"))
 
     assert asyncio.run(ask()) == 0
+
+
+def test_a_writer_is_left_open(dqlite_url):
+    global left
+    left = dqlite_dbapi.connect(dqlite_url)
+    left.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES (1)")
+
+
+def test_its_database_is_dropped(dqlite_cluster):
+    left.close()
+    with dqlite_dbapi.Client(dqlite_cluster.addresses) as client:
+        assert not client.drop_database(left.options.database, missing_ok=True)
 """
 OPTIONS = """
 import pytest
