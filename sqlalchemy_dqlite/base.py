@@ -40,7 +40,7 @@ from .pool_return import (
     complete_rollback,
     needs_rollback,
     note_ddl,
-    warn_of_lost_ddl,
+    roll_back,
 )
 from .reflection import InlineKeys, table_kinds
 from .schema_checks import check_defaults, check_foreign_keys, read_row
@@ -300,8 +300,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, with a warning if closing the connection loses DDL."""
-        warn_of_lost_ddl(driver_connection(dbapi_connection))
-        super().do_rollback(dbapi_connection)  # type: ignore[no-untyped-call]
+        roll_back(driver_connection(dbapi_connection), super().do_rollback)
 
     def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
         """Call a function of `dqlite_dbapi`, or its asyncio version, with a connection."""

@@ -30,7 +30,7 @@ class DqliteTypeCompiler(SQLiteTypeCompiler):
 
     def process(self, type_: Any, **kw: Any) -> str:
         """Compile a type, and warn if its variant for SQLite is not used."""
-        warn_of_variant(self.dialect, type_)
+        warn_of_variant(self.dialect, type_, kw.get("type_expression"))
         return super().process(type_, **kw)
 
     def visit_UUID(self, type_: Any, **kw: Any) -> str:

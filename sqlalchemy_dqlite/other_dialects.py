@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import Column, Sequence, Table
+from sqlalchemy import JSON, Column, Float, Integer, LargeBinary, Sequence, String, Table
 from sqlalchemy.engine import Dialect
 
 from . import internals
@@ -22,6 +22,7 @@ _REMEDIES = {
 }
 #: How MySQL stores a table. Libraries set these in models that their users cannot change.
 _STORAGE = ("engine", "charset", "default_charset", "row_format")
+_TYPE_SETTINGS = ("collation", "none_as_null", "asdecimal", "enum_class", "create_constraint")
 _GENERAL_REMEDY = "SQLite has no such option. Remove it, unless another database needs it"
 
 
@@ -29,14 +30,15 @@ def warn_of_options(dialect: Dialect, item: Any, *, in_revision: bool = False) -
     """Warn of other dialects' keywords on a table, column, index or constraint.
 
     A keyword that changes the rules gets a warning for each object, any other one for each engine.
-    Options of MySQL's storage get one only `in_revision`.
+    MySQL's storage gets one only `in_revision`. Code for SQLite gets only the first kind.
     """
     given = {key: value for key, value in item.dialect_kwargs.items() if _is_set(value)}
     for key in given:
         prefix, _, option = key.partition("_")
         if prefix in _OWN or any(f"{own}_{option}" in dict(item.dialect_kwargs) for own in _OWN):
             continue
-        if option in _STORAGE and not in_revision:
+        is_expected = dialect.name == "sqlite" and option not in _REMEDIES
+        if is_expected or (option in _STORAGE and not in_revision):
             continue
         message = f"{key} of {_label(item)} has no effect: {_REMEDIES.get(option, _GENERAL_REMEDY)}"
         warn_once(dialect, message, key=None if option in _REMEDIES else key)
@@ -55,16 +57,25 @@ def warn_of_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) 
         )
 
 
-def warn_of_variant(dialect: Dialect, kind: Any) -> None:
-    """Warn, once for each engine, of a variant for SQLite that the dialect passes over."""
+def warn_of_variant(dialect: Dialect, kind: Any, column: object = None) -> None:
+    """Warn of a variant for SQLite that the dialect passes over, if that makes a difference."""
     variants = internals.variants_of(kind)
-    if "sqlite" in variants and dialect.name not in variants:
-        warn_once(
-            dialect,
-            f'with_variant({variants["sqlite"]!r}, "sqlite") has no effect with dqlite://. Use'
-            ' sqlite+dqlite:// for code that was written for SQLite, or add "dqlite" to the names',
-            key="with_variant",
-        )
+    if dialect.name in variants or "sqlite" not in variants or _is_alike(kind, variants["sqlite"]):
+        return
+    call = f'with_variant({variants["sqlite"]!r}, "sqlite")'
+    place = f" of column {column}" if isinstance(column, Column) else ""
+    message = (
+        f"{call}{place} has no effect with dqlite://. Use sqlite+dqlite:// for code that was"
+        ' written for SQLite, or add "dqlite" to the names'
+    )
+    warn_once(dialect, message, key=call + place, covers=call)
+
+
+def _is_alike(*kinds: Any) -> bool:
+    """Whether SQLite stores and compares values of these types alike: it ignores their sizes."""
+    settings = {tuple(getattr(kind, name, None) for name in _TYPE_SETTINGS) for kind in kinds}
+    bases = (Integer, Float, String, JSON, LargeBinary)
+    return len(settings) == 1 and any(all(isinstance(k, base) for k in kinds) for base in bases)
 
 
 def _is_set(value: Any) -> bool:

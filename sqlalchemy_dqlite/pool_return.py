@@ -6,6 +6,7 @@ It would hold the write lock against all machines, and its next user would commi
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
@@ -16,6 +17,7 @@ from dqlite_dbapi import Error
 from dqlite_dbapi.util.escaping import get_logger
 
 from . import internals
+from .schema_checks import read_row
 
 if TYPE_CHECKING:
     from sqlalchemy.pool import ConnectionPoolEntry, PoolResetState
@@ -69,16 +71,26 @@ def note_ddl(connection: engine.Connection, sql: str) -> None:
             _last_ddl[driver] = " ".join(ddl[1].split()), driver.executor.transaction.serial
 
 
-def warn_of_lost_ddl(driver: Any) -> None:
-    """Warn before a rollback that undoes DDL, unless the program has called `rollback()`."""
+def roll_back(driver: Any, do_rollback: Callable[[Any], None]) -> None:
+    """Roll back. Warn if that undoes DDL, unless the program has called `rollback()`."""
     sql, serial = _last_ddl.pop(driver, ("", 0))
-    if sql and serial == driver.executor.transaction.serial and not internals.is_in_rollback():
+    warns = sql and serial == driver.executor.transaction.serial and not internals.is_in_rollback()
+    # The text of a statement does not tell whether its table is temporary.
+    version = _schema_version(driver) if warns and driver.executor.has_own_schema else None
+    do_rollback(driver)
+    if warns and (version is None or version != _schema_version(driver)):
         get_logger(_LOGGER).warning(
             "a connection was closed without a commit, so its DDL is rolled back (%s); call"
             " commit() or use engine.begin(), or add autocommit=-1 to the URL to store DDL at"
             " once, as sqlite3 does",
             sql,
         )
+
+
+def _schema_version(driver: Any) -> object:
+    with suppress(Error):
+        return read_row(driver, "PRAGMA schema_version")
+    return None
 
 
 def complete_rollback(driver: Any, _entry: ConnectionPoolEntry, state: PoolResetState) -> None:

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Session)
+A = TypeVar("A", bound="AsyncSession")
 OnRetry = Callable[[DBAPIError, int], object]
 
 
@@ -119,8 +120,8 @@ def run_transaction(
 ) -> Awaitable[T]: ...
 @overload
 def run_transaction(
-    target: async_sessionmaker[Any] | async_scoped_session[Any],
-    function: Callable[[AsyncSession], Awaitable[T]],
+    target: async_sessionmaker[A] | async_scoped_session[A],
+    function: Callable[[A], Awaitable[T]],
     **options: Unpack[RetryOptions],
 ) -> Awaitable[T]: ...
 def run_transaction(

@@ -13,11 +13,19 @@ _given: MutableMapping[Dialect, set[str]] = WeakKeyDictionary()
 
 
 def warn_once(
-    dialect: Dialect, message: str, *, topic: str = "schema", key: str | None = None
+    dialect: Dialect,
+    message: str,
+    *,
+    topic: str = "schema",
+    key: str | None = None,
+    covers: str = "",
 ) -> None:
-    """Log a warning to `sqlalchemy_dqlite.TOPIC`, once for each engine and `key` or message."""
+    """Log a warning to `sqlalchemy_dqlite.TOPIC`, once for each engine and `key` or message.
+
+    `covers`: the key of another warning, which this one makes needless.
+    """
     given = _given.setdefault(dialect, set())
     if (key or message) not in given:
-        given.add(key or message)
+        given.update((key or message, covers))
         # Not made at import: the `fileConfig` of Alembic's env.py disables the loggers that exist.
         get_logger(f"sqlalchemy_dqlite.{topic}").warning("%s", message)

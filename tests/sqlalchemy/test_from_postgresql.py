@@ -135,11 +135,12 @@ def test_keywords_of_other_dialects_are_warned_of_once(op, caplog):
         op.create_index(f"{name}_part", name, ["a"], unique=True, postgresql_where=where)
         op.create_index(f"{name}_hash", name, ["a"], postgresql_using="hash", postgresql_include=[])
         op.create_index(f"{name}_both", name, ["a"], postgresql_where=where, sqlite_where=where)
+    is_for_sqlite = op.get_bind().dialect.name == "sqlite"  # hears only of changed rules
     assert [message.partition(" has no effect: ")[0] for message in caplog.messages] == [
-        "mysql_engine of table t",
+        *([] if is_for_sqlite else ["mysql_engine of table t"]),
         "postgresql_nulls_not_distinct of UniqueConstraint (a)",
         "postgresql_where of Index t_part",
-        "postgresql_using of Index t_hash",
+        *([] if is_for_sqlite else ["postgresql_using of Index t_hash"]),
         "postgresql_where of Index u_part",
     ]
     assert "dqlite_where" in caplog.messages[-1]

@@ -209,3 +209,12 @@ def test_legacy_transaction_control_is_not_taken_for_autocommit(make_engine, oth
         connection.rollback()
     assert sa.inspect(engine).has_table("stored_at_once")
     assert_nothing_is_left(engine, other)
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+aiodqlite"])
+@pytest.mark.parametrize(("first", "count"), [("SELECT 1", 0), ("CREATE TABLE t (a)", 1)])
+def test_ddl_for_temporary_tables_gives_no_warning(db, own_log, first, count):
+    with db.connect() as connection:
+        for sql in first, "CREATE TEMP TABLE s (a)", "CREATE INDEX i ON s (a)", "DROP TABLE s":
+            connection.exec_driver_sql(sql)
+    assert len(own_log.messages) == count

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.dialects import postgresql, sqlite
 
 from sqlalchemy_dqlite import run_transaction
 
@@ -23,13 +24,34 @@ LEVEL = {"isolation_level": "SERIALIZABLE"}
 )
 def test_a_variant_for_sqlite_that_is_passed_over(db, use, names, count, caplog):
     with db.begin() as connection:
-        for length in (5, 6):
-            kind = sa.String().with_variant(sa.String(length, collation="NOCASE"), *names)
+        for number in range(2):
+            kind = sa.String().with_variant(sa.String(collation="NOCASE"), *names)
             if use == "create":
-                sa.Table(f"t{length}", sa.MetaData(), sa.Column("a", kind)).create(connection)
-            else:
-                connection.scalar(sa.select(sa.literal("a", kind)))
-    assert ["sqlite+dqlite://" in message for message in caplog.messages] == [True] * count
+                sa.Table(f"t{number}", sa.MetaData(), sa.Column("a", kind)).create(connection)
+            connection.scalar(sa.select(sa.literal("a", kind)))
+    places = ["t0.a", "t1.a"] if use == "create" else ["NOCASE"]
+    for place, message in zip(places * count, caplog.messages, strict=True):
+        assert place in message
+        assert "sqlite+dqlite://" in message
+
+
+@pytest.mark.parametrize(
+    ("kind", "variant", "count"),
+    [
+        (sa.BigInteger(), sa.Integer(), 0),
+        (sa.String(40), sa.Text(), 0),
+        (postgresql.JSONB(), sa.JSON(), 0),
+        (sa.Numeric(30, 10), sa.String(), 1),
+        (sa.DateTime(), sqlite.DATETIME(truncate_microseconds=True), 1),
+    ],
+)
+def test_only_a_variant_that_matters_is_reported(make_engine, kind, variant, count, caplog):
+    column = sa.Column("a", kind.with_variant(variant, "sqlite"), primary_key=True)
+    table = sa.Table("t", sa.MetaData(), column)
+    with make_engine().begin() as connection:
+        table.create(connection)
+        connection.execute(table.select()).all()
+    assert len(caplog.messages) == count
 
 
 @pytest.mark.parametrize(
