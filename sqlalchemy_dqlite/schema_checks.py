@@ -8,16 +8,13 @@ from typing import Any
 from sqlalchemy.engine import Dialect
 
 from dqlite_dbapi import DatabaseError
+from dqlite_dbapi.core.foreign_keys import HAS_FOREIGN_KEYS
 from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.ddl import Column, Definition, parse_column
 
 from .warn import warn_once
 
-_HAS_KEYS = (
-    "SELECT (SELECT foreign_keys FROM pragma_foreign_keys), EXISTS (SELECT 1 FROM sqlite_master"
-    " WHERE type = 'table' AND sql LIKE '%REFERENCES%'"
-    " AND EXISTS (SELECT 1 FROM pragma_foreign_key_list(name)))"
-)
+_HAS_KEYS = f"SELECT foreign_keys, {HAS_FOREIGN_KEYS} FROM pragma_foreign_keys"  # noqa: S608
 
 
 def check_foreign_keys(dialect: Dialect, driver: Any) -> bool:

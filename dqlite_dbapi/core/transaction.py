@@ -93,6 +93,12 @@ _ORGANIZES = frozenset(
     {Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO}
 )
 _LEAVE_BLOCK = "leave the outermost transaction() block, and run it again"
+#: For a statement that fails only since the transaction `is_unlike_sqlite3`.
+EARLY_BEGIN_HINT = (
+    "unlike in sqlite3, an earlier statement such as CREATE or ANALYZE has begun a transaction:"
+    " call commit() first, or add autocommit=-1 to the URL to begin transactions as sqlite3 does"
+)
+_BROKE = "the connection broke"
 _LOCKS = re.compile(rb"\s(immediate|exclusive)\b", re.IGNORECASE)
 
 
@@ -129,7 +135,7 @@ class Transaction:
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
         *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new", "is_concurrent"),
         *("aborted_by", "preamble", "repeatable", "outcome_deadline"),
-        *("may_be_terminated", "is_terminated"),
+        *("may_be_terminated", "is_terminated", "is_early", "was_early", "loss"),
     )
 
     def __init__(self) -> None:
@@ -158,10 +164,14 @@ class Transaction:
         #: session.
         self.lost_commit: Error | None = None
         self.aborted_by: Error | None = None  #: why it is LOST, if its connection is not
+        self.loss = _BROKE  #: why it is LOST with its connection
         self.may_be_terminated = False  #: whether the leader has yet to be asked why it is LOST
         self.is_terminated = False  #: whether it is LOST because an operator has ended the session
         self.is_drivers = False  #: whether the program does not know of it
         self.is_implicit = False  #: whether the driver sent its BEGIN, for a statement
+        #: Whether it was begun implicitly, and has had no statement for which `sqlite3` begins one.
+        self.is_early = False
+        self.was_early = False  #: the same, before the last write
         #: None is open, but the program may think so: the driver has left it out, or ended it. The
         #: statements COMMIT and ROLLBACK then succeed, and a PRAGMA that needs one begins it.
         self.is_assumed = False
@@ -183,6 +193,11 @@ class Transaction:
         return self.is_open and not (
             self.savepoints or self.may_have_written or self.has_write_lock
         )
+
+    @property
+    def is_unlike_sqlite3(self) -> bool:
+        """True if a transaction is open, and the same calls would leave none open in `sqlite3`."""
+        return self.is_early and self.is_open and not self.savepoints
 
     def is_resumed_by(self, statement: Statement) -> bool:
         """True if `statement` is a PRAGMA that belongs to the transaction that `is_assumed`."""
@@ -216,6 +231,14 @@ class Transaction:
         self.commits_sent += self.is_committing
         if not self.has_work and may_change_data(statement):
             self.may_have_written = self.has_work = True
+        self.was_early = self.is_early
+        if self.is_early and statement.kind is Kind.WRITE and not self.savepoints:
+            self.is_early = statement.encoded[:4].upper() == b"WITH"  # `sqlite3` reads one word
+
+    def not_compiled(self, statement: Statement) -> None:
+        """Record that `statement` has a mistake. `sqlite3` begins no transaction for such a one."""
+        if statement.kind is Kind.WRITE:
+            self.is_early = self.was_early
 
     def succeeded(self, statement: Statement) -> None:
         """Record that the server has carried out `statement`."""
@@ -258,9 +281,9 @@ class Transaction:
         self.savepoints.clear()
         self.preamble = self.repeatable = ()
         self.may_have_written = self.has_work = self.is_drivers = False
-        self.is_implicit = self.is_assumed = self.is_concurrent = False
+        self.is_implicit = self.is_assumed = self.is_concurrent = self.is_early = False
         self.token, self.has_write_lock, self.lost_commit = None, False, None
-        self.aborted_by = None
+        self.aborted_by, self.loss = None, _BROKE
         self.may_be_terminated = self.is_terminated = False
         self.serial += 1
 
@@ -348,8 +371,7 @@ class Transaction:
             if cause := self.aborted_by:
                 raise _rolled_back("the end of a savepoint", cause, hint) from cause
             raise ConnectionLost(
-                "the connection broke during the transaction, and nothing of it was applied",
-                hint=hint,
+                f"{self.loss} during the transaction, and nothing of it was applied", hint=hint
             )
 
 

@@ -60,6 +60,8 @@ def _recording(cls: type[T]) -> type[T]:
         construct(self, *arguments, **keywords)
         passed = [*names[: len(arguments)], *takewhile(lambda name: name != "_given", keywords)]
         vars(self)["_given"] = frozenset(passed).union(keywords.get("_given", ()))
+        if keywords.get("_is_for_sqlite"):
+            vars(self)["_is_for_sqlite"] = True
 
     cls.__init__ = record  # type: ignore[assignment,method-assign]
     # Pickles of earlier releases have no record, nor have subclasses with their own constructor.
@@ -84,6 +86,8 @@ class Options:
     """
 
     _given: InitVar[frozenset[str]] = field(default=frozenset(), kw_only=True)  # must stay first
+    # See `has_sqlite_scheme`. That changes no option, so it is not a field.
+    _is_for_sqlite: InitVar[bool] = field(default=False, kw_only=True)
     addresses: tuple[str, ...]
     database: str = DEFAULT_DATABASE
     connect_timeout: float = _option(10.0, values.SECONDS, "limit for finding the leader")
@@ -262,6 +266,11 @@ class Options:
         Copies keep them, and `dataclasses.replace` adds those that it changes.
         """
         return self._given  # type: ignore[attr-defined,no-any-return]
+
+    @property
+    def has_sqlite_scheme(self) -> bool:
+        """Whether the URL begins with `sqlite+`, as for code that was written for SQLite."""
+        return "_is_for_sqlite" in vars(self)
 
     @property
     def logs_in(self) -> bool:

@@ -88,7 +88,7 @@ def parse(
     `InterfaceError` for an unknown option, a wrong value, a user without a password, or a target
     without an address. No member is started.
     """
-    addresses, database, given, *_ = _read_target(target, database, keywords)
+    addresses, database, given, *_, for_sqlite = _read_target(target, database, keywords)
     given = _overridden(given, keywords)
     given.update(_login_of_environment(given))
     for name in given.keys() & PATH_OPTIONS:  # the cache does not know the working directory
@@ -96,13 +96,13 @@ def parse(
     if not addresses and _needs_address(given) and (listed := os.environ.get("DQLITE_CLUSTER")):
         addresses = _listed(listed)
     if isinstance(target, Options):
-        return _checked(tuple(addresses), database, given, keywords)
+        return _checked(tuple(addresses), database, given, keywords, for_sqlite)
     # Pools and frameworks pass the same options again and again, so the result is cached; but not
     # passwords, and no values that cannot be compared.
     choices = tuple((name, value.__class__, value) for name, value in given.items())
     if _PLAIN.issuperset(kind for _, kind, _ in choices) and _SECRET.isdisjoint(given):
-        return _remembered(tuple(addresses), database, choices)
-    return _checked(tuple(addresses), database, given, given)
+        return _remembered(tuple(addresses), database, choices, for_sqlite)
+    return _checked(tuple(addresses), database, given, given, for_sqlite)
 
 
 def _read_target(
@@ -114,7 +114,9 @@ def _read_target(
     if isinstance(target, Options):
         given = {name: getattr(target, name) for name in target.given}
         addresses, name = given.pop("addresses", ()), given.pop("database", None)
-        return Target(list(addresses), database or name, given)
+        return Target(
+            list(addresses), database or name, given, has_sqlite_scheme=target.has_sqlite_scheme
+        )
     source = target
     if target is None and keywords.get("dir") is None:
         source = os.environ.get("DQLITE_URL") or None
@@ -133,7 +135,7 @@ def with_default_url(url: Target, keywords: Mapping[str, object]) -> Target:
     options = _overridden(base.options, url.options)
     strict = base.strict_migrations if url.strict_migrations is None else url.strict_migrations
     timezone = url.timezone or base.timezone
-    return base._replace(options=options, timezone=timezone, strict_migrations=strict)
+    return Target(base.addresses, base.database, options, timezone, strict, url.has_sqlite_scheme)
 
 
 def _listed(target: str | Iterable[str]) -> list[str]:
@@ -214,11 +216,14 @@ def _variable(option: str) -> str:
 
 @lru_cache(maxsize=64)
 def _remembered(
-    addresses: tuple[str, ...], database: str | None, choices: tuple[tuple[str, type, Any], ...]
+    addresses: tuple[str, ...],
+    database: str | None,
+    choices: tuple[tuple[str, type, Any], ...],
+    for_sqlite: bool,
 ) -> Options:
     """Do the same as `_checked`. The cache also compares types, since `True` equals 1."""
     given = {name: value for name, _, value in choices}
-    return _checked(addresses, database, given, given)
+    return _checked(addresses, database, given, given, for_sqlite)
 
 
 def _checked(
@@ -226,6 +231,7 @@ def _checked(
     database: str | None,
     given: Mapping[str, object],
     explicit: Mapping[str, object],
+    for_sqlite: bool,
 ) -> Options:
     """Check and convert all values.
 
@@ -239,7 +245,7 @@ def _checked(
         values["database"] = check_database(database)
     names = frozenset(values)
     values.setdefault("addresses", (f"127.0.0.1:{DEFAULT_PORT}",) if _needs_address(values) else ())
-    options = Options(_given=names, **values)
+    options = Options(_given=names, _is_for_sqlite=for_sqlite, **values)
     for problem, hint in (*_login_problems(options), *_member_problems(options)):
         raise InterfaceError(problem, hint=hint)
     return options

@@ -60,6 +60,7 @@ class Target(NamedTuple):
     options: dict[str, Any]
     timezone: str | None = None  #: for SQLAlchemy's `DateTime` columns
     strict_migrations: bool | None = None  #: for Alembic
+    has_sqlite_scheme: bool = False
 
 
 def is_url(text: str) -> bool:
@@ -135,7 +136,10 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
         message = f"strict_migrations must be {BOOLEAN.expected}, not {shown_url(str(strict))!r}"
         raise InterfaceError(message) from None
     database = database or _database(url.path, names, for_engine)
-    return Target(addresses, database, options, timezone and timezone.lower(), is_strict)
+    timezone = timezone and timezone.lower()
+    return Target(
+        addresses, database, options, timezone, is_strict, url.scheme.startswith("sqlite")
+    )
 
 
 def _addresses(hosts: str, port: str | int | None) -> list[str]:

@@ -45,6 +45,11 @@ class Pragma(NamedTuple):
     value: str | None
     schema: str = ""  # of `PRAGMA schema.name`
 
+    @property
+    def is_on(self) -> bool:
+        """The value as a Boolean. For SQLite, unknown words and negative numbers are false."""
+        return re.match(r"(on|yes|true)$|\+?(0*[1-9]|0x0*[1-9a-f])", self.value or "") is not None
+
 
 class Statement(NamedTuple):
     """What the driver knows about one SQL statement."""

@@ -38,3 +38,11 @@ def test_a_block_writes_after_another_commit(make_engine, first):
         connection.execute(VISITS.insert().values(page=2))
     with engine.connect() as connection:
         assert connection.execute(VISITS.select()).all() == [(1,), (2,)]
+
+
+@pytest.mark.parametrize("first", [sa.text("CREATE TABLE n (a)"), sa.select(1).with_for_update()])
+def test_foreign_keys_can_be_switched_until_the_first_write(db, first):
+    with db.begin() as connection:
+        connection.execute(first)
+        connection.exec_driver_sql("PRAGMA foreign_keys = ON")
+        assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1

@@ -189,13 +189,23 @@ static bool add_stand_in(struct connection *c, const char *text)
 	return (is_aggregate || strcmp(kind, "function") == 0) && add_function(c, name, parameters, is_aggregate) == SQLITE_OK;
 }
 
+/* Unlike PRAGMA foreign_keys, this also works inside a transaction. */
+static bool switch_foreign_keys(struct connection *c, const char *text)
+{
+	bool is_on = strcmp(text, "foreign_keys 1") == 0;
+	if (!is_on && strcmp(text, "foreign_keys 0") != 0) {
+		return false;
+	}
+	return sqlite3_db_config(c->db, SQLITE_DBCONFIG_ENABLE_FKEY, (int)is_on, (int *)NULL) == SQLITE_OK;
+}
+
 /* It takes effect while it is compiled, as SQLite's PRAGMA case_sensitive_like does, which also replaces functions. */
 int authorize_program(struct connection *c, const char *value)
 {
 	if (c->leader == NULL) { /* all clients share such a connection */
 		refuse(c, MEMBER_FOR_LEADER, "PRAGMA dqlite_program is for the leader, not for a read of this member's copy");
-	} else if (value == NULL || !(change_zone(c, value) || add_stand_in(c, value))) {
-		refuse(c, SQLITE_ERROR, "PRAGMA dqlite_program needs a time zone, or one of at most %d stubs", MOST_STAND_INS);
+	} else if (value == NULL || !(change_zone(c, value) || switch_foreign_keys(c, value) || add_stand_in(c, value))) {
+		refuse(c, SQLITE_ERROR, "PRAGMA dqlite_program needs a time zone, a setting, or one of at most %d stubs", MOST_STAND_INS);
 	}
 	return c->code == 0 ? SQLITE_IGNORE : SQLITE_DENY;
 }

@@ -1,0 +1,86 @@
+"""Foreign keys, where the driver differs from `sqlite3`: they are on, and DDL is transactional."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from dqlite_dbapi.core.leader_session import LeaderSession, program_pragma
+from dqlite_dbapi.core.transaction import EARLY_BEGIN_HINT
+from dqlite_dbapi.errors import NotSupportedError
+from dqlite_dbapi.protocol.effects import Flow
+from dqlite_dbapi.sql import Statement, single_tokens
+from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.util.escaping import get_logger
+
+#: An SQL expression: whether a table of the database has a foreign key.
+HAS_FOREIGN_KEYS = (
+    "EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'table' AND sql LIKE '%REFERENCES%'"
+    " AND EXISTS (SELECT 1 FROM pragma_foreign_key_list(name)))"
+)
+_READ_SETTING = lookup("PRAGMA foreign_keys")
+#: The databases for which this process has warned; see `_database`.
+_warned: set[object] = set()
+
+
+def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[None]:
+    """Carry out a `PRAGMA foreign_keys` that SQLite has just ignored, as it does in a transaction.
+
+    That PRAGMA has made a concurrent transaction keep the lock, so no replay gets the new value.
+    `NotSupportedError` if the value changes, and the member cannot do that.
+    """
+    pragma, session = statement.pragma, leader.session
+    if pragma is None or pragma.name != "foreign_keys":
+        return
+    if session.switches_foreign_keys:
+        yield from session.call(program_pragma(f"foreign_keys {pragma.is_on:d}").request)
+    elif (yield from session.query(_READ_SETTING.request)).rows != [(pragma.is_on,)]:
+        raise NotSupportedError(
+            f"{statement.text} would have no effect in the open transaction, since the member runs"
+            " an older version or another program",
+            address=session.address,
+            hint=EARLY_BEGIN_HINT,
+        )
+    leader.kept[pragma.name] = statement.request
+
+
+def warn_of_stored_keys(leader: LeaderSession, statement: Statement) -> Flow[None]:
+    """Warn a program for SQLite if the database has foreign keys.
+
+    This looks once, before the first `statement` that is no PRAGMA: those may make the choice.
+    """
+    if not leader.must_look_for_keys or statement.pragma is not None:
+        return
+    if _needs_warning(leader):
+        part = yield from leader.session.query(lookup(f"SELECT {HAS_FOREIGN_KEYS}").request)
+        if part.rows == [(1,)]:
+            _warn(leader)
+    leader.must_look_for_keys = False
+
+
+def warn_of_new_keys(leader: LeaderSession, texts: Iterable[str]) -> None:
+    """Warn a program for SQLite if one of these statements defines a foreign key."""
+    if _needs_warning(leader):
+        likely = (text for text in texts if "REFERENCES" in text.upper())
+        if any(
+            token.text.upper() == "REFERENCES" for text in likely for token in single_tokens(text)
+        ):
+            _warn(leader)
+
+
+def _needs_warning(leader: LeaderSession) -> bool:
+    has_chosen = "foreign_keys" in leader.kept
+    return leader.options.has_sqlite_scheme and not has_chosen and _database(leader) not in _warned
+
+
+def _database(leader: LeaderSession) -> object:
+    return leader.options.dir or leader.options.addresses, leader.options.database
+
+
+def _warn(leader: LeaderSession) -> None:
+    _warned.add(_database(leader))
+    get_logger("dqlite_dbapi.connection").warning(
+        "foreign keys are on, unlike in sqlite3, and the database %r has some: DELETE, REPLACE and"
+        " DROP TABLE may delete child rows. Add foreign_keys=false to the URL to behave as sqlite3"
+        " does, or foreign_keys=true to say that they stay on",
+        leader.options.database,
+    )

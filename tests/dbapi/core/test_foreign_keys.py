@@ -1,0 +1,137 @@
+"""Foreign keys in programs that were written for `sqlite3`."""
+
+from __future__ import annotations
+
+import random
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from dqlite_dbapi import NotSupportedError, OperationalError, parse_options
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.sql.statement import lookup
+
+PARENT = "CREATE TABLE parent (id INTEGER PRIMARY KEY)"
+CHILD = "CREATE TABLE child (parent REFERENCES parent ON DELETE CASCADE)"
+STEPS = [
+    *["PRAGMA foreign_keys = ON", "PRAGMA foreign_keys = OFF", "commit"] * 3,
+    *("CREATE TABLE t{} (a)", "DROP TABLE IF EXISTS missing", "ANALYZE", "many"),
+    *("INSERT INTO parent VALUES (1)", "INSERT INTO child VALUES (1)", "DELETE FROM parent"),
+    *("WITH n AS (SELECT 1) INSERT INTO child SELECT * FROM n", "DELETE FROM missing"),
+    *("SAVEPOINT s", "RELEASE s", "RELEASE s"),
+]
+
+
+def are_on(connection):
+    return connection.execute("PRAGMA foreign_keys").fetchone()[0]
+
+
+def take(connection, step):
+    """Return all that the program sees of a step."""
+    failure = None
+    try:
+        if step == "commit":
+            connection.commit()
+        elif step == "many":
+            connection.executemany("INSERT OR REPLACE INTO parent VALUES (?)", [(1,), (2,)])
+        else:
+            connection.execute(step)
+    except sqlite3.Error as error:
+        failure = str(error)
+    return failure, are_on(connection), connection.execute("SELECT count(*) FROM child").fetchall()
+
+
+@pytest.mark.parametrize("begin", ["deferred", "immediate", "concurrent"])
+def test_the_pragma_works_exactly_where_it_does_in_sqlite3(connect, begin):
+    steps = random.Random(begin).choices(STEPS, k=500)
+    ours = connect(foreign_keys=False, begin=begin)
+    with closing(sqlite3.connect(":memory:")) as file:
+        for number, step in enumerate([CHILD, PARENT, *steps]):
+            sql = step.format(number)
+            assert take(ours, sql) == take(file, sql), steps[:number][-12:]
+
+
+@pytest.mark.parametrize(
+    "value", ["On", "'yes'", "true", "2", "+1", "0x1", "0", "-1", "no", "full"]
+)
+def test_values_are_read_as_by_sqlite(value):
+    with closing(sqlite3.connect(":memory:")) as file:
+        file.execute(sql := f"PRAGMA foreign_keys({value})")
+        assert lookup(sql).pragma.is_on == are_on(file)
+
+
+def test_the_setting_outlasts_a_rollback_and_the_session(connection):
+    connection.execute(PARENT)
+    connection.execute("PRAGMA foreign_keys = OFF")
+    connection.rollback()
+    connection.executor.session.drop()
+    assert not are_on(connection)
+    assert connection.execute("SELECT * FROM sqlite_master").fetchall() == []
+
+
+def test_after_begin_the_pragma_is_ignored_as_by_sqlite(connection):
+    for sql in "BEGIN", PARENT, "PRAGMA foreign_keys = OFF":
+        connection.execute(sql)
+    assert are_on(connection)
+
+
+def test_with_an_older_member_only_a_change_is_refused(connection, monkeypatch):
+    monkeypatch.setattr(Session, "switches_foreign_keys", False)
+    connection.execute(PARENT)
+    connection.execute("PRAGMA foreign_keys = ON")
+    with pytest.raises(NotSupportedError, match=r"call commit\(\) first"):
+        connection.execute("PRAGMA foreign_keys = OFF")
+    connection.commit()
+    connection.execute("PRAGMA foreign_keys = OFF")
+    assert not are_on(connection)
+    assert connection.execute("SELECT * FROM parent").fetchall() == []
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["ANALYZE; VACUUM", f"{PARENT}; BEGIN", "ATTACH '' AS a; CREATE TABLE a.t (n); DETACH a"],
+)
+def test_a_statement_that_the_transaction_defeats_names_the_remedy(connection, script):
+    *earlier, last = script.split(";")
+    for sql in earlier:
+        connection.execute(sql)
+    with pytest.raises(OperationalError) as raised:
+        connection.execute(last)
+    assert "call commit() first" in raised.value.hint
+    connection.commit()
+    connection.execute(last)
+
+
+@pytest.mark.parametrize("made_by", ["another", "execute", "executescript"])
+@pytest.mark.parametrize(
+    ("scheme", "query", "first", "count"),
+    [
+        ("sqlite+dqlite", "", "PRAGMA cache_size = 100", 1),
+        ("sqlite+dqlite", "", "PRAGMA foreign_keys = ON", 0),
+        ("sqlite+dqlite", "?foreign_keys=true", "SELECT 1", 0),
+        ("dqlite", "", "SELECT 1", 0),
+    ],
+)
+def test_a_program_for_sqlite_is_warned_once(
+    driver_connect, connection, made_by, scheme, query, first, count, caplog
+):
+    url = f"{scheme}://{connection.server.address}/{connection.options.database}{query}"
+    if made_by == "another":
+        connection.executescript(CHILD)
+    for target in parse_options(url), url:
+        with closing(driver_connect(target)) as ported:
+            ported.execute(first)
+            ported.execute("SELECT 1")
+            if made_by == "execute":
+                ported.execute(CHILD)
+            elif made_by == "executescript":
+                ported.executescript(f"DROP TABLE IF EXISTS child; {CHILD}")
+        assert ["foreign_keys=false" in each for each in caplog.messages] == [True] * count
+
+
+def test_a_database_without_keys_gives_no_warning(driver_connect, single, database, caplog):
+    for name in "ab":
+        with closing(driver_connect(f"sqlite+dqlite://{single.addresses[0]}/{database}")) as ported:
+            ported.executescript(f'CREATE TABLE {name} ("references", preferences)')
+    assert not caplog.messages
