@@ -61,7 +61,10 @@ class DqliteImpl(SchemaImpl):
     def tracking(self, table: str, options: Any) -> AbstractContextManager[None]:
         """Let the migration's `BatchTracker` follow a change of a table."""
         assert self.connection is not None  # noqa: S101 - offline runs do not get here
-        return DriverConnection(self.connection).supervise().tracker.batch(table, options)
+        supervisor = DriverConnection(self.connection).supervise()
+        if options is not None:  # on SQLite, Alembic would copy the rows
+            supervisor.note_write()
+        return supervisor.tracker.batch(table, options)
 
     def before_rebuild(self, table: str) -> None:
         """Raise `CommandError` if dropping the old table would delete or change rows of others."""

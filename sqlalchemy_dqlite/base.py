@@ -316,7 +316,9 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         wanted = read_consistency(context.execution_options) if context is not None else None
         connection = cursor.connection
         locks_rows = getattr(getattr(context, "compiled", None), "if_locked", None)
-        note_second_connection(connection, statement, locks=bool(locks_rows))
+        if run := note_second_connection(connection, statement, locks=bool(locks_rows)):
+            run.answer(context, statement, parameters)
+            return
         consistency = wanted[0] if wanted else connection.options.consistency
         if consistency in FROM_COPIES and connection.in_transaction:
             wanted = "leader", None

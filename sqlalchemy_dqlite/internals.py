@@ -7,7 +7,6 @@ this module is imported, and Alembic's when a migration context is made for dqli
 
 from __future__ import annotations
 
-import inspect
 import re
 import traceback
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -48,7 +47,8 @@ NAMES = {
     "sqlalchemy.engine.base": "Connection._autobegin Connection._trans_context_manager"
     " Connection._commit_impl Connection.close Engine._connection_cls Transaction.rollback",
     "sqlalchemy.engine.default": "DefaultDialect._get_server_version_info (_dbapi_connection)"
-    " (_rowcount)",
+    " (_rowcount) DefaultExecutionContext.cursor_fetch_strategy",
+    "sqlalchemy.engine.cursor": "FullyBufferedCursorFetchStrategy",
     "sqlalchemy.engine.reflection": "Inspector._operation_context",
     "sqlalchemy.orm.session": "_sessions SessionTransaction._connection_for_bind (_connections)",
     "sqlalchemy.pool.base": "Pool._creator Pool._dialect (_connection_record) (_dispatch)"
@@ -180,6 +180,12 @@ def set_rowcount(context: Any, count: int) -> None:
     context._rowcount = count
 
 
+def set_rows(context: Any, cursor: Any) -> None:
+    """Give a statement's result all rows of another cursor."""
+    strategy = import_module("sqlalchemy.engine.cursor").FullyBufferedCursorFetchStrategy
+    context.cursor_fetch_strategy = strategy(cursor, cursor.description)
+
+
 # -- SQLAlchemy: connections and sessions
 
 #: Waits for an awaitable in code that SQLAlchemy runs in a greenlet.
@@ -223,18 +229,6 @@ def is_in_close() -> bool:
 def is_in_connect() -> bool:
     """In the event `checkout`: whether the connection is for a `Connection` of SQLAlchemy."""
     return _is_called_by(import_module("sqlalchemy.engine").Connection.__init__)
-
-
-def caller_of_begin() -> str:
-    """In `Connection.begin()`: "autobegin", "engine" for `engine.begin()`, or "program"."""
-    if caller := attrgetter("f_back.f_back")(inspect.currentframe()):
-        if caller.f_globals.get("__name__") != "sqlalchemy.engine.base":
-            return "program"
-        return "engine" if caller.f_code.co_name == "begin" else "autobegin"
-    # With asyncio it is the first function of a greenlet, and the callers are in the parent.
-    begin = import_module("sqlalchemy.ext.asyncio").AsyncEngine.begin.__wrapped__.__code__
-    callers = traceback.walk_stack(import_module("greenlet").getcurrent().parent.gr_frame)
-    return "engine" if any(frame.f_code is begin for frame, _ in callers) else "program"
 
 
 def is_in_with(connection: Connection) -> bool:
@@ -325,6 +319,11 @@ def version_table(context: Any) -> Any:
 def own_transaction(context: Any) -> Any:
     """Return the transaction that `context.begin_transaction()` is going to end, or None."""
     return context._transaction
+
+
+def replace_own_transaction(context: Any, transaction: Any) -> None:
+    """Have `context.begin_transaction()` end this transaction, if a revision has ended its own."""
+    context._transaction = context._transaction and transaction
 
 
 def is_in_external_transaction(context: Any) -> bool:

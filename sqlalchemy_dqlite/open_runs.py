@@ -6,7 +6,7 @@ A run is one transaction, so these need its help: see `migration_run.second_conn
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from inspect import isawaitable
@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.core.supervision import Steps, run_steps
-from dqlite_dbapi.sql import Kind, Statement, classify
+from dqlite_dbapi.sql import Kind
 
 from . import internals
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Connection
+
+    from .migration_run.second_connections import SecondConnections
 
 _runs: ContextVar[tuple[OpenRun, ...]] = ContextVar("dqlite_runs", default=())
 _of_all_threads: list[OpenRun] = []
@@ -34,9 +36,7 @@ class OpenRun:
     driver: Any  #: the driver's connection
     version_table: str
     is_in_callers_transaction: bool  #: whether env.py or its caller is going to end the transaction
-    #: Prepares for a statement of another connection, or with None for unknown ones.
-    admit: Callable[[Statement | None], None]
-    warn: Callable[[str], None]  #: logs that the named connection misses the run's changes, if any
+    second_connections: SecondConnections
     thread: int = field(default_factory=get_ident)
     #: Makes the commit that an `autocommit_block()` has put off, in the caller's transaction.
     commit_for_block: Callable[[], None] | None = None
@@ -52,6 +52,12 @@ class OpenRun:
             _of_all_threads.remove(self)  # a task that a revision has started keeps its context
             _runs.reset(token)
 
+    def answer(self, context: Any, sql: str, parameters: Any) -> None:
+        """Run another connection's query in this run's transaction, and give it the rows."""
+        with closing(self.connection.connection.cursor()) as cursor:
+            cursor.execute(sql, parameters)
+            internals.set_rows(context, cursor)
+
 
 def run_on_database_of(driver: Any) -> OpenRun | None:
     """Return the innermost run on the database of a connection of the driver, if there is one."""
@@ -66,33 +72,35 @@ def _database(driver: Any) -> tuple[str, str]:
     return driver.executor.session.address, driver.options.database
 
 
-def note_second_connection(driver: Any, sql: str | None = None, *, locks: bool = False) -> None:
+def note_second_connection(
+    driver: Any, sql: str | None = None, *, locks: bool = False
+) -> OpenRun | None:
     """Prepare the run on a connection's database, if any, for its `sql` or for unknown statements.
 
-    `locks`: `sql` takes the write lock even if it only reads.
+    `locks`: `sql` takes the write lock even if it only reads. Returns the run if that has to
+    `answer` the query.
     """
     # That may be the application at its usual work, so it must neither commit nor fail the run.
     for each in tuple(_of_all_threads):
         is_other = each.thread != get_ident() and driver.executor.supervisor is None
-        if is_other and _database(each.driver) == _database(driver):
-            each.warn("a connection in another thread")
+        if sql and is_other and _database(each.driver) == _database(driver):
+            each.second_connections.warn(sql, "a connection in another thread")
     run = run_on_database_of(driver)
     if run is None or run.driver.executor is driver.executor:
-        return
+        return None
     was_open = run.driver.in_transaction
     if run.commit_for_block is not None:
         run.commit_for_block()
     if run.thread != get_ident():
-        return
-    if sql is None or locks or Kind.READ in driver.executor.implied:
-        run.admit(None)
-    if sql is not None:
-        with suppress(ProgrammingError):  # the statement itself is going to raise it
-            run.admit(classify(sql))
+        return None
+    with suppress(ProgrammingError):  # the statement itself is going to raise it
+        if not run.second_connections.admit(sql, locks or Kind.READ in driver.executor.implied):
+            return run
     if was_open and not run.driver.in_transaction:
         outcome = run_steps(getattr(driver, "driver_connection", driver), _reload_schema())
         if isawaitable(outcome):
             internals.await_(outcome)
+    return None
 
 
 def _reload_schema() -> Steps[None]:

@@ -44,15 +44,6 @@ class Connection(engine.Connection):
     SQLAlchemy then ends its transaction without calling the dialect, even in `rollback()`.
     """
 
-    #: Who has begun the transaction: see `internals.caller_of_begin`.
-    begun_by = "autobegin"
-
-    def begin(self) -> engine.RootTransaction:
-        """Begin a transaction, and note who has asked for it."""
-        transaction = super().begin()
-        self.begun_by = internals.caller_of_begin()
-        return transaction
-
     def _commit_impl(self) -> None:
         try:
             super()._commit_impl()

@@ -65,13 +65,9 @@ def leave_to_caller(context: MigrationContext, connection: Connection) -> bool:
     return True
 
 
-def may_be_dry_run(connection: Connection) -> bool:
-    """Whether the caller has begun its transaction in a way that suggests a later rollback."""
-    return (
-        getattr(connection, "begun_by", "program") == "program"
-        or connection.get_transaction() in _left
-        or connection.in_nested_transaction()
-    )
+def is_begun_after_configure(connection: Connection) -> bool:
+    """Whether `leave_to_caller` has kept Alembic from ending the open transaction."""
+    return connection.get_transaction() in _left
 
 
 @contextmanager
@@ -97,7 +93,7 @@ def commit_if_asked(connection: Connection) -> None:
     """Make the commit that `committing_on_close` has put off, if there is one."""
     driver = DriverConnection(connection)
     if connection.get_transaction() in _to_commit and driver.is_usable and driver.in_transaction:
-        log.warning("env.py has not ended the transaction that it began, so it is committed")
+        log.info("env.py has not ended the transaction that it began, so it is committed")
         connection.connection.commit()
 
 
@@ -110,7 +106,7 @@ def block(
     It never gets that after `trial = connection.begin()`, the manual's dry run.
     """
     connection = run.connection
-    is_dry_run = connection.get_transaction() in _left and not internals.is_in_with(connection)
+    is_dry_run = is_begun_after_configure(connection) and not internals.is_in_with(connection)
 
     def commit() -> None:
         if run.commit_for_block is not None:

@@ -14,6 +14,9 @@ class Uncommitted:
     revisions_rows: set[str] = field(default_factory=set)
     definitions: set[str] = field(default_factory=set)
     has_ddl: bool = False
+    #: Whether a rollback on a SQLite file would undo writes of this revision; and earlier ones.
+    has_revisions_writes: bool = False
+    has_earlier_writes: bool = False
 
 
 class Progress:

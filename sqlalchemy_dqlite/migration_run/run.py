@@ -24,7 +24,6 @@ from ..schema_changes.dependents import Dependents
 from ..schema_changes.log import log
 from . import callers_transaction
 from .connection import DriverConnection, run_on
-from .dry_run import caller_may_roll_back
 from .lock import MigrationLock
 from .second_connections import SecondConnections
 
@@ -33,6 +32,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import Connection
 
 _LOCK_TIMEOUT = 600.0
+_OUR_IMPL = "sqlalchemy_dqlite.alembic"
 _NO_LIMIT = 1e8  # seconds
 _OTHER_CONNECTION = (
     "this statement ran on a second connection, which cannot write while the migration holds the"
@@ -51,10 +51,6 @@ class Run:
         self._raw = self._driver.raw
         self._supervisor = self._driver.supervise()
         self._is_external = internals.is_in_external_transaction(context)
-        #: Whether a statement before `configure()` has begun the caller's transaction.
-        self._is_autobegun = (
-            self._is_external and getattr(connection, "begun_by", "") == "autobegin"
-        )
         outer = run_on_database_of(self._raw)
         #: The run of another history on this database, if one of its revisions has started ours.
         self._outer = outer if outer and outer.version_table != context.version_table else None
@@ -64,12 +60,7 @@ class Run:
             self._theirs = None  # begun by a statement after `configure()`
         second = SecondConnections(self._supervisor, self._run)
         self._open = OpenRun(
-            connection,
-            self._raw,
-            context.version_table,
-            self._is_external,
-            second.admit,
-            second.warn,
+            connection, self._raw, context.version_table, self._is_external, second
         )
         if outer is not None and self._supervisor.is_running:
             self._open = outer
@@ -87,13 +78,10 @@ class Run:
             run_migrations()
             return
         _hear_our_loggers()
-        supervisor.may_be_dry_run = self._is_external and callers_transaction.may_be_dry_run(
-            self._connection
-        )
-        supervisor.may_be_rolled_back = supervisor.is_like_sqlite and (
-            self._is_autobegun
-            or bool(context.opts.get("transactional_ddl") and not self._commits_each)
-            or caller_may_roll_back(self._connection)
+        is_late = callers_transaction.is_begun_after_configure(self._connection)
+        supervisor.may_be_dry_run = is_late or self._connection.in_nested_transaction()
+        supervisor.is_atomic_on_sqlite = (self._is_external and not is_late) or (
+            _asks_for_transactional_ddl(context) and not self._commits_each
         )
         plan, callbacks = internals.hooks_of(context)
         assert plan is not None  # noqa: S101 - as Alembic does
@@ -232,18 +220,21 @@ class Run:
             self._run(self._supervisor.finish())
         except IntegrityError as error:
             raise DBAPIError.instance("PRAGMA foreign_key_check", None, error, Error) from error
-        if (
-            self._is_autobegun
-            and self._supervisor.is_like_sqlite
-            and not self._supervisor.has_committed
-        ):
-            self._theirs = self._connection.get_transaction()  # a revision may have rolled back
-        if self._theirs is None or self._connection.get_transaction() is not self._theirs:
-            self._connection.commit()
-        elif not (self._is_external and self._supervisor.has_committed):
+        supervisor, transaction = self._supervisor, self._connection.get_transaction()
+        is_theirs = transaction is not None and transaction is self._theirs
+        is_half_stored = self._is_external and supervisor.has_committed
+        if supervisor.is_atomic_on_sqlite and supervisor.progress.pending:
+            # Only in autocommit mode would SQLite have stored the revisions by now.
+            is_left = supervisor.uncommitted.has_earlier_writes or supervisor.may_be_dry_run
+        else:
+            is_left = is_theirs and not is_half_stored
+        if is_left:
+            internals.replace_own_transaction(self._context, transaction)
             self._require_commit()
             return
-        if self._is_external and self._supervisor.has_committed:
+        if not is_theirs:
+            self._connection.commit()
+        if is_half_stored and supervisor.may_be_dry_run:
             log.warning(
                 "a revision has committed the transaction that env.py or its caller had begun,"
                 " so a rollback cannot undo this migration"
@@ -271,9 +262,9 @@ class Run:
             if (is_lost or (progress.pending and is_last_chance)) and not has_failed:
                 raise CommandError(
                     f"env.py has not committed the revisions; {progress.summary()}. It"
-                    " has called begin(), or run a statement before context.configure(), so Alembic"
-                    " left the commit to it: call connection.commit() before context.configure(),"
-                    " or after context.run_migrations()"
+                    " has called begin(), passed transactional_ddl=True or run a statement before"
+                    " context.configure(), so Alembic left the commit to it: call"
+                    " connection.commit() after context.run_migrations()"
                 )
 
         internals.after_env_py(environment, check)
@@ -319,6 +310,12 @@ def _add_hint(error: BaseException, cause: Error, hint: str) -> None:
     cause.hint = hint
     if isinstance(error, DBAPIError):
         error.add_detail(hint)
+
+
+def _asks_for_transactional_ddl(context: MigrationContext) -> bool:
+    """Whether env.py does, by the option or by an Impl class of its own."""
+    classes = (each for each in type(context.impl).__mro__ if each.__module__ != _OUR_IMPL)
+    return any(vars(each).get("transactional_ddl") for each in (context.impl, *classes))
 
 
 def _lock_timeout(context: MigrationContext) -> float:

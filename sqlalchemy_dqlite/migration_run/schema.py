@@ -46,7 +46,7 @@ class Schema:
         self._keys_to: dict[str, list[ForeignKey]] = defaultdict(list)
         self._replacing: set[str] = set()  # tables that may have ON CONFLICT REPLACE
         self._triggers: dict[str, list[str]] = defaultdict(list)
-        self._views: dict[str, str] = {}
+        self.views: dict[str, str] = {}
 
     def read(self) -> Steps[None]:
         """Read the schema from the database."""
@@ -54,7 +54,7 @@ class Schema:
             if kind == "trigger":
                 self._triggers[fold(table)].append(sql)
             elif kind == "view":
-                self._views[fold(table)] = sql
+                self.views[fold(table)] = sql
             else:
                 self.names[fold(table)] = table
                 for pattern, tables in (
@@ -109,16 +109,6 @@ class Schema:
         if effects.tables & self._replacing:
             effects.words.add("REPLACE")
         return effects
-
-    def names_in(self, sql: str) -> set[str]:
-        """Return all names in a query and its views, among them the tables that it reads."""
-        names: set[str] = set()
-        texts = [sql]
-        while texts:
-            found = {token.name for token in tokens(texts.pop())} - names
-            texts += [self._views[name] for name in found & self._views.keys()]
-            names |= found
-        return names
 
 
 def may_change_rows(statement: Statement) -> bool:

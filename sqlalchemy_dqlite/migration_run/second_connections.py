@@ -1,80 +1,97 @@
 """Decides what happens when a revision uses another connection to the database of its run.
 
 That connection can neither write nor see the run's changes until the run commits. With the dialects
-named `sqlite` the run then commits, since the revision relies on SQLite's earlier commits.
+named `sqlite` the run then commits, since the revision relies on SQLite's earlier commits. But it
+never commits rows that a rollback could undo on SQLite: it answers a query itself instead.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
+from typing import Any
 
 from alembic.util import CommandError
 
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.core.transaction import may_change_data
-from dqlite_dbapi.sql import Kind, Statement
+from dqlite_dbapi.sql import Kind, classify
+from dqlite_dbapi.sql.names import tables_in
 
 from ..schema_changes.log import log
 from .supervisor import MigrationSupervisor
 
 _USE_BIND = "use op.get_bind(), as in Session(bind=op.get_bind())"
-_CATALOGS = ("sqlite_master", "sqlite_schema", "sqlite_sequence", "pragma_")
+_REFLECTS = re.compile(
+    r"\b(sqlite_(master|schema|sequence)|pragma[\s_]+(\S+\.)?(table|index|foreign_key|user)_)",
+    re.IGNORECASE,
+)
 
 
 class SecondConnections:
     """Serves the other connections of one run. `run` carries out steps on the run's own."""
 
-    def __init__(self, supervisor: MigrationSupervisor, run: Callable[[Steps[None]], None]) -> None:
+    def __init__(self, supervisor: MigrationSupervisor, run: Callable[[Steps[Any]], None]) -> None:
         self._supervisor = supervisor
         self._run = run
         self._warned_of: set[str] = set()
 
-    def admit(self, statement: Statement | None) -> None:
-        """Commit, warn or raise `CommandError` before a statement; None: any may follow."""
-        if self._supervisor.concerns_other_connections:
-            self._run(self._admit(statement))
+    def admit(self, sql: str | None, locks: bool) -> bool:
+        """Commit, warn or raise `CommandError` before a statement; None: any may follow.
 
-    def _admit(self, statement: Statement | None) -> Steps[None]:
+        Returns False for a query that the run has to answer. `locks`: it takes the write lock.
+        """
         supervisor = self._supervisor
+        if not supervisor.concerns_other_connections:
+            return True
+        statement = None if sql is None else classify(sql)
         if statement is None or statement.kind is Kind.BEGIN:
-            if supervisor.is_like_sqlite and supervisor.obstacle_to_commit is None:
-                yield from supervisor.commit_early("uses a second connection", for_writer=True)
+            # We cannot answer unknown queries, which on SQLite would see the earlier revisions.
+            is_atomic = supervisor.is_atomic_on_sqlite or supervisor.may_be_dry_run
+            needs_rows = sql is None and supervisor.uncommitted.rows and not is_atomic
+            if supervisor.is_like_sqlite and (needs_rows or not supervisor.obstacle_to_commit):
+                self._run(supervisor.commit_early("uses a second connection", for_writer=True))
             else:
-                self.warn()
+                self.warn(sql)
         elif statement.is_read:
-            yield from self._admit_read(statement)
+            return self._admit_read(statement.text, locks=locks and statement.pragma is None)
         elif may_change_data(statement) and supervisor.is_like_sqlite:
-            yield from supervisor.commit_early(
-                "writes through a second connection", for_writer=True
-            )
+            reason = "writes through a second connection"
+            self._run(supervisor.commit_early(reason, for_writer=True))
         elif may_change_data(statement):  # it gets `Busy`, which the revision might swallow
             supervisor.fail("could not write through a second connection", _USE_BIND)
+        return True
 
-    def _admit_read(self, statement: Statement) -> Steps[None]:
+    def _admit_read(self, sql: str, *, locks: bool) -> bool:
         supervisor, unseen = self._supervisor, self._supervisor.uncommitted
-        names = (yield from supervisor.read_schema()).names_in(statement.text)
-        if supervisor.is_like_sqlite:
-            reflects = statement.pragma or any(name.startswith(_CATALOGS) for name in names)
-            # Without the commit, a new column or table causes an error, but no old rows.
-            is_altered = names & unseen.definitions and supervisor.obstacle_to_commit is None
-            if names & unseen.rows or is_altered or (reflects and unseen.has_ddl):
-                yield from supervisor.commit_early("reads through a second connection")
-            elif names & (unseen.revisions_rows | unseen.definitions):
-                self.warn()
-        elif statement.pragma is None and (tables := ", ".join(sorted(names & unseen.rows))):
-            raise CommandError(
-                supervisor.fail(
-                    f"would read old rows of {tables} through a second connection",
-                    f"{_USE_BIND}, or use sqlite+dqlite:// for revisions written for SQLite",
-                )
-            )
-        else:
-            self.warn()
+        self._run(supervisor.read_schema())
+        if supervisor.is_like_sqlite and (locks or self._misses(sql, unseen.rows)):
+            if supervisor.is_atomic_on_sqlite or supervisor.obstacle_to_commit:
+                return False
+            reason = "reads through a second connection"
+            self._run(supervisor.commit_early(reason, for_writer=locks))
+        elif names := ", ".join(sorted(self._tables_in(sql) & unseen.rows)):
+            what = f"would read old rows of {names} through a second connection"
+            remedy = f"{_USE_BIND}, or use sqlite+dqlite:// for revisions written for SQLite"
+            raise CommandError(supervisor.fail(what, remedy))
+        self.warn(sql)
+        return True
 
-    def warn(self, who: str = "a second connection") -> None:
-        """Log once that `who` misses the run's changes, if it has any. Any thread may call this."""
+    def _tables_in(self, sql: str) -> set[str]:
+        schema = self._supervisor.schema
+        return tables_in(sql, schema.views if schema else {})
+
+    def _misses(self, sql: str, rows: set[str]) -> bool:
+        """Whether a query reads the tables `rows`, or a part of the schema that has changed."""
         unseen = self._supervisor.uncommitted
-        if (unseen.rows or unseen.revisions_rows or unseen.has_ddl) and who not in self._warned_of:
+        is_changed = self._tables_in(sql) & (rows | unseen.definitions)
+        return bool(is_changed or (unseen.has_ddl and _REFLECTS.search(sql)))
+
+    def warn(self, sql: str | None, who: str = "a second connection") -> None:
+        """Log once if a statement of `who` misses changes of the run. Any thread may call this."""
+        unseen = self._supervisor.uncommitted
+        rows = unseen.rows | unseen.revisions_rows
+        if who not in self._warned_of and (rows if sql is None else self._misses(sql, rows)):
             self._warned_of.add(who)
             message = "%s does not see what the migration has changed so far: in a revision, %s"
             log.warning(message, who, _USE_BIND)

@@ -43,7 +43,6 @@ _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
 _REVISION = "dqlite_revision"  # the savepoint
 _OR_ROLLBACK = re.compile(r"\s*(?:INSERT|UPDATE)\s+OR\s+ROLLBACK\b", re.IGNORECASE)
-_TRUE = frozenset({"on", "yes", "true"})
 _LOG_INTERVAL = 5.0  # seconds between two lines about a large COMMIT
 
 
@@ -73,19 +72,20 @@ class MigrationSupervisor:
         #: Whether the connection enforces foreign keys, apart from migrations; None until asked.
         self.enforces_keys: bool | None = None
         self.is_like_sqlite = follows_sqlite(tracker.dialect)
-        self.may_be_dry_run = False  #: whether the run's caller holds a transaction or savepoint
-        self.may_be_rolled_back = False  #: whether env.py has asked for one in another way
+        #: Whether the run is in a savepoint, or in a transaction begun after `configure()`.
+        self.may_be_dry_run = False
+        #: Whether Alembic would run all revisions in one transaction on a SQLite file too.
+        self.is_atomic_on_sqlite = False
         self._executor = executor
         self._transaction = executor.transaction
         self._lock: MigrationLock | None = None
         self._check = KeyCheck()
-        self._schema: Schema | None = None
+        self.schema: Schema | None = None  #: None until `read_schema`, and after DDL
         self._are_keys_on = self._wants_keys = False  # now; between transactions
         self._aside: _Unwritten | None = None  # the caller's transaction, until it is committed
         self._callers_serial: int | None = None  # of a transaction that wrote before the run
         self._failure: tuple[str, str] | None = None  # why the run cannot go on; the remedy
         self._begins_itself = False  # whether the program sends BEGIN in place of the driver
-        self._last_logged: str | None = None  # the revision of the last early commit
         self._next_log = 0.0  # monotonic
         # About the open transaction:
         self.uncommitted = Uncommitted()
@@ -112,6 +112,8 @@ class MigrationSupervisor:
         transaction = self._transaction
         if transaction.is_open and transaction.may_have_written:
             self._callers_serial = transaction.serial
+            has_rows = not transaction.is_unlike_sqlite3
+            self.uncommitted.has_earlier_writes = has_rows and self.is_atomic_on_sqlite
         else:
             yield from self._put_aside()  # it may have the write lock, which the other run needs
         self._begins_itself = self._aside is not None
@@ -129,7 +131,10 @@ class MigrationSupervisor:
         """Record that a revision has ended."""
         if self._has_savepoint:
             yield f"RELEASE {_REVISION}"
-        self.uncommitted.rows |= self.uncommitted.revisions_rows
+        unseen = self.uncommitted
+        unseen.rows |= unseen.revisions_rows
+        unseen.has_earlier_writes |= unseen.has_revisions_writes and self.is_atomic_on_sqlite
+        unseen.has_revisions_writes = False
         self.tracker.is_shared = False
         self.progress.end()
         self._must_be_kept |= bool(self.progress.pending)
@@ -140,7 +145,7 @@ class MigrationSupervisor:
         if self._is_in_programs_savepoint:  # which are a transaction in autocommit mode too
             return False
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
-            return self._are_keys_on and not _is_true(pragma.value)
+            return self._are_keys_on and not pragma.is_on
         if kind is Kind.WRITE and self._wants_keys and not self._are_keys_on:
             return (yield from self.read_schema()).may_cascade(statement.text)
         # A plain VACUUM follows the commit.
@@ -202,26 +207,33 @@ class MigrationSupervisor:
         """Whether another connection may need a commit before its statement."""
         return self._transaction.is_open or self.tracker.needs_sharing
 
+    def note_write(self) -> None:
+        """Record a write of rows, for which `sqlite3` begins a transaction unless in autocommit."""
+        is_in_transaction = Kind.WRITE in self._executor.implied or self._begins_itself
+        self.uncommitted.has_revisions_writes |= is_in_transaction
+
     @property
     def obstacle_to_commit(self) -> tuple[str, str] | None:
         """What `commit_early` must not commit, if anything, and the remedy."""
-        remedy = "run it outside of begin() and begin_nested(), or try it on a copy"
-        theirs = "a transaction of env.py or its caller, which may be a dry run"
-        if self._is_in_programs_savepoint:
-            return "a savepoint", remedy
-        if self.has_committed:
-            return None
-        if self.may_be_dry_run:
-            return theirs, remedy
-        if self.may_be_rolled_back and is_strict(self.tracker.dialect):
-            return theirs, "if this is no dry run, add strict_migrations=false to the URL"
+        unseen = self.uncommitted
+        has_writes = unseen.has_earlier_writes or unseen.has_revisions_writes
+        if self._is_in_programs_savepoint or (self.may_be_dry_run and not self.has_committed):
+            return "a savepoint or a dry run", "run it outside of begin() and begin_nested()"
+        if has_writes and self.is_atomic_on_sqlite:
+            return (
+                "rows that env.py or its caller can still roll back",
+                "use op.get_bind(), or give Alembic a connection that is in no transaction, as"
+                " from engine.connect(), and do not pass transactional_ddl=True",
+            )
+        if has_writes and is_strict(self.tracker.dialect):
+            return "rows that the revision can still roll back", f"use op.get_bind(). {SWITCH}"
         return None
 
     def commit_early(self, reason: str, *, for_writer: bool = False) -> Steps[None]:
         """Commit the work so far, or raise `CommandError`. `reason`: what the revision does."""
         self._require_whole()
         if obstacle := self.obstacle_to_commit:
-            what = f"{reason}, so the run has to commit, but it is in {obstacle[0]}"
+            what = f"{reason}, so the run would have to commit {obstacle[0]}"
             raise CommandError(self.fail(what, obstacle[1]))
         try:
             if for_writer and self.tracker.needs_sharing:
@@ -231,13 +243,7 @@ class MigrationSupervisor:
         except Error as error:
             self.fail(f"{reason}, and the commit for that failed: {error}", "remove the cause")
             raise
-        if self._last_logged != self.progress.current:
-            self._last_logged = self.progress.current
-            log.warning(
-                "'%s' %s, so the run has committed its work so far; it keeps the migration lock",
-                self.progress.current,
-                reason,
-            )
+        log.info("'%s' %s, so the run has committed its work so far", self.progress.current, reason)
 
     @property
     def limits_rollback(self) -> bool:
@@ -253,6 +259,7 @@ class MigrationSupervisor:
             and not (undoes_ddl and is_strict(self.tracker.dialect))
             # SQLAlchemy would end the caller's transaction, and the run would commit the next one.
             and not self.may_be_dry_run
+            and not self.uncommitted.has_earlier_writes
         )
 
     @property
@@ -273,6 +280,7 @@ class MigrationSupervisor:
             while self._transaction.savepoints:  # names may repeat
                 yield f"ROLLBACK TO {quoted(name)}"
                 yield f"RELEASE {quoted(name)}"
+            self.uncommitted.has_revisions_writes = False
             yield from self._forget_schema(after_rollback=True)
 
     # -- what the driver calls
@@ -326,7 +334,7 @@ class MigrationSupervisor:
         self._require_whole()
         pragma = statement.pragma
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
-            yield from self._want_keys(pragma.value)
+            yield from self._want_keys(on=pragma.is_on)
         elif self._ends_transaction(statement):
             yield from self._commit()
             yield from self.after_end()
@@ -362,7 +370,8 @@ class MigrationSupervisor:
 
     def _change(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a write or a SAVEPOINT."""
-        is_first_write = self.limits_rollback and not self._transaction.savepoints
+        is_first_write = self.limits_rollback and self.obstacle_to_commit is None
+        is_first_write &= not self._transaction.savepoints
         if is_first_write and self._must_be_kept and _OR_ROLLBACK.match(statement.text):
             yield from self.commit_early("uses OR ROLLBACK")  # which no savepoint stops
         is_bare = not (begins or self._transaction.is_open)
@@ -376,6 +385,8 @@ class MigrationSupervisor:
                 yield from self.tracker.suspend()
             if statement.kind is Kind.WRITE and (begins or self._begins_itself):
                 yield from self._begin_as_sqlite()
+            if (statement.kind is Kind.WRITE and not self.tracker.is_own) or self._begins_itself:
+                self.note_write()
             yield from self._before_change(statement)
             yield from self.tracker.execute(statement)
         except Exception:
@@ -397,7 +408,8 @@ class MigrationSupervisor:
         if may_change_rows(statement):
             schema = yield from self.read_schema()
             effects = schema.effects_of(statement.text)
-            changed = unseen.revisions_rows if self._has_savepoint else unseen.rows
+            is_revisions = self.is_like_sqlite and unseen.has_revisions_writes
+            changed = unseen.revisions_rows if is_revisions else unseen.rows
             changed |= schema.affected_by(effects) if self._are_keys_on else effects.tables
             if not self._are_keys_on:
                 yield from self._check.before(schema, effects, is_strict=bool(self.enforces_keys))
@@ -414,14 +426,14 @@ class MigrationSupervisor:
 
     def read_schema(self) -> Steps[Schema]:
         """Return the schema as the open transaction sees it."""
-        if self._schema is None:
+        if self.schema is None:
             schema = Schema()
             yield from schema.read()
-            self._schema = schema
-        return self._schema
+            self.schema = schema
+        return self.schema
 
     def _forget_schema(self, *, after_rollback: bool = False) -> Steps[None]:
-        self._schema = None
+        self.schema = None
         self.tracker.has_suspended &= not after_rollback
         yield from self._parents.suspend(after_rollback=after_rollback)
 
@@ -527,7 +539,7 @@ class MigrationSupervisor:
             self._tell_of_rollback()
             self._serial = self._vacuum = self._aside = None
             self._is_savepoint = self._is_explicit = self._must_be_kept = False
-            self._schema, self._parents = None, ParentCheck(self._executor)
+            self.schema, self._parents = None, ParentCheck(self._executor)
             self.uncommitted, self.tracker.has_suspended = Uncommitted(), False
         if transaction.state is TransactionState.IDLE:
             yield from self._set_keys(on=self._wants_keys)
@@ -543,7 +555,8 @@ class MigrationSupervisor:
                 " `with op.get_bind().begin_nested():`",
             )
         elif undone:
-            log.warning("a rollback has undone %s; %s", undone, progress.summary())
+            tell = log.info if self.is_rollback_wanted and not progress.has_stored else log.warning
+            tell("a rollback has undone %s; %s", undone, progress.summary())
         progress.rolled_back()
 
     def _require_whole(self) -> None:
@@ -555,9 +568,9 @@ class MigrationSupervisor:
 
     # -- foreign keys
 
-    def _want_keys(self, value: str) -> Steps[None]:
+    def _want_keys(self, *, on: bool) -> Steps[None]:
         """Carry out the program's `PRAGMA foreign_keys`, once no transaction is open."""
-        self._wants_keys = _is_true(value)
+        self._wants_keys = on
         yield from self._parents.suspend()
         if not self.is_running:
             self.enforces_keys = self._wants_keys
@@ -599,10 +612,6 @@ class MigrationSupervisor:
         if is_strict(self.tracker.dialect):
             raise IntegrityError(problem, hint=f"{self.progress.summary()}; {remedy}. {SWITCH}")
         refuse(self.tracker.dialect, problem, remedy)  # which only warns now
-
-
-def _is_true(value: str) -> bool:
-    return value in _TRUE or (value.isdecimal() and int(value) != 0)
 
 
 def _begin_alone() -> Steps[None]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -148,8 +148,10 @@ def test_the_commit_is_logged_and_keeps_the_lock(db, own_log):
         with pytest.raises(dqlite_dbapi.Timeout, match="another migration"):
             run(db, cents, dqlite_lock_timeout=0)
 
+    own_log.set_level("INFO", "alembic.runtime.migration.dqlite")
     run(db, cents, revision)
-    assert "'upgrade 1 -> 2' writes through a second connection" in own_log.messages[0]
+    assert "'upgrade 1 -> 2' writes through a second connection" in own_log.text
+    assert "WARNING" not in own_log.text
 
 
 @blocking
@@ -192,7 +194,7 @@ def test_a_session_that_stays_open_sees_each_revision(db):
 
 
 @blocking
-@pytest.mark.parametrize("revision", [reads, swallowing(writes), rolls_back])
+@pytest.mark.parametrize("revision", [swallowing(writes), rolls_back])
 @pytest.mark.parametrize("begin", ["begin", "begin_nested"])
 @pytest.mark.parametrize("is_early", [True, False])
 def test_a_dry_run_fails_and_is_not_committed(db, revision, begin, is_early):
@@ -217,34 +219,109 @@ def test_a_dry_run_that_a_statement_has_begun_is_not_committed(db, revision):
     assert rows(db) == [(1, 5)]
 
 
-@pytest.mark.parametrize("opening", ["connect", "begin"])
-def test_a_run_that_its_caller_goes_on_to_roll_back_is_not_committed(db, opening):
-    with getattr(db, opening)() as connection:
-        with pytest.raises(CommandError, match="dry run"):
-            run_revisions(connection, [cents, reads])
-        connection.rollback()
-    assert rows(db) == [(1, 5)]
+def steps(*functions):
+    return lambda op: [function(op) for function in functions]
+
+
+def sql(text):
+    return lambda op: op.execute(text)
+
+
+def drops_prices(op):
+    op.execute("DROP VIEW prices")
+    with op.batch_alter_table("items") as batch:
+        batch.drop_column("price")
+
+
+def reads_stars(op):
+    assert rows(op.get_bind().engine, "(SELECT stars FROM items)") == [(None,)]
+
+
+notes = sql("INSERT INTO other VALUES (1)")
+HISTORIES = {
+    "read": [cents, lambda op: rows(op.get_bind().engine)],
+    "early write": [writes, cents],
+    "late write": [cents, writes],
+    "write after a batch": [steps(drops_prices, writes)],
+    "commit": [notes, sql("COMMIT"), cents],
+    "commit method": [notes, lambda op: op.get_bind().commit(), cents],
+    "rollback": [cents, rolls_back],
+    "or rollback": [cents, sql("INSERT OR ROLLBACK INTO other VALUES (1)")],
+}
 
 
 @blocking
-def test_a_rollback_before_the_run_or_after_an_error_is_no_dry_run(db):
-    with db.connect() as connection:
-        connection.rollback()
+@pytest.mark.parametrize("history", HISTORIES)
+@pytest.mark.parametrize("caller", ["engine", "ddl", "option", "bare option"])
+def test_a_callers_rollback_and_commit_leave_the_rows_of_sqlite(db, tmp_path, caller, history):
+    def outcome(engine, end):
+        options = {"transactional_ddl": True} if "option" in caller else {}
         try:
-            run_revisions(connection, [cents, reads])
-        except CommandError:
-            connection.rollback()
-    assert rows(db) == [(1, 510)]
+            with engine.begin() if caller == "engine" else engine.connect() as connection:
+                if caller == "ddl":
+                    connection.exec_driver_sql(f"CREATE TABLE before_{end} (n)")
+                context = configure(connection, HISTORIES[history], **options)
+                with nullcontext() if "bare" in caller else context.begin_transaction():
+                    context.run_migrations()
+                    getattr(connection, end)()
+        except (CommandError, sa.exc.SQLAlchemyError):
+            end = "failed"
+        return end, rows(engine), rows(engine, "other")
+
+    url = f"sqlite:///{tmp_path}/plain?timeout=0"
+    plain = filled(sa.create_engine(url, poolclass=sa.NullPool))
+    assert outcome(db, "rollback") == outcome(plain, "rollback")
+    if history != "commit":  # SQLite refuses a COMMIT as the first statement
+        assert outcome(db, "commit") == outcome(plain, "commit")
+
+
+def test_a_read_does_not_commit_the_rows_of_a_revision_that_fails(db):
+    revision = steps(sql("ALTER TABLE items ADD stars"), notes, reads_stars, reads)
+    with pytest.raises(ZeroDivisionError):
+        run(db, cents, steps(revision, fails))
+    assert rows(db, "other") == []
+    run(db, cents, revision)
+    assert rows(db) == [(1, 510, None)]
 
 
 @blocking
-def test_the_operator_can_say_that_it_is_no_dry_run(db, make_engine):
-    with pytest.raises(CommandError, match=r"dry run.*strict_migrations=false"):
-        run(db, cents, reads, transactional_ddl=True)
-    with make_engine("&strict_migrations=false").connect() as connection:
+@pytest.mark.parametrize("revision", [writes, writes_raw])
+def test_a_commit_of_a_revisions_rows_needs_the_operators_consent(db, make_engine, revision):
+    with pytest.raises(CommandError, match=r"can still roll back.*strict_migrations=false"):
+        run(db, cents, steps(notes, revision))
+    lenient = make_engine("&strict_migrations=false")
+    with pytest.raises(CommandError, match=r"engine\.connect\(\)"), lenient.begin() as connection:
+        run_revisions(connection, [cents, writes])
+    run(lenient, cents, steps(notes, revision))
+    assert rows(db)[:2] == [(1, 500), (2, 1)]
+
+
+@blocking
+def test_an_impl_class_can_ask_for_one_transaction(db, monkeypatch):
+    monkeypatch.setattr("alembic.ddl.sqlite.SQLiteImpl.transactional_ddl", True)
+    with pytest.raises(CommandError, match="can still roll back"):
+        run(db, cents, writes)
+
+
+@blocking
+def test_env_py_in_autocommit_mode_needs_no_commit(db):
+    with db.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         connection.exec_driver_sql("SELECT 1")
-        run_revisions(connection, [cents, reads], transactional_ddl=True)
+        run_revisions(connection, [cents, reads])
     assert rows(db) == [(1, 510)]
+
+
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite"])
+def test_a_second_connection_may_read_what_the_run_has_not_changed(db, caplog):
+    def revision(_):
+        with db.connect() as second:
+            second.exec_driver_sql("PRAGMA foreign_keys")
+            second.exec_driver_sql("SELECT items FROM (SELECT n AS items FROM other)")
+
+    with ThreadPoolExecutor() as pool, pytest.raises(ZeroDivisionError):
+        run(db, cents, revision, lambda op: pool.submit(revision, op).result(), fails)
+    assert "does not see" not in caplog.text
+    assert rows(db) == [(1, 5)]
 
 
 @blocking
@@ -274,35 +351,34 @@ def test_a_warning_is_printed_once_however_logging_is_configured(db, setup):
     printed = output(f"""
         import logging, sqlalchemy_dqlite.alembic
         from logging.config import dictConfig
-        from {__name__} import cents, reads, run
+        from {__name__} import cents, reads_after_its_own_write, run
         sys.stderr = sys.stdout
         {setup}
         db = sa.create_engine({db.url.render_as_string(False)!r}, poolclass=sa.NullPool)
         with db.connect() as connection:
             connection.exec_driver_sql("DROP TABLE other")
-        run(db, cents, reads)
+        run(db, cents, reads_after_its_own_write)
     """)
     assert "its DDL is rolled back" in printed[0]
-    assert ["has committed its work" in line for line in printed[1:]] == [True]
+    assert ["does not see" in line for line in printed[1:]] == [True]
 
 
-def test_the_transaction_of_an_engine_is_no_dry_run(db):
+def test_a_second_connection_sees_the_revisions_in_a_callers_transaction(db):
     with db.begin() as connection:
         run_revisions(connection, [cents, reads])
     assert rows(db) == [(1, 510)]
 
 
 @blocking
-def test_asyncio_tells_a_dry_run_from_the_transaction_of_an_engine(db):
-    async def migrate():
-        engine = create_async_engine(db.url, poolclass=sa.NullPool)
-        with pytest.raises(CommandError, match="dry run"):
-            async with engine.connect() as connection, connection.begin():
-                await connection.run_sync(run_revisions, [cents, reads])
-        async with engine.begin() as connection:
-            await connection.run_sync(run_revisions, [cents, reads])
+def test_a_blocking_run_answers_a_stream_of_an_asyncio_connection(db):
+    async def read():
+        async with create_async_engine(db.url, poolclass=sa.NullPool).connect() as second:
+            query = sa.text("SELECT price FROM items WHERE id = :id")
+            assert await second.scalar(query, {"id": 1}) == 500
+            assert await (await second.stream(query, {"id": 1})).all() == [(500,)]
 
-    asyncio.run(migrate())
+    with db.begin() as connection:
+        run_revisions(connection, [cents, lambda _: asyncio.run(read()), reads])
     assert rows(db) == [(1, 510)]
 
 

@@ -384,10 +384,11 @@ def test_begin_transaction_commits_what_env_py_has_begun_and_never_ends(db, fail
 
 @blocking
 @pytest.mark.parametrize("revision", [commit_method, begin_and_commit])
-def test_a_revision_that_commits_the_callers_transaction_is_named(db, own_log, revision):
+def test_a_revision_that_commits_a_dry_run_is_named(db, own_log, revision):
     with db.connect() as connection:
+        context = configure(connection, [table("a"), revision, table("b")])
         connection.begin()
-        run_revisions(connection, [table("a"), revision, table("b")])
+        context.run_migrations()
         connection.rollback()
     assert stored(db) == ("3", {"a": 2, "b": 0})
     (message,) = own_log.messages
@@ -461,7 +462,7 @@ def test_the_caller_may_roll_a_run_back(db, own_log):
         run_revisions(connection, [table("a")])
         transaction.rollback()
     assert stored(db) == (None, {})
-    assert own_log.messages == ["a rollback has undone 'upgrade  -> 1'; nothing was migrated"]
+    assert own_log.messages == []
 
 
 @blocking

@@ -105,7 +105,7 @@ def test_a_trigger_stays_suspended_after_a_rollback(site):
 @pytest.mark.parametrize("fill", [fill_by_second_connection, in_block(fill_by_second_connection)])
 def test_a_failed_run_resumes_what_it_suspended_for_a_second_connection(site, fill, caplog):
     with pytest.raises(sa.exc.OperationalError, match="nothing"):
-        site.migrate(revision(rebuild, fill, "DROP TABLE nothing_"))
+        site.migrate(revision(rebuild, "COMMIT", fill, "DROP TABLE nothing_"))
     assert "fire for no connection: stamp" in caplog.text
     assert stamps(site) == (0, 1)
 
