@@ -24,10 +24,12 @@ from dqlite_node.archive.contents import (
     index_of,
     part_name,
 )
+from dqlite_node.archive.moments import show_stamp
 from dqlite_node.data.clock import Jump, Tick, Timeline, jumps_in
 from dqlite_node.data.part import Landmark, Part, WrongKey
 from dqlite_node.errors import FileDamaged
 
+WRITER = "writer"  #: in `Part.about`: host and directory, and the first stamp that they stored
 JUMPS = "jumps"  #: in `Part.about`: the generation's last jumps of the clock, once more
 #: In place of a base, for a generation that has the log from its first entry on.
 EMPTY = StoredBase("", 0, 0, 0, 0, [], [], 0, 0)
@@ -138,6 +140,31 @@ class Generation:
             if start in (None, term.start):  # others have tried to begin it, too
                 return term
         return None
+
+    @cached_property
+    def owners(self) -> dict[str, Term]:
+        """The last record of each cluster that has written it, by name. A move makes a new one."""
+        names, last = self.names("term"), {}
+        for name, content in zip(names, ahead(self.get_or_empty, names), strict=True):
+            if content:
+                term = Term.of(json.loads(content))
+                last[term.cluster, term.addresses] = name, term
+        return dict(last.values())
+
+    def writer(self, entry: int = 0) -> str:
+        """Say which host and directory stored an entry, by default the last, and since when."""
+        if entry:
+            names = self.contents.part_names(self.number, entry, 1)
+            part = next(self._intact_parts(e for e in names if index_of(e) <= entry), None)
+        else:
+            part = self.tail.part
+        if part is not None:
+            home, since = part.about.get(WRITER, ("", 0))
+        else:  # only a base has it
+            home, since = next((e.home for e in self.owners.values()), ""), self.begun_at
+        if not home:
+            return "an unknown host (releases up to 0.3.0 record none)"
+        return f"{home} (since {show_stamp(self.timeline, since)})"
 
     @cached_property
     def start(self) -> Start | None:

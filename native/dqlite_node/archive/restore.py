@@ -81,13 +81,15 @@ class Restored(NamedTuple):
     """A finished copy: the time of its last transaction, in seconds since 1970, and its bytes.
 
     `entry`: that transaction's entry in the log. `proof`: what the copy was verified by, as a
-    phrase; "" if it could not be, which is logged.
+    phrase; "" if it could not be, which is logged. `writer`: the host and the directory that
+    archived that transaction, and since when they wrote there; "" unless it is from an archive.
     """
 
     at: float
     size: int
     entry: int
     proof: str
+    writer: str = ""
 
 
 @contextmanager
@@ -371,7 +373,7 @@ def _restored(copy: Copy, size: int) -> Restored:
         _log.warning(text, "ahead" if jump.step > 0 else "back", duration(jump.step))
     if copy.unverified:
         _log.warning("the result cannot be verified: %s", copy.unverified)
-    return Restored(copy.time, size, copy.reached.entry, _proof(copy))
+    return Restored(copy.time, size, copy.reached.entry, _proof(copy), copy.writer)
 
 
 def _proof(copy: Copy) -> str:

@@ -291,7 +291,7 @@ def recover(directories: tuple[Path, ...], dry_run: bool, **options: Any) -> Non
     "assign-archive",
     epilog=examples("python -m dqlite_node assign-archive /mnt/backup/books 3297041220608546238"),
 )
-@argument("location", "Folder or bucket of the archive.")
+@argument("location", "Folder or bucket of the archive, or of the branch to keep.")
 @argument(
     "member_id",
     "Id of any member of the cluster, as `dqlite-py cluster status` shows it.",
@@ -299,20 +299,27 @@ def recover(directories: tuple[Path, ...], dry_run: bool, **options: Any) -> Non
 )
 @click.option("--key", metavar="FILE", help="Key file of an encrypted archive.")
 def assign_archive(location: str, member_id: int, key: str | None) -> None:
-    """Make another cluster the owner of an archive.
+    """Choose the cluster that owns an archive.
 
     The cluster takes the archive over within seconds, or when it starts. From then on, `restore
     --at now` gives its data, and the previous owner stops archiving. Earlier points in time can be
     restored until they expire.
+
+    After a fork, `dqlite-py history` shows this command for each branch.
     """
+    from dqlite_node.archive.branches import split_location
     from dqlite_node.archive.contents import Contents
     from dqlite_node.archive.owner import assign
 
     try:
-        assign(Contents(location, key), member_id)
+        location, branch = split_location(location)
+        is_done = assign(Contents(location, key), member_id, branch)
     except ArchiveError as error:
         raise click.ClickException(printable(str(error), "\n")) from error
-    _say(
-        f"the cluster of member {member_id} may take {location} over:"
-        " see `dqlite-py cluster status`"
-    )
+    if is_done:
+        _say(f"the cluster of member {member_id} keeps {location}; the other branches are closed")
+    else:
+        _say(
+            f"the cluster of member {member_id} may take {location} over, which it does as soon as"
+            " it runs: see `dqlite-py cluster status`"
+        )

@@ -7,7 +7,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -45,6 +45,20 @@ def read_time(text: str) -> float:
 
     digits = text.removeprefix(PREFIX)
     return Stamp(digits) if digits != text and digits.isdecimal() else read_moment(text)
+
+
+@contextmanager
+def _listing_branches() -> Iterator[None]:
+    """Print each branch of a forked archive on a line of its own, before the error."""
+    from dqlite_node.archive.branches import Forked
+
+    try:
+        yield
+    except Forked as error:
+        heading, *lines = error.message.splitlines()
+        for line in lines:
+            say(line, err=True)
+        raise Forked(heading, hint=error.hint) from None
 
 
 source_argument = argument(
@@ -89,7 +103,8 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
 
     place = url if isinstance(url, str) else "the cluster"
     if check:
-        count = check_all(url, key)
+        with _listing_branches():
+            count = check_all(url, key)
         if not count:
             raise click.ClickException(f"{place} contains no archive")
         say(f"{count} contents are intact")  # scripts look for these words
@@ -101,6 +116,8 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
         say(f"from {first} to {last}")
         if period.has_new_owner:
             say("  another cluster took the archive over")
+        if period.writer:
+            say(f"  last written by {period.writer}")
         if period.limit:
             which = "earlier times" if period is found[0] else "times since the period above"
             say(f"  {which} cannot be restored: {printable(period.limit)}")
@@ -145,6 +162,7 @@ class Output(NamedTuple):
     style: str
 
 
+@_listing_branches()
 def restore_at(
     source: Options | str,
     target: Path | None,
@@ -180,7 +198,7 @@ def restore_at(
         address = "" if address is None else check_advertised(address)
         done = restore_member(source, target, address, moment, key_file=key, verify=not no_verify)
         say(f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}")
-        say(_reached(done))
+        _say_reached(done)
         if private:
             say("name this directory as `dir` in your URL")
         else:
@@ -196,13 +214,15 @@ def restore_at(
         )
         told = f"{done.size} bytes; last change {show_moment(done.at)}"
         say(f"{target or 'read'}: {told}", err=target is None)
-        say(_reached(done), err=target is None)
+        _say_reached(done, err=target is None)
         if table is not None or sql is not None:
             _print(path, table, sql, style)
 
 
-def _reached(done: Restored) -> str:
-    return f"reached entry {done.entry} of the log; {done.proof or 'not verified'}"
+def _say_reached(done: Restored, *, err: bool = False) -> None:
+    say(f"reached entry {done.entry} of the log; {done.proof or 'not verified'}", err=err)
+    if done.writer:
+        say(f"last commit written by {done.writer}", err=err)
 
 
 def _print(path: Path, table: str | None, sql: str | None, style: str) -> None:

@@ -29,7 +29,7 @@ from dqlite_node.errors import ArchiveError, NodeStartError
 
 ORIGIN_FILE = "origin.yaml"
 REPLACED_FILE = "replaced.yaml"
-RECOVERED, RESTORED = "recovered", "restored"
+RECOVERED, RESTORED, MOVED = "recovered", "restored", "moved"
 _MAX_IDS = 1000  #: so that a member can tell them in one response
 _MAX_SOURCES = 16
 _DAMAGE = (ValueError, TypeError, KeyError, OverflowError, yaml.YAMLError)
@@ -55,6 +55,8 @@ class Origin:
     began to serve; while it `is_pending`, where the predecessor's members were. `rivals`: the
     voters of a cluster that the founder has seen at work instead. `sources`: the clusters whose
     archive it may take over (`archive/owner.py`); earlier releases record none.
+
+    A cluster that was only MOVED replaces none: it has `sources`, and its `founder` is 0.
     """
 
     how: str

@@ -13,8 +13,17 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.damage import read_whole
 from dqlite_node.data.directory import Identity, has_data, is_joining
 from dqlite_node.data.history import History
-from dqlite_node.data.lineage import Source, read_origin, read_successor
+from dqlite_node.data.lineage import (
+    MOVED,
+    Origin,
+    Source,
+    cluster_ids,
+    last_tick,
+    read_origin,
+    read_successor,
+)
 from dqlite_node.data.log import closed_segments, member_ids, open_segments, read_segment
+from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.recovery import make_alone
 from dqlite_node.settings import Settings
 
@@ -49,8 +58,9 @@ def move(settings: Settings, new: Identity) -> None:
     set_flag(directory / _UNFINISHED)
     # A recovered or restored cluster still has to stop the members of the one that it replaces.
     origin = read_origin(directory, None)
-    if origin is not None:
-        # Without an end, its log has to show that it has all that it archived under the old id.
-        origin = replace(origin, founder=new.id).with_sources(Source((origin.founder,), 0))
+    origin = origin or replace(Origin.begin(MOVED, 0, [], []), is_pending=False)
+    # Its archive knows it by the old id.
+    source = Source(cluster_ids(directory), last_tick(LocalFiles(directory)).at)
+    origin = replace(origin, founder=new.id if origin.founder else 0).with_sources(source)
     make_alone(directory, new, 1, origin, History.of(settings))
     clear_flag(directory / _UNFINISHED)

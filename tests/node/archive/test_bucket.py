@@ -6,10 +6,7 @@ import random
 import socket
 import threading
 import time
-import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from typing import ClassVar
@@ -25,6 +22,7 @@ from dqlite_node.archive.bucket import Bucket
 from dqlite_node.archive.owner import assign
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.errors import ArchiveError
+from tests.node.archive.conftest import KEYS
 from tests.node.archive.test_archive import (
     WARNS_SOON,
     begin,
@@ -33,28 +31,8 @@ from tests.node.archive.test_archive import (
     last_number,
     numbers,
 )
-from tests.support.components import need
 
 pytestmark = pytest.mark.slow
-
-KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "us-east-1"}
-
-
-@pytest.fixture
-def bucket(monkeypatch):
-    """The address of an empty bucket; members find its server by the environment."""
-    moto = need("moto.server", "'moto[server]>=5.1'")
-    server = moto.ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    for name, value in {**KEYS, "AWS_ENDPOINT_URL": f"http://{host}:{port}"}.items():
-        monkeypatch.setenv(name, value)
-    bucket = f"backups-{uuid.uuid4().hex}"  # all servers of moto in a process share their buckets
-    with closing(HTTPConnection(host, port)) as connection:
-        connection.request("PUT", f"/{bucket}")
-        assert connection.getresponse().status == 200
-    yield f"s3://{bucket}/books"
-    server.stop()
 
 
 @pytest.mark.programs
