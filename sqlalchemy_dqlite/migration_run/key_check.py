@@ -8,7 +8,7 @@ recognized by the values of its key, since a rebuild of its table may change its
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.errors import Error
@@ -34,7 +34,7 @@ class KeyCheck:
 
     def before(self, schema: Schema, effects: Effects, *, is_strict: bool) -> Steps[None]:
         """Note what a statement will affect. `is_strict`: new orphans will be an error."""
-        for table in sorted(schema.affected_by(effects) - self._tables):
+        for table in sorted(schema.orphaned_by(effects) - self._tables):
             if is_strict:
                 try:
                     self._orphans += yield from _orphans(schema, table)
@@ -106,12 +106,10 @@ def _new(schema: Schema, now: Orphans, before: Orphans) -> Orphans:
 
 
 def _describe(schema: Schema, orphans: Iterable[tuple[str, str, object]]) -> str:
-    def pairs() -> Iterator[str]:
-        for child, parent in sorted({(child, parent) for child, parent, _ in orphans}):
-            parent_name = schema.names.get(parent, parent)
-            yield f"{schema.names[child]} refers to missing rows of {parent_name}"
-
-    return ", ".join(pairs())
+    return ", ".join(
+        f"{schema.names[child]} refers to missing rows of {schema.names.get(parent, parent)}"
+        for child, parent in sorted({orphan[:2] for orphan in orphans})
+    )
 
 
 def _require_mismatch(error: Error) -> None:

@@ -1,4 +1,4 @@
-"""Describes a foreign key with what identifies the rows on both of its sides."""
+"""Describes the table that foreign keys refer to, with what identifies its rows."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.sql import quoted, single_tokens
-from dqlite_dbapi.sql.names import fold
+from dqlite_dbapi.sql.names import fold, items, parentheses
 
 from .schema import ForeignKey, Schema
 
-_COLUMNS = "SELECT name, type, dflt_value, pk FROM pragma_table_xinfo(?, 'main') ORDER BY pk, cid"
+_COLUMNS = "SELECT name, type, dflt_value FROM pragma_table_xinfo(?, 'main')"
 _UNIQUE = (
     "SELECT list.name, list.partial, term.name, term.coll, sql"
     " FROM pragma_index_list(?, 'main') AS list, pragma_index_xinfo(list.name, 'main') AS term"
@@ -23,70 +23,50 @@ _TEXT = re.compile(r"CHAR|CLOB|TEXT|UUID", re.IGNORECASE)
 _VOLATILE = re.compile(r"CURRENT_|'now'|random|unixepoch", re.IGNORECASE)
 
 
-class Reference(NamedTuple):
-    """A foreign key whose parent table exists. All names are folded."""
+class Parent(NamedTuple):
+    """A table, and the key in it that foreign keys refer to. All names are folded."""
 
-    key: ForeignKey
-    parent_key: tuple[str, ...]
-    child_id: tuple[str, ...]  #: the rowid, or else the primary key
-    columns: tuple[str, ...]  #: of the parent, without its key
+    table: str
+    key: tuple[str, ...]
+    key_types: tuple[str, ...]  #: SQL that declares columns which compare as those of the key do
+    columns: tuple[str, ...]  #: without the key
     volatile: frozenset[str]  #: those of them whose default differs each time
-    unique_keys: tuple[tuple[str, ...], ...]  #: of the parent, without its primary key
-    conflicts: tuple[str, ...]  #: SQL conditions for the parent rows that the row `new` may replace
-    texts: frozenset[str]  #: the parent's columns that hold text
+    unique_keys: tuple[tuple[str, ...], ...]  #: without the primary key
+    conflicts: tuple[str, ...]  #: SQL conditions for the rows that the row `new` may replace
+    texts: frozenset[str]  #: the columns that hold text
 
 
-def read_reference(schema: Schema, key: ForeignKey) -> Steps[Reference | None]:
-    """Describe a key; None if its parent table or columns are missing."""
-    rows = [(fold(name), *rest) for name, *rest in (yield _COLUMNS, (key.parent,))]
-    types = {name: kind for name, kind, _, _ in rows}
-    primary = tuple(name for name, _, _, position in rows if position)
-    parent_key = key.parent_columns or primary
-    is_valid = len(parent_key) == len(key.columns) and types.keys() >= set(parent_key)
-    if not is_valid or key.parent not in schema.names:
+def read_parent(schema: Schema, foreign_key: ForeignKey) -> Steps[Parent | None]:
+    """Describe what a key refers to; None if that table or its columns are missing."""
+    table, key = foreign_key.parent, foreign_key.parent_columns
+    rows, primary = (yield _COLUMNS, (table,)), schema.primary[table]
+    types = {fold(name): "BLOB" if kind in ("", "ANY") else kind for name, kind, _ in rows}
+    if table not in schema.names or len(key) != len(foreign_key.columns) or key - types.keys():
         return None
-    child_id: tuple[str, ...] = ("_rowid_",)
-    if key.child in schema.without_rowid:
-        child_id = tuple(fold(row[0]) for row in (yield _COLUMNS, (key.child,)) if row[3])
-    unique_keys, conflicts = yield from _read_unique_keys(key.parent, list(types), primary)
-    return Reference(
-        key,
-        parent_key,
-        child_id,
-        columns=tuple(name for name in types if name not in parent_key),
-        volatile=frozenset(name for name, _, default, _ in rows if _VOLATILE.search(default or "")),
-        unique_keys=unique_keys,
-        conflicts=conflicts,
-        texts=frozenset(name for name, kind in types.items() if _TEXT.search(kind)),
-    )
-
-
-def _read_unique_keys(
-    table: str, columns: list[str], primary: tuple[str, ...]
-) -> Steps[tuple[tuple[tuple[str, ...], ...], tuple[str, ...]]]:
-    """Return the `unique_keys` and `conflicts` of a table."""
-    keys: dict[str, list[str]] = defaultdict(list)
+    indexes: dict[str, dict[str, str]] = defaultdict(dict)  # the collation of each column
     terms: dict[str, list[str]] = defaultdict(list)
-    new = ", ".join(f"new.{name} AS {name}" for name in map(quoted, columns))
+    new = ", ".join(f"new.{name} AS {name}" for name in map(quoted, types))
     for index, is_partial, column, collation, sql in (yield _UNIQUE, (table,)):
         term = quoted(column) if column else _terms(sql)[len(terms[index])]
         value = f"new.{term}" if column else f"(SELECT {term} FROM (SELECT {new}))"  # noqa: S608
         terms[index].append(f"({term}) = {value} COLLATE {quoted(collation)}")
-        keys[index].append("" if is_partial else fold(column or ""))
+        indexes[index]["" if is_partial else fold(column or "")] = quoted(collation)
     terms[""] = [f"{name} = new.{name}" for name in map(quoted, primary)]  # a rowid has no index
-    return (
-        tuple(tuple(key) for key in keys.values() if all(key) and tuple(key) != primary),
-        tuple(" AND ".join(each) for each in terms.values() if each),
+    own = next((each for each in indexes.values() if each.keys() == set(key)), {})
+    return Parent(
+        table,
+        key,
+        key_types=tuple(f"{quoted(types[name])} COLLATE {own.get(name, 'BINARY')}" for name in key),
+        columns=tuple(name for name in types if name not in key),
+        volatile=frozenset(fold(name) for name, _, value in rows if _VOLATILE.search(value or "")),
+        unique_keys=tuple(u for u in map(tuple, indexes.values()) if all(u) and u != primary),
+        conflicts=tuple(" AND ".join(each) for each in terms.values() if each),
+        texts=frozenset(name for name, kind in types.items() if _TEXT.search(kind)),
     )
 
 
 def _terms(create_index: str) -> list[str]:
     """Return the SQL of the columns and expressions of an index."""
-    terms, start, end = [], 0, 0
-    for token in single_tokens(create_index):
-        if (token.text, token.depth) in (("(", 0), (",", 1), (")", 0)):
-            terms.append(create_index[start:end])
-            start = token.end
-        elif token.upper not in ("ASC", "DESC"):
-            end = token.end
-    return terms[1:]
+    listed = next(parentheses(single_tokens(create_index)))
+    terms = items([token for token in listed if token.upper not in ("ASC", "DESC")])
+    return [create_index[term[0].start : term[-1].end] for term in terms]

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.sql import Kind, Statement, tokens
+from dqlite_dbapi.sql.ddl import ROWID_NAMES
 from dqlite_dbapi.sql.names import fold
 
 from ..schema_changes.effects import Effects, direct_effects
@@ -19,8 +20,11 @@ _KEYS = (
     " FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key"
     " WHERE child.type = 'table' ORDER BY child.name, key.id, key.seq"
 )
-#: Without these words, a statement only adds rows, so it breaks no key that refers to its table.
-_REMOVES = frozenset({"UPDATE", "DELETE", "REPLACE", "DROP", "ALTER"})
+_PRIMARY_OR_COMPUTED = (
+    "SELECT t.name, c.name, pk FROM sqlite_master AS t, pragma_table_xinfo(t.name, 'main') AS c"
+    " WHERE t.type = 'table' AND rootpage AND (pk OR hidden) ORDER BY pk"
+)
+_REMOVES = frozenset({"DELETE", "REPLACE", "DROP", "ALTER"})
 _NO_ACTION = ("NO ACTION", "RESTRICT")
 
 
@@ -30,7 +34,7 @@ class ForeignKey(NamedTuple):
     child: str
     columns: tuple[str, ...]
     parent: str
-    parent_columns: tuple[str, ...]  #: empty for the primary key
+    parent_columns: tuple[str, ...]
     acts_on_delete: bool  #: whether that is CASCADE, SET NULL or SET DEFAULT
     acts_on_update: bool
 
@@ -43,6 +47,8 @@ class Schema:
         self.without_rowid: set[str] = set()
         self.deferring: set[str] = set()  #: tables that may have a deferred foreign key
         self.keys: dict[str, dict[int, ForeignKey]] = defaultdict(dict)  #: by child and number
+        self.primary: dict[str, tuple[str, ...]] = defaultdict(tuple)  #: columns, by table
+        self.computed: dict[str, tuple[str, ...]] = defaultdict(tuple)
         self._keys_to: dict[str, list[ForeignKey]] = defaultdict(list)
         self._replacing: set[str] = set()  # tables that may have ON CONFLICT REPLACE
         self._triggers: dict[str, list[str]] = defaultdict(list)
@@ -64,13 +70,15 @@ class Schema:
                 ):
                     if re.search(pattern, sql, re.IGNORECASE):
                         tables.add(fold(table))
+        for table, column, is_primary in (yield _PRIMARY_OR_COMPUTED):
+            (self.primary if is_primary else self.computed)[fold(table)] += (fold(column),)
         for (child, number, parent, *actions), group in groupby((yield _KEYS), lambda row: row[:5]):
             rows = list(group)
             key = self.keys[fold(child)][number] = ForeignKey(
                 fold(child),
                 tuple(fold(row[5]) for row in rows),
                 fold(parent),
-                tuple(fold(row[6]) for row in rows if row[6] is not None),
+                tuple(fold(row[6]) for row in rows if row[6]) or self.primary[fold(parent)],
                 *(action not in _NO_ACTION for action in actions),
             )
             self._keys_to[key.parent].append(key)
@@ -83,18 +91,36 @@ class Schema:
         """Return the keys that these tables declare."""
         return [key for name in sorted(children) for key in self.keys.get(name, {}).values()]
 
+    def keys_freed_by(self, effects: Effects) -> list[ForeignKey]:
+        """Return the keys whose parent rows a statement may remove or renumber."""
+        keys, removes = self.keys_to(effects.tables), effects.words & _REMOVES
+        return [k for k in keys if removes or self._assigns(effects, k.parent, k.parent_columns)]
+
+    def keys_assigned_by(self, effects: Effects) -> list[ForeignKey]:
+        """Return the keys that a statement may change in existing child rows."""
+        keys = self.keys_of(effects.tables)
+        return [key for key in keys if self._assigns(effects, key.child, key.columns)]
+
+    def _assigns(self, effects: Effects, table: str, columns: tuple[str, ...]) -> bool:
+        assigned = {*effects.columns, *self.computed[table]}
+        return "SET" in effects.words and not assigned.isdisjoint((*columns, *ROWID_NAMES))
+
+    def orphaned_by(self, effects: Effects) -> set[str]:
+        """Return the tables whose orphans a statement may change."""
+        found = {key.child for key in self.keys_freed_by(effects) + self.keys_assigned_by(effects)}
+        return found | effects.tables if effects.words & {"INSERT", *_REMOVES} else found
+
     def affected_by(self, effects: Effects) -> set[str]:
-        """Return the tables in which a statement may leave orphans."""
-        keys = self.keys_to(effects.tables) if effects.words & _REMOVES else []
-        return effects.tables | {key.child for key in keys}
+        """Return the tables that a statement or the actions of its keys may change."""
+        return effects.tables | self.orphaned_by(effects)
 
     def may_cascade(self, sql: str) -> bool:
         """Return whether a write may set off an action of a key, such as ON DELETE CASCADE."""
-        tables, words, _ = self.effects_of(sql)
+        effects = self.effects_of(sql)
         return any(
-            (key.acts_on_delete and words & {"DELETE", "REPLACE"})
-            or (key.acts_on_update and "UPDATE" in words)
-            for key in self.keys_to(tables)
+            (key.acts_on_delete and effects.words & _REMOVES)
+            or (key.acts_on_update and "UPDATE" in effects.words)
+            for key in self.keys_freed_by(effects)
         )
 
     def effects_of(self, sql: str) -> Effects:

@@ -126,6 +126,9 @@ class MigrationSupervisor:
         self._require_whole()
         yield from self._enter()
         self._must_be_kept |= self.is_like_sqlite and self.may_be_dry_run and not self.has_committed
+        if self.progress.current is None:
+            self.tracker.begin_revision()
+            yield from self._parents.begin_revision(self.read_schema)
 
     def end_revision(self) -> Steps[None]:
         """Record that a revision has ended."""

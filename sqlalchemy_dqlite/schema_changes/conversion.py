@@ -230,7 +230,8 @@ class _Check:
         problem = f"postgresql_using={self._step.postgresql_using!r} has no effect on dqlite"
         remedy = "Add dqlite_using, with the same conversion in SQLite's SQL"
         if follows_sqlite(self._dialect):
-            log.warning("%s: %s, as on SQLite", self._place, problem)
+            if self._catalog.connection is None or self._first("1"):
+                log.warning("%s: %s, as on SQLite", self._place, problem)
             return
         found = self._first("v IS NOT NULL") or self._first("1")
         if found is not None or self._catalog.connection is None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
+from itertools import dropwhile, pairwise
 from typing import NamedTuple
 
-from dqlite_dbapi.sql import tokens
+from dqlite_dbapi.sql import single_tokens, tokens
 
 #: Words after which a statement may name the table that it changes.
 _BEFORE_TARGET = frozenset(
@@ -39,6 +39,7 @@ def direct_effects(sql: str) -> Effects:
             rest = found[position + 2 : position + 4]
             is_qualified = len(rest) > 1 and rest[0].text == "."
             effects.tables.add((rest[1] if is_qualified else following).name)
-        elif "SET" in effects.words and (word == "SET" or token.text == "(" or "," in token.text):
-            effects.columns.add(following.name)
+    if "SET" in effects.words:
+        pairs = dropwhile(lambda pair: pair[0].upper != "SET", pairwise(single_tokens(sql)))
+        effects.columns.update(b.name for a, b in pairs if a.text.upper() in ("SET", "(", ","))
     return effects

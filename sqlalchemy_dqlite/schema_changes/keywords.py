@@ -20,13 +20,7 @@ _KEYWORDS: dict[str, tuple[str, ...]] = {
         *("name", "type_", "nullable", "server_default", "autoincrement", "comment"),
         *("dqlite_using", "postgresql_using"),
     ),
-    # SQL Server has to be told to drop these with a column. Here they always go with it.
-    "drop_column": (
-        "if_exists",
-        "mssql_drop_default",
-        "mssql_drop_check",
-        "mssql_drop_foreign_key",
-    ),
+    "drop_column": ("if_exists",),
     "add_constraint": (),
     "drop_constraint": ("if_exists",),
     "create_index": ("if_not_exists",),
@@ -46,7 +40,7 @@ _IGNORED = {
     "index": "Call create_index() or drop_index()",
     "primary_key": "Call create_primary_key() or drop_constraint()",
 }
-_DIALECTS = ("postgresql_", "mysql_", "mariadb_", "mssql_", "oracle_", "sqlite_")
+_OTHER_DIALECTS = ("postgresql_", "mysql_", "mariadb_", "mssql_", "oracle_")
 
 
 def check(dialect: Dialect, table: str, operations: Sequence[Operation]) -> None:
@@ -60,10 +54,10 @@ def check(dialect: Dialect, table: str, operations: Sequence[Operation]) -> None
         for keyword, value in options.items():
             # `existing_*` only describes the column, and the stored definition does that better.
             is_known = keyword in ("schema", *_KEYWORDS[method]) or keyword.startswith("existing_")
-            if value is None or is_known:
+            if value is None or is_known or keyword.startswith(_OTHER_DIALECTS):
                 continue
             is_ignored = follows_sqlite(dialect) and not keyword.startswith("dqlite_")
-            if not (is_ignored or keyword in _IGNORED or keyword.startswith(_DIALECTS)):
+            if not (is_ignored or keyword in _IGNORED or keyword.startswith("sqlite_")):
                 refuse(
                     dialect,
                     f"cannot change {table}: {method}() on dqlite does not support the keyword"

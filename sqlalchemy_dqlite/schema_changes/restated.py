@@ -67,7 +67,7 @@ def remove_widened(table: Definition, new: Clause, added: Collection[Clause]) ->
     for old, _ in list(table.clauses("CHECK")):
         if old.name is None and old not in added and _alternatives(old) < sides:
             table.exchange(old)
-            log.warning("in %s, %s replaces %s", table.name, new.text, old.text)
+            log.info("in %s, %s replaces %s", table.name, new.text, old.text)
 
 
 def _alternatives(check: Clause) -> set[tuple[str, ...]]:

@@ -4,7 +4,7 @@ A revision for SQLite counts on its triggers being gone after a batch: it fills 
 creates them again. With the dialects named `sqlite`, they are suspended until the run ends, but
 only inside its transactions, so that they keep firing for other clients.
 
-Otherwise they fire, and the revision is told so when it creates one again.
+Otherwise they fire, and the revision is told so if it creates one again without a DROP.
 """
 
 # ruff: noqa: S608 - names are quoted
@@ -58,8 +58,16 @@ class BatchTracker:
         self._rebuilt: set[str] = set()  # the tables that Alembic would have rebuilt
         self._copied: set[str] = set()  # those of them with `copy_from`
         self._writes: dict[str, set[str]] = defaultdict(set)  # by table, their words and names
+        self._revisions_writes: dict[str, set[str]] = defaultdict(set)  # of the current revision
+        self._replaced: set[str] = set()  # the triggers that an equal one has replaced
         self._added: list[Creation] = []  # the new triggers that replace none
         self.is_own = False  #: whether statements are ours, and not the revision's
+
+    def begin_revision(self) -> None:
+        """Forget what a run of the next revision alone would not know."""
+        self._revisions_writes.clear()
+        if not follows_sqlite(self.dialect):
+            self.kept.clear()
 
     @contextmanager
     def batch(self, table: str, options: Any) -> Iterator[None]:
@@ -75,6 +83,7 @@ class BatchTracker:
                 self._copied.add(table)
             if all(fold(each.table) != table for each in self.kept.values()):
                 self._writes.pop(table, None)  # these fire the triggers on SQLite too
+                self._revisions_writes.pop(table, None)
         if self.paused:  # a renamed column has to reach the UPDATE OF of a suspended trigger too
             self._run_steps(self.resume(table))
         self.is_own = True
@@ -123,7 +132,7 @@ class BatchTracker:
         """Resume the triggers, and warn of those that have missed writes or are now doubled."""
         self._run_steps(self.resume())
         for name, each in self.kept.items():
-            if name in self.paused and self._may_have_fired(each):
+            if name in self.paused and triggers.may_fire(each.sql, self._writes[fold(each.table)]):
                 log.warning(
                     "trigger %s has not fired for the migration's writes to %s, since a batch"
                     " loses it on SQLite. It fires again from now on",
@@ -145,7 +154,12 @@ class BatchTracker:
             yield from self._create(new)
             return
         if statement.verb == "DROP" and not self.is_own:
-            self._note_drop(names_in(statement.text))
+            names = names_in(statement.text) - {"drop", "if", "exists", "main"}
+            for name, kept in list(self.kept.items()):
+                if names in ({"trigger", name}, {"table", fold(kept.table)}):
+                    del self.kept[name]
+            if any(names == {"trigger", name} for name in self._replaced):
+                return
         if statement.verb == "ALTER" and not self.is_own:
             yield from self._alter()
             return
@@ -158,8 +172,8 @@ class BatchTracker:
             if is_kept and follows_sqlite(self.dialect) and error.message.startswith("CHECK"):
                 error.hint = f"if this CHECK has no name, a batch loses it on SQLite. {SWITCH}"
             raise
-        for table in tables:
-            self._writes[table] |= names_in(statement.text)
+        for table, writes in product(tables, (self._writes, self._revisions_writes)):
+            writes[table] |= names_in(statement.text)
 
     def _alter(self) -> Steps[None]:
         """Run an ALTER TABLE, without the suspended triggers that SQLite objects to."""
@@ -184,40 +198,27 @@ class BatchTracker:
         log.warning(message, name, reason, triggers.resumed(self.kept.pop(fold(name)).sql))
         return f"DROP TRIGGER main.{quoted(name)}"
 
-    def _note_drop(self, names: set[str]) -> None:
-        """Forget a kept trigger that the revision drops in time, or knows to exist."""
-        for name, kept in list(self.kept.items()):
-            is_meant = names - {"drop", "if", "exists", "main"} in (
-                {"trigger", name},
-                {"table", fold(kept.table)},
-            )
-            if is_meant and not ("exists" in names and self._may_have_fired(kept)):
-                del self.kept[name]
-
-    def _may_have_fired(self, trigger: Creation) -> bool:
-        return triggers.may_fire(trigger.sql, self._writes[fold(trigger.table)])
-
     def _create(self, new: Creation) -> Steps[None]:
         old = yield from namesake(new)
         if new.kind == "trigger" and not self.is_own:
             old = old or (yield from self._twin(new))
-            name = fold((old or new).name)
-            # The revision may have dropped the kept trigger, with IF EXISTS, just before.
-            former = old or self.kept.get(name)
-            if former is not None and fold(former.table) == fold(new.table):
+            kept = self.kept.pop(fold((old or new).name), None)
+            if former := old or kept:  # IF NOT EXISTS leaves an equal one in place
                 yield from self._require_not_fired(former)
-            self.kept.pop(name, None)
-            self._added += [] if former else [new]
+                self._replaced.add(fold(former.name))
+            elif follows_sqlite(self.dialect):
+                self._added.append(new)
+            self._replaced.discard(fold(new.name))
         if old is not None and old.is_unique and not new.is_unique and is_strict(self.dialect):
             lost_in = self._rebuilt if old.is_always_lost else self._copied
             if fold(new.table) not in lost_in:
                 hint = f"it is UNIQUE, and the new one is not: drop it first. {SWITCH}"
                 raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
         yield from replacing(old, new)
-        if old is not None and old.meaning != new.meaning:
+        if old is not None and old.meaning != new.meaning and not triggers.is_suspended(old.sql):
             log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
         elif old is not None:
-            log.info("the new %s %s replaces an equal one", new.kind, new.name)
+            log.info("the new %s %s replaces the former one", new.kind, new.name)
 
     def _twin(self, new: Creation) -> Steps[Creation | None]:
         """Return the kept trigger that `new` restores under another name."""
@@ -229,15 +230,17 @@ class BatchTracker:
         return None
 
     def _require_not_fired(self, old: Creation) -> Steps[None]:
-        """Refuse a trigger that may have changed its own table, and warn of any other."""
-        if not self._may_have_fired(old):
+        """Refuse a trigger that may have changed its table in this revision; warn of any other."""
+        table = fold(old.table)
+        if not triggers.may_fire(old.sql, self._writes[table]):
             return
         problem = (
             f"the revision creates trigger {old.name} again, but batches keep triggers on dqlite,"
             f" so it was in force for the migration's writes to {old.table}"
         )
         remedy = "Drop the trigger before these writes"
-        if fold(old.table) not in direct_effects(old.sql).tables:
+        is_recent = triggers.may_fire(old.sql, self._revisions_writes[table])
+        if not is_recent or table not in direct_effects(old.sql).tables:
             log.warning("%s. %s, if it must not fire for them", problem, remedy)
         elif (yield f"SELECT 1 FROM {quoted(old.table)} LIMIT 1"):
             refuse(self.dialect, problem, remedy)

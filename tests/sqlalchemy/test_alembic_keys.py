@@ -259,7 +259,7 @@ def count(engine, table):
     "work",
     [
         rebuild,
-        script("UPDATE children0 SET id = id + 100"),
+        script("UPDATE children0 SET id = id + 100, parent = parent"),
         script("ALTER TABLE children0 RENAME TO kids", "ALTER TABLE parents RENAME TO folks"),
         script(
             "CREATE TABLE new (parent TEXT REFERENCES parents (id))",
@@ -285,6 +285,14 @@ def test_an_old_orphan_fails_no_run(enforced, make_engine, own_log, work):
         ['DELETE FROM main."Parents"'],
         ["WITH n(i) AS (SELECT 5) UPDATE OR IGNORE parents SET id = (SELECT i FROM n)"],
         ["DROP TABLE IF EXISTS parents"],
+        ["UPDATE parents SET name = 1, 'id' = 5"],
+        ["UPDATE parents SET oid = 5"],
+        ["INSERT INTO parents VALUES (1, '') ON CONFLICT DO UPDATE SET id = 5"],
+        [
+            "CREATE TABLE g (n, parent AS (n + 1) REFERENCES parents)",
+            "INSERT INTO g VALUES (0)",
+            "UPDATE g SET n = 7",
+        ],
         ["ALTER TABLE children0 RENAME TO kids", "UPDATE kids SET parent = 9"],
         ["ALTER TABLE nodes ADD COLUMN owner REFERENCES parents DEFAULT 7"],
         [
@@ -328,6 +336,8 @@ def test_only_tables_that_can_be_affected_are_read(family):
         "ALTER TABLE children0 ADD COLUMN flag INTEGER NOT NULL DEFAULT 0",
         "CREATE INDEX ix ON children1 (parent)",
         "INSERT INTO parents VALUES (2, 'Ben')",
+        "UPDATE parents SET name = upper(name) WHERE id = 2",
+        "UPDATE children0 SET flag = 1",
     )
     with family.connect() as connection:
         sent = []

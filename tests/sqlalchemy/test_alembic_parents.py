@@ -95,6 +95,12 @@ def test_the_error_names_the_rows_and_the_remedy(db):
         [DELETE, rebuild, ADMIN],
         [DELETE, ADMIN, "COMMIT"],
         [SWAP],
+        [DELETE + ADMIN, "UPDATE roles SET note = 1"],
+        [
+            "CREATE TABLE p (n, k AS (n + 1) UNIQUE); CREATE TABLE c (k REFERENCES p (k))",
+            "INSERT INTO p VALUES (1), (2); INSERT INTO c VALUES (2)",
+            "UPDATE p SET n = n - 1",
+        ],
         [rebuild, "DROP TABLE roles", NEW.replace("new", "roles"), STAFF, ADMIN],
         [NEW, RENUMBER, REPLACE_TABLE],
         [
@@ -136,6 +142,15 @@ def test_another_parent_fails_the_run(db, revisions):
     "revisions",
     [
         [DELETE, GUEST],
+        [DELETE + "INSERT INTO roles VALUES (2, 'guest', 1); UPDATE roles SET note = 2"],
+        [
+            "CREATE TABLE p (k TEXT COLLATE NOCASE PRIMARY KEY, name)",
+            "CREATE TABLE c (k REFERENCES p); INSERT INTO p VALUES ('a', 'x'), ('1', 'y')",
+            (
+                "DELETE FROM p; INSERT INTO p VALUES ('a', 'v'), ('1', 'w');"
+                "INSERT INTO c VALUES ('A'), (1)"
+            ),
+        ],
         [NEW, RENUMBER, "UPDATE grants SET role = 3 - role", REPLACE_TABLE],
         [
             NEW,
@@ -220,6 +235,24 @@ def test_an_operator_can_turn_the_errors_into_warnings(db, make_engine, own_log,
     migrate(make_engine("&foreign_keys=true&strict_migrations=false"), revision)
     assert (11, "guest") not in grants(db)
     assert told in own_log.text
+
+
+def test_only_changed_keys_are_logged_and_only_once(db):
+    def revision(op):
+        run = op.get_bind().exec_driver_sql
+        for sql, rows in (
+            ("DELETE FROM roles WHERE id = 3", 2),
+            ("UPDATE roles SET note = 1", 2),
+            ("INSERT INTO roles VALUES (4, 'new', NULL)", 1),
+            ("INSERT INTO more VALUES (4), (NULL)", 2),
+            ("UPDATE more SET role = 4 WHERE role ISNULL", 1),
+        ):
+            before = run("SELECT total_changes()").scalar()
+            run(sql)
+            assert run("SELECT total_changes()").scalar() - before == rows
+        assert "Program" not in [row[1] for row in run("EXPLAIN UPDATE roles SET note = 1")]
+
+    migrate(db, ADMIN + "CREATE TABLE more (role REFERENCES roles)", revision)
 
 
 def test_many_parents_are_followed_by_index(db):

@@ -61,6 +61,49 @@ class Family:
 
         return upgrade
 
+    def any_revision(self) -> Callable[[Operations], None]:
+        """Return a `revision`, or one that changes triggers, replaces a table or adds children."""
+        pick = self._random.choice
+        table, n, number = pick("abc"), pick([1, 2, 3]), next(self._numbers)
+        child, name = pick("bc"), f"{table}_stamp"
+        parent, drop = PARENTS[child], f"DROP TRIGGER IF EXISTS {name}"
+        trigger = (
+            f"CREATE TRIGGER {name} AFTER UPDATE OF note ON {table} BEGIN"
+            f" UPDATE {table} SET note = note || '+{pick('12')}' WHERE id = new.id; END"
+        )
+        columns = "id INTEGER PRIMARY KEY, name TEXT UNIQUE, note TEXT"
+        copy = [
+            f"CREATE TABLE copy ({columns}, up REFERENCES {parent})",
+            f"INSERT INTO copy SELECT id, name, note, {pick(['up', n])} FROM {child}",
+            f"DROP TABLE {child}",
+            "DROP TRIGGER IF EXISTS purge",
+            f"ALTER TABLE copy RENAME TO {child}",
+        ]
+        swap = [
+            f"UPDATE {child} SET up = 3 - up WHERE up < 3",
+            f"UPDATE {parent} SET id = -id WHERE id < 3",
+            f"UPDATE {parent} SET id = 3 + id WHERE id < 0",
+        ]
+        statements = pick(
+            [
+                [trigger],
+                [drop, trigger],
+                [trigger.replace(name, f"stamp{number}"), f"DROP TRIGGER {name}"],
+                [f"UPDATE {table} SET note = '{number}'"],
+                [f"UPDATE {table} SET name = name || '!'"],
+                [f"UPDATE {table} SET up = {n}"],
+                [f"INSERT INTO {table} (name, up) VALUES ('new{number}', {n})"],
+                copy,
+                swap,
+            ]
+        )
+
+        def upgrade(op: Operations) -> None:
+            for sql in statements:
+                op.execute(sql)
+
+        return pick([upgrade, upgrade, self.revision()])
+
     def _writes(self) -> list[str]:
         pick = self._random.choice
         table, n, number = pick("abc"), pick([1, 2, 3]), next(self._numbers)

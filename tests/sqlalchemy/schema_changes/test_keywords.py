@@ -26,7 +26,7 @@ def test_an_unknown_keyword_is_an_error(site, method):
 @pytest.mark.parametrize(
     ("keyword", "remedy"),
     [
-        ("mysql_after", "op.execute()"),
+        ("sqlite_on_conflict_not_null", "op.execute()"),
         ("unique", "create_unique_constraint()"),
         ("default", "model"),
     ],
@@ -44,6 +44,7 @@ def test_harmless_keywords_and_operations(site, caplog):
         lambda batch: batch.drop_index("ix", postgresql_concurrently=True),
         lambda batch: batch.drop_column("a", mssql_drop_default=True, existing_type=sa.Text()),
         lambda batch: batch.alter_column("b", comment="x", existing_autoincrement=False),
+        lambda batch: batch.alter_column("b", mysql_after="a"),
         lambda batch: batch.create_table_comment("x"),
     )
     assert site.sql() == "CREATE TABLE t (b)"

@@ -1,7 +1,8 @@
-"""Random batches, with two oracles.
+"""Random batches, with three oracles.
 
 After a random batch, a random table is as if it had been created with the changed definition.
 After a random history, it is as Alembic leaves it on SQLite, apart from what the log calls kept.
+And one run of a history ends as a run for each of its revisions does.
 
 `EXAMPLES=5000` runs more than the usual few, and `FIRST_EXAMPLE=n` begins with another seed.
 """
@@ -12,7 +13,7 @@ import logging
 import os
 import random
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -297,15 +298,20 @@ def relatives(engine):
         return {row[0]: row[1:] for pair in PARENTS.items() for row in ask(query.format(*pair))}
 
 
+def create_family(engine, schema):
+    with engine.begin() as connection:
+        for name in ("jobs", *reversed(PARENTS)):
+            connection.exec_driver_sql(f"DROP TABLE IF EXISTS {name}")
+        for sql in schema:
+            connection.exec_driver_sql(sql)
+
+
 def try_family(seed, db, plain):
     """Run two revisions with writes on both databases; return what became of the rows."""
     family = Family(seed)
-    schema = [f"DROP TABLE IF EXISTS {name}" for name in ("jobs", *reversed(PARENTS))]
-    schema += family.schema()
+    schema = list(family.schema())
     for engine in (db, plain):
-        with engine.begin() as connection:
-            for sql in schema:
-                connection.exec_driver_sql(sql)
+        create_family(engine, schema)
     before, upgrades = relatives(db), [family.revision(), family.revision()]
     release(plain, *upgrades)
     try:
@@ -338,3 +344,38 @@ def test_writes_between_the_changes_give_no_child_another_parent(make_engine):
                 raise
     print(dict(outcomes))
     assert min(outcomes["same"], outcomes["another parent"]) >= EXAMPLES // 6
+
+
+# --- the third oracle: a run for each revision
+
+
+def contents(engine):
+    with engine.connect() as connection:
+        queries = [OBJECTS, *(f"SELECT * FROM {table}" for table in PARENTS)]
+        return [connection.exec_driver_sql(sql).all() for sql in queries]
+
+
+def try_one_run(seed, db):
+    """Write a history from the revisions that pass one by one, and return its length."""
+    family, history = Family(seed), []
+    schema = list(family.schema())
+    create_family(db, schema)
+    for _ in range(16):
+        upgrade = family.any_revision()
+        with suppress(sa.exc.IntegrityError, sa.exc.OperationalError, CommandError):
+            release(db, upgrade)
+            history.append(upgrade)
+    wanted = contents(db)
+    create_family(db, schema)
+    release(db, *history)
+    assert contents(db) == wanted
+    return len(history)
+
+
+@pytest.mark.timeout(max(120, EXAMPLES))
+def test_one_run_ends_as_a_run_for_each_revision(make_engine):
+    db, lengths = make_engine("&foreign_keys=true"), []
+    for seed in range(FIRST, FIRST + (EXAMPLES + 2) // 3):
+        print(f"FIRST_EXAMPLE={seed} EXAMPLES=1")
+        lengths.append(try_one_run(seed, db))
+    assert sum(lengths) >= 6 * len(lengths)

@@ -147,7 +147,7 @@ def test_a_full_text_table_stays_in_step(site):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-@pytest.mark.parametrize("restore", RESTORES)
+@pytest.mark.parametrize("restore", RESTORES[:-1])
 def test_a_trigger_that_has_overwritten_rows_fails_the_run(site, restore):
     with pytest.raises(CommandError, match=r"trigger stamp again.*strict_migrations=false"):
         site.migrate(revision(rebuild, FILL, rebuild, *restore))
@@ -159,6 +159,27 @@ def test_a_trigger_that_has_overwritten_rows_fails_the_run(site, restore):
 def test_a_trigger_that_has_not_fired_may_be_created_again(site, steps):
     site.migrate(revision(FILL, rebuild, *steps, STAMP))
     assert stamps(site) == (1, 2)
+
+
+@pytest.mark.parametrize("scheme", ["dqlite"])
+def test_a_trigger_that_has_fired_may_get_a_new_version(site, caplog):
+    other = STAMP.replace("stamp", "other").replace("OF a", "OF b")
+    new = STAMP.replace("+ 1", "+ 10")
+    site.migrate(revision(rebuild, FILL, other, "DROP TRIGGER IF EXISTS stamp", new))
+    assert stamps(site) == (1, 11)
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("scheme", ["dqlite"])
+def test_the_writes_of_an_earlier_revision_only_cause_a_warning(site, caplog):
+    with site.engine.connect() as connection:
+        run_revisions(connection, [rebuild, revision(FILL), revision(STAMP)])
+    assert "creates trigger stamp again" in caplog.text
+
+
+def test_a_trigger_may_be_dropped_after_an_equal_one_has_replaced_it(site):
+    site.migrate(revision(rebuild, STAMP.replace("stamp", "renamed"), "DROP TRIGGER stamp"))
+    assert stamps(site) == (0, 1)
 
 
 def test_the_batch_was_in_an_earlier_run(site, caplog):
