@@ -37,6 +37,22 @@ def register() -> None:
     """Have Alembic use our support for dqlite, if Alembic is loaded. This never raises an error."""
     if "alembic.ddl" in sys.modules:
         _extend_alembic()
+    if context := getattr(sys.modules.get("alembic.context"), "EnvironmentContext", None):
+        _wrap_configure(context)
+
+
+@cache
+def _wrap_configure(context: Any) -> None:
+    """Note an explicit `render_as_batch`: Alembic passes on its default just like the user's."""
+    original = context.configure
+
+    @wraps(original)
+    def configure(*args: Any, **kwargs: Any) -> Any:
+        if "render_as_batch" in kwargs:
+            kwargs.setdefault("dqlite_render_as_batch", kwargs["render_as_batch"])
+        return original(*args, **kwargs)
+
+    context.configure = configure
 
 
 @cache

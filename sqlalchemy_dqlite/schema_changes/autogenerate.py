@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from functools import cache
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from alembic.ddl.sqlite import SQLiteImpl
@@ -74,7 +72,9 @@ class AutogenerateImpl(SQLiteImpl):
         self._kinds: dict[str | None, TableKinds] = {}
         self._unique_names: set[Any] = set()  # given to constraints that are stored without one
         options = self.context_opts
-        options["render_as_batch"] = _renders_as_batch(options)
+        # Batches also run on plain SQLite. For env.py, `alembic_plugin` notes another choice.
+        default = options.get("script") is not None or options.get("render_as_batch", True)
+        options["render_as_batch"] = bool(options.get("dqlite_render_as_batch", default))
         options["include_name"] = self._name_filter(options.get("include_name"))
         options["include_object"] = self._object_filter(options.get("include_object"))
         chosen = options.get("process_revision_directives")
@@ -232,22 +232,3 @@ class AutogenerateImpl(SQLiteImpl):
             )
             for found in (stored, single)
         )
-
-
-def _renders_as_batch(options: dict[str, Any]) -> bool:
-    """Whether to write batch operations. They are the default, as they run on plain SQLite too."""
-    if "dqlite_render_as_batch" in options:
-        return bool(options["dqlite_render_as_batch"])
-    if options.get("render_as_batch", True):
-        return True
-    script = options.get("script")
-    if script is None:
-        return False
-    # `context.configure()` passes on its default of False just like the user's. Only the text of
-    # env.py tells the two apart.
-    env = Path(script.env_py_location)
-    nodes = ast.walk(ast.parse(env.read_bytes() if env.is_file() else ""))
-    return not any(
-        "render_as_batch" in (getattr(node, "arg", None), getattr(node, "value", None))
-        for node in nodes
-    )

@@ -258,8 +258,10 @@ def notes(*more, body=sa.Text):
     return metadata
 
 
-def test_render_as_batch_is_respected(migrations):
-    migrations.configure("render_as_batch=False")
+@pytest.mark.parametrize("argument", ["render_as_batch=False", "**config.attributes['options']"])
+def test_render_as_batch_is_respected(migrations, argument):
+    migrations.config.attributes["options"] = {"render_as_batch": False}
+    migrations.configure(argument)
     migrations.use(notes())
     change(migrations)
     migrations.use(notes(sa.Column("n", sa.Integer, unique=True), body=sa.String(9)))
