@@ -44,6 +44,7 @@ def measure(step: str, parents: int, keys: str) -> tuple[float, float]:
     """Return the seconds for the step and for the run, on a new member."""
     with LocalCluster(1) as cluster:
         pid, times = cluster.members[0].pid, []
+        assert pid is not None
 
         def upgrade(op: Operations) -> None:
             for sql in ("DELETE FROM users WHERE id = 2", step):
