@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -22,7 +22,7 @@ from dqlite_dbapi.protocol.fan_out import FanOut
 from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_strangers, greet, greet_member
 from dqlite_dbapi.protocol.leader_search import WIDTH
 from dqlite_dbapi.protocol.member_view import MemberView
-from dqlite_dbapi.protocol.profile import CopyState, Profile
+from dqlite_dbapi.protocol.profile import CopyState, Profile, Trust, trust
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.times import show_moment
 from dqlite_dbapi.wire.constants import Request, Role
@@ -41,10 +41,20 @@ _DIFFERENCES = {
 
 def can_replace_leader(follower: Profile, leader: Profile) -> bool:
     """Whether a follower's copy is as good a source as the leader's, or a better one."""
-    if leader.is_suspect:
-        is_compared = follower.copy_state in (CopyState.CONFIRMED, CopyState.DISPUTED)
-        return is_compared and not follower.is_suspect
-    return follower.copy_state == CopyState.CONFIRMED and leader.copy_state != CopyState.DISPUTED
+    if trust(leader) >= Trust.SUSPECT:  # an unconfirmed copy may have been taken from the leader
+        return trust(follower) in (Trust.CONFIRMED, Trust.DISPUTED)
+    return trust(follower) is Trust.CONFIRMED and trust(leader) is not Trust.DISPUTED
+
+
+def best_first(profiles: Mapping[str, Profile], leader: str) -> list[str]:
+    """Return the addresses: followers that can replace the leader, the leader, then the others."""
+
+    def rank(address: str) -> tuple[bool, bool, Trust]:
+        own, is_follower = profiles[address], address != leader
+        is_first = is_follower and leader in profiles and can_replace_leader(own, profiles[leader])
+        return not is_first, is_follower, trust(own)
+
+    return sorted(profiles, key=rank)
 
 
 def difference_warning(state: CopyState, source: str) -> str:
@@ -94,7 +104,7 @@ class Sources:
                     return None
             yield Sleep(_PAUSE)
         leaders = yield from profile.read(leader)
-        if size <= _SMALL and leaders.copy_state == CopyState.CONFIRMED:
+        if size <= _SMALL and trust(leaders) is Trust.CONFIRMED:
             return None
 
         def compete(address: str) -> Flow[Session]:
@@ -162,7 +172,7 @@ class Sources:
 
         It also asks those that other members list. `errors` gets those that do not answer.
         """
-        ranks: dict[str, tuple[int, CopyState]] = {}
+        ranks: dict[str, tuple[int, Trust]] = {}
         # For each address, the list by which it is known. Another cluster may use it by now.
         known = dict.fromkeys(self.view.candidates(), self.view.members)
 
@@ -180,7 +190,7 @@ class Sources:
             answers = yield from members.run(members.ask(ask, lambda _: False))
             errors.update(members.errors)
             for address, (entries, found) in answers.items():
-                ranks[address] = -entries, found.copy_state
+                ranks[address] = -entries, trust(found)
                 for member in found.members:
                     known.setdefault(member.address, found.members)
         return sorted(ranks, key=ranks.__getitem__)

@@ -53,14 +53,26 @@ class CopyState(IntEnum):
     DISPUTED = 2  #: copies differ, and no majority decides
     DIFFERS = 3  #: it was outvoted, so it is neither served nor copied
 
-    @classmethod
-    def of(cls, *, is_withheld: bool, is_undecided: bool, is_unconfirmed: bool) -> CopyState:
-        """Return the state for the flags that members store and report: see `Profile`."""
-        if is_withheld:
-            return cls.DIFFERS
-        if is_undecided:
-            return cls.DISPUTED
-        return cls.UNCONFIRMED if is_unconfirmed else cls.CONFIRMED
+
+class Trust(IntEnum):
+    """The rank of a copy; lower is better. It is `CopyState`, with the two sides of a dispute."""
+
+    CONFIRMED = 0
+    UNCONFIRMED = 1
+    DISPUTED = 2
+    SUSPECT = 3  #: the dispute began with its member's start, and no other copy agrees with it
+    DIFFERS = 4
+
+
+def trust(copy: Profile) -> Trust:
+    """Rank a member's copy, for dumps, restores, recoveries, new copies and handovers."""
+    if copy.is_withheld:
+        return Trust.DIFFERS
+    if copy.is_suspect:
+        return Trust.SUSPECT
+    if copy.is_undecided:
+        return Trust.DISPUTED
+    return Trust.UNCONFIRMED if copy.abstains or copy.is_unchecked else Trust.CONFIRMED
 
 
 @dataclass(frozen=True)
@@ -119,11 +131,8 @@ class Profile:
     @property
     def copy_state(self) -> CopyState:
         """What the member knows about its copy of the databases."""
-        return CopyState.of(
-            is_withheld=self.is_withheld,
-            is_undecided=self.is_undecided,
-            is_unconfirmed=self.abstains or self.is_unchecked,
-        )
+        rank = trust(self)
+        return CopyState.DISPUTED if rank is Trust.SUSPECT else CopyState[rank.name]
 
     def has_say(self, database: str) -> bool:
         """Whether the member's copy of a database counts towards a majority in a comparison."""

@@ -14,12 +14,12 @@ from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Ro
 from dqlite_dbapi.backup.snapshot import beside
 from dqlite_dbapi.backup.sources import (
     ASK_TIMEOUT,
-    can_replace_leader,
+    best_first,
     difference_warning,
 )
 from dqlite_dbapi.network.kept_connections import KeptConnections
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
-from dqlite_dbapi.protocol.profile import CopyState, Profile
+from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
@@ -42,6 +42,7 @@ from dqlite_node.data.mark import Mark
 from dqlite_node.data.recovery import make_alone
 from dqlite_node.data.restoring import restoring
 from dqlite_node.data.secured import is_secured, mark_secured
+from dqlite_node.data.state_files import BASE, INFO_FILE
 from dqlite_node.errors import ArchiveError, NodeError
 
 T = TypeVar("T")
@@ -101,7 +102,7 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
     """
     if isinstance(source, str):
         folder = find_folder(Path(source))
-        is_member = "://" not in source and (has_log(folder) or (folder / "info.yaml").exists())
+        is_member = "://" not in source and (has_log(folder) or (folder / INFO_FILE).exists())
         yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
     with closing(KeptConnections()) as kept, PeerClient(source, kept) as client:
@@ -116,11 +117,6 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
             least = 0
         profiles = {each.address: _follower_profile(source, each.address) for each in members[:-1]}
         profiles[leader] = profile = client.profile(leader)
-
-        def rank(address: str) -> tuple[bool, bool, CopyState]:
-            is_first = address != leader and can_replace_leader(profiles[address], profile)
-            return not is_first, address != leader, profiles[address].copy_state
-
         yield [
             MemberHistory(
                 RemoteFiles(client, address, least),
@@ -128,7 +124,7 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
                 [difference_warning(profiles[address].copy_state, address)],
                 is_secured=_is_secured(source, profile.access),
             )
-            for address in sorted(profiles, key=rank)
+            for address in best_first(profiles, leader)
         ]
 
 
@@ -280,7 +276,7 @@ def _restore_all(
     history: History, directory: Path, address: str, until: float, *, verify: bool
 ) -> Restored:
     source = history.source()  # first: nobody has chosen to leave out what comes meanwhile
-    base = directory / "base"
+    base = directory / BASE
     base.mkdir(mode=0o700, exist_ok=True)
     # The next member's history has to begin without the files of a failed attempt.
     with tempfile.TemporaryDirectory(dir=base) as folder:

@@ -1,6 +1,6 @@
 """The rules for the members' copies, which all jobs of a member ask.
 
-`CopyState` names the states, and `protocol.verification.judge` counts the votes.
+`protocol.profile.trust` ranks a copy, and `protocol.verification.judge` counts the votes.
 """
 
 from __future__ import annotations
@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dqlite_dbapi import Profile, Verification
-from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.backup.sources import can_replace_leader
+from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.protocol.verification import UNSUPPORTED, is_majority, name_databases
 from dqlite_node.data.finding import Finding
 from dqlite_node.data.replacement import Replacement
@@ -118,7 +119,7 @@ def is_suspect(
 
 def may_lead(peer: Profile) -> bool:
     """Whether nothing is known against a member's copy that should keep it from leading."""
-    return not peer.is_withheld and not peer.is_suspect
+    return trust(peer) <= Trust.DISPUTED
 
 
 def gains_say(
@@ -129,17 +130,17 @@ def gains_say(
     if found.undecided or address not in agreeing:
         return False
     others = (agreeing & voters) - {address}
-    return is_majority((a for a in others if profile(a).copy_state is CopyState.CONFIRMED), voters)
+    return is_majority((a for a in others if trust(profile(a)) is Trust.CONFIRMED), voters)
 
 
-def is_source(peer: Profile, address: str) -> bool:
+def is_source(peer: Profile, address: str, leader: Profile | None = None) -> bool:
     """Whether the data of the member at `address` may be taken without proof that it is right."""
-    if peer.copy_state is CopyState.DISPUTED:
-        # Without a leader any copy will do, since the member that copies may have to elect one.
-        return peer.leader in ("", address)
-    return peer.copy_state is not CopyState.DIFFERS
+    # Without a leader a disputed copy will do, since the member that copies may have to elect one.
+    if peer.leader in ("", address):
+        return trust(peer) is not Trust.DIFFERS
+    return trust(peer) <= Trust.UNCONFIRMED or bool(leader and can_replace_leader(peer, leader))
 
 
 def finding_of_copy(source: Profile, *, is_verified: bool) -> Finding:
     """Return what is known about a new copy. `is_verified`: its source has just won a vote."""
-    return Finding(abstains=not is_verified or source.copy_state is not CopyState.CONFIRMED)
+    return Finding(abstains=not is_verified or trust(source) is not Trust.CONFIRMED)

@@ -74,9 +74,10 @@ def _states(health: Health) -> list[MemberState]:
 
 
 def _profile(client: Client, address: str) -> Profile:
+    """Ask a member about its copy; one that does not say is no successor."""
     with suppress(Error):
         return client.profile(address)
-    return Profile()
+    return Profile(is_withheld=True)
 
 
 def _passes_comparison(client: Client, member_id: int, member: MemberHealth) -> bool:

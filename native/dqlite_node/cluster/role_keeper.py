@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from dqlite_dbapi import Client, Error, Health, MemberHealth, NodeInfo, Role
 from dqlite_dbapi.protocol.identity import are_strangers
+from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
 from dqlite_node.cluster.roles import Assignment, MemberState, Targets
@@ -195,4 +196,4 @@ def has_to_wait(client: Client, health: Health, step: Assignment) -> bool:
         return False
     leader = client.profile(health.leader)
     can_be_compared = others[0].release is not None
-    return leader.is_withheld or leader.is_undecided or (leader.is_unchecked and can_be_compared)
+    return trust(leader) >= Trust.DISPUTED or (leader.is_unchecked and can_be_compared)

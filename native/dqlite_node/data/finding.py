@@ -9,7 +9,7 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_node.data.replacement import Replacement
 
@@ -38,13 +38,14 @@ class Finding(NamedTuple):
     is_suspect: bool = False
 
     @property
+    def profile(self) -> Profile:
+        """The flags that a member with this finding reports, by which its copy is ranked."""
+        return Profile(**{name: getattr(self, name) for name in _FLAGS})
+
+    @property
     def state(self) -> CopyState:
         """The state of the copy."""
-        return CopyState.of(
-            is_withheld=self.is_withheld,
-            is_undecided=self.is_undecided,
-            is_unconfirmed=self.abstains,
-        )
+        return self.profile.copy_state
 
 
 def read_finding(directory: Path) -> Finding:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dqlite_dbapi import NodeInfo, Role
-from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.protocol.profile import Trust, trust
 from dqlite_dbapi.util.durable import sync, sync_tree
 from dqlite_dbapi.util.layout import directory_of
 from dqlite_dbapi.util.times import show_moment
@@ -29,6 +29,7 @@ from dqlite_node.data.base import Base
 from dqlite_node.data.clock import Tick
 from dqlite_node.data.comparison import Damage, StoredDatabase
 from dqlite_node.data.directory import (
+    STAGING_HINT,
     DirectoryLock,
     Identity,
     data_files,
@@ -92,7 +93,7 @@ class Survivor:
     obstacle: str = ""
     damaged_segment: str = ""
     last_commit: Tick = field(default_factory=Tick)
-    state: CopyState = CopyState.CONFIRMED
+    state: Trust = Trust.CONFIRMED
 
     @property
     def rank(self) -> tuple[tuple[int, int], bool, bool, int, bool]:
@@ -239,7 +240,7 @@ class Recovery:
             raise RecoveryError(
                 f"a process still answers at {', '.join(running)}",
                 hint="stop every member of the cluster first; add --gone ADDRESS if another program"
-                " uses that address now",
+                f" uses that address now. {STAGING_HINT}",
             )
 
     def _choose(self, survivors: Sequence[Survivor]) -> Survivor:
@@ -286,14 +287,14 @@ class Recovery:
                     f"{directory} has no intact data",
                     hint="choose another directory, or restore a backup into a new cluster",
                 )
-            replacement, state = read_replacement(copy), read_finding(copy).state
+            replacement, state = read_replacement(copy), trust(read_finding(copy).profile)
             return Survivor(
                 directory,
                 identity,
                 tuple(read_cluster(directory)),
                 (last[0] if last[0] > 1 else _highest_term(copy), last[1]),
                 damaged,
-                state == CopyState.DIFFERS or (replacement is not None and replacement.differs),
+                state is Trust.DIFFERS or (replacement is not None and replacement.differs),
                 about_original(obstacle or _damaged_pages(copy)),
                 about_original(_damaged_segment(copy)),
                 last_tick(LocalFiles(copy)),
@@ -419,7 +420,7 @@ def describe(survivor: Survivor) -> str:
     who = f"member {survivor.identity.id} at {survivor.identity.address}"
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
     doubt = "; its copy differed from others, and was not served" if survivor.differs else ""
-    if survivor.state == CopyState.DISPUTED:
+    if survivor.state in (Trust.DISPUTED, Trust.SUSPECT):
         doubt += "; its copy differed from another member's, and no majority decided"
     damage = "".join(f"; {it}" for it in (survivor.obstacle, survivor.damaged_segment) if it)
     at, offset = survivor.last_commit

@@ -5,12 +5,16 @@ from __future__ import annotations
 import pytest
 
 from dqlite_dbapi import Client, OperationalError, Role
-from dqlite_dbapi.backup.sources import can_replace_leader
+from dqlite_dbapi.backup.sources import best_first, can_replace_leader
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.protocol import profile
-from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_node import LocalCluster
+from dqlite_node.cluster.base_copy import BaseCopy
+from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.data.base import Base
 from dqlite_node.data.directory import read_identity
+from dqlite_node.settings import Settings
 from tests.support.forgery import (
     OPTIONS,
     PAYMENT,
@@ -51,6 +55,7 @@ SUSPECT = Profile(is_undecided=True, is_suspect=True)
         (CONFIRMED, OUTVOTED, True),
         (CONFIRMED, DISPUTED, False),
         (DISPUTED, SUSPECT, True),
+        (DISPUTED, OUTVOTED, True),
         (DISPUTED, UNCHECKED, False),
         (DISPUTED, DISPUTED, False),
         (DISPUTED, CONFIRMED, False),
@@ -61,6 +66,13 @@ SUSPECT = Profile(is_undecided=True, is_suspect=True)
 )
 def test_which_follower_is_as_good_a_source_as_the_leader(follower, leader, expected):
     assert can_replace_leader(follower, leader) == expected
+
+
+@pytest.mark.parametrize(("leader", "order"), [("", "cudso"), ("d", "dcuso"), ("s", "cdsuo")])
+def test_the_order_of_the_sources(leader, order):
+    profiles = {"o": OUTVOTED, "s": SUSPECT, "d": DISPUTED, "u": UNCHECKED, "c": CONFIRMED}
+    assert "".join(best_first(profiles, leader)) == order
+    assert SUSPECT.copy_state is CopyState.DISPUTED
 
 
 def test_copies_that_differ(caplog, tmp_path):
@@ -103,6 +115,10 @@ def test_a_suspect_that_leads_is_not_the_source(tmp_path):
             client.transfer(forged.id)
         options = parse(cluster.addresses, "app")
         assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+        settings = Settings("127.0.0.1:1", "", str(tmp_path), None, 1)
+        copy = BaseCopy(settings, MemberList(settings), print)
+        assert copy.fetch(client.cluster())
+        assert RIGHT in (copy.folder / f"base/{Base(copy.folder).mark.places['app']}").read_bytes()
 
 
 @pytest.mark.parametrize("way", ["dump", "restore"])

@@ -219,6 +219,13 @@ def test_a_directory_that_differs_is_the_second_choice(twins, flag):
     assert "its copy differed" in lines[0]
 
 
+def test_the_suspect_of_a_dispute_is_the_second_choice(twins):
+    for each in twins:
+        write_finding(each, Finding("they differ", is_undecided=True, is_suspect=each == twins[0]))
+    with Recovery(twins, print) as recovery:
+        assert recovery.prepare().directory == twins[1]
+
+
 @pytest.mark.parametrize(("pattern", "flags"), [("base/*", []), ("0*-*", ["--dry-run"])])
 def test_the_newest_directory_is_refused_if_it_is_damaged(
     twins, make_node, recover, pattern, flags
