@@ -26,7 +26,6 @@ from dqlite_node.data.history import CLOCK, LIMIT, WITH_SUMS, clock_of, landmark
 from dqlite_node.data.history_room import BEFORE, LANDMARKS, REMOVED
 from dqlite_node.data.lineage import Source, last_tick
 from dqlite_node.data.log_reader import (
-    HISTORY,
     Files,
     LocalFiles,
     LogReader,
@@ -36,6 +35,7 @@ from dqlite_node.data.log_reader import (
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.old_pages import NotKept, read_step
 from dqlite_node.data.part import Landmark, Part
+from dqlite_node.data.state_files import HISTORY
 from dqlite_node.data.whole_log import WholeLog, lost_entries
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 

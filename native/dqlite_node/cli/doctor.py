@@ -39,6 +39,7 @@ _PACKAGES = (
     "scramp",
 )
 _MIB = 1 << 20
+_ATTEMPTS = 5
 _FEW_FILES = 1024
 _MANY_FILES = 100
 _MANY_ROWS = 10_000
@@ -210,10 +211,9 @@ def _quorum_advice(health: Health) -> str:
 
 def directory(path: Path) -> Iterator[Fact]:
     """The state of a member's data directory; nothing in it is changed."""
-    from dqlite_node import NodeError
-    from dqlite_node.data.directory import UNLIMITED, check_damage, disk_space, read_identity
-    from dqlite_node.data.layout import find_folder
-    from dqlite_node.data.manifest import check_not_mixed
+    from dqlite_node.data.directory import UNLIMITED, disk_space, folder_size, read_identity
+    from dqlite_node.data.secured import is_secured
+    from dqlite_node.data.state_files import ASIDE
 
     given, path = path, member_folder(path)
     if not path.is_dir():
@@ -221,36 +221,49 @@ def directory(path: Path) -> Iterator[Fact]:
         return
     yield _mode(path.stat())
     space = disk_space(path, None)
-    sizes = [entry.stat().st_size for entry in path.iterdir() if entry.is_file()]
+    count = sum(entry.is_file() for entry in path.iterdir())
     low = (
         f"the member stops if less than {space.limit // _MIB} MiB are free" if space.is_low else ""
     )
     yield Fact(
         "free on disk", "unknown" if space.free == UNLIMITED else f"{space.free // _MIB} MiB", low
     )
-    many = (
-        "many log segments: see the member's log for the reason" if len(sizes) > _MANY_FILES else ""
-    )
-    yield Fact("files", f"{len(sizes)}, {sum(sizes) // _MIB} MiB", many)
-    older = [entry.stat().st_size for entry in path.glob("older-copy/**/*") if entry.is_file()]
+    many = "many log segments: see the member's log for the reason" if count > _MANY_FILES else ""
+    yield Fact("files", f"{count}, {folder_size(path) // _MIB} MiB", many)
+    older = [entry.stat().st_size for entry in path.glob(f"{ASIDE}/**/*") if entry.is_file()]
     if older:
         advice = "data that the member had before it took a new copy: delete it if nobody needs it"
-        yield Fact("older-copy", f"{sum(older) // _MIB} MiB", advice)
-    try:
-        identity = read_identity(path)
-        check_not_mixed(find_folder(given))
-        check_damage(path)
-        lineage = list(_lineage(path, identity.id)) if identity else []
-    except NodeError as error:
-        yield Fact("content", "damaged", error.message)
+        yield Fact(ASIDE, f"{sum(older) // _MIB} MiB", advice)
+    if is_secured(path):
+        yield Fact("secured", "a member with an address needs its secret or certificate")
+    if problem := _start_problem(given):
+        yield Fact("content", "fails the checks of a start", problem)
         return
+    identity = read_identity(path)
     if identity is None:
         yield Fact("member", "none was started in this directory")
     else:
         yield Fact("member", f"{identity.id} at {identity.address}")
         if not identity.address.startswith("@"):  # a private member has no port
             yield Fact("port", _listener(identity.address))
-        yield from lineage
+        yield from _lineage(path, identity.id)
+
+
+def _start_problem(path: Path) -> str:
+    """What a start would find wrong with a data directory, and the remedy; "" for nothing."""
+    from dqlite_node.process.directory_checks import check_directory
+
+    # A running member renames and deletes files while they are read. Damage is there each time.
+    for _ in range(_ATTEMPTS):
+        try:
+            check_directory(path)
+        except Error as error:
+            problem = "; ".join(filter(None, (error.message, error.hint)))
+        except OSError as error:
+            problem = f"{error.filename or path} cannot be read: {error.strerror}"
+        else:
+            return ""
+    return problem
 
 
 def _mode(found: os.stat_result) -> Fact:

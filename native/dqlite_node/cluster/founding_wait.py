@@ -27,6 +27,19 @@ MAX_JOIN_WAIT = 5.0  #: seconds for the other listed members, once the cluster h
 WARN_AFTER = 10.0  #: seconds
 
 
+def read_first_voters(directory: Path) -> tuple[int, int] | None:
+    """Return a waiting founder's id and its number of voters; NodeStartError for a damaged file."""
+    path = directory / FIRST_VOTERS_FILE
+    try:
+        founder, voters = map(int, path.read_text().split())
+    except FileNotFoundError:
+        return None
+    except ValueError:
+        hint = "delete it, once the other members have joined"
+        raise NodeStartError(f"{path} is damaged", hint=hint) from None
+    return founder, voters
+
+
 class FoundingWait:
     """Whether the founder still waits, and for whom. A restart does not end that."""
 
@@ -43,14 +56,9 @@ class FoundingWait:
 
     def load(self, member_id: int) -> None:
         """Go on waiting if this member did at its last run; NodeStartError for a damaged file."""
-        try:
-            founder, voters = map(int, self._path.read_text().split())
-        except FileNotFoundError:
+        if (stored := read_first_voters(self._path.parent)) is None:
             return
-        except ValueError:
-            raise NodeStartError(
-                f"{self._path} is damaged", hint="delete it, once the other members have joined"
-            ) from None
+        founder, voters = stored
         if founder != member_id or self._settings.bootstrap:  # a recovery gives a new id
             self._end()
         else:

@@ -16,7 +16,7 @@ from typing import Any
 
 import yaml
 
-from dqlite_dbapi.nodestore import write_yaml
+from dqlite_dbapi.nodestore import write_yaml, yaml_problem
 from dqlite_dbapi.util.durable import clear_flag
 from dqlite_node.addresses import same
 from dqlite_node.data.base_reader import read_mark
@@ -24,11 +24,10 @@ from dqlite_node.data.clock import Tick, jumps_in
 from dqlite_node.data.directory import Identity, read_cluster, read_identity
 from dqlite_node.data.log_reader import Files
 from dqlite_node.data.ownership import check_not_foreign, is_foreign
+from dqlite_node.data.state_files import ORIGIN_FILE, REPLACED_FILE
 from dqlite_node.data.whole_log import WholeLog
 from dqlite_node.errors import ArchiveError, NodeStartError
 
-ORIGIN_FILE = "origin.yaml"
-REPLACED_FILE = "replaced.yaml"
 RECOVERED, RESTORED, MOVED = "recovered", "restored", "moved"
 _MAX_IDS = 1000  #: so that a member can tell them in one response
 _MAX_SOURCES = 16
@@ -198,7 +197,7 @@ def _read(path: Path, member_id: int | None, kind: type[Origin | Successor]) -> 
         return None
     except _DAMAGE as error:
         raise NodeStartError(
-            f"{path} is damaged: {error!r}",
+            f"{path} is damaged: {yaml_problem(error)}",
             hint="move it out of the directory if it is your own file, or if no other cluster runs"
             " at the addresses of this one's members",
         ) from error

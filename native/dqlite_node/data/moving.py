@@ -25,9 +25,8 @@ from dqlite_node.data.lineage import (
 from dqlite_node.data.log import closed_segments, member_ids, open_segments, read_segment
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.recovery import make_alone
+from dqlite_node.data.state_files import MOVING_FILE
 from dqlite_node.settings import Settings
-
-_UNFINISHED = "moving"  #: a file that is there while the log and the identity may disagree
 
 
 def is_alone(directory: Path, identity: Identity) -> bool:
@@ -49,13 +48,13 @@ def is_alone(directory: Path, identity: Identity) -> bool:
 
 def is_moving(directory: Path) -> bool:
     """Whether a move was interrupted."""
-    return (directory / _UNFINISHED).exists()
+    return (directory / MOVING_FILE).exists()
 
 
 def move(settings: Settings, new: Identity) -> None:
     """Let the only member go on under another identity; NodeError if libdqlite refuses."""
     directory = Path(settings.data_dir)
-    set_flag(directory / _UNFINISHED)
+    set_flag(directory / MOVING_FILE)
     # A recovered or restored cluster still has to stop the members of the one that it replaces.
     origin = read_origin(directory, None)
     origin = origin or replace(Origin.begin(MOVED, 0, [], []), is_pending=False)
@@ -63,4 +62,4 @@ def move(settings: Settings, new: Identity) -> None:
     source = Source(cluster_ids(directory), last_tick(LocalFiles(directory)).at)
     origin = replace(origin, founder=new.id if origin.founder else 0).with_sources(source)
     make_alone(directory, new, 1, origin, History.of(settings))
-    clear_flag(directory / _UNFINISHED)
+    clear_flag(directory / MOVING_FILE)

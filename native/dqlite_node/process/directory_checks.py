@@ -1,22 +1,40 @@
-"""What a member's process checks in its data directory before the member starts."""
+"""What a member checks in its data directory before it starts; `doctor` checks the same."""
 
 from __future__ import annotations
 
+from collections import deque
+from contextlib import suppress
 from pathlib import Path
 
 from dqlite_dbapi.util.layout import member_folder
+from dqlite_node.cluster.founding_wait import read_first_voters
+from dqlite_node.data.base import Base
+from dqlite_node.data.comparison import compare_at_start
+from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.directory import (
     check_damage,
+    check_has_identity,
+    damage_hint,
     finish_putting_aside,
+    is_putting_aside,
+    read_cluster,
     read_identity,
 )
-from dqlite_node.data.exchange import finish_exchange
+from dqlite_node.data.exchange import finish_exchange, is_unfinished
 from dqlite_node.data.founding import undo_founding
-from dqlite_node.data.manifest import open_for_changes
+from dqlite_node.data.layout import find_folder
+from dqlite_node.data.lineage import read_origin, read_successor
+from dqlite_node.data.log import METADATA, closed_segments, read_segment
+from dqlite_node.data.log_reader import LocalFiles
+from dqlite_node.data.manifest import check_not_mixed, open_for_changes
 from dqlite_node.data.merging import merge_segments
 from dqlite_node.data.ownership import check_reserved_names
+from dqlite_node.data.restoring import check_restore_finished
 from dqlite_node.data.secured import check_not_secured
-from dqlite_node.errors import NodeStartError
+from dqlite_node.data.snapshots import newest_snapshot
+from dqlite_node.data.state_files import FOUNDING_FILE, METADATA_FILES
+from dqlite_node.data.whole_log import WholeLog
+from dqlite_node.errors import ArchiveError, NodeStartError
 from dqlite_node.settings import Settings
 
 
@@ -40,7 +58,7 @@ def check_return(settings: Settings) -> None:
 def open_directory(settings: Settings) -> None:
     """Check the locked data directory, and finish or undo what the last process left open."""
     directory = Path(settings.data_dir)
-    check_reserved_names(directory)
+    _check_state_files(directory)
     open_for_changes(directory)
     if settings.address and not settings.is_secured:  # a private member serves only the owner
         check_not_secured(directory, settings.address)
@@ -50,3 +68,57 @@ def open_directory(settings: Settings) -> None:
     undo_founding(directory)
     finish_exchange(directory)
     merge_segments(directory)
+
+
+def check_directory(directory: Path) -> None:
+    """Raise what a start with default options would find: NodeError, OSError. Changes nothing.
+
+    A start meets damage to the data only as it loads it, since other members may repair that.
+    """
+    folder = find_folder(directory)
+    _check_state_files(folder)
+    outdated = check_not_mixed(folder)
+    if is_putting_aside(folder) or is_unfinished(folder) or (folder / FOUNDING_FILE).exists():
+        return  # the start replaces the data
+    check_damage(folder)
+    check_has_identity(folder)
+    _check_metadata(folder)
+    base = Base(folder)
+    mark, (snapshot, _) = base.mark, newest_snapshot(folder) or (0, None)
+    if max(mark.begun, snapshot) <= mark.index:  # otherwise the start writes pages again
+        damage = next(compare_at_start(base), None)
+        if damage and base.mark == mark:  # a running member changes the mark before any page
+            raise NodeStartError(str(damage), hint=damage.hint)
+    _check_log(folder, max(base.mark.index, snapshot), outdated)
+
+
+def _check_state_files(directory: Path) -> None:
+    """Raise NodeStartError for what prevents a start with any options."""
+    check_restore_finished(directory)
+    check_reserved_names(directory)
+    identity = read_identity(directory)
+    read_cluster(directory)
+    read_first_voters(directory)
+    for read in (read_origin, read_successor):
+        read(directory, identity.id if identity else 0)
+
+
+def _check_metadata(directory: Path) -> None:
+    """Read term and vote as libdqlite does, which ignores a file that is too short."""
+    for path in filter(Path.exists, map(directory.joinpath, METADATA_FILES)):
+        if len(content := read_whole(path)) >= METADATA.size:
+            disk_format, version, _, _ = METADATA.unpack_from(content)
+            if disk_format != 1 or not version or len(content) > METADATA.size:
+                raise damaged(path, "it has no valid term and vote")
+
+
+def _check_log(directory: Path, saved: int, outdated: list[str]) -> None:
+    """Read the log, which has to be complete after the entry `saved`."""
+    try:
+        deque(WholeLog(LocalFiles(directory, outdated), saved), maxlen=0)
+    except ArchiveError as error:
+        raise NodeStartError(error.message, hint=damage_hint(directory)) from error
+    for segment in closed_segments(directory):
+        if segment.last <= saved and segment.path.name not in outdated:
+            with suppress(FileNotFoundError):  # a running member has just deleted it
+                deque(read_segment(segment), maxlen=0)
