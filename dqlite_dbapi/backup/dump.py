@@ -24,6 +24,7 @@ from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
 from dqlite_dbapi.protocol.identity import greet, greet_at
 from dqlite_dbapi.protocol.leader_search import LeaderSearch
+from dqlite_dbapi.protocol.login import is_refusal
 from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.near import no_member_error
 from dqlite_dbapi.protocol.session import Session, SessionState
@@ -190,7 +191,7 @@ class Fetch:
             self._file.keep_only_of(address)
             try:
                 session = yield from greet(address, self.clock, self.patience)
-                warning = yield from lag_warning(session, "there is no leader")
+                warning = yield from lag_warning(session, _why_no_leader(errors))
                 return (yield from self._copy(session, warning))
             except OperationalError as error:
                 errors[address] = error
@@ -209,6 +210,12 @@ class Fetch:
             self._file.start_over()
             yield from _Download(self, session).run()
         return Origin(session.address, is_leader, asked, tuple(filter(None, warnings)))
+
+
+def _why_no_leader(errors: dict[str, Error]) -> str:
+    """A member that refuses this client is running, so it may be the leader, or have more."""
+    refusals = [f"{at} ({error.message})" for at, error in errors.items() if is_refusal(error)]
+    return f"this client is refused by {', '.join(refusals)}" if refusals else "there is no leader"
 
 
 def _has_content(header: bytes) -> bool:

@@ -16,9 +16,11 @@ from dqlite_dbapi.errors import (
     LOGIN_LATER,
     LOGIN_REFUSED,
     AuthenticationError,
+    CertificateError,
     Error,
     NoLeader,
     NoPassword,
+    PermissionDenied,
     ProtocolViolation,
 )
 from dqlite_dbapi.protocol.effects import timed_out
@@ -146,6 +148,12 @@ def log_in(
             address=address,
             hint="check that the address is that of a member of this cluster",
         ) from None
+
+
+def is_refusal(error: Error) -> bool:
+    """Whether a call has failed over a login or a certificate, so that the member may be well."""
+    kinds = AuthenticationError, CertificateError, NoPassword, PermissionDenied
+    return isinstance(error, kinds) or error.code == LOGIN_LATER
 
 
 def _answer(data: bytes, user: str, address: str, hint: str) -> str | None:

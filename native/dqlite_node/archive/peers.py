@@ -9,7 +9,6 @@ from functools import cache
 from pathlib import Path
 
 from dqlite_dbapi import (
-    AuthenticationError,
     Error,
     NodeInfo,
     NotSupportedError,
@@ -87,7 +86,7 @@ class Peers:
             try:
                 peer = self._client().profile(address)
             except Error as error:  # a copy for practice often has another secret
-                return address if isinstance(error, AuthenticationError) else ""
+                return address if self._known.is_refused(address, error) else ""
             listed = {each.id: each.address for each in peer.members}
             is_owner = not listed.keys().isdisjoint(term.cluster.members)
             return peer.leader if is_owner and own not in listed.items() else ""

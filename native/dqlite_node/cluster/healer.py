@@ -17,6 +17,7 @@ from itertools import chain, groupby, islice
 from pathlib import Path
 
 from dqlite_dbapi import Client, Error, NotSupportedError, Profile
+from dqlite_dbapi.protocol.login import is_refusal
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.copy_rules import is_source
@@ -150,8 +151,8 @@ class Healer:
 
     def has_only_other_programs(self) -> bool:
         """Whether members answer, but none of them gives its files."""
-        has_refused = False
-        for client, address, _ in self._sources():
+        has_refused, refusals = False, list[str]()
+        for client, address, _ in self._sources(refusals):
             try:
                 client.files(address)
             except Error as error:
@@ -159,7 +160,7 @@ class Healer:
                 if has_refused:
                     continue
             return False
-        return has_refused
+        return has_refused and not refusals
 
     def _compare_again(self, database: str, pages: Iterable[int]) -> Damage | None:
         file = StoredDatabase.at(self._base, database)
@@ -226,10 +227,10 @@ class Healer:
         unproven: Pages = {}
         own = {number: file.read_both(number, 1) for number in numbers}
         unprovable = {at for at, (_, stored) in own.items() if stored in (b"", _NO_SUM)}
-        has_answer = False
+        has_answer, refusals = False, list[str]()
         self._obstacle = "no other member answers"
         missing = numbers
-        for client, address, peer in self._sources():
+        for client, address, peer in self._sources(refusals):
             copy = PageCopy(client, address, LocalFiles(self._directory))
             try:
                 found = copy.fetch(file.name, missing, self._base.mark.index)
@@ -256,6 +257,8 @@ class Healer:
             self._obstacle = ""
         elif has_answer:
             self._obstacle, self.needs_copy = "the members that answer do not have them", True
+        elif refusals:
+            self._obstacle = "; ".join(refusals)
         return pages
 
     def _others(self) -> list[str]:
@@ -263,14 +266,16 @@ class Healer:
         listed = sorted(self._members.members, key=lambda each: each.role)
         return [each.address for each in listed if each.address != self._settings.address]
 
-    def _sources(self) -> Iterator[tuple[Client, str, Profile]]:
-        """Yield the other members that answer, and belong to this cluster."""
+    def _sources(self, refusals: list[str]) -> Iterator[tuple[Client, str, Profile]]:
+        """Yield the other members that answer and belong to this cluster; add to `refusals`."""
         members = self._members
         for address in self._others():
             client = members.client(TIMEOUT)
             try:
                 peer = client.profile(address)
-            except Error:
+            except Error as error:
+                if is_refusal(error):
+                    refusals.append(f"{address}: {error.message}")
                 continue
             # One that is damaged itself tells its id, but no members.
             if peer.members:

@@ -20,7 +20,9 @@ from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.directory import (
     BOOTSTRAP_IDS,
+    STAGING_HINT,
     Identity,
+    check_has_identity,
     has_data,
     is_joining,
     read_cluster,
@@ -49,10 +51,7 @@ def choose_identity(settings: Settings) -> tuple[Identity, bool]:
         if identity is not None:
             return identity, is_joining(directory)
         if settings.node_id is None:
-            raise NodeStartError(
-                f"data directory {directory} has a member's data but no {INFO_FILE}",
-                hint="set node_id (--node-id) to the id that the cluster lists for this address",
-            )
+            check_has_identity(directory)
     wanted = settings.node_id
     if wanted is not None and not settings.others:
         # Numbered by hand: libdqlite founds a cluster under a bootstrap id, and under any other it
@@ -79,7 +78,7 @@ def _check_identity(settings: Settings, identity: Identity) -> None:
             f" {identity.address}, not at {settings.address} (see its {INFO_FILE})",
             address=settings.address,
             hint=f"if the machine has a new address, {_how_to_move(settings, identity)}. If not,"
-            " start it at its old address",
+            f" start it at its old address. {STAGING_HINT}",
         )
 
 
@@ -116,7 +115,19 @@ def may_found_now(settings: Settings, known: MemberList) -> bool:
     if lists:
         _check_is_one_cluster(settings, lists)
         return False
+    for address, answer in zip(settings.others, answers, strict=True):
+        _check_not_refused(settings, known, address, answer)
     return bool(settings.bootstrap) or _is_first(settings, answers)
+
+
+def _check_not_refused(settings: Settings, known: MemberList, address: str, answer: object) -> None:
+    """Raise ClusterJoinError if a member runs at `address` that this one may not ask."""
+    if isinstance(answer, Error) and known.is_refused(address, answer):
+        raise ClusterJoinError(
+            f"waiting for {address}, which is running, but cannot be asked ({answer.message})",
+            address=settings.address,
+            hint="check the address, and give all members the same secret or certificate authority",
+        )
 
 
 def _check_is_one_cluster(settings: Settings, lists: list[list[NodeInfo]]) -> None:
@@ -233,6 +244,7 @@ def _check_id_is_free(settings: Settings, node_id: int, members: list[NodeInfo])
 def _check_address_is_free(settings: Settings, known: MemberList, member: NodeInfo) -> None:
     """Raise ClusterJoinError if another process than this one answers at the member's address."""
     answer = _ask(known, settings.address)
+    _check_not_refused(settings, known, settings.address, answer)
     if not isinstance(answer, Error) and answer != waiting_mark(settings):
         raise ClusterJoinError(
             f"another process is running at {settings.address} as member {member.id}",

@@ -4,12 +4,14 @@ Both sides decide by what members say about themselves (`Profile`):
 
 - The founder of the new cluster asks the members that it lists before it serves for the first time.
   If they have a leader it waits, and from then on their silence does not end the wait.
+  It also waits while one of them refuses its login or certificate.
 - Otherwise it serves, and its members show its `Origin`: the ids of the predecessor's members, and
   the addresses at which there was no leader.
 - A member that finds its own cluster in both, at an address that it lists, stops for good.
 
 So a copy for staging stops nothing: it has not asked the original, and the original does not list
 it. Two clusters that were made from the same one do not stop each other; clients refuse to choose.
+A private member asks nobody and stores no decision: that is left to its first start with a port.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from dqlite_dbapi import Error, Role
 from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.util.escaping import shell_words
-from dqlite_node.addresses import same
+from dqlite_node.addresses import PRIVATE, same
 from dqlite_node.cluster.member_list import PEER_TIMEOUT, MemberList
 from dqlite_node.data.lineage import (
     Origin,
@@ -56,6 +58,7 @@ class Succession:
         self._directory = Path(settings.data_dir)
         self._members = members
         self._id = member_id
+        self._is_private = settings.address.startswith(PRIVATE)
         self._lock = threading.Lock()
         self._origin = read_origin(self._directory, member_id)
         self._successor = read_successor(self._directory, member_id)
@@ -76,6 +79,8 @@ class Succession:
     @property
     def addresses(self) -> list[str]:
         """The addresses of the members to ask."""
+        if self._is_private:
+            return []
         earlier = self._origin.addresses if self._origin and self.is_pending else ()
         found = dict.fromkeys((*self._members.addresses, *self._settings.others, *earlier))
         return [each for each in found if not same(each, self._settings.address)]
@@ -222,6 +227,16 @@ class Succession:
 
     def _must_wait(self, origin: Origin, running: Mapping[str, Profile], answers: Answers) -> bool:
         """Whether the listed members, which name no leader now, may have one or get one."""
+        for address, answer in answers.items():
+            if isinstance(answer, Error) and self._members.is_refused(address, answer):
+                words = shell_words(address, self._directory)
+                self._awaited = (
+                    f"{address} is running, but cannot be asked ({answer.message}). Give both the"
+                    " same secret or certificate authority. If an unrelated cluster has that"
+                    " address now, stop this member, take the address out of --cluster, and run"
+                    f" `python -m dqlite_node recover --gone {words}`"
+                )
+                return True
         for peer in running.values():
             voters = _voters(peer)
             if 2 * len(running.keys() & voters) > len(voters):
@@ -256,7 +271,8 @@ class Succession:
     def _change(self, origin: Origin) -> None:
         with self._lock:
             if origin != self._origin:
-                write_lineage(self._directory, self._id, origin)
+                if not self._is_private:
+                    write_lineage(self._directory, self._id, origin)
                 self._origin = origin
 
 
