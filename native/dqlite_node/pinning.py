@@ -11,15 +11,15 @@ import os
 
 from dqlite_node.channel import OWN_DIRECTORY
 
-_PINNED = "/proc/self/cwd"
+PINNED = "/proc/self/cwd"
 
 
 def pin(folder: str) -> str:
     """Return a path that leads to this folder for the rest of the process's life."""
     os.chdir(folder)
-    return _PINNED if os.path.isdir(_PINNED) else folder
+    return PINNED if os.path.isdir(PINNED) else folder
 
 
 def with_real_path(text: str, folder: str | None = None) -> str:
     """Return a message with `folder` in place of the path from `pin`; by default this member's."""
-    return text.replace(_PINNED, folder or os.environ.get(OWN_DIRECTORY, _PINNED))
+    return text.replace(PINNED, folder or os.environ.get(OWN_DIRECTORY, PINNED))

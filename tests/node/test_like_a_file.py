@@ -15,6 +15,8 @@ import pytest
 
 from dqlite_dbapi import Client, OperationalError, connect
 from dqlite_node import App
+from dqlite_node.archive.restore import restore_member
+from dqlite_node.cli.moment import NEWEST
 from dqlite_node.data.base import Base
 from dqlite_node.shared import SharedMember
 from tests.support.directories import (
@@ -51,6 +53,26 @@ def test_the_member_has_stopped_when_the_script_has_ended(data_dir, ending, monk
     assert member_pid(data_dir) is None
     assert not list(data_dir.rglob("open-*"))
     assert sql_in(data_dir, SELECT) == [(1,)]
+
+
+@pytest.mark.slow
+@pytest.mark.versions
+@pytest.mark.parametrize("ending", ["close", "exit"])
+def test_a_script_shows_the_last_warning_of_its_member(data_dir, tmp_path, ending):
+    done = script_in(data_dir, CREATE, ending=ENDINGS[ending], archive=str(tmp_path / "no" / "ne"))
+    assert done.stderr.count("stops before the archive has all commits") == 1
+    assert "has started" not in done.stderr
+
+
+@pytest.mark.slow
+def test_a_killed_script_gets_its_archive_without_a_change_of_files(data_dir, tmp_path, eventually):
+    (archive := tmp_path / "archive").mkdir()
+    options = {"archive": str(archive), "archive_interval": 3600}
+    script_in(data_dir, CREATE, INSERT, ending=ENDINGS["SIGTERM"], **options)
+    eventually(lambda: member_pid(data_dir) is None)
+    assert list(data_dir.rglob("open-1"))  # a copy that has listed it can still read it
+    restore_member(str(archive), tmp_path / "new", "", NEWEST)
+    assert sql_in(tmp_path / "new", SELECT) == [(1,)]
 
 
 @pytest.mark.slow
@@ -219,8 +241,10 @@ class Twins:
         a, b = self.chance.sample(PLACES, 2)
         self.make(a)
         draw = self.chance.random()
-        if draw < 0.5:
+        if draw < 0.3:
             self.script(a)
+        elif draw < 0.55:
+            self.nightly_copy()
         elif draw < 0.6:
             name = self.chance.choice(NAMES)
             put_files(self.ours / a, name), put_files(self.model / a, name)
@@ -232,6 +256,14 @@ class Twins:
                 (self.model / b / "copied-over.db").touch()
         mine = {name: it for name, it in content_of(self.model).items() if not name.endswith(".db")}
         assert {name: (self.ours / name).read_bytes() for name in mine} == mine
+
+    def nightly_copy(self):
+        """Copy to the same target each time. No mixture is excused there."""
+        self.make("live")
+        self.script("live")
+        self.shell("mkdir -p nightly && cp -a live/. nightly")
+        self.shell("rm -rf restored && cp -a nightly restored")
+        self.script("restored")
 
     def script(self, place):
         value, ending = self.chance.getrandbits(32), self.chance.choice(list(ENDINGS))

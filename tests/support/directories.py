@@ -42,19 +42,43 @@ def sql_in(directory: Path, *statements: str, **options: object) -> list:
 
 
 #: The last lines of a script.
-ENDINGS = {"close": "db.close()", "exit": "", "kill": "os.kill(os.getpid(), 9)"}
+ENDINGS = {
+    "close": "db.close()",
+    "exit": "",
+    "kill": "os.kill(os.getpid(), 9)",
+    "SIGTERM": "os.kill(os.getpid(), 15)",
+    "SIGTERM to the group": "os.killpg(os.getpid(), 15)",
+    "os._exit": "os._exit(0)",
+    # The workers are the member's last users, and the pool ends them by SIGTERM.
+    "multiprocessing": """
+import multiprocessing, warnings
+warnings.filterwarnings("ignore", "This process", DeprecationWarning)
+db.close()
+def work(_):
+    kept.append(dqlite_dbapi.connect(url))
+kept = []
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    pool.map(work, range(2))
+""",
+}
 
 
-def script_in(directory: Path, *statements: str, ending: str = "") -> subprocess.CompletedProcess:
+def script_in(
+    directory: Path, *statements: str, ending: str = "", **member_options: object
+) -> subprocess.CompletedProcess:
     """Run a script that prints the rows of each statement, and then runs the code `ending`."""
     code = f"""
 import os, dqlite_dbapi
-db = dqlite_dbapi.connect({url_in(directory, connect_timeout=60)!r}, autocommit=True)
+url = {url_in(directory, connect_timeout=60)!r}
+db = dqlite_dbapi.connect(url, autocommit=True, member_options={member_options!r})
 for cursor in map(db.execute, {statements!r}):
     print(cursor.fetchall() if cursor.description else [], flush=True)
 {ending}
 """
-    return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    command = [sys.executable, "-c", code]
+    return subprocess.run(
+        command, capture_output=True, text=True, check=False, start_new_session=True
+    )
 
 
 def content_of(directory: Path) -> dict[str, bytes]:

@@ -2,7 +2,7 @@
 
 `atexit` would be too early: other exit handlers and destructors may still commit. So the object
 that does it hangs on `sys`, the last module that Python clears. By then no other thread runs, and
-the names of this module are gone.
+the names of this module are gone. So is `logging`: the members' last warnings go to standard error.
 """
 
 from __future__ import annotations
@@ -12,8 +12,10 @@ import os
 import posix
 import sys
 from contextlib import suppress
+from logging import WARNING
 
 from dqlite_node import channel
+from dqlite_node.pinning import PINNED
 
 TIMEOUT = 30.0  #: seconds for each member
 
@@ -60,9 +62,53 @@ class _Channel:
             connection.close()
 
 
+class UnreadLog:
+    """A member's log from the byte `offset` on. Its warnings are printed at exit, until `close`."""
+
+    def __init__(self, descriptor: int, offset: int) -> None:
+        self.descriptor, self.offset = descriptor, offset
+        self.member = self.folder = ""  #: as messages name them
+        self.level = WARNING  #: the lowest that is printed
+        self._pid, self._pinned = os.getpid(), PINNED
+        self._getpid, self._fstat = posix.getpid, posix.fstat
+        self._pread, self._write = posix.pread, posix.write
+        with suppress(OSError):
+            self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, 2)}
+            if sys.__stderr__:  # else any file may have got its descriptor
+                _logs.add(self)
+
+    def close(self) -> None:
+        """Close the descriptor."""
+        _logs.discard(self)
+        os.close(self.descriptor)
+
+    def parse(self, line: bytes) -> tuple[int, str]:
+        """Return the level of a line, 0 if it has none, and its text."""
+        whole = line.decode(errors="replace").rstrip().replace(self._pinned, self.folder)
+        mark, _, text = whole.partition(">")
+        has_level = mark.startswith("<") and mark[1:].isdecimal()
+        return (int(mark[1:]), text) if has_level else (0, whole)
+
+    def with_name(self, text: str) -> str:
+        """Return a text so that it names the member."""
+        return text if text.startswith((self.member, "member @")) else f"{self.member}: {text}"
+
+    def print_warnings(self) -> None:
+        """Write to standard error, unless this is a fork, or has other files open. OSError."""
+        is_same = all(self._fstat(each).st_ino == inode for each, inode in self._inodes.items())
+        if not is_same or self._pid != self._getpid():
+            return
+        size = self._fstat(self.descriptor).st_size
+        rest = self._pread(self.descriptor, size, self.offset if self.offset <= size else 0)
+        for level, text in map(self.parse, rest.splitlines()):
+            if level >= self.level:
+                self._write(2, f"{self.with_name(text)}\n".encode(errors="replace"))
+
+
 class _ExitStop:
     def __init__(self) -> None:
         self.channels: dict[object, _Channel] = {}
+        self.logs: set[UnreadLog] = set()
 
     def __del__(self) -> None:
         for each in self.channels.values():
@@ -70,9 +116,15 @@ class _ExitStop:
                 each.stop()
             except OSError:  # the member has ended, or does so when the channel is closed
                 continue
+        for log in self.logs:
+            try:
+                log.print_warnings()
+            except OSError:  # standard error is closed
+                continue
 
 
 _channels = vars(sys).setdefault("_dqlite_exit_stop", _ExitStop()).channels
+_logs = vars(sys)["_dqlite_exit_stop"].logs
 
 
 def stop_at_exit(connection: _socket.socket) -> None:

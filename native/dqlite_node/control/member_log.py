@@ -8,7 +8,7 @@ from collections import deque
 
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.layout import member_folder
-from dqlite_node.pinning import with_real_path
+from dqlite_node.control.exit_stop import UnreadLog
 
 LAST_LINES = 40  #: lines of standard error that a NodeCrashed holds
 LINE_LENGTH = 2000
@@ -22,29 +22,23 @@ class MemberLog:
     def __init__(self, descriptor: int, directory: str, offset: int = 0) -> None:
         """Own `descriptor`, the log of the member in `directory`; begin at the byte `offset`."""
         self.last_lines: deque[str] = deque(maxlen=LAST_LINES)
-        self._descriptor, self._offset = descriptor, offset
+        self._unread = UnreadLog(descriptor, offset)
         self._directory = directory
 
     def forward(self, name: str, *, is_last: bool = False) -> None:
         """Log the new lines as those of the member `name`. `is_last`: close the file then."""
-        if os.fstat(self._descriptor).st_size < self._offset:
-            self._offset = 0
-        while chunk := os.pread(self._descriptor, LINE_LENGTH, self._offset):
+        unread = self._unread
+        unread.member, unread.folder = f"member {name}", str(member_folder(self._directory))
+        unread.level = max(logging.WARNING, _log.getEffectiveLevel(), _log.manager.disable + 1)
+        if os.fstat(unread.descriptor).st_size < unread.offset:
+            unread.offset = 0
+        while chunk := os.pread(unread.descriptor, LINE_LENGTH, unread.offset):
             line, end, _ = chunk.partition(b"\n")
             if not (end or is_last or len(line) == LINE_LENGTH):
                 break
-            self._offset += len(line + end)
-            self._log_line(f"member {name}", line.decode(errors="replace").rstrip())
+            level, text = unread.parse(line)
+            self.last_lines.append(text)
+            _log.log(level or logging.INFO, "%s", unread.with_name(text))
+            unread.offset += len(line + end)  # only now: the program's exit may end this thread
         if is_last:
-            os.close(self._descriptor)
-
-    def _log_line(self, member: str, line: str) -> None:
-        mark, _, text = line.partition(">")
-        if mark.startswith("<") and mark[1:].isdecimal():
-            level = int(mark[1:])
-        else:
-            level, text = logging.INFO, line
-        text = with_real_path(text, str(member_folder(self._directory)))
-        self.last_lines.append(text)
-        is_named = text.startswith((member, "member @"))
-        _log.log(level, "%s", text if is_named else f"{member}: {text}")
+            unread.close()

@@ -15,7 +15,7 @@ from dqlite_node.data.base import MAX_HELD, Base
 from dqlite_node.data.directory import disk_space
 from dqlite_node.data.history import History
 from dqlite_node.data.log import closed_segments
-from dqlite_node.data.manifest import note_change
+from dqlite_node.data.manifest import is_frozen, update_manifest
 from dqlite_node.data.snapshots import remove_snapshots
 from dqlite_node.errors import NodeStartError
 from dqlite_node.periodic import PeriodicTask
@@ -48,7 +48,7 @@ class BaseKeeper:
         self.directory = Path(settings.data_dir)
         self._history = History.of(settings)
         self.base = Base(self.directory, settings.kept_log, self._history, libdqlite.Store())
-        self.base.meanwhile = self._note_committed
+        self.base.meanwhile = self._during_step
         self._address = settings.address
         self._min_free = settings.min_free
         self._offered_until = 0.0  # monotonic
@@ -72,6 +72,7 @@ class BaseKeeper:
 
     def start(self) -> None:
         """Begin to follow the log."""
+        update_manifest(self.directory)
         self._task.start()
 
     def finish(self) -> None:
@@ -84,6 +85,12 @@ class BaseKeeper:
         """Forget what was read of the log, since the member has another one. Hold `lock`."""
         self.base.forget_step()
         self.trouble = self.damage = ""
+
+    def _during_step(self) -> None:
+        if is_frozen():
+            self._task.stop()
+            raise InterruptedError("the member is about to exit")
+        self._note_committed()
 
     def _note_committed(self) -> None:
         if stored := libdqlite.stored():
@@ -128,9 +135,8 @@ class BaseKeeper:
         # What is applied now need not be at the next start, nor by a member that copies the files.
         is_urgent = self._is_urgent = self._hasten_parts()
         is_busy = self.base.follow(committed, lag=0 if is_quiet or is_urgent else None)
-        if is_busy:
-            note_change(self.directory)
-        self._note_committed()
+        self._during_step()
+        update_manifest(self.directory, renames_state=is_busy)
         libdqlite.keep_log(self.base.kept_log)
         self.base.drop_segments(self._held())
         self._hasten_removals()

@@ -2,14 +2,19 @@
 
 Such a copy replaces the files of the same names, and leaves the others: a log from two states.
 So a directory has one empty file `member.state-ID-RANDOM`, which is renamed whenever the set of
-files changes. A mixture has two of these. An orderly stop also lists all files in the manifest,
-`member.files`, by which a start can tell which of them came with the copy.
+files changes. A mixture has two of these. By the manifest, `member.files`, a start can tell which
+files came with the copy.
+
+A running member keeps the manifest current, because a copy may begin before it has noticed the end
+of its last program. An orderly stop adds the sizes.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
+import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -17,21 +22,36 @@ from zlib import crc32
 
 from dqlite_dbapi.options import USERS_DATABASE
 from dqlite_dbapi.util.durable import sync
-from dqlite_dbapi.util.escaping import shell_words
-from dqlite_dbapi.wire.log import Segments
+from dqlite_dbapi.util.escaping import get_logger, shell_words
+from dqlite_dbapi.wire.log import VERSION_SIZE, Segments, is_open_segment
 from dqlite_node.data.base_reader import COMMITTED, read_committed, read_mark
 from dqlite_node.data.directory import data_files
-from dqlite_node.data.log_reader import HISTORY, LocalFiles
+from dqlite_node.data.log_leftovers import (
+    has_transactions,
+    stale_closed_segments,
+    stale_open_segments,
+)
+from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.secured import mark_secured
+from dqlite_node.data.state_files import BASE, HISTORY, MANIFEST, METADATA_FILES, NEXT, STATE
 from dqlite_node.errors import ArchiveError, NodeStartError
 
-MANIFEST = "member.files"
-STATE = "member.state-"
+_RUNNING, _FROZEN, _STOPPED = "running", "frozen", "stopped"
+_FIRST_OPEN = "open-1"  #: libdqlite makes it for the first entry after a start
+_BLOCK = 4096  #: bytes
+
+_log = get_logger("dqlite_node")
+_lock = threading.Lock()
+_frozen = threading.Event()
+_written: dict[Path, _Manifest] = {}  #: by this process, last
 
 
 class _Manifest(NamedTuple):
-    committed: int  #: the last committed entry
+    """Only a stopped member's has real sizes. 0.3.0 ignores the others, for their `phase`."""
+
+    committed: int  #: the last committed entry; unless stopped, the last one in closed segments
     sizes: dict[str, int]  #: in bytes, by relative path
+    phase: str = _STOPPED
 
 
 def directory_id(directory: Path) -> str:
@@ -56,6 +76,9 @@ def open_for_changes(directory: Path) -> None:
     What a newer copy has left of an older one is removed.
     """
     outdated = check_not_mixed(directory)
+    if outdated and not _states(directory):
+        text = "files of an earlier state are removed from %s, so check the data: %s"
+        _log.warning(text, directory, ", ".join(outdated))
     for name in sorted(outdated, key=lambda name: name.startswith(STATE)):
         if name.startswith(STATE):  # last, or a kill would hide the mixture
             sync(directory)
@@ -66,18 +89,44 @@ def open_for_changes(directory: Path) -> None:
                 mark_secured(directory)
     note_change(directory)
     with suppress(OSError):  # not removed: a copy of this state has to replace other manifests
-        _write(directory, "")
+        (directory / MANIFEST).touch(0o600)
+        os.truncate(directory / MANIFEST, 0)
+
+
+def update_manifest(directory: Path, *, renames_state: bool = False) -> None:
+    """List the files of a running member. `renames_state`: call `note_change` first."""
+    with _lock, suppress(OSError):
+        if not is_frozen() and not _is_copied_over(directory):
+            if renames_state:
+                note_change(directory)
+            _write(directory, _listed(directory, _RUNNING))
+
+
+def freeze(directory: Path) -> None:
+    """List the files for the last time. This process has to leave them as they are, and exit."""
+    _frozen.set()
+    with _lock, suppress(OSError):
+        if not _is_copied_over(directory):
+            _write(directory, _listed(directory, _FROZEN))
+
+
+def is_frozen() -> bool:
+    """Whether this process has called `freeze`."""
+    return _frozen.is_set()
 
 
 def write_manifest(directory: Path) -> None:
     """List the files of a member that has stopped. If that fails, it counts as killed."""
-    note_change(directory)
-    with suppress(OSError):
+    if is_frozen():
+        freeze(directory)  # libdqlite may have closed a segment since
+        return
+    with _lock, suppress(OSError):
+        note_change(directory)
         if committed := read_committed(LocalFiles(directory)):
             sync(directory / COMMITTED)
         if len(_states(directory)) == 1:
-            text = json.dumps(_Manifest(committed, _sizes(directory))._asdict())
-            _write(directory, f"{text}\n{crc32(text.encode())}\n")
+            (directory / MANIFEST).touch(0o600)
+            _write(directory, _Manifest(committed, _sizes(directory)))
 
 
 def check_not_mixed(directory: Path) -> list[str]:
@@ -85,28 +134,88 @@ def check_not_mixed(directory: Path) -> list[str]:
 
     A whole copy over an older state is no error. Returns the files that are left of that state.
     """
-    manifest = _read(directory)
-    if len(_states(directory)) <= 1:
-        # The copies of earlier releases have no state file.
-        if manifest and 0 < read_committed(LocalFiles(directory)) < manifest.committed:
+    manifest, states = _read(directory), _states(directory)
+    if len(states) > 1:
+        if manifest is None:
             raise _mixed(directory, [])
-        return []
-    sizes = _sizes(directory)
-    if manifest is None or not manifest.sizes.items() <= sizes.items():
+        return _outdated(directory, manifest)
+    # The copies of earlier releases have no state file.
+    least = manifest.committed if manifest and manifest.phase == _STOPPED else 0
+    if least and 0 < read_committed(LocalFiles(directory)) < least:
         raise _mixed(directory, [])
-    surplus = sorted(sizes.keys() - manifest.sizes.keys())
-    older = {each.name for each in Segments.of(surplus).closed if each.last <= manifest.committed}
-    if not all(name in older or name.startswith((STATE, f"{HISTORY}/")) for name in surplus):
-        raise _mixed(directory, surplus)
+    names = os.listdir(directory)
+    if NEXT in names:  # the member is exchanging its log for another one
+        return []
+    stale = stale_open_segments(directory, names)
+    if stale and states:  # the copy may lack a newer file of that name
+        raise _mixed(directory, [])
+    if not states:
+        with suppress(ArchiveError, OSError):  # the mark's next reader reports damage
+            stale += stale_closed_segments(names, read_mark(LocalFiles(directory)).index)
+    return stale
+
+
+def _outdated(directory: Path, manifest: _Manifest) -> list[str]:
+    """Return the files that a copy lacks; NodeStartError if any is newer, or if it is not whole."""
+    sizes, listed = _sizes(directory), set(manifest.sizes)
+    closed, opened = Segments.of(listed)
+    if manifest.phase == _STOPPED:
+        is_whole = manifest.sizes.items() <= sizes.items()
+    else:  # a checkpoint may have added databases; the mark tells a start which ones count
+        is_whole = sizes.keys() >= {*opened, *(each.name for each in closed[-1:])}
+        listed |= {name for name in sizes if re.match(rf"{BASE}/\d", name)}
+    if not is_whole or stale_open_segments(directory, listed):
+        raise _mixed(directory, [])
+
+    def is_newer(name: str) -> bool:
+        if is_open_segment(name):
+            names = [name, *(each.name for each in closed)]
+            return has_transactions(directory / name) and not stale_open_segments(directory, names)
+        if found := Segments.of([name]).closed:
+            return found[0].last > manifest.committed
+        return not name.startswith((STATE, f"{HISTORY}/", f"{BASE}/"))
+
+    if manifest.phase == _RUNNING and not opened and is_newer(_FIRST_OPEN):
+        listed.add(_FIRST_OPEN)
+    surplus = sorted(sizes.keys() - listed)
+    if any(map(is_newer, surplus)):
+        # A running member may have written some of these after its last list.
+        raise _mixed(directory, [] if manifest.phase == _RUNNING else surplus)
     return surplus
 
 
 def _mixed(directory: Path, surplus: list[str]) -> NodeStartError:
-    other_way = f"; or move these files, which the copy lacks, out of it: {shell_words(*surplus)}"
+    if surplus:
+        other = f"; or move these files, which the copy lacks, out of it: {shell_words(*surplus)}"
+    else:
+        other = (
+            ". If the backup itself is refused, as after repeated copies to one folder, delete"
+            f" {STATE}* in a copy of it, open that, and check the data"
+        )
     return NodeStartError(
         f"data directory {directory} has the files of two states: a copy was put over it",
-        hint="move it away, and restore the copy again" + (other_way if surplus else ""),
+        hint=f"move it away, and restore the copy again{other}",
     )
+
+
+def _listed(directory: Path, phase: str) -> _Manifest:
+    """Return the manifest of files that are in use, without the segments that are only prepared."""
+    names = os.listdir(directory)
+    closed, opened = Segments.of(names)
+    listed = [*METADATA_FILES, *(name for name in names if name.startswith(STATE))]
+    listed += [*(each.name for each in closed), *opened[:1]]
+    for name in opened[1:]:
+        with suppress(FileNotFoundError), open(directory / name, "rb") as file:
+            listed += [name] if any(file.read(VERSION_SIZE)) else []
+    for folder in (BASE, HISTORY):
+        with suppress(FileNotFoundError, NotADirectoryError):
+            listed += [f"{folder}/{name}" for name in os.listdir(directory / folder)]
+    return _Manifest(closed[-1].last if closed else 0, dict.fromkeys(listed, 0), phase)
+
+
+def _is_copied_over(directory: Path) -> bool:
+    """Whether a copy has brought its own state or manifest, which a start has to find."""
+    return len(_states(directory)) != 1 or _decode(directory) not in (None, _written.get(directory))
 
 
 def _states(directory: Path) -> list[Path]:
@@ -121,15 +230,29 @@ def _sizes(directory: Path) -> dict[str, int]:
 
 def _read(directory: Path) -> _Manifest | None:
     """Return the manifest, if it is intact and describes a state that the directory has."""
-    with suppress(OSError, ValueError, TypeError):
-        text, checksum = (directory / MANIFEST).read_bytes().splitlines()
-        manifest = _Manifest(**json.loads(text))
-        is_intact = crc32(text) == int(checksum)
-        if is_intact and any(each.name in manifest.sizes for each in _states(directory)):
-            return manifest
+    manifest = _decode(directory)
+    if manifest and any(each.name in manifest.sizes for each in _states(directory)):
+        return manifest
     return None
 
 
-def _write(directory: Path, text: str) -> None:
-    (directory / MANIFEST).touch(0o600)
-    (directory / MANIFEST).write_text(text, encoding="utf-8")
+def _decode(directory: Path) -> _Manifest | None:
+    with suppress(OSError, ValueError, TypeError):
+        text, checksum = (directory / MANIFEST).read_bytes().splitlines()
+        if crc32(text) == int(checksum):
+            return _Manifest(**json.loads(text))
+    return None
+
+
+def _write(directory: Path, manifest: _Manifest) -> None:
+    """Write over the file and keep its size if possible, since it may be being copied."""
+    values = {key: value for key, value in manifest._asdict().items() if value != _STOPPED}
+    text = json.dumps(values).encode()
+    content = b"%s\n%d" % (text, crc32(text))
+    content += b" " * (-len(content) % _BLOCK)
+    with open(directory / MANIFEST, "r+b") as file:
+        if file.read() != content:
+            file.seek(0)
+            file.write(content)
+            file.truncate()
+    _written[directory] = manifest

@@ -16,9 +16,9 @@ from dqlite_dbapi.util.layout import SUBFOLDER
 from dqlite_node.data.directory import prepare_directory
 from dqlite_node.data.layout import find_folder, has_member, nest
 from dqlite_node.data.ownership import check_not_foreign, own_files
+from dqlite_node.data.state_files import RESTORING_FILE
 from dqlite_node.errors import ArchiveError, NodeStartError
 
-_FLAG = "restoring"
 _OF_VOLUME = re.compile(r"backup-|lost\+found$")  #: what `recover` and ext4 put there
 _HINT = "wait for `dqlite-py restore`; if it was interrupted, run it again with an empty directory"
 
@@ -34,13 +34,13 @@ def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
     has_files = any(not _OF_VOLUME.match(path.name) for path in folder.glob("*"))
     if has_files and (folder.name == SUBFOLDER or has_member(folder)):
         remedy = "name a new directory, or stop that member and move this folder away"
-        hint = _HINT if (folder / _FLAG).exists() else remedy
+        hint = _HINT if (folder / RESTORING_FILE).exists() else remedy
         raise ArchiveError(f"{folder} is not empty: it has a member's files", hint=hint)
     prepare_directory(folder)
     nests = folder.name != SUBFOLDER and (has_files or wants_subfolder)
     made = list(nest(directory)) if nests else []
     folder = find_folder(directory)
-    flag = folder / _FLAG
+    flag = folder / RESTORING_FILE
     try:
         set_flag(flag)
         yield folder
@@ -57,6 +57,6 @@ def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
 
 def check_restore_finished(directory: Path) -> None:
     """Raise NodeStartError if a restore is filling the directory, or was interrupted there."""
-    check_not_foreign(directory / _FLAG)
-    if (directory / _FLAG).exists():
+    check_not_foreign(directory / RESTORING_FILE)
+    if (directory / RESTORING_FILE).exists():
         raise NodeStartError(f"the restore into {directory} has not finished", hint=_HINT)

@@ -135,7 +135,7 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
             return
         if is_shared:  # it can outlive its users, who then take the directory to be at rest
             settings = replace(settings, data_dir=pin(folder))
-        users.listen(folder, lock.fileno(), account.owner)
+        users.listen(folder, Path(settings.data_dir), lock.fileno(), account.owner)
         for warning in () if hello["returns"] else layout_warnings(settings):
             _log.warning("%s", warning)
         open_directory(settings)

@@ -35,7 +35,9 @@ def settle_address(settings: Settings, owner: int) -> Settings:
         raise NodeStartError(
             f"data directory {directory} belongs to the member {identity.address}, which is not"
             " running",
-            hint=f"give address={identity.address}, and the other options that it runs with",
+            hint=f"give address={identity.address}, and the other options that it runs with. To"
+            " use a copy without its cluster, run `dqlite-py restore DIRECTORY NEW --at now"
+            " --private`",
         )
     if is_private:
         address = _private_address(directory, owner, identity)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.data.checkpointer import BaseKeeper
 from dqlite_node.data.damage import LIMITS_HINT
+from dqlite_node.data.manifest import is_frozen
 from dqlite_node.errors import NodeStartError
 from dqlite_node.process.engine import Engine
 
@@ -71,6 +72,8 @@ class Server:
 
     def finish(self) -> None:
         """Leave whole files and stop for good; the process has to exit after that."""
+        if is_frozen():  # libdqlite would rename its open segments
+            return
         with self.lock:
             self._keeper.finish()
             if self._engine is not None:

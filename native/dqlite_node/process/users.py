@@ -11,12 +11,14 @@ import socket
 import threading
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import ALL, LEADERSHIP, NOTHING, Message
+from dqlite_node.data.manifest import freeze
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinning import with_real_path
 from dqlite_node.process.agreement import Options, Standing, compare, is_unwanted
@@ -94,12 +96,13 @@ class Users:
         self._last_used = time.monotonic()
         self._log_size, self._last_logged = 0, 0.0
 
-    def listen(self, folder: str, lock: int, owner: int) -> None:
+    def listen(self, folder: str, pinned: Path, lock: int, owner: int) -> None:
         """Accept the starter, and from now on processes of root and of the account `owner`.
 
         `lock`: the descriptor of the lock file in `folder`, which this process has locked.
+        `pinned`: the path by which the member reaches that folder.
         """
-        self._owner = owner
+        self._pinned, self._owner = pinned, owner
         with suppress(OSError):  # a full disk
             os.pwrite(lock, secrets.token_bytes(channel.TOKEN_SIZE), 0)
         self._state |= {"folder": folder, **channel.describe_lock(lock)}
@@ -189,11 +192,12 @@ class Users:
     def _end_if_private(self) -> None:
         """End with a last user that was killed: its shell may be copying the directory already.
 
-        All commits are on disk, so nothing more is written, unless an archive needs the last ones,
-        or root has to give the files to their owner.
+        All commits are on disk, so the files stay as they are. The process goes on only if an
+        archive needs the last commits, or root has to give the files to their owner.
         """
         if self._options["address"] or self._is_ending or "facts" not in self._state:
             return
+        freeze(self._pinned)
         if not self._options["archive"] and self._owner == os.geteuid():
             os._exit(0)
         self.end(NOTHING)

@@ -10,7 +10,8 @@ import pytest
 from dqlite_dbapi import connect
 from dqlite_dbapi.wire.log import PAGE, Segments
 from dqlite_node import LocalCluster
-from dqlite_node.data.log_reader import ALL, HISTORY, LocalFiles, LogReader, RemoteFiles
+from dqlite_node.data.log_reader import ALL, LocalFiles, LogReader, RemoteFiles
+from dqlite_node.data.state_files import HISTORY
 
 
 def test_a_file_that_a_member_writes_between_two_requests():

@@ -14,10 +14,9 @@ from dqlite_node import App, Node, NodeStartError
 from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.moment import NEWEST
 from dqlite_node.data.directory import link_aside
-from dqlite_node.data.manifest import STATE
 from dqlite_node.data.recovery import Recovery
 from dqlite_node.data.secured import is_secured
-from dqlite_node.data.state_files import SECURED_FILE, USERS_FILE
+from dqlite_node.data.state_files import SECURED_FILE, STATE, USERS_FILE
 from tests.support.logins import OLD
 
 pytestmark = pytest.mark.slow
