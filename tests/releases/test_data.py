@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import json
 import secrets
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -14,7 +15,8 @@ from pathlib import Path
 import pytest
 
 import dqlite_dbapi
-from dqlite_node import Node
+from dqlite_node import Node, NodeStartError
+from tests.node.archive.test_archive import PATIENT_STOP
 from tests.releases.builds import ARCHIVES, DIRECTORIES, PARTS, PROGRAMS, SUBFOLDER, USERS, run
 from tests.releases.marks import each_release
 from tests.support.directories import content_of, url_in
@@ -163,6 +165,46 @@ def test_an_archive_is_restored_and_continued(store, address, tmp_path, is_encry
         node.wait_ready(60)
         contents(dqlite_dbapi.connect(address, "shop"), TODAY)
     assert restored("now", "today.db") == after(FIRST, LARGE, LARGE, LATER, TODAY)
+
+
+@each_release(SUBFOLDER)
+def test_a_restored_directory_stays_secured_and_follows_its_archive(
+    release, python_of, store, address, tmp_path, monkeypatch
+):
+    (archive := tmp_path / "archive").mkdir()
+    steps = ("sql", "shop", FIRST), ("now",), ("sql", "shop", LATER)
+    (earlier,) = store(*steps, archive=str(archive))
+    words = "restore", archive, "new", "--at", earlier, "--address", address
+    run(python_of(release), "-m", "dqlite_dbapi", *words)
+    with monkeypatch.context() as environment:
+        environment.delenv("DQLITE_SECRET_FILE")
+        with pytest.raises(NodeStartError, match="secret"), Node(address, "new"):
+            pass
+    with Node(address, "new", archive=archive, **PATIENT_STOP) as node:
+        node.wait_ready(60)
+        contents(dqlite_dbapi.connect(address, "shop"), TODAY)
+    command("restore", archive, "shop.db", "--at", "now")
+    assert contents(sqlite3.connect("shop.db")) == after(FIRST, TODAY)
+
+
+@pytest.mark.release
+@each_release(ARCHIVES)
+def test_an_archive_forks_and_the_release_reads_both_sides(
+    release, python_of, store, address, tmp_path
+):
+    (archive := tmp_path / "archive").mkdir()
+    store(("sql", "shop", FIRST), ("wait", "archive/*/log/*"), archive=str(archive))
+    shutil.copytree("data", "trial")
+    for directory, script in (("trial", LATER), ("data", TODAY)):
+        with Node(address, directory, archive=archive, **PATIENT_STOP) as node:
+            node.wait_ready(60)
+            contents(dqlite_dbapi.connect(address, "shop"), script)
+    with pytest.raises(RuntimeError, match="has forked"):
+        command("history", archive, "--check")
+    for place, script in ((archive, LATER), (archive / "branch-1", TODAY)):
+        words = "restore", place, f"{place.name}.db", "--at", "now", "--database", "shop"
+        run(python_of(release), "-m", "dqlite_dbapi", *words)
+        assert contents(sqlite3.connect(f"{place.name}.db")) == after(FIRST, script)
 
 
 @each_release(DIRECTORIES)
