@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import sys
 
+from dqlite_dbapi import __version__
+from tests.releases.builds import Release, packages
+
 #: Its arguments begin with the code, and go on with the member's own command line.
 _PROGRAM = """
 import gc, sys
@@ -26,3 +29,14 @@ def with_constants(constants: dict[str, float]) -> tuple[str, ...]:
         module, _, name = f"dqlite_node.{path}".rpartition(".")
         lines += [f"from {module} import {name}", f"import {module} as it", f"it.{name} = {value}"]
     return running_first("\n".join(lines))
+
+
+def of_release(release: Release) -> tuple[str, ...]:
+    """Return a launcher with which the member runs the code of an earlier release."""
+    # This goes before the PROGRAM in `python -c PROGRAM ...`. The member must take its host
+    # for one of its own release, or it would stop in order to be replaced.
+    prelude = (
+        f"import sys; sys.path.insert(0, {str(packages(release))!r});"
+        f" from dqlite_node.process import agreement; agreement.__version__ = {__version__!r};"
+    )
+    return ("bash", "-c", 'exec "$1" -c "$0 $3" "${@:4}"', prelude)

@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.faults.lanes import in_lanes
 from tests.faults.life.judge import EXACT, REFUSED, WARNED, WRONG
 from tests.faults.life.life import Result, live
-from tests.faults.life.plans import FAULTS, STEPS_IN_ROUND, Plan, quick
+from tests.faults.life.plans import FAULTS, KINDS, STEPS_IN_ROUND, Plan, quick
 from tests.support.privileges import has_privileges
 
 STEPS_IN_LIFE = 150
@@ -28,6 +28,7 @@ def _arguments() -> argparse.Namespace:
     seed = random.SystemRandom().getrandbits(24)
     parser.add_argument("--seed", type=int, default=seed, help="of the first life")
     parser.add_argument("--fault", action="append", default=[], choices=list(FAULTS), metavar="F")
+    parser.add_argument("--upgrade", action="store_true", help="begin with the last release")
     parser.add_argument("--lanes", type=int, default=4, help="lives at a time")
     parser.add_argument("--report", type=Path, metavar="DIR", help="for logs, and kept files")
     given = parser.parse_args()
@@ -41,7 +42,8 @@ def _plans(given: argparse.Namespace, report: Path) -> list[Plan]:
         return quick(report)
     lives = given.lives or math.ceil(given.steps / STEPS_IN_LIFE)
     rounds = math.ceil(given.steps / lives / STEPS_IN_ROUND)
-    return [Plan(given.seed + each, rounds, tuple(given.fault), report) for each in range(lives)]
+    seeds = range(given.seed, given.seed + lives)
+    return [Plan(each, rounds, tuple(given.fault), report, given.upgrade) for each in seeds]
 
 
 def _outcomes(counts: Counter[str]) -> str:
@@ -71,7 +73,7 @@ def main() -> int:
         counts += result.counts
         faults += result.faults
         failed += [result.plan.seed] if result.findings else []
-    print("\nfaults:", "; ".join(f"{name} {faults[name]}" for name in FAULTS))
+    print("\nfaults:", "; ".join(f"{name} {faults[name]}" for name in KINDS))
     print(*(f"{count:6} {name}" for name, count in sorted(counts.items())), sep="\n")
     verdict = f"findings with the seeds {failed}" if failed else "no findings"
     print(f"\n{_outcomes(counts)}; {verdict}; {time.monotonic() - started:.0f} s")

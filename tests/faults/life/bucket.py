@@ -29,6 +29,7 @@ class Bucket:
     """The objects, and the `trouble` that all servers have with them."""
 
     def __init__(self, folder: Path, seed: int) -> None:
+        self._folder = folder
         self.objects = FolderStore(folder)
         self.trouble = ""
         self.chance = Random(seed)
@@ -37,7 +38,9 @@ class Bucket:
         """Answer ListObjectsV2."""
         if "delimiter" in query:
             form = "<CommonPrefixes><Prefix>{}{}/</Prefix></CommonPrefixes>"
-            return "".join(form.format(_FOLDER, each) for each in self.objects.folders())
+            folder = self._folder / query["prefix"].removeprefix(_FOLDER)
+            found = FolderStore(folder).folders() if folder.is_dir() else []
+            return "".join(form.format(query["prefix"], each) for each in found)
         after = query.get("continuation-token") or query.get("start-after", "")
         prefix, after = (each.removeprefix(_FOLDER) for each in (query["prefix"], after))
         names = [_FOLDER + each for each in self.objects.names(prefix, after, _PAGE)]

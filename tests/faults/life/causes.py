@@ -37,6 +37,7 @@ class Causes:
     expired: float = 0.0  #: until when the trial has removed contents of the archive
     disk_full: float = 0.0  #: when a disk was last full
     founded: float = 0.0  #: since when the members have the same past as the model
+    may_be_forked: bool = False  #: during the steps of this round, with production on the main line
     is_store_troubled: bool = False
     is_cluster_troubled: bool = False
     _no_history: dict[str, float] = field(default_factory=dict)  # by message, when it was seen
@@ -71,12 +72,15 @@ class Causes:
             return "a lost write"
         return "the archive's end" if may_be_late and re.search(_ENDED, warning) else ""
 
+    def is_expired(self, moment: Moment) -> bool:
+        """Whether retention may have removed a moment from the archive."""
+        return moment.at <= max(self.expired, time.time() - self.keep)
+
     def in_archive(self, moment: Moment, refusal: str, location: str) -> str:
         """Return why the archive need not give a moment."""
         if self.names_damage(refusal):
             return "damage"
-        is_expired = moment.at <= max(self.expired, time.time() - self.keep)
-        if is_expired and re.search(f"{_TOO_OLD}|{_GAP}|{_REMOVED}", refusal):
+        if self.is_expired(moment) and re.search(f"{_TOO_OLD}|{_GAP}|{_REMOVED}", refusal):
             return "expiry"
         is_in_gap = any(first <= moment.at <= last for first, last in self.gaps)
         if is_in_gap and re.search(f"{_GAP}|{_TOO_OLD}", refusal):

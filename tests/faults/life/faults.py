@@ -16,6 +16,7 @@ from tests.faults.life.files import Damage, damage, kinds_in
 from tests.faults.life.site import Site
 from tests.faults.matrix.faults import Fault
 from tests.faults.matrix.rig import Host
+from tests.faults.small import SMALL_PARTS
 
 
 class SiteFault(Fault):
@@ -44,6 +45,24 @@ class SiteFault(Fault):
         """
         self.site.wait_archived()
         self.causes.gaps.append((self._checked.at, time.time()))
+
+
+class Upgrade(SiteFault):
+    """One more member of the last release is replaced by one of this code, and leads."""
+
+    name = "upgrade"
+    hold = (0.0, 0.5)
+
+    def inflict(self) -> str:
+        self._host = self.chance.choice([e for e in self.rig.hosts if e.launcher != SMALL_PARTS])
+        self._host.stop()
+        self._host.launcher = SMALL_PARTS
+        return f"{self.name}: {self._host.address}"
+
+    def settle(self) -> None:
+        super().settle()
+        if self._host.is_up:
+            self.transfer(self._host)
 
 
 class ArchiveAbsent(SiteFault):

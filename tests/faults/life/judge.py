@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from random import Random
 
 from dqlite_dbapi import Error
@@ -10,7 +11,7 @@ from dqlite_dbapi.snapshot import dump
 from tests.faults.life.application import LEDGER, NAMES, TICKS, patiently
 from tests.faults.life.causes import Causes
 from tests.faults.life.model import Content, Moment, read, read_file
-from tests.faults.life.restores import Source
+from tests.faults.life.restores import FORKED, Source
 from tests.faults.life.site import OPEN, Site
 from tests.faults.matrix.rig import PATIENCE, Host
 from tests.support.pools import wait_until
@@ -90,6 +91,9 @@ class Judge:
         name = LEDGER if self._causes.may_differ else chance.choice([*NAMES, TICKS, LEDGER])
         by_command = chance.random() < BY_COMMAND
         found, refusal, warning = source.restore(name, moment, by_command=by_command)
+        if FORKED in refusal and self._causes.may_be_forked:
+            main = replace(source, url=f"{source.url}/branch-0")
+            found, refusal, warning = main.restore(name, moment, by_command=by_command)
         if refusal:
             return refusal
         may_be_late = source is self._site.archive and moment.number >= self._archived

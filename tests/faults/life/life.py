@@ -20,7 +20,7 @@ from tests.faults.life.causes import COPIED, Causes
 from tests.faults.life.disasters import Disaster
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.judge import Judge
-from tests.faults.life.plans import FAULTS, STEPS_IN_ROUND, Plan, is_possible
+from tests.faults.life.plans import KINDS, STEPS_IN_ROUND, Plan, is_possible
 from tests.faults.life.site import Setup, Site, running_site
 from tests.faults.matrix.faults import Fault
 from tests.faults.messages import ALARM, EXIT, log_file, logged
@@ -29,6 +29,7 @@ from tests.support.crashes import GAVE_UP, crashes
 #: Messages that are findings; the second kind only while disks and files are intact.
 NEVER = "Traceback|unexpected error|another cluster writes"
 NOT_WITHOUT_DAMAGE = f"{ALARM}|{EXIT}|cannot checkpoint|could not keep its history"
+_NO_BASE_YET = "which is being made unless"  #: no alarm, though it has the words of one
 _BESIDE = ("archive absent", "archive slow", "archive unreliable")  #: a fault of the matrix
 
 
@@ -53,7 +54,7 @@ def live(plan: Plan) -> Result:
         logged(NOT_WITHOUT_DAMAGE) as troubles,
         crashes() as crashed,
         tempfile.TemporaryDirectory(prefix="life-") as folder,
-        running_site(Path(folder), setup, plan.seed) as site,
+        running_site(Path(folder), setup, plan.seed, plan.launcher) as site,
     ):
         causes = Causes(setup.keep, copied)
         life = Life(site, causes, result)
@@ -63,8 +64,9 @@ def live(plan: Plan) -> Result:
                 life.round(name, is_last=number == plan.rounds)
                 troubles[:] = [each for each in troubles if not causes.was_damaged(each)]
                 troubles[:] = [each for each in troubles if not causes.has_lost_write(each)]
+                troubles[:] = [each for each in troubles if _NO_BASE_YET not in each]
                 causes.may_differ.clear()
-                if FAULTS[name].breaks_disks:
+                if KINDS[name].breaks_disks:
                     crashed[:] = [each for each in crashed if GAVE_UP not in each]
                     troubles.clear()
                 if result.findings or alarms or troubles or crashed:
@@ -118,7 +120,7 @@ class Life:
         self._result.faults.update(each.name for each in faults)
 
     def _fault(self, name: str, chance: Random) -> Fault:
-        kind, seed = FAULTS[name], chance.getrandbits(32)
+        kind, seed = KINDS[name], chance.getrandbits(32)
         if issubclass(kind, SiteFault):
             return kind(self._site, self._causes, seed)
         return kind(self._site.rig, seed)
@@ -150,6 +152,7 @@ class Life:
             each.result()
         self._site.rig.wait_well()
         self._causes.is_cluster_troubled = self._causes.is_store_troubled = False
+        self._causes.may_be_forked = False
 
     def _step(self) -> None:
         """Work on one database, commit to another, and restore a moment, all at once."""

@@ -25,6 +25,7 @@ from dqlite_node.cli.history import read_source
 from tests.faults.life.model import Content, Moment, read_file
 from tests.faults.matrix.rig import PATIENCE, Rig
 
+FORKED = "has forked"
 _NO_DATABASE = "there was no database"
 
 

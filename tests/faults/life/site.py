@@ -89,7 +89,9 @@ class Site:
 
 
 @contextmanager
-def running_site(folder: Path, setup: Setup, seed: int) -> Iterator[Site]:
+def running_site(
+    folder: Path, setup: Setup, seed: int, launcher: tuple[str, ...] = ()
+) -> Iterator[Site]:
     """Give a site whose cluster is well, in network namespaces that reach nothing else."""
     (folder / "archive").mkdir(parents=True)
     store = ObjectStore(folder / "archive", seed) if setup.bucket else Volume(folder / "archive")
@@ -102,7 +104,7 @@ def running_site(folder: Path, setup: Setup, seed: int) -> Iterator[Site]:
         stack.enter_context(patch.dict(os.environ, _environment(), clear=True))
         rig = stack.enter_context(
             running_rig(
-                folder, SMALL_PARTS, count=setup.hosts, founders=0, needs=("disks",),
+                folder, (*SMALL_PARTS, *launcher), count=setup.hosts, founders=0, needs=("disks",),
                 disk_size=DISK, security=setup.security, **options,
             )
         )  # fmt: skip

@@ -8,11 +8,12 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from dqlite_dbapi import OperationalError, __version__
+from dqlite_dbapi import OperationalError
 from tests.faults.matrix.expected import APPLIED, NO_DOUBT, SOME_FORGOTTEN, SOME_RESOLVED
 from tests.faults.matrix.faults.base import Fault
 from tests.faults.matrix.rig import Host
-from tests.releases.builds import RELEASES, packages
+from tests.releases.builds import RELEASES
+from tests.support.launchers import of_release
 
 WITHOUT_RECEIPTS = next(each for each in RELEASES if each.version == "0.2.0")
 
@@ -105,13 +106,7 @@ class OlderMember(Fault):
 
     @staticmethod
     def launcher() -> tuple[str, ...]:
-        # This goes before the PROGRAM in `python -c PROGRAM ...`. The member must take its host
-        # for one of its own release, or it would stop in order to be replaced.
-        prelude = (
-            f"import sys; sys.path.insert(0, {str(packages(WITHOUT_RECEIPTS))!r});"
-            f" from dqlite_node.process import agreement; agreement.__version__ = {__version__!r};"
-        )
-        return ("bash", "-c", 'exec "$1" -c "$0 $3" "${@:4}"', prelude)
+        return of_release(WITHOUT_RECEIPTS)
 
     @contextmanager
     def throughout(self) -> Iterator[None]:
