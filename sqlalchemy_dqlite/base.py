@@ -344,7 +344,9 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
             driver = driver_connection(context.root_connection.connection)
             check_defaults(self, driver, statement)
             if self._watches_keys and "REFERENCES" in statement.upper():
-                self._watches_keys = check_foreign_keys(self, driver)
+                # Keys are off in any migration, so look again after it.
+                self._has_looked = driver.executor.supervisor is None
+                self._watches_keys = not self._has_looked or check_foreign_keys(self, driver)
 
     def do_executemany(
         self, cursor: Any, statement: str, parameters: Any, context: Any = None

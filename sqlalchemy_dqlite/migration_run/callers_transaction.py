@@ -126,7 +126,7 @@ def block(
         finally:
             event.remove(connection, "before_cursor_execute", on_statement)
             if is_dry_run or run.commit_for_block is not None:
-                log.warning(
+                log.info(
                     "autocommit_block() has committed nothing: its statements are part of the"
                     " transaction that env.py or its caller has begun. To let other writers in"
                     " between them, give Alembic a connection that is in no transaction"

@@ -23,6 +23,7 @@ from tests.support.recipes import begin_by_oneself
 pytestmark = pytest.mark.slow
 
 OF_TOOLS = {"alembic_version", "dqlite_transactions"}
+CHILD = "CREATE TABLE c (n REFERENCES a)"
 WAYS = [{}, {"transaction_per_migration": True}, {"transactional_ddl": False}]
 ways = pytest.mark.parametrize("options", WAYS, ids=["one", "each", "no ddl"])
 blocking = pytest.mark.parametrize("scheme", ["dqlite"])
@@ -250,12 +251,26 @@ def test_an_autocommit_block_in_a_transaction_of_the_caller(db):
 
 
 def test_an_autocommit_block_does_not_commit_a_dry_run(db, own_log):
+    own_log.set_level("INFO", "alembic.runtime.migration.dqlite")
     with db.connect() as connection, connection.begin() as trial:
         connection.exec_driver_sql("CREATE TABLE theirs (n)")
         run_revisions(connection, [table("a"), in_block, table("b")])
         trial.rollback()
     assert stored(db) == (None, {})
-    assert own_log.messages[0].startswith("autocommit_block() has committed nothing")
+    assert "autocommit_block() has committed nothing" in own_log.text
+    assert "WARNING" not in own_log.text
+
+
+@blocking
+@pytest.mark.parametrize("is_on", [False, True])
+def test_the_warning_of_keys_that_are_off_waits_for_the_runs_end(make_engine, own_log, is_on):
+    db = make_engine()
+    with db.connect() as connection:
+        connection.exec_driver_sql(f"PRAGMA foreign_keys = {is_on}")
+        run_revisions(connection, [table("a"), lambda op: op.execute(CHILD)])
+        connection.commit()
+        connection.exec_driver_sql("SELECT 1")
+    assert ("foreign keys are off" in own_log.text) is not is_on
 
 
 def cascade(op, _):
