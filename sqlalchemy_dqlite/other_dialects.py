@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import JSON, Column, Float, Integer, LargeBinary, Sequence, String, Table
+from sqlalchemy import JSON, Column, Float, Integer, LargeBinary, Numeric, Sequence, String, Table
 from sqlalchemy.engine import Dialect
 
 from . import internals
@@ -22,7 +22,8 @@ _REMEDIES = {
 }
 #: How MySQL stores a table. Libraries set these in models that their users cannot change.
 _STORAGE = ("engine", "charset", "default_charset", "row_format")
-_TYPE_SETTINGS = ("collation", "none_as_null", "asdecimal", "enum_class", "create_constraint")
+_SIZED_TYPES = (Integer, Float, Numeric, String, JSON, LargeBinary)
+_TYPE_SETTINGS = ("collation", "none_as_null", "asdecimal", "scale", "create_constraint")
 _GENERAL_REMEDY = "SQLite has no such option. Remove it, unless another database needs it"
 
 
@@ -60,9 +61,10 @@ def warn_of_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) 
 def warn_of_variant(dialect: Dialect, kind: Any, column: object = None) -> None:
     """Warn of a variant for SQLite that the dialect passes over, if that makes a difference."""
     variants = internals.variants_of(kind)
-    if dialect.name in variants or "sqlite" not in variants or _is_alike(kind, variants["sqlite"]):
+    unused = None if dialect.name in variants else variants.get("sqlite")
+    if unused is None or _is_alike(dialect, kind, unused):
         return
-    call = f'with_variant({variants["sqlite"]!r}, "sqlite")'
+    call = f'with_variant({unused!r}, "sqlite")'
     place = f" of column {column}" if isinstance(column, Column) else ""
     message = (
         f"{call}{place} has no effect with dqlite://. Use sqlite+dqlite:// for code that was"
@@ -71,11 +73,15 @@ def warn_of_variant(dialect: Dialect, kind: Any, column: object = None) -> None:
     warn_once(dialect, message, key=call + place, covers=call)
 
 
-def _is_alike(*kinds: Any) -> bool:
-    """Whether SQLite stores and compares values of these types alike: it ignores their sizes."""
+def _is_alike(dialect: Dialect, *kinds: Any) -> bool:
+    """Whether these types are SQLAlchemy's, work here, and differ only in an ignored size."""
     settings = {tuple(getattr(kind, name, None) for name in _TYPE_SETTINGS) for kind in kinds}
-    bases = (Integer, Float, String, JSON, LargeBinary)
-    return len(settings) == 1 and any(all(isinstance(k, base) for k in kinds) for base in bases)
+    return (
+        len(settings) == 1
+        and any(all(isinstance(kind, base) for kind in kinds) for base in _SIZED_TYPES)
+        and all(kind.__module__.startswith("sqlalchemy.") for kind in kinds)
+        and hasattr(dialect.type_compiler_instance, f"visit_{kinds[0].__visit_name__}")
+    )
 
 
 def _is_set(value: Any) -> bool:

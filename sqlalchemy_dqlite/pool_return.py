@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from sqlalchemy import engine
 
 from dqlite_dbapi import Error
+from dqlite_dbapi.core.foreign_keys import are_left_off
 from dqlite_dbapi.util.escaping import get_logger
 
 from . import internals
@@ -104,3 +105,5 @@ def close_if_in_transaction(driver: Any, entry: ConnectionPoolEntry) -> None:
             " back; call commit() or rollback() first, or leave pool_reset_on_return at its default"
         )
         entry.invalidate()
+    elif hasattr(driver, "executor") and are_left_off(driver.executor):
+        entry.invalidate()  # a transaction has kept foreign keys from being switched on again

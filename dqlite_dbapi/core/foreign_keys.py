@@ -40,15 +40,22 @@ def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[N
             address=session.address,
             hint=EARLY_BEGIN_HINT,
         )
-    leader.kept[pragma.name] = statement.request
+    leader.kept[pragma.name], leader.are_keys_on = statement.request, pragma.is_on
+
+
+def are_left_off(leader: LeaderSession) -> bool:
+    """Whether keys are off against both the option and the last PRAGMA, which SQLite ignored."""
+    return bool(leader.options.foreign_keys) and leader.wants_keys and not leader.are_keys_on
 
 
 def warn_of_stored_keys(leader: LeaderSession, statement: Statement) -> Flow[None]:
     """Warn a program for SQLite if the database has foreign keys.
 
     This looks once, before the first `statement` that is no PRAGMA: those may make the choice.
+    But a read after `defer_foreign_keys` would end its effect.
     """
-    if not leader.must_look_for_keys or statement.pragma is not None:
+    pragma = statement.pragma
+    if not leader.must_look_for_keys or (pragma and pragma.name != "defer_foreign_keys"):
         return
     if _needs_warning(leader):
         part = yield from leader.session.query(lookup(f"SELECT {HAS_FOREIGN_KEYS}").request)

@@ -126,8 +126,10 @@ def close_if_forgotten(owner: Any, unless: Callable[[], bool] = lambda: False) -
 def _close(io: Any, unless: Callable[[], bool]) -> None:
     loop = io.loop
     if loop is not None and not unless():
-        with suppress(RuntimeError):  # the loop has closed
+        try:
             loop.call_soon_threadsafe(io.close)
+        except RuntimeError:  # the loop has closed, but an earlier one may still have the socket
+            io.close()
 
 
 def drop(connections: list[Any]) -> None:

@@ -219,7 +219,7 @@ def _pragma(tokens: Tokens) -> Pragma:
         rest, schema = rest[2:], rest[0].name
     if not rest:
         return Pragma("", None)
-    value = "".join(token.name for token in rest[2:] if token.text not in "()")
+    value = "".join(token.name for token in rest[2:] if token.text not in "()=")
     return Pragma(rest[0].name, value if len(rest) > 1 else None, schema)
 
 

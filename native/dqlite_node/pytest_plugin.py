@@ -50,10 +50,23 @@ def dqlite_session_node(dqlite_options: dict[str, Any]) -> Iterator[LocalCluster
 
 
 @pytest.fixture
-def dqlite_cluster(dqlite_session_cluster: LocalCluster) -> Iterator[LocalCluster]:
+def _dqlite_databases() -> list[str]:
+    """The databases to drop after the test, once the cluster is repaired."""
+    return []
+
+
+@pytest.fixture
+def dqlite_cluster(
+    dqlite_session_cluster: LocalCluster, _dqlite_databases: list[str]
+) -> Iterator[LocalCluster]:
     """Three voters that a test may kill, stop, pause and demote; repaired after the test."""
-    yield dqlite_session_cluster
-    dqlite_session_cluster.heal()
+    from dqlite_dbapi import Client
+
+    yield (cluster := dqlite_session_cluster)
+    cluster.heal()
+    for database in _dqlite_databases:
+        with Client(cluster.addresses, **cluster.client_options) as client:
+            client.drop_database(database, missing_ok=True, force=True)
 
 
 @pytest.fixture
@@ -65,8 +78,10 @@ def dqlite_node(dqlite_session_node: LocalCluster) -> Iterator[Node]:
 
 @pytest.fixture
 def dqlite_url(
-    dqlite_cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[str]:
+    dqlite_cluster: LocalCluster,
+    tmp_path_factory: pytest.TempPathFactory,
+    _dqlite_databases: list[str],
+) -> str:
     """URL of a new, empty database, for the driver's `connect` and for SQLAlchemy.
 
     It has the files of the members' secret or certificate, if they have one. The database is
@@ -74,18 +89,14 @@ def dqlite_url(
     """
     import uuid
 
-    from dqlite_dbapi import Client
-
     options = dqlite_cluster.client_options
     if "secret" in options:  # pytest prints the URL when a test fails
         path = options["secret_file"] = tmp_path_factory.getbasetemp() / "dqlite-secret"
         path.touch(0o600)
         path.write_text(options.pop("secret"))
     database = f"test_{uuid.uuid4().hex}"
-    yield url_of(dqlite_cluster.addresses, database, **options)
-    dqlite_cluster.heal()
-    with Client(dqlite_cluster.addresses, **dqlite_cluster.client_options) as client:
-        client.drop_database(database, missing_ok=True, force=True)
+    _dqlite_databases.append(database)
+    return url_of(dqlite_cluster.addresses, database, **options)
 
 
 def url_of(addresses: Sequence[str], database: str, scheme: str = "dqlite", **options: Any) -> str:

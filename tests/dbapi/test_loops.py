@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -163,3 +164,27 @@ def test_a_loop_that_does_not_watch_sockets(single, database):
         assert loop.run_until_complete(use()) == (124750,)
     finally:
         loop.close()
+
+
+def test_threads_get_their_own_rows_or_an_error(single, database, loop_thread):
+    connection = loop_thread.run(begin_with_a_row(single, database))
+
+    async def ask(number):
+        while True:
+            with suppress(InterfaceError):
+                return await (await connection.execute("SELECT ? FROM t", (number,))).fetchone()
+            await asyncio.sleep(0.001)
+
+    with ThreadPoolExecutor(4) as threads:
+        rows = list(threads.map(lambda number: asyncio.run(ask(number)), range(300)))
+    asyncio.run(connection.close())
+    assert rows == [(number,) for number in range(300)]
+
+
+def test_a_forgotten_connection_that_has_moved_keeps_no_lock(single, database, in_other_loop):
+    asyncio.run(count(connection := in_other_loop(begin_with_a_row(single, database))))
+    del connection
+    gc.collect()
+    connection = asyncio.run(begin_with_a_row(single, database))
+    assert asyncio.run(count(connection)) == 1
+    asyncio.run(connection.close())

@@ -218,3 +218,13 @@ def test_ddl_for_temporary_tables_gives_no_warning(db, own_log, first, count):
         for sql in first, "CREATE TEMP TABLE s (a)", "CREATE INDEX i ON s (a)", "DROP TABLE s":
             connection.exec_driver_sql(sql)
     assert len(own_log.messages) == count
+
+
+def test_keys_that_could_not_be_switched_on_again_do_not_stay_off(make_engine):
+    engine = make_engine("&foreign_keys=true")
+    with engine.begin() as connection:
+        for sql in "CREATE TABLE n (a)", "PRAGMA foreign_keys = OFF", "INSERT INTO n VALUES (1)":
+            connection.exec_driver_sql(sql)
+        connection.exec_driver_sql("PRAGMA foreign_keys = ON")
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1

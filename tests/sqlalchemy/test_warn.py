@@ -41,7 +41,9 @@ def test_a_variant_for_sqlite_that_is_passed_over(db, use, names, count, caplog)
         (sa.BigInteger(), sa.Integer(), 0),
         (sa.String(40), sa.Text(), 0),
         (postgresql.JSONB(), sa.JSON(), 0),
+        (sa.Numeric(20, 4), sa.Numeric(10, 4), 0),
         (sa.Numeric(30, 10), sa.String(), 1),
+        (sa.String(), type("Own", (sa.String,), {"__module__": "app"})(), 1),
         (sa.DateTime(), sqlite.DATETIME(truncate_microseconds=True), 1),
     ],
 )
@@ -76,3 +78,10 @@ def test_serializable_without_begin(make_engine, suffix, of_engine, of_connectio
         with engine.connect().execution_options(**of_connection) as connection:
             connection.scalar(sa.select(1))
     assert ["begin=immediate" in message for message in caplog.messages] == [True] * count
+
+
+def test_a_type_that_needs_its_variant_names_the_remedy(make_engine, caplog):
+    column = sa.Column("a", postgresql.CITEXT().with_variant(sa.Text, "sqlite"))
+    with pytest.raises(sa.exc.CompileError):
+        sa.Table("t", sa.MetaData(), column).create(make_engine())
+    assert "sqlite+dqlite://" in caplog.text

@@ -53,11 +53,11 @@ def test_the_pragma_works_exactly_where_it_does_in_sqlite3(connect, begin):
 
 
 @pytest.mark.parametrize(
-    "value", ["On", "'yes'", "true", "2", "+1", "0x1", "0", "-1", "no", "full"]
+    "value", ["On", "'yes'", "true", "=2", "+1", "0x1", "0", "-1", "no", "full"]
 )
 def test_values_are_read_as_by_sqlite(value):
     with closing(sqlite3.connect(":memory:")) as file:
-        file.execute(sql := f"PRAGMA foreign_keys({value})")
+        file.execute(sql := f"PRAGMA foreign_keys={value}")
         assert lookup(sql).pragma.is_on == are_on(file)
 
 
@@ -135,3 +135,14 @@ def test_a_database_without_keys_gives_no_warning(driver_connect, single, databa
         with closing(driver_connect(f"sqlite+dqlite://{single.addresses[0]}/{database}")) as ported:
             ported.executescript(f'CREATE TABLE {name} ("references", preferences)')
     assert not caplog.messages
+
+
+def test_the_look_for_keys_leaves_them_deferred(driver_connect, connection):
+    connection.executescript(f"{PARENT}; {CHILD}")
+    url = f"sqlite+dqlite://{connection.server.address}/{connection.options.database}"
+    with closing(driver_connect(url)) as ported:
+        ported.execute("PRAGMA defer_foreign_keys = ON")
+        ported.execute("INSERT INTO child VALUES (1)")
+        ported.execute("INSERT INTO parent VALUES (1)")
+        ported.commit()
+    assert connection.execute("SELECT * FROM child").fetchall() == [(1,)]
