@@ -12,10 +12,18 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import closing
+from typing import NamedTuple
 
 from dqlite_dbapi.errors import Timeout
 from dqlite_dbapi.network.names import GRACE, LookUp, Name, Target, literal, name_of, unreachable
-from dqlite_dbapi.network.sockets import AutoResetEvent, Peer, error_of, is_tcp, settled
+from dqlite_dbapi.network.sockets import (
+    AutoResetEvent,
+    Peer,
+    connect_to_file,
+    error_of,
+    is_tcp,
+    settled,
+)
 from dqlite_dbapi.protocol.effects import timed_out
 
 #: Seconds for one address, before the next one is tried beside it.
@@ -24,6 +32,17 @@ HEAD_START = 0.25
 _GLANCE = 0.05
 #: The address of a private member, with the user id of its owner.
 _PRIVATE = re.compile(r"@dqlite-(\d+)-[0-9a-f]{8}-[0-9a-f]{12}")
+
+
+class SocketFile(NamedTuple):
+    """The way to a private member in another container, whose process has the user id `uid`."""
+
+    path: str
+    uid: int
+
+
+#: By the member's address. `dqlite_node` fills it.
+socket_files: dict[str, SocketFile] = {}
 
 
 class Dial:
@@ -119,8 +138,13 @@ class Dial:
             connecting = socket.socket(target.family, socket.SOCK_STREAM)
             self._pending[connecting] = target
             connecting.setblocking(False)
-            connecting.connect(target.place)
-            _check_owner(connecting, self._address)
+            if file := socket_files.get(self._address):
+                connect_to_file(connecting, file.path)
+                _check_owner(connecting, file.uid)
+            else:
+                connecting.connect(target.place)
+                if private := _PRIVATE.fullmatch(self._address):
+                    _check_owner(connecting, int(private[1]))
         except OSError as error:
             if isinstance(error, TimeoutError) and error.errno is None:
                 raise  # a signal handler has raised it
@@ -150,15 +174,13 @@ class Dial:
         self._next_at = 0
 
 
-def _check_owner(connected: socket.socket, address: str) -> None:
+def _check_owner(connected: socket.socket, owner: int) -> None:
     """Raise PermissionError if a stranger listens in the place of a private member.
 
     Any user can take the name of an abstract socket while the member is down.
     """
-    if private := _PRIVATE.fullmatch(address):
-        user = Peer.of(connected).uid
-        if user not in (0, int(private[1])):
-            raise PermissionError(errno.EPERM, f"user {user} listens there, not the member's owner")
+    if (user := Peer.of(connected).uid) not in (0, owner):
+        raise PermissionError(errno.EPERM, f"user {user} listens there, not the member's owner")
 
 
 def connect(

@@ -1,16 +1,16 @@
 """The channel between a member's process and each of its users, the processes that keep it running.
 
 The user that starts the member has a socket pair with it. Others connect to an abstract socket,
-whose name follows from the directory's lock file; a socket file would break copies of the
-directory. Each side checks which account the other one runs under.
+whose name follows from the directory's lock file; or from another container, to one of
+`process.socket_files`. Each side checks which account the other one runs under.
 
 Messages are lines of JSON. Releases talk to each other here, so add keys, and change none.
 
     user:   {"options", "inherited", "returns", "is_shared", "is_url", "has_waited", "release"}
     member: "accepted", to later users with the descriptor of its log; "refused"; or "ending"
     member: "state", at each change; it has `facts` once the member runs
-    user:   {"stop": what to give away first, "seconds"}, or the end of file
-    member: "left" if it has other users; else "stopped" or "failed", and its process ends
+    user:   {"stop": what to give away first, "seconds", perhaps "reason"}, or the end of file
+    member: "left" if its container has other users; else "stopped" or "failed", and it ends
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import socket
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.network.sockets import Peer, connect_to_file
 from dqlite_dbapi.util.layout import LOCK_FILE, member_folder
 from dqlite_node import errors
 
@@ -32,9 +32,13 @@ PREDECESSOR = 5.0  #: seconds that a start waits for the users of the last membe
 SERVING, JOINING, NO_SPACE, REPLACED = "serving", "joining", "no space", "replaced"
 #: What a member gives to others before it stops: leadership and role, leadership only, nothing.
 ALL, LEADERSHIP, NOTHING = "all", "leadership", "nothing"
+#: Reasons to leave without `close`: the process exits, or Python has freed its `App`.
+EXIT, FREED = "exit", "freed"
 #: Exit status of a member that ends itself because it cannot use its disk. The last line of its
 #: standard error says why.
 DISK_FAILED = os.EX_IOERR
+#: Files in a private member's folder, by which other containers reach it.
+CHANNEL_SOCKET, SQL_SOCKET = "member.channel-socket", "member.sql-socket"
 
 CHUNK = 65536  #: bytes that are read at a time
 
@@ -88,7 +92,10 @@ def connect(directory: str | os.PathLike[str]) -> socket.socket | None:
         return None
     with suppress(OSError):
         connection.setblocking(False)  # the queue of a frozen member may be full
-        connection.connect(name)
+        try:
+            connection.connect(name)
+        except ConnectionRefusedError:
+            connect_to_file(connection, member_folder(directory) / CHANNEL_SOCKET)
         if Peer.of(connection).uid in (0, owner, os.geteuid()):
             return connection
     connection.close()
@@ -127,8 +134,9 @@ def in_use(directory: str | os.PathLike[str]) -> errors.NodeStartError:
     """Return the error for a directory whose member cannot be shared."""
     return errors.NodeStartError(
         f"data directory {directory} is in use by another member",
-        hint="to share its databases, give that member an address and a secret, and connect to"
-        " dqlite://ADDRESS/DATABASE without `dir`; or stop it first. Only `App` and URLs with `dir`"
-        " share a directory, and only within one container. Another member of the cluster needs"
-        " its own directory",
+        hint="connect to that member's address, as dqlite://ADDRESS/DATABASE without `dir`; or stop"
+        " it first. Only `App` and URLs with `dir` share a directory. If the member has an address,"
+        " or is of release 0.3.0 or earlier, containers must also share their network (`--network"
+        " container:NAME`; in Compose, `network_mode: service:NAME`). Another member of the cluster"
+        " needs its own directory",
     )

@@ -108,10 +108,32 @@ def test_a_member_outlives_its_starter_and_ends_after_a_killed_user(
     other_user, addresses, eventually
 ):
     starter, pid = other_user(addresses[0])
-    last, same = other_user(addresses[0], before=starter.communicate)
+    last, same = other_user(addresses[0], before=lambda: (starter.kill(), starter.wait()))
     assert same == pid
     last.kill()
     eventually(lambda: not is_process(pid))
+
+
+def test_a_reload_keeps_the_member_and_the_last_worker_stops_it(data, addresses):
+    script = """
+import os, sys, time
+from dqlite_node import App
+reader, writer = os.pipe()
+for is_new in (False, True):
+    if not os.fork():
+        if is_new:
+            os.read(reader, 1)
+            time.sleep(0.5)  # it loads the application, while the old worker exits
+        app = App(*sys.argv[1:])
+        app.start()
+        print(app.node.pid, flush=True)
+        os.write(writer, b".")
+        sys.exit()
+os.wait(), os.wait()
+"""
+    old, new = run(script, data, addresses[0]).split()
+    assert old == new
+    assert channel.connect(data) is None
 
 
 @pytest.mark.crashes
@@ -158,7 +180,8 @@ def test_a_node_and_an_app_do_not_share(start, data, addresses, monkeypatch):
 
 
 def test_a_node_follows_a_member_that_nobody_uses(data, addresses):
-    run("import sys, dqlite_node; dqlite_node.App(*sys.argv[1:]).start()", data, addresses[0])
+    script = "import os, sys, dqlite_node; dqlite_node.App(*sys.argv[1:]).start(); os._exit(0)"
+    run(script, data, addresses[0])
     with Node(addresses[0], data) as node:
         node.wait_ready()
 

@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 import uuid
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -46,17 +47,24 @@ class Deployment:
             **variables,
         }
 
-    def start(self, line: str, **options: Any) -> subprocess.Popen[bytes]:
+    def start(
+        self, line: str, launcher: Sequence[str] = (), **options: Any
+    ) -> subprocess.Popen[bytes]:
         """Start a command in its own process group; PORT stands for `port`.
 
-        Its output goes to the file `log`, unless `options` for `Popen` say otherwise.
+        Its output goes to the file `log`, unless `options` for `Popen` say otherwise. The words of
+        `launcher` go before it.
         """
         words = shlex.split(line.replace("PORT", str(self.port)))
         assert (PROGRAMS / words[0]).exists(), f"{words[0]} is missing: make ready-servers"
         with open(self.folder / "log", "ab") as log:
             options = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, **options}
             process = subprocess.Popen(
-                words, cwd=self.folder, env=self.environment, start_new_session=True, **options
+                [*launcher, *words],
+                cwd=self.folder,
+                env=self.environment,
+                start_new_session=True,
+                **options,
             )
         self._started.append(process)
         return process

@@ -1,4 +1,6 @@
-"""Stops a private member when its last program exits, so that the directory is at rest by then.
+"""Stops a shared member before its last program has exited.
+
+After that, a shell may copy the directory, and the end of a container kills all its processes.
 
 `atexit` would be too early: other exit handlers and destructors may still commit. So the object
 that does it hangs on `sys`, the last module that Python clears. By then no other thread runs, and
@@ -13,23 +15,25 @@ import posix
 import sys
 from contextlib import suppress
 from logging import WARNING
+from threading import TIMEOUT_MAX
 
 from dqlite_node import channel
 from dqlite_node.pinning import PINNED
 
-TIMEOUT = 30.0  #: seconds for each member
+TIMEOUT = 30.0  #: seconds for each member, after its hand-over
 
 
 class _Channel:
-    """The channel to a private member. It keeps all that it needs in attributes."""
+    """The channel to a shared member. It keeps all that it needs in attributes."""
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, order: channel.Message) -> None:
         self._descriptor, self._pid = descriptor, os.getpid()
         # Forked processes inherit this pipe with the channel, so it tells whether any is left.
         self._pipe = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, *self._pipe)}
-        self._order = channel.encode({"stop": channel.NOTHING, "seconds": 0})
-        self._timeout, self._chunk, self._flags = TIMEOUT, channel.CHUNK, _socket.MSG_NOSIGNAL
+        self._order = channel.encode(order)
+        self._timeout = min(order["seconds"] + TIMEOUT, TIMEOUT_MAX)
+        self._chunk, self._flags = channel.CHUNK, _socket.MSG_NOSIGNAL
         # Functions in C, which gevent and eventlet do not replace.
         self._getpid, self._fstat, self._dup = posix.getpid, posix.fstat, posix.dup
         self._read, self._close, self._socket = posix.read, posix.close, _socket.socket
@@ -127,10 +131,10 @@ _channels = vars(sys).setdefault("_dqlite_exit_stop", _ExitStop()).channels
 _logs = vars(sys)["_dqlite_exit_stop"].logs
 
 
-def stop_at_exit(connection: _socket.socket) -> None:
+def stop_at_exit(connection: _socket.socket, order: channel.Message) -> None:
     """Leave the member of this channel when the program exits, and wait if it stops."""
     with suppress(OSError):  # no descriptor is free: the member ends a moment later
-        _channels[connection] = _Channel(connection.fileno())
+        _channels[connection] = _Channel(connection.fileno(), order)
 
 
 def forget(connection: _socket.socket) -> None:

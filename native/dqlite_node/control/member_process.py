@@ -19,7 +19,7 @@ from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import Facts, Message
-from dqlite_node.control import exit_stop
+from dqlite_node.control import exit_stop, routes
 from dqlite_node.control.member_log import MemberLog
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 
@@ -143,7 +143,7 @@ class MemberProcess:
         self.send_signal(signal.SIGCONT)  # it may be paused
         self._send({"stop": giving, "seconds": handover_timeout})
         if sys.is_finalizing():  # a destructor calls, and the thread that reads runs no more
-            if not self.is_private:  # else `exit_stop` waits for it
+            if not self._hello["is_shared"]:  # else `exit_stop` waits for it
                 self.leave()
             return
         if not self._has_ended.wait(min(stop_timeout + handover_timeout, threading.TIMEOUT_MAX)):
@@ -179,6 +179,15 @@ class MemberProcess:
         """Freeze the process; wait until the kernel has done so, since threads run on meanwhile."""
         if self.send_signal(signal.SIGSTOP):
             self._wait_until(_FROZEN)
+
+    def release(self) -> None:
+        """Leave without waiting. A shared member's channel stays, so that the exit can wait."""
+        if self.is_inherited or not self._hello["is_shared"]:
+            self.leave()
+            return
+        self.is_end_expected = True
+        self.send_signal(signal.SIGCONT)  # it may be paused
+        self._send(self._stop_order(channel.FREED))
 
     def leave(self) -> None:
         """Close the channel without waiting: a member that has no other user then ends itself.
@@ -247,8 +256,12 @@ class MemberProcess:
                 if extra and extra[0][2]:
                     self._given_log = int.from_bytes(extra[0][2], sys.byteorder)
                 messages, rest = channel.decode(rest + data)
-                for message in messages:
-                    self._hear(message)
+                try:
+                    for message in messages:
+                        self._hear(message)
+                except NodeStartError as error:
+                    self._hear({"event": "refused", **channel.describe(error)})
+                    break
         if not self.is_inherited:
             self._finish()
 
@@ -263,16 +276,23 @@ class MemberProcess:
         elif event == "state":
             if self._member_log:
                 self._member_log.forward(self.name)
+            has_started = "facts" in message and not self.is_decided.is_set()
+            if has_started and not self.options["address"]:
+                routes.add(self._socket, self._directory, message)
             self.state = message
+            if has_started and self._hello["is_shared"]:
+                exit_stop.stop_at_exit(self._socket, self._stop_order(channel.EXIT))
             self._on_change(self)
-            if "facts" in message and not self.is_decided.is_set():
-                if self.is_private:
-                    exit_stop.stop_at_exit(self._socket)
+            if has_started:
                 self.is_decided.set()
         else:
             self.answer = message
             self._has_left |= event in ("left", "refused", "ending")
         self.is_greeted.set()
+
+    def _stop_order(self, reason: str) -> Message:
+        giving = channel.NOTHING if self.is_private else channel.ALL
+        return {"stop": giving, "seconds": self.options["handover_timeout"], "reason": reason}
 
     def _finish(self) -> None:
         if self._child and not self._has_left:

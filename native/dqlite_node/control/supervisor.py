@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import sys
 import threading
 import time
 import weakref
@@ -422,9 +423,16 @@ class Supervisor:
         self._no_restart.set()
         self._no_restart = threading.Event()
         self._process, self._is_lost = process, False
-        self._finalizer = weakref.finalize(self, process.leave)
+        self._finalizer = weakref.finalize(self, process.release)
         self._finalizer.atexit = not self._is_shared  # forked processes may need the channel
         self._restart_after(has_ended, self._no_restart)
+        celery, pool = sys.modules.get("celery.signals"), sys.modules.get("billiard")
+        if self._is_shared and celery and pool and pool.current_process().daemon:
+            celery.worker_process_shutdown.connect(self._on_worker_exit, dispatch_uid=id(self))
+
+    def _on_worker_exit(self, **_details: Any) -> None:
+        """Leave the member: Celery's pool calls `os._exit` next, which skips `exit_stop`."""
+        self.close()
 
     def _restart_after(self, end: threading.Event | None, no_restart: threading.Event) -> None:
         # A weak reference, so that a node that its owner has forgotten is freed and stops.

@@ -9,6 +9,7 @@ import re
 from typing import NamedTuple
 
 from dqlite_dbapi.util.layout import LOCK_FILE
+from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET
 
 
 class StateFile(NamedTuple):
@@ -84,6 +85,11 @@ TEMPORARY = _file(".member-tmp", ending=r"\w{8}")
 LIBDQLITE_LOCK = _file("dqlite-lock")  #: libdqlite locks it while it runs, from 1.16.5 on
 MANIFEST = _file("member.files")
 STATE = _file("member.state-", ending="[-0-9a-f]+")
+
+# For processes in other containers. They make the empty file, and a private member the sockets.
+SOCKET_REQUEST = _file("member.socket-request")
+_file(CHANNEL_SOCKET)
+_file(SQL_SOCKET)
 
 BASE = _folder("base", ANY_NAME)
 NEW_BASE = _folder("base.new", ANY_NAME)

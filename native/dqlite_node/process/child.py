@@ -36,6 +36,7 @@ from dqlite_node.data.directory import (
 from dqlite_node.data.layout import claim_folder
 from dqlite_node.data.manifest import directory_id
 from dqlite_node.data.restoring import check_restore_finished
+from dqlite_node.data.state_files import SOCKET_REQUEST
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinning import pin
 from dqlite_node.process.account import run_as_owner
@@ -82,17 +83,23 @@ def _lock(directory: Path) -> DirectoryLock | None:
     prepare_directory(directory)
     check_restore_finished(directory)
     deadline = time.monotonic() + channel.PREDECESSOR
-    while True:
-        try:
-            return DirectoryLock(directory, LOCK_STEP)
-        except IsADirectoryError:  # a rival has just chosen the subfolder
-            return None
-        except NodeStartError:
-            if (rival := channel.connect(directory)) is not None:
-                rival.close()
+    try:
+        while True:
+            try:
+                return DirectoryLock(directory, LOCK_STEP)
+            except IsADirectoryError:  # a rival has just chosen the subfolder
                 return None
-            if time.monotonic() > deadline:
-                raise
+            except NodeStartError:
+                if (rival := channel.connect(directory)) is not None:
+                    rival.close()
+                    return None
+                if time.monotonic() > deadline:
+                    raise
+            with suppress(OSError):  # the rival may be in another container
+                (directory / SOCKET_REQUEST).touch(0o600, exist_ok=False)
+    finally:
+        with suppress(OSError):
+            (directory / SOCKET_REQUEST).unlink()
 
 
 def _check_inherited(settings: Settings, hello: Message) -> None:

@@ -10,9 +10,10 @@ import selectors
 import socket
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
@@ -22,10 +23,10 @@ from dqlite_node.data.manifest import freeze
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinning import with_real_path
 from dqlite_node.process.agreement import Options, Standing, compare, is_unwanted
+from dqlite_node.process.socket_files import SocketFiles
+from dqlite_node.process.workers import has_sibling_workers
 
-LINGER = (
-    4.0  #: seconds that a shared member waits for a new user, so that a reload costs no election
-)
+LINGER = 4.0  #: seconds that a shared member waits for a new user, after a kill or in a reload
 STOP_DEADLINE = 4.0  #: seconds that a member of one program may take to stop, when that is gone
 SHARED_DEADLINE = 30.0  #: the same for a shared member, after its hand-over
 TICK = 0.1  #: seconds
@@ -42,10 +43,21 @@ class User:
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
         self.socket = connection
+        self.pid = Peer.of(connection).pid  #: 0 if it is outside the member's container
+        self.order: Message = {}  #: by which it has asked to leave
+        self.ordered_at = 0.0
         self.standing: Standing | None = None  #: None until it is accepted
         self.is_url = False  #: its connections follow the member to another address
         self.is_behind = False  #: it lacks the newest state
         self._received = self._unsent = b""
+
+    @property
+    def awaits_successor(self) -> bool:
+        """Whether its program, or another worker of its server, can still connect in its place."""
+        if time.monotonic() > self.ordered_at + LINGER:
+            return False
+        reason = self.order.get("reason")
+        return reason == channel.FREED or (reason == channel.EXIT and has_sibling_workers(self.pid))
 
     def receive(self) -> list[Message] | None:
         """Return the messages that have come; None at the end."""
@@ -90,6 +102,7 @@ class Users:
         self._starter = User(starter)
         self._starter.is_url = hello.get("is_url", False)
         self._users = [self._starter]
+        self._socket_files: SocketFiles | None = None
         self._state: Message = {}
         self._lock = threading.RLock()
         self._is_ending = False
@@ -111,7 +124,8 @@ class Users:
         self._listener.listen(socket.SOMAXCONN)
         self._listener.setblocking(False)
         self._selector = selectors.DefaultSelector()
-        self._selector.register(self._listener, selectors.EVENT_READ)
+        self._selector.register(self._listener, selectors.EVENT_READ, self._add_if_owner)
+        self._socket_files = SocketFiles(pinned, owner, self._selector)
         self._selector.register(self._starter.socket, selectors.EVENT_READ, self._starter)
         self._starter.standing = compare(self._hello, self._options, is_needed=True).standing
         self._starter.send("accepted", options=self._options)
@@ -136,6 +150,7 @@ class Users:
         """Send the last message."""
         with self._lock:
             self._is_ending = True
+            self._close_socket_files()
             for user in self._users:
                 if user.standing or user is self._starter:
                     user.send(event, **details)
@@ -146,30 +161,50 @@ class Users:
 
     def _serve(self) -> None:
         while True:
-            ready = [key.data for key, _ in self._selector.select(TICK)]
+            ready = [key for key, _ in self._selector.select(TICK)]
+            users = [key.data for key in ready if isinstance(key.data, User)]
             with self._lock:
                 # Those that leave come first: a newcomer may be their successor.
-                for user in sorted(filter(None, ready), key=lambda user: not user.standing):
+                for user in sorted(users, key=lambda user: not user.standing):
                     self._hear(user)
                 self._tick()
-            if None in ready:
-                self._accept()
+            for key in ready:
+                if key.data not in users:
+                    self._accept(cast(socket.socket, key.fileobj), key.data)
 
-    def _accept(self) -> None:
+    def _accept(self, listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
         try:
-            connection, _ = self._listener.accept()
+            connection, _ = listener.accept()
         except OSError:  # no descriptor is free
             time.sleep(TICK)
             return
-        if Peer.of(connection).uid not in (0, self._owner):
-            problem = f"the member in {self._options['data_dir']} belongs to user {self._owner}"
-            refusal = NodeStartError(problem, hint="run this program as that user, or as root")
-            User(connection).send("refused", **channel.describe(refusal))
-            connection.close()
-            return
         with self._lock:
-            self._users.append(User(connection))
-            self._selector.register(connection, selectors.EVENT_READ, self._users[-1])
+            take(connection)
+
+    def _add_if_owner(self, connection: socket.socket) -> None:
+        """Check who has connected, since an abstract socket has no permissions."""
+        if Peer.of(connection).uid in (0, self._owner):
+            self._add(connection)
+            return
+        problem = f"the member in {self._options['data_dir']} belongs to user {self._owner}"
+        refusal = NodeStartError(problem, hint="run this program as that user, or as root")
+        User(connection).send("refused", **channel.describe(refusal))
+        connection.close()
+
+    def _add(self, connection: socket.socket) -> None:
+        self._users.append(User(connection))
+        self._selector.register(connection, selectors.EVENT_READ, self._users[-1])
+
+    def _add_client(self, connection: socket.socket) -> None:
+        """Pass on an SQL connection from another container; close it unless libdqlite runs."""
+        is_serving = "facts" in self._state and self._state["phase"] == channel.SERVING
+        with connection, suppress(OSError):
+            if self._socket_files and is_serving:
+                self._socket_files.pass_on(connection, self._state["facts"].address)
+
+    def _close_socket_files(self) -> None:
+        if self._socket_files:
+            self._socket_files.close()
 
     def _hear(self, user: User) -> None:
         messages = user.receive()
@@ -182,12 +217,23 @@ class Users:
                 return
             if user.standing is None:
                 self._greet(user, message)
-            elif len(self._accepted) > 1:
-                user.send("left")
-                self._drop(user)
             else:
-                self.handover_timeout = message["seconds"]
-                self.end(message["stop"])
+                user.order, user.ordered_at = message, time.monotonic()
+                self._release(user)
+
+    def _release(self, user: User) -> None:
+        """Let a user leave. The last one, and the last in this container, waits for the stop."""
+        others = [each for each in self._accepted if each is not user]
+        if any(each.pid or not user.pid for each in others):
+            user.send("left")
+            self._drop(user)
+        elif (others or self._options["address"]) and user.awaits_successor:
+            return
+        elif others:
+            self.end(LEADERSHIP, wants_restart=True)
+        else:
+            self.handover_timeout = user.order["seconds"]
+            self.end(user.order["stop"])
 
     def _end_if_private(self) -> None:
         """End with a last user that was killed: its shell may be copying the directory already.
@@ -197,6 +243,7 @@ class Users:
         """
         if self._options["address"] or self._is_ending or "facts" not in self._state:
             return
+        self._close_socket_files()
         freeze(self._pinned)
         if not self._options["archive"] and self._owner == os.geteuid():
             os._exit(0)
@@ -220,7 +267,7 @@ class Users:
             self._drop(user)
 
     def _admit(self, user: User, hello: Message) -> None:
-        others = {each.standing for each in self._accepted}
+        others = {each.standing for each in self._accepted if not each.order}
         if self._is_ending:
             user.send("ending")
             return
@@ -261,9 +308,14 @@ class Users:
         self._trim_log()
         self._inform()
         is_shared = self._hello["is_shared"]
+        if self._socket_files and is_shared and not self._options["address"]:
+            self._socket_files.open_on_request(self._add, self._add_client)
         # A process that was forked in C may keep the channel of a dead parent open.
         if not is_shared and self._starter in self._users and os.getppid() != self._parent:
             self._drop(self._starter)
+        for user in self._accepted:
+            if user.order and not self._is_ending:
+                self._release(user)
         standings = {user.standing for user in self._accepted}
         if is_unwanted(standings):
             self._make_way()
@@ -299,4 +351,5 @@ class Users:
         """End the process if the directory is gone: what it confirms from now on would be lost."""
         if channel.is_replaced(self._state["folder"], self._state):
             _log.info("it was deleted, moved or copied over while the member ran")
+            self._close_socket_files()
             os._exit(channel.DISK_FAILED)
