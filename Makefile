@@ -128,6 +128,10 @@ windows: ready-test-core ## the main tests of clients with a Python for Windows,
 browser: docs ready-browser ## the status page and the documentation in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 
+containers: ready-test-core ## the manual's Docker commands, and deploys under writers, on a private Docker engine (OWN_DOCKER=1: on yours)
+	@$(if $(filter 1,$(OWN_DOCKER)),$(run),bash .ci/docker.sh build/containers python) -m pytest \
+		--confcutdir tests/containers -o pythonpath='. native' $(if $(named),,tests/containers) $(ARGS)
+
 ##@ Short trials, which CI runs
 
 slice: ready-test-core $(network) ## short version of `make matrix`: nearly each fault once, each workload several times

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network|valgrind
+# Usage: sh .ci/bootstrap.sh demo|test-core|test|dev|fuzz|servers|site|environment|browser|outages|network|valgrind|containers
 # Makes what `make` needs: system packages, libdqlite, a virtual environment, the editable build with
 # its C parts and the extra of that name. `environment` stops before the build, and `browser` only
 # installs the Chromium that the tests of the status page open (54 MB on a bare Debian). `outages`
 # only installs FUSE's library and the programs that make file systems, `network` only `ip`,
-# and `valgrind` only that.
+# `valgrind` only that, and `containers` only the programs with which docker.sh installs Debian.
 # PYTHON, VENV and SQLALCHEMY (its versions, as '<2.1') may be set; with everything in place it only
 # compares file times.
 set -eu
@@ -64,6 +64,12 @@ missing_packages() {
     fi
     if [ "$extra" = valgrind ]; then
         command -v valgrind >/dev/null || echo valgrind
+        return
+    fi
+    if [ "$extra" = containers ]; then
+        command -v mmdebstrap >/dev/null || echo mmdebstrap
+        command -v dpkg-scanpackages >/dev/null || echo dpkg-dev
+        command -v mount >/dev/null || echo mount
         return
     fi
     if [ "$extra" = outages ]; then
@@ -154,10 +160,12 @@ make_venv() {
     fi
 }
 
-if [ "$extra" = browser ] || [ "$extra" = outages ] || [ "$extra" = network ] || [ "$extra" = valgrind ]; then
+case $extra in
+browser | outages | network | valgrind | containers)
     install_packages
     exit 0
-fi
+    ;;
+esac
 if in_place; then
     exit 0
 fi

@@ -25,7 +25,7 @@ FOLDER = Path("build/release")
 PASSED = "passed"
 #: Variables that change what a step checks, or for how long.
 SETTINGS = re.compile(
-    r"PYTHON|VENV|SQLALCHEMY|BASE|SMALL|SANITIZER|PYTEST_ADDOPTS|DQLITE_\w+"
+    r"PYTHON|VENV|SQLALCHEMY|BASE|SMALL|SANITIZER|OWN_DOCKER|PYTEST_ADDOPTS|DQLITE_\w+"
     r"|COMMITS|EXAMPLES|FAULTS|KILLS|MINUTES|RESTARTS|ROUNDS|SCRIPTS|SECONDS|SEED|TEST_SEED"
     r"|BETWEEN_KILLS|FIRST_EXAMPLE|LARGEST|SYSTEM_PAGE|WINDOWS_PYTHON|CC|CFLAGS|CPPFLAGS|LDFLAGS"
 )
@@ -35,7 +35,7 @@ STEP_VARIABLES = {"ARGS": "", "MAKEFLAGS": "", "REQUIRE_ROOT": "1", "REQUIRE_HIS
 TARGETS = (
     *("lint", "types", "docs", "api", "audit", "demo", "browser", "test", "newest", "oldest"),
     *("test-slow", "test-release", "compatibility-all", "windows", "installs", "wheel ARGS=all"),
-    *("uncompared", "forgetful", "no-retries"),
+    *("uncompared", "forgetful", "containers", "no-retries"),
     *("damage", "beyond-memory", "serial-order", "shapes"),
     *("hosting", "soak", "sanitize", "suites", "life ARGS='--steps 3000'", "fuzz", "faults"),
     "matrix ARGS='--lanes 2'",

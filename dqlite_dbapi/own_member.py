@@ -36,6 +36,7 @@ _MAX_DEPARTURES = 2  # after which a member stays
 _MAX_UNUSED = 8  # members without a cluster; a test suite may have a directory for each test
 _MAX_COUNTED = 1024  # members whose departures are remembered
 _ELSEWHERE = "run the member on Linux, and connect to it with dqlite://host:port/database"
+_WITH_DOCKER = "start one with `docker compose up --build --wait` in a clone of dqlite-python"
 
 
 class _Member(Protocol):
@@ -249,7 +250,7 @@ def _new_member(options: Options) -> _Member:
     if sys.platform != "linux":
         raise NotSupportedError(
             f"option dir needs a member, which runs only on Linux and not on {sys.platform}",
-            hint=_ELSEWHERE,
+            hint=f"{_WITH_DOCKER}, and connect to dqlite://127.0.0.1:9001/{options.database}",
         )
     arguments = _arguments(options)
     try:

@@ -19,5 +19,4 @@ RUN useradd --create-home --uid 1000 dqlite && install -d -o dqlite /data
 USER 1000:1000
 VOLUME /data
 EXPOSE 9001
-ENTRYPOINT ["python", "-m", "dqlite_node", "run", "--data-dir=/data", "--bind=0.0.0.0:9001", \
-            "--cluster=db1:9001,db2:9001,db3:9001"]
+ENTRYPOINT ["python", "-m", "dqlite_node", "run", "--data-dir=/data", "--bind=0.0.0.0:9001"]

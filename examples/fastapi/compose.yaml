@@ -1,5 +1,4 @@
-# Three machines in one file. A member is known by its address, so addresses are fixed and the data
-# is in a volume of its own.
+# Three machines in one file. Each member has its service's name as its address, and a volume of its own.
 x-instance: &instance
   build:
     context: .
@@ -9,34 +8,26 @@ x-instance: &instance
   stop_grace_period: 30s
 
 x-cluster: &cluster
-  CLUSTER: 172.28.0.11:9001,172.28.0.12:9001,172.28.0.13:9001
+  CLUSTER: one:9001,two:9001,three:9001
+  READY_TIMEOUT: 15  # well below stop_grace_period
   DQLITE_SECRET: ${DQLITE_SECRET:?write it into .env, from openssl rand -hex 32}
 
 services:
   one:
     <<: *instance
-    environment: {<<: *cluster, ADDRESS: "172.28.0.11:9001"}
-    networks: {members: {ipv4_address: 172.28.0.11}}
+    environment: {<<: *cluster, ADDRESS: "one:9001"}
     ports: ["8001:8000"]
     volumes: ["one:/data"]
   two:
     <<: *instance
-    environment: {<<: *cluster, ADDRESS: "172.28.0.12:9001"}
-    networks: {members: {ipv4_address: 172.28.0.12}}
+    environment: {<<: *cluster, ADDRESS: "two:9001"}
     ports: ["8002:8000"]
     volumes: ["two:/data"]
   three:
     <<: *instance
-    environment: {<<: *cluster, ADDRESS: "172.28.0.13:9001"}
-    networks: {members: {ipv4_address: 172.28.0.13}}
+    environment: {<<: *cluster, ADDRESS: "three:9001"}
     ports: ["8003:8000"]
     volumes: ["three:/data"]
-
-networks:
-  members:
-    ipam:
-      config:
-        - subnet: 172.28.0.0/24
 
 volumes:
   one:

@@ -29,7 +29,8 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Any]]:
     """Use this machine's member, which all workers share, for as long as the worker runs."""
     addresses = os.environ["CLUSTER"].split(",")
     with App(os.environ["DATA_DIR"], os.environ["ADDRESS"], addresses) as member:
-        member.ready()
+        # uvicorn acts on SIGTERM only after this wait.
+        member.ready(timeout=float(os.environ.get("READY_TIMEOUT", "60")))
         engine = member.engine("catalogue")
         migrate(engine)
         sessions.configure(bind=engine)

@@ -52,19 +52,25 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: DOMAIN  # members store their addresses, so keep this value in an existing cluster
+              value: books.$(POD_NAMESPACE).svc
             - name: DQLITE_SECRET_FILE  # for the member, its probe, and `kubectl exec`
               value: /etc/books/secret
           command: [python, -m, dqlite_node, run]
           args:
             - --data-dir=/data
-            - --address=$(POD_NAME).books:9001
+            - --address=$(POD_NAME).$(DOMAIN):9001
             - --bind=0.0.0.0:9001
-            - --cluster=books-0.books:9001,books-1.books:9001,books-2.books:9001
+            - --cluster=books-0.$(DOMAIN):9001,books-1.$(DOMAIN):9001,books-2.$(DOMAIN):9001
           readinessProbe:
             exec:
-              command: [sh, -c, 'dqlite-py cluster ready "dqlite://$POD_NAME.books:9001/books"']
+              command: [sh, -c, 'exec dqlite-py cluster ready "dqlite://$POD_NAME.$DOMAIN:9001/books"']
             timeoutSeconds: 5
-          resources: {requests: {cpu: 500m, memory: 1Gi}}
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 1Gi}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /etc/books, readOnly: true}

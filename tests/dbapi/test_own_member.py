@@ -12,6 +12,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
@@ -94,8 +95,11 @@ def test_a_wrong_option_of_the_member_is_refused(data_dir, wrong):
 @pytest.mark.slow
 def test_other_systems_are_told_what_to_do(data_dir, monkeypatch):
     monkeypatch.setattr(sys, "platform", "darwin")
-    with pytest.raises(NotSupportedError, match=r"only on Linux.*dqlite://host:port"):
-        dqlite_dbapi.connect(url_in(data_dir))
+    with pytest.raises(NotSupportedError, match="only on Linux") as caught:
+        dqlite_dbapi.connect(f"dqlite:///shop?dir={data_dir}")
+    page = (Path(__file__).parents[2] / "docs" / "how-to" / "install.md").read_text("utf-8")
+    command, url = caught.value.hint.split("`")[1], caught.value.hint.split()[-1]
+    assert f"\n{command}\ndqlite-py sql {url} " in page
 
 
 @pytest.mark.slow

@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-import yaml
 
 from dqlite_dbapi import Client, Role
 from tests.support.components import need
@@ -163,14 +162,3 @@ def test_a_machine_dies_and_comes_back(http, instances):
     for instance in living:
         instance.interrupt()
         instance.wait_until_gone()
-
-
-def test_the_compose_file_names_one_cluster():
-    compose = yaml.safe_load((EXAMPLE / "compose.yaml").read_text())
-    services = list(compose["services"].values())
-    listed = services[0]["environment"]["CLUSTER"].split(",")
-    assert [each["environment"]["ADDRESS"] for each in services] == listed
-    assert [f"{each['networks']['members']['ipv4_address']}:9001" for each in services] == listed
-    assert {each["environment"]["CLUSTER"] for each in services} == {",".join(listed)}
-    volumes = [each["volumes"][0].removesuffix(":/data") for each in services]
-    assert volumes == list(compose["volumes"])

@@ -1,14 +1,12 @@
-"""The unit of services.md, the manifest and the compose file of `examples`, on this machine.
+"""The unit of services.md and the manifest of `examples`, on this machine.
 
 Each member has a network and an /etc/hosts of its own, which stands in for DNS.
 """
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
-import signal
 import socket
 import subprocess
 import sys
@@ -29,7 +27,6 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "how-to" / "services.md"
-CONTAINERS = ROOT / "examples" / "containers"
 MANIFEST = ROOT / "examples" / "kubernetes" / "books.yaml"
 SECRET, SECRET_FILE = "s" * 32, "/etc/books/secret"
 PATIENT = "--network-latency-ms=100"  # so that a busy machine causes no election
@@ -44,15 +41,14 @@ def scripts(page, test):
 class Machines:
     """Machines with a network, a host name and an /etc/hosts of their own, each for one member."""
 
-    def __init__(self, network, managers, folder, names, commands, probe=None, variables=()):
-        """`names` are the machines' names, `commands` start the members, `probe` asks one.
+    def __init__(self, network, managers, folder, names, commands, probe=None, variables=None):
+        """`names` are as in /etc/hosts, `commands` start the members, `probe` asks one.
 
-        `variables`: the names of those with which both get the secret.
+        `variables`: the environment of both.
         """
         self._secret_file = folder / "secret"
         self._secret_file.write_text(SECRET)
-        values = {"DQLITE_SECRET": SECRET, "DQLITE_SECRET_FILE": SECRET_FILE}
-        self._environment = [f"{name}={values[name]}" for name in variables if name in values]
+        self._environment = [f"{name}={value}" for name, value in (variables or {}).items()]
         self._network = network
         self.managers = managers
         self._hosts = [folder / f"hosts{number}" for number in range(len(names))]
@@ -75,7 +71,6 @@ class Machines:
         name = self._names[number].partition(".")[0]
         replaced = {
             "$(POD_NAME)": name,
-            "$POD_NAME": name,
             "%H": name,
             "/data": str(self.managers[number].data_dir),
             "/var/lib/books": str(self.managers[number].data_dir),
@@ -190,41 +185,6 @@ def test_an_abstract_socket_of_the_service_manager(monkeypatch, tmp_path):
         assert inbox.recv(100) == b"READY=1"
 
 
-@pytest.mark.root
-@pytest.mark.programs
-@pytest.mark.timeout(300)
-def test_the_compose_file(machines):
-    entry = (CONTAINERS / "Dockerfile").read_text().partition("ENTRYPOINT ")[2].replace("\\\n", "")
-    services = yaml.safe_load((CONTAINERS / "compose.yaml").read_text())["services"]
-    members = {name: each for name, each in services.items() if "healthcheck" in each}
-    commands = [json.loads(entry) + each["command"] for each in members.values()]
-    probe = members["db1"]["healthcheck"]["test"][1].replace("$$", "$")
-    here = machines(list(members), commands, ["sh", "-c", probe], members["db1"]["environment"])
-    shell = services["shell"]
-    as_shell = shlex.join(
-        ["env", f"DQLITE_URL={shell['environment']['DQLITE_URL']}", *shell["entrypoint"]]
-    )
-    actions = {
-        "up --build --wait": here.start_all,
-        "kill db1": lambda: here.managers[0].stop(signal.SIGKILL),
-        "start db1": lambda: here.start(0),
-    }
-    script = "".join(scripts("services.md", "test_the_compose_file"))
-    for command in re.findall(r"^docker compose (.*)", script, re.M):
-        if command.startswith("run --rm shell "):
-            printed = here.shell(1, command.replace("run --rm shell", as_shell))
-        else:
-            actions[command]()
-    here.wait_ready(0)
-    with here.connect("app", user="app", password=printed.strip()) as connection:
-        assert connection.execute("SELECT title FROM book").fetchall() == [("Emma",)]
-
-
-def test_the_image_can_read_the_bucket_that_the_archive_job_names():
-    assert "s3://" in MANIFEST.with_name("archive.yaml").read_text()
-    assert re.search(r"pip install .*\[.*archive.*\]", (CONTAINERS / "Dockerfile").read_text())
-
-
 @pytest.mark.parametrize("name", ["books.yaml", "backup.yaml"])
 def test_a_restricted_namespace_takes_the_manifest(name):
     spec = list(yaml.safe_load_all(MANIFEST.with_name(name).read_text()))[-1]["spec"]
@@ -233,7 +193,23 @@ def test_a_restricted_namespace_takes_the_manifest(name):
     assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
     wanted = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
     assert [each["securityContext"] for each in pod["containers"]] == [wanted]
-    assert re.search(r"^USER [1-9]\d*\b", (CONTAINERS / "Dockerfile").read_text(), re.M)
+
+
+def pods_of(machines, manifest):
+    """Return the pods of a manifest, in the namespace `shop`."""
+    spec = list(yaml.safe_load_all(manifest))[-1]["spec"]
+    container = spec["template"]["spec"]["containers"][0]
+    fields = {"metadata.name": "$(POD_NAME)", "metadata.namespace": "shop"}
+    variables = {}
+    expand = partial(re.sub, r"\$\((\w+)\)", lambda found: variables[found[1]])
+    for each in container["env"]:
+        field = each.get("valueFrom", {}).get("fieldRef")
+        variables[each["name"]] = fields[field["fieldPath"]] if field else expand(each["value"])
+    assert variables["DQLITE_SECRET_FILE"] == SECRET_FILE
+    short = [f"{spec['serviceName']}-{n}.{spec['serviceName']}" for n in range(spec["replicas"])]
+    names = [f"{name}.shop.svc {name}" for name in short]
+    commands = [list(map(expand, container["command"] + container["args"]))] * len(names)
+    return machines(names, commands, container["readinessProbe"]["exec"]["command"], variables)
 
 
 @pytest.mark.root
@@ -241,22 +217,17 @@ def test_a_restricted_namespace_takes_the_manifest(name):
 @pytest.mark.timeout(300)
 def test_the_manifest(machines):
     """A pod that is replaced has another IP address and the same name."""
-    spec = list(yaml.safe_load_all(MANIFEST.read_text()))[-1]["spec"]
-    container = spec["template"]["spec"]["containers"][0]
-    probe = container["readinessProbe"]["exec"]["command"]
-    names = [f"{spec['serviceName']}-{n}.{spec['serviceName']}" for n in range(spec["replicas"])]
-    variables = {each["name"]: each.get("value") for each in container["env"]}
-    assert variables["DQLITE_SECRET_FILE"] == SECRET_FILE
-    commands = [container["command"] + container["args"]] * len(names)
-    pods = machines(names, commands, probe, variables)
+    pods = pods_of(machines, MANIFEST.read_text())
     pods.start_all()
-    (script,) = scripts("services.md", "test_the_manifest")
+    script, status = scripts("services.md", "test_the_manifest")
+    spec = list(yaml.safe_load_all(MANIFEST.read_text()))[-1]["spec"]
     secret = spec["template"]["spec"]["volumes"][0]["secret"]["secretName"]
     assert f"generic {secret} --from-file={Path(SECRET_FILE).name}=" in script
     password = pods.shell(0, script.partition("kubectl exec books-0 -- ")[2]).strip()
     with pods.connect(user="books", password=password) as connection:
         connection.execute("CREATE TABLE book (title)")
         connection.execute("INSERT INTO book VALUES ('kept')")
+    assert "books-2.books.shop.svc:9001" in pods.shell(0, status.partition(" -- ")[2])
     for number, place in ((1, 4), (0, 2), (2, 1)):
         assert pods.managers[number].stop() == 0
         pods.managers[number].wait_for("STOPPING=1")
@@ -265,3 +236,19 @@ def test_the_manifest(machines):
         pods.wait_ready(number)
     with pods.connect() as connection:
         assert connection.execute("SELECT title FROM book").fetchall() == [("kept",)]
+
+
+@pytest.mark.root
+@pytest.mark.release
+@pytest.mark.timeout(300)
+def test_a_cluster_with_short_addresses_keeps_them(machines):
+    """The manifest of 0.3.0 had no namespace in its addresses."""
+    pods = pods_of(machines, MANIFEST.read_text().replace("books.$(POD_NAMESPACE).svc", "books"))
+    pods.start_all()
+    assert pods.managers[2].stop() == 0
+    pods.managers[2].wait_for("STOPPING=1")
+    pods_of(machines, MANIFEST.read_text()).start(2)
+    assert pods.managers[2].process.wait(60) != 0
+    assert "books-2.books.shop.svc:9001" in pods.managers[2].log()
+    pods.start(2)
+    pods.wait_ready(2)

@@ -1,0 +1,134 @@
+#!/bin/bash
+# Usage: bash .ci/docker.sh FOLDER COMMAND...
+# Runs COMMAND in a copy of this clone, beside a private Docker engine. Needs root on Debian.
+# The engine has its root in FOLDER, its own processes, and a network with no route out. It pulls
+# nothing: Debian with its own Python stands in for the base image. FOLDER keeps the build cache.
+set -euo pipefail
+
+IMAGE=python:3.13-slim-trixie
+
+fail() { echo "$*" >&2; exit 1; }
+
+# Prints what the Dockerfiles and the tests install with pip.
+requirements() {
+    cat examples/fastapi/requirements.txt
+    printf '%s\n' gunicorn pytest pytest-timeout
+    "$python" - <<'PY'
+from tests.support.reader import PROJECT, tomllib
+
+file = tomllib.loads(PROJECT.read_text("utf-8"))
+wanted = file["build-system"]["requires"] + file["project"]["dependencies"]
+for extra in ("alembic", "archive", "cli", "metrics", "sqlalchemy"):
+    wanted += file["project"]["optional-dependencies"][extra]
+print(*(each for each in wanted if not each.startswith("dqlite-python")), sep="\n")
+PY
+}
+
+# Usage: install_debian FOLDER OPTION...
+install_debian() {
+    local mirror
+    mirror=$(PYTHONPATH=native "$python" -c 'import native_apt; print(native_apt.mirror())')
+    unshare --mount mmdebstrap --variant=apt "${@:2}" trixie "$1" "$mirror"
+    echo 'nameserver 127.0.0.1' >"$1/etc/resolv.conf"
+}
+
+# The stand-in has all that the Dockerfiles download in /offline: gcc, the C sources, and wheels.
+make_stand_in() {
+    local base=$root/base index
+    # shellcheck disable=SC2016
+    install_debian "$base" --include=python3-pip,python3-dev,python-is-python3,passwd \
+        --customize-hook='mkdir -p "$1/offline/partial"' \
+        --customize-hook='chroot "$1" apt-get install -dy --no-install-recommends -oDir::Cache::archives=/offline gcc'
+    index=dists/trixie/main/binary-$(dpkg --print-architecture)/Packages
+    (cd "$base/offline" && dpkg-scanpackages . | install -D /dev/stdin "$index")
+    echo 'deb [trusted=yes] copy:/offline trixie main' >"$base/etc/apt/sources.list"
+    PYTHONPATH=native "$python" - "$base/offline/pool/main" <<'PY'
+import pathlib, sys, native_apt, native_pins
+
+for name in (pin.debian.format(pin.version) for pin in native_pins.PINS):
+    file = pathlib.Path(sys.argv[1], name)
+    file.parent.mkdir(parents=True)
+    native_apt.download(name, file)
+PY
+    requirements | "$python" -m pip download --quiet --no-cache-dir --only-binary :all: \
+        --python-version 3.13 --dest "$base/offline/wheels" --requirement /dev/stdin
+    rm "$base"/usr/lib/python3*/EXTERNALLY-MANAGED
+}
+
+make_root() {
+    sh .ci/bootstrap.sh containers
+    rm -rf --one-file-system "$root"
+    install_debian "$root" \
+        --include=docker.io,docker-cli,docker-buildx,docker-compose,mount,iproute2,procps,curl,openssl,git,python3-venv
+    make_stand_in
+    requirements >"$root/requirements.txt"
+    chroot "$root" /usr/bin/env -i /bin/sh -ec '/usr/bin/python3 -m venv /venv
+        /venv/bin/pip install --quiet --no-compile --no-index --find-links /base/offline/wheels -r /requirements.txt'
+}
+
+# The containers' control groups lie below the caller's, whose limits therefore hold.
+enter_root() {
+    mount --bind "$root" "$root"
+    cd "$root"
+    mount --rbind /dev dev
+    mount -t proc proc proc
+    mount -t sysfs sys sys
+    mount -t tmpfs run run
+    mount -t tmpfs cgroup sys/fs/cgroup
+    grep ' /sys/fs/cgroup[^ ]* cgroup' /proc/mounts | while read -r _ path type options _; do
+        mount --mkdir -t "$type" -o "$options" cgroup ".$path"
+    done
+    pivot_root . mnt
+    hash -r
+    umount --lazy /mnt
+    ip link set lo up
+}
+
+start_engine() {
+    group=dqlite-docker-$RANDOM
+    dockerd --cgroup-parent="/$group" --bip=172.17.0.1/16 --dns=172.17.0.1 >/dockerd.log 2>&1 &
+    daemon=$!
+    trap stop_engine EXIT
+    timeout 120 sh -c 'until docker info; do sleep 0.3; done' >/dev/null 2>&1 ||
+        fail "Docker did not start: see $root/dockerd.log"
+    docker image inspect $IMAGE >/dev/null 2>&1 || tar -cC /base . | docker import - $IMAGE \
+        --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/offline/wheels DQLITE_PLACES=apt'
+}
+
+stop_engine() {
+    kill "$daemon" 2>/dev/null || :
+    wait "$daemon" || :
+    find /sys/fs/cgroup -depth -type d -path "*/$group*" -delete
+}
+
+[ $# -ge 2 ] || fail 'usage: bash .ci/docker.sh FOLDER COMMAND...'
+folder=$(realpath -m "$1")
+root=$folder/docker-root
+shift
+
+if [ -n "${IN_DOCKER_NAMESPACES:-}" ]; then
+    enter_root
+    start_engine
+    cd /clone
+    git init --quiet # the tests ask git for the files
+    "$@"
+    exit
+fi
+
+[ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null ||
+    fail 'a private Docker engine needs root on Debian; to use your own, run: make containers OWN_DOCKER=1'
+python=${VENV:-.venv}/bin/python
+mkdir -p "$folder"
+exec 9>"$folder/lock"
+flock --nonblock 9 || fail "another Docker engine is running in $folder"
+digest=$({ requirements; cat native/native_pins.py; declare -f install_debian make_stand_in make_root; } | sha256sum)
+if [ "$(cat "$root/digest" 2>/dev/null)" != "$digest" ]; then
+    make_root
+    echo "$digest" >"$root/digest"
+fi
+rm -rf "$root/clone"
+mkdir "$root/clone"
+git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -xC "$root/clone"
+exec env -i HOME=/root PATH=/venv/bin:/usr/sbin:/usr/bin IN_DOCKER_NAMESPACES=1 OWN_DOCKER=1 \
+    PIP_NO_INDEX=1 PIP_FIND_LINKS=/base/offline/wheels \
+    unshare --net --mount --uts --ipc --cgroup --pid --kill-child bash "$0" "$folder" "$@"

@@ -1,0 +1,20 @@
+# One member for development, at dqlite://127.0.0.1:9001. It has no secret: docs/how-to/install.md.
+name: dqlite-single
+
+services:
+  db:
+    build:
+      context: examples/containers
+      additional_contexts:
+        source: .
+    command: ["--address=127.0.0.1:9001"]
+    ports: ["127.0.0.1:9001:9001"]
+    volumes: ["data:/data"]
+    stop_grace_period: 30s
+    healthcheck:
+      test: ["CMD", "dqlite-py", "cluster", "ready", "127.0.0.1:9001"]
+      interval: 5s
+      start_period: 60s
+
+volumes:
+  data:
