@@ -1,4 +1,4 @@
-"""FastAPI with an engine that is never disposed of; `releasing_app` has the manual's lifespan."""
+"""FastAPI: `app` never disposes of its engine, and `releasing_app` has the manual's lifespan."""
 
 from contextlib import asynccontextmanager
 
@@ -12,6 +12,7 @@ from dqlite_node import App
 @asynccontextmanager
 async def lifespan(_application):
     yield
+    flask_app.engine.dispose()
     App("data").close()
 
 
