@@ -14,9 +14,9 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dqlite_dbapi import Error, aio, connect
-from dqlite_dbapi.network.sockets import connect_to_file
+from dqlite_dbapi.network.sockets import Peer, connect_to_file
+from dqlite_node import channel
 from tests.support.namespaces import OWN_NETWORK, OWN_PROCESSES, main_process
-from tests.support.ports import reserve_port
 
 pytestmark = [pytest.mark.root, pytest.mark.hosting, pytest.mark.timeout(180)]
 
@@ -69,13 +69,6 @@ def start(data):
         yield start
 
 
-@pytest.fixture
-def addresses(monkeypatch):
-    monkeypatch.setenv("DQLITE_SECRET", SECRET)
-    with reserve_port() as one, reserve_port() as two, reserve_port() as three:
-        yield [f"127.0.0.1:{each.getsockname()[1]}" for each in (one, two, three)]
-
-
 def url(data):
     return f"dqlite:///shop?dir={data}&connect_timeout=60"
 
@@ -110,6 +103,8 @@ def test_a_directory_can_be_copied_after_a_kill_and_one_more_run(start, data, tm
     web = start()
     web.run("CREATE TABLE t (n)")
     asyncio.run(insert())
+    with channel.connect(data) as member:  # or it may notice the end, and remove the files
+        os.kill(Peer.of(member).pid, signal.SIGSTOP)
     web.crash()
     assert sockets(data)
     start().stop()
@@ -144,7 +139,10 @@ def test_the_permissions_of_the_files_keep_other_users_out(start, data, monkeypa
             connect_to_file(owner, file)
 
 
-def test_the_error_for_a_member_with_an_address_names_what_works(start, data, addresses):
+def test_the_error_for_a_member_with_an_address_names_what_works(
+    start, data, addresses, monkeypatch
+):
+    monkeypatch.setenv("DQLITE_SECRET", SECRET)
     web = start(f"&address={addresses[0]}", OWN_PROCESSES)
     web.run("CREATE TABLE t AS SELECT 1 AS n")
     error = start().stderr.read()
