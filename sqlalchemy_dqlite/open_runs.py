@@ -13,9 +13,9 @@ from inspect import isawaitable
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
-from dqlite_dbapi import ProgrammingError
+from dqlite_dbapi import OperationalError, ProgrammingError
 from dqlite_dbapi.core.supervision import Steps, run_steps
-from dqlite_dbapi.sql import Kind
+from dqlite_dbapi.sql import Kind, classify
 
 from . import internals
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
     from .migration_run.second_connections import SecondConnections
 
+_ANSWERED = "the migration's connection ran this query: create TEMP tables on op.get_bind()"
 _runs: ContextVar[tuple[OpenRun, ...]] = ContextVar("dqlite_runs", default=())
 _of_all_threads: list[OpenRun] = []
 
@@ -54,8 +55,15 @@ class OpenRun:
 
     def answer(self, context: Any, sql: str, parameters: Any) -> None:
         """Run another connection's query in this run's transaction, and give it the rows."""
+        if not classify(sql).is_read:
+            return  # it creates what exists
         with closing(self.connection.connection.cursor()) as cursor:
-            cursor.execute(sql, parameters)
+            try:
+                cursor.execute(sql, parameters)
+            except OperationalError as error:
+                if error.message.startswith("no such table"):
+                    error.hint = _ANSWERED
+                raise
             internals.set_rows(context, cursor)
 
 

@@ -91,8 +91,8 @@ def committing_on_close(connection: Connection) -> Iterator[None]:
 
 def commit_if_asked(connection: Connection) -> None:
     """Make the commit that `committing_on_close` has put off, if there is one."""
-    driver = DriverConnection(connection)
-    if connection.get_transaction() in _to_commit and driver.is_usable and driver.in_transaction:
+    driver, is_asked = DriverConnection(connection), connection.get_transaction() in _to_commit
+    if is_asked and driver.is_usable and driver.raw.in_transaction:
         log.info("env.py has not ended the transaction that it began, so it is committed")
         connection.connection.commit()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -37,19 +37,11 @@ class DriverConnection:
         """The driver's `Connection` or `AsyncConnection`."""
         return self._connection.connection.driver_connection
 
-    @property
-    def in_transaction(self) -> bool:
-        """Whether the server has an open transaction; SQLAlchemy's may not have sent BEGIN yet."""
-        return bool(self.raw.in_transaction)
-
     def run(self, sql: str, parameters: Sequence[Any] = ()) -> list[Any]:
         """Run a statement and return its rows. Errors are the driver's, not SQLAlchemy's."""
-        cursor = self._connection.connection.cursor()
-        try:
+        with closing(self._connection.connection.cursor()) as cursor:
             cursor.execute(sql, tuple(parameters))
             return list(cursor.fetchall()) if cursor.description else []
-        finally:
-            cursor.close()
 
     def run_steps(self, steps: Steps[T]) -> T:
         """Run steps of the supervisor. Errors are the driver's, not SQLAlchemy's."""
@@ -101,9 +93,7 @@ def run_on(raw: Any, steps: Steps[T], *, is_async: bool) -> T:
 
 def _before_commit(connection: Connection) -> None:
     """Check the views and triggers after operations without a run."""
-    _before_end(connection)
-    driver = DriverConnection(connection)
-    supervisor = driver.raw.executor.supervisor if driver.is_usable else None
+    supervisor = _before_end(connection)
     if supervisor is not None and supervisor.check_dependents is not None:
         try:
             supervisor.check_dependents()
@@ -112,13 +102,14 @@ def _before_commit(connection: Connection) -> None:
             raise
 
 
-def _before_end(connection: Connection) -> None:
-    """Let the supervisor leave when SQLAlchemy's transaction has ended."""
+def _before_end(connection: Connection) -> MigrationSupervisor | None:
+    """Let the supervisor leave when SQLAlchemy's transaction has ended, and return it."""
     driver = DriverConnection(connection)
     supervisor = driver.raw.executor.supervisor if driver.is_usable else None
     if supervisor is not None:
         supervisor.is_leaving = True
         supervisor.is_rollback_wanted = internals.is_in_rollback()
+    return supervisor
 
 
 def _reset(raw: Any, supervisor: MigrationSupervisor, _: object, *, is_async: bool) -> None:

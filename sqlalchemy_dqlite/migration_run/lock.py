@@ -24,7 +24,6 @@ from dqlite_dbapi.sql.own_tables import MIGRATION_LOCK_TABLE
 
 from ..schema_changes.log import log
 
-#: Below Alembic's, as the files that `alembic init` writes switch off all other loggers.
 #: Of the named lock, and of the table with the lease.
 NAME = MIGRATION_LOCK_TABLE
 _LEASE_SECONDS = 60

@@ -34,8 +34,10 @@ class ParentCheck:
         self._logs: list[ParentLog] = []
         self._serial = self._revision = 0  # of the last log; of the current revision
         self._renames: dict[str, list[str]] = defaultdict(list)  # of tables and columns
+        # In the current revision:
         self._copied: set[str] = set()  # the parent tables whose keys a statement has copied
         self._dropped: set[str] = set()
+        self._of_dropped: set[ParentLog] = set()  # the logs whose table was dropped
         # Until `suspend`:
         self._parents: dict[ForeignKey, Parent | None] = {}
         self._triggers: dict[str, object] = {}  # by the prefix of their names: what they depend on
@@ -86,9 +88,8 @@ class ParentCheck:
             self._copied |= {k.parent for k in keys if "*" in names or names >= {*k.parent_columns}}
             return
         for log, its_keys in (yield from self._follow(schema, keys, frees=True)).items():
-            yield from self._execute([*log.tables(), *log.free_all(its_keys)])
-        for log in self._logs:
-            log.is_dropped |= log.original.table in targets
+            yield from self._execute([*log.tables(), *log.free_all(its_keys, self._revision)])
+        self._of_dropped |= {log for log in self._logs if log.original.table in targets}
         self._copied -= targets
         self._dropped |= targets
 
@@ -146,6 +147,7 @@ class ParentCheck:
             else:
                 if not (yield from self._check(schema, log)):
                     self._logs.remove(log)
+        self._copied, self._dropped, self._of_dropped = set(), set(), set()
 
     def run(self, schema: Schema) -> Steps[str | None]:
         """Describe the rows that have another parent, and remove the logs."""
@@ -161,7 +163,7 @@ class ParentCheck:
     def _check(self, schema: Schema, log: ParentLog) -> Steps[list[str]]:
         found = []
         for fk, key in self._present_keys(schema, log).items():
-            if log.is_dropped and list(log.keys)[fk].child in self._dropped:
+            if log in self._of_dropped and list(log.keys)[fk].child in self._dropped:
                 continue  # the revision has written all rows on both sides
             has_parent = yield from self._bind(schema, log, key)
             if has_parent and (rows := (yield log.query(schema, fk, key))):

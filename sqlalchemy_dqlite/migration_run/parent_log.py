@@ -32,7 +32,6 @@ class ParentLog:
         self.columns: dict[str, str] = {}  #: the present names of its columns, by the original ones
         self.keys: dict[ForeignKey, int] = {}  #: their numbers, `fk`
         self.identities: list[tuple[str, ...]] | None = None  #: each identifies a parent row
-        self.is_dropped = False  #: whether the table was dropped since the log began
         self.name = name = f"{PREFIX}{number}_"
         self.freed, self._assigned = f"{name}freed", f"{name}assigned"
         self._k, self._n = ([f"{letter}{n}" for n in range(len(parent.key))] for letter in "kn")
@@ -53,12 +52,12 @@ class ParentLog:
         yield f"{index}{self.name}n ON {freed} ({n}) WHERE n0 NOTNULL"
         yield f"{index}{self.name}child ON {self._assigned} (fk, child)"
 
-    def free_all(self, keys: list[ForeignKey]) -> Iterator[str]:
+    def free_all(self, keys: list[ForeignKey], revision: int) -> Iterator[str]:
         """Yield the statements that log all parents as deleted."""
         table = quoted(self.original.table)
         yield f"{self._free} {self._values('p')}, {self._fks(keys)} FROM main.{table} AS p"
-        # The children that have new keys by now are meant for the table that follows.
-        yield f"UPDATE {self._assigned} SET since = {self._now} WHERE k0 NOTNULL"
+        # The children that this revision has given new keys are meant for the table that follows.
+        yield f"UPDATE {self._assigned} SET since = {self._now} WHERE revision = {revision}"
 
     def on_parent(
         self, schema: Schema, keys: list[ForeignKey], deferring: Iterable[str], *, replaces: bool

@@ -18,6 +18,13 @@ class Uncommitted:
     has_revisions_writes: bool = False
     has_earlier_writes: bool = False
 
+    def commit_on_sqlite(self) -> None:
+        """Record that SQLite would commit here, unless a transaction spans the revisions."""
+        self.rows |= self.revisions_rows
+        self.has_revisions_writes = False
+        if not self.has_earlier_writes:
+            self.revisions_rows = set()
+
 
 class Progress:
     """The revisions that have run on one connection, and what has become of their changes."""

@@ -58,7 +58,7 @@ class Run:
         self._theirs = connection.get_transaction()
         if internals.own_transaction(context) is None and not self._is_external:
             self._theirs = None  # begun by a statement after `configure()`
-        second = SecondConnections(self._supervisor, self._run)
+        second = SecondConnections(self._supervisor, self._run, context.version_table)
         self._open = OpenRun(
             connection, self._raw, context.version_table, self._is_external, second
         )
@@ -91,7 +91,8 @@ class Run:
             if self._may_have_work(plan):
                 self._require_no_outer_transaction()
                 self._run(supervisor.begin_work())
-                supervisor.statement_timeout = _statement_timeout(self._connection)
+                is_limited = self._raw.executor.is_timeout_given
+                supervisor.statement_timeout = None if is_limited else _NO_LIMIT
                 steps = partial(self._each_step, plan)
                 internals.set_hooks(context, steps, (self._after_revision, *callbacks))
                 with self._open.entered():
@@ -149,9 +150,9 @@ class Run:
         except Error as error:
             raise DBAPIError.instance(None, None, error, Error) from error
 
-    def _run(self, steps: Steps[None]) -> None:
+    def _run(self, steps: Steps[Any]) -> Any:
         self._require_same_connection()
-        self._driver.run_steps(self._supervisor.explained(steps))
+        return self._driver.run_steps(self._supervisor.explained(steps))
 
     def _require_same_connection(self, *_: object) -> None:
         """Keep the run from going on after SQLAlchemy has replaced a connection that was lost."""
@@ -324,11 +325,6 @@ def _lock_timeout(context: MigrationContext) -> float:
         if float(given) >= 0:
             return float(given)
     raise CommandError(f"dqlite_lock_timeout is {given!r}; it must be 0 or more seconds")
-
-
-def _statement_timeout(connection: Connection) -> float | None:
-    """Return the time that a statement may take: any, unless the user has set `timeout`."""
-    return None if DriverConnection(connection).raw.executor.is_timeout_given else _NO_LIMIT
 
 
 def _hear_our_loggers() -> None:

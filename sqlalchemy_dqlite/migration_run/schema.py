@@ -15,6 +15,10 @@ from dqlite_dbapi.sql.names import fold
 from ..schema_changes.effects import Effects, direct_effects
 
 _DEFINITIONS = "SELECT type, tbl_name, sql FROM sqlite_master WHERE type <> 'index'"
+_TEMP_TRIGGERS = (
+    " UNION ALL SELECT type, tbl_name, sql FROM sqlite_temp_master"
+    " WHERE type = 'trigger' AND name NOT GLOB 'dqlite_parents_*'"  # those of `parent_log`
+)
 _KEYS = (
     'SELECT child.name, key.id, key."table", key.on_delete, key.on_update, key."from", key."to"'
     " FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key"
@@ -54,9 +58,9 @@ class Schema:
         self._triggers: dict[str, list[str]] = defaultdict(list)
         self.views: dict[str, str] = {}
 
-    def read(self) -> Steps[None]:
-        """Read the schema from the database."""
-        for kind, table, sql in (yield _DEFINITIONS):
+    def read(self, *, has_temp: bool) -> Steps[None]:
+        """Read the schema from the database. `has_temp`: there may be temporary triggers."""
+        for kind, table, sql in (yield _DEFINITIONS + (_TEMP_TRIGGERS if has_temp else "")):
             if kind == "trigger":
                 self._triggers[fold(table)].append(sql)
             elif kind == "view":
@@ -109,10 +113,6 @@ class Schema:
         """Return the tables whose orphans a statement may change."""
         found = {key.child for key in self.keys_freed_by(effects) + self.keys_assigned_by(effects)}
         return found | effects.tables if effects.words & {"INSERT", *_REMOVES} else found
-
-    def affected_by(self, effects: Effects) -> set[str]:
-        """Return the tables that a statement or the actions of its keys may change."""
-        return effects.tables | self.orphaned_by(effects)
 
     def may_cascade(self, sql: str) -> bool:
         """Return whether a write may set off an action of a key, such as ON DELETE CASCADE."""

@@ -15,8 +15,8 @@ from alembic.util import CommandError
 
 from dqlite_dbapi.core.supervision import Steps
 from dqlite_dbapi.core.transaction import may_change_data
-from dqlite_dbapi.sql import Kind, classify
-from dqlite_dbapi.sql.names import tables_in
+from dqlite_dbapi.sql import Kind, classify, single_tokens
+from dqlite_dbapi.sql.names import fold, tables_in
 
 from ..schema_changes.log import log
 from .supervisor import MigrationSupervisor
@@ -31,7 +31,10 @@ _REFLECTS = re.compile(
 class SecondConnections:
     """Serves the other connections of one run. `run` carries out steps on the run's own."""
 
-    def __init__(self, supervisor: MigrationSupervisor, run: Callable[[Steps[Any]], None]) -> None:
+    def __init__(
+        self, supervisor: MigrationSupervisor, run: Callable[[Steps[Any]], Any], version_table: str
+    ) -> None:
+        self._version_table = fold(version_table)
         self._supervisor = supervisor
         self._run = run
         self._warned_of: set[str] = set()
@@ -39,7 +42,7 @@ class SecondConnections:
     def admit(self, sql: str | None, locks: bool) -> bool:
         """Commit, warn or raise `CommandError` before a statement; None: any may follow.
 
-        Returns False for a query that the run has to answer. `locks`: it takes the write lock.
+        Returns False if the run has to answer it instead. `locks`: it takes the write lock.
         """
         supervisor = self._supervisor
         if not supervisor.concerns_other_connections:
@@ -48,7 +51,8 @@ class SecondConnections:
         if statement is None or statement.kind is Kind.BEGIN:
             # We cannot answer unknown queries, which on SQLite would see the earlier revisions.
             is_atomic = supervisor.is_atomic_on_sqlite or supervisor.may_be_dry_run
-            needs_rows = sql is None and supervisor.uncommitted.rows and not is_atomic
+            rows = supervisor.uncommitted.rows - {self._version_table}
+            needs_rows = sql is None and rows and not is_atomic
             if supervisor.is_like_sqlite and (needs_rows or not supervisor.obstacle_to_commit):
                 self._run(supervisor.commit_early("uses a second connection", for_writer=True))
             else:
@@ -56,6 +60,8 @@ class SecondConnections:
         elif statement.is_read:
             return self._admit_read(statement.text, locks=locks and statement.pragma is None)
         elif may_change_data(statement) and supervisor.is_like_sqlite:
+            if supervisor.obstacle_to_commit and self._run(_creates_nothing(statement.text)):
+                return False
             reason = "writes through a second connection"
             self._run(supervisor.commit_early(reason, for_writer=True))
         elif may_change_data(statement):  # it gets `Busy`, which the revision might swallow
@@ -67,6 +73,12 @@ class SecondConnections:
         self._run(supervisor.read_schema())
         if supervisor.is_like_sqlite and (locks or self._misses(sql, unseen.rows)):
             if supervisor.is_atomic_on_sqlite or supervisor.obstacle_to_commit:
+                for name in sorted(self._tables_in(sql) & unseen.revisions_rows):
+                    self._warn_once(
+                        f"a second connection sees the changes to {name} in"
+                        f" '{supervisor.progress.current}', but on SQLite it gets the old rows: if"
+                        f" you need those, read them before the change; else {_USE_BIND}"
+                    )
                 return False
             reason = "reads through a second connection"
             self._run(supervisor.commit_early(reason, for_writer=locks))
@@ -91,7 +103,20 @@ class SecondConnections:
         """Log once if a statement of `who` misses changes of the run. Any thread may call this."""
         unseen = self._supervisor.uncommitted
         rows = unseen.rows | unseen.revisions_rows
-        if who not in self._warned_of and (rows if sql is None else self._misses(sql, rows)):
-            self._warned_of.add(who)
-            message = "%s does not see what the migration has changed so far: in a revision, %s"
-            log.warning(message, who, _USE_BIND)
+        if rows if sql is None else self._misses(sql, rows):
+            what = "does not see what the migration has changed so far"
+            self._warn_once(f"{who} {what}: in a revision, {_USE_BIND}")
+
+    def _warn_once(self, message: str) -> None:
+        if message not in self._warned_of:
+            self._warned_of.add(message)
+            log.warning("%s", message)
+
+
+def _creates_nothing(sql: str) -> Steps[bool]:
+    """Whether this is a CREATE ... IF NOT EXISTS of something that exists."""
+    match [token.name for token in single_tokens(sql) if token.upper != "UNIQUE"]:
+        case ["create", kind, "if", "not", "exists", name, *_]:
+            query = "SELECT 1 FROM sqlite_master WHERE type = ? AND name = ? COLLATE NOCASE"
+            return bool((yield query, (kind, name)))
+    return False

@@ -18,7 +18,7 @@ import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from alembic.util import CommandError
 
@@ -93,6 +93,7 @@ class MigrationSupervisor:
         self._has_ddl_in_savepoint = False  # in `_REVISION`
         self._serial: int | None = None  # its number, once it is supervised
         self._is_savepoint = False  # whether the RELEASE of its outermost savepoint commits it
+        self._is_savepoint_on_sqlite = False  # the same, on a SQLite file
         self._is_explicit = False  # whether a revision has begun it by a statement
         self._must_be_kept = False  # whether its rollback fails the run
         self._vacuum: str | None = None  # the VACUUM that follows its commit
@@ -112,7 +113,7 @@ class MigrationSupervisor:
         transaction = self._transaction
         if transaction.is_open and transaction.may_have_written:
             self._callers_serial = transaction.serial
-            has_rows = not transaction.is_unlike_sqlite3
+            has_rows = self.uncommitted.has_revisions_writes = not transaction.is_unlike_sqlite3
             self.uncommitted.has_earlier_writes = has_rows and self.is_atomic_on_sqlite
         else:
             yield from self._put_aside()  # it may have the write lock, which the other run needs
@@ -127,6 +128,7 @@ class MigrationSupervisor:
         yield from self._enter()
         self._must_be_kept |= self.is_like_sqlite and self.may_be_dry_run and not self.has_committed
         if self.progress.current is None:
+            self._wants_keys = bool(self.enforces_keys)  # as if the revision ran alone
             self.tracker.begin_revision()
             yield from self._parents.begin_revision(self.read_schema)
 
@@ -135,9 +137,8 @@ class MigrationSupervisor:
         if self._has_savepoint:
             yield f"RELEASE {_REVISION}"
         unseen = self.uncommitted
-        unseen.rows |= unseen.revisions_rows
         unseen.has_earlier_writes |= unseen.has_revisions_writes and self.is_atomic_on_sqlite
-        unseen.has_revisions_writes = False
+        unseen.commit_on_sqlite()
         self.tracker.is_shared = False
         self.progress.end()
         self._must_be_kept |= bool(self.progress.pending)
@@ -181,7 +182,8 @@ class MigrationSupervisor:
                 if self.has_committed:
                     with suppress(Error):
                         yield from self.tracker.resume()
-                yield from self._restore_keys()
+                self._wants_keys = bool(self.enforces_keys)
+                yield from self._catch_up()
                 self._aside = aside
                 with suppress(Error):
                     yield from self._put_back()
@@ -215,6 +217,20 @@ class MigrationSupervisor:
         is_in_transaction = Kind.WRITE in self._executor.implied or self._begins_itself
         self.uncommitted.has_revisions_writes |= is_in_transaction
 
+    def _follow_sqlite3(self, statement: Statement) -> None:
+        """Record what a change or a SAVEPOINT does to the transaction that `sqlite3` would have."""
+        options = self._executor.options
+        is_open = self._begins_itself or self.uncommitted.has_revisions_writes
+        if "autocommit" in options.given and "isolation_level" not in options.given:
+            is_open |= options.autocommit is False  # with which `sqlite3` always has one
+        is_nested = self._is_in_programs_savepoint
+        if statement.kind is Kind.SAVEPOINT and not is_nested:
+            self._is_savepoint_on_sqlite = not is_open
+        is_write = statement.kind is Kind.WRITE and not self.tracker.is_own
+        # `sqlite3` looks only at the first word.
+        if is_open or (is_write and (is_nested or statement.encoded[:4].upper() != b"WITH")):
+            self.note_write()
+
     @property
     def obstacle_to_commit(self) -> tuple[str, str] | None:
         """What `commit_early` must not commit, if anything, and the remedy."""
@@ -229,7 +245,8 @@ class MigrationSupervisor:
                 " from engine.connect(), and do not pass transactional_ddl=True",
             )
         if has_writes and is_strict(self.tracker.dialect):
-            return "rows that the revision can still roll back", f"use op.get_bind(). {SWITCH}"
+            remedy = f"use op.get_bind(), or an autocommit_block() without BEGIN. {SWITCH}"
+            return "rows that the revision can still roll back", remedy
         return None
 
     def commit_early(self, reason: str, *, for_writer: bool = False) -> Steps[None]:
@@ -283,7 +300,7 @@ class MigrationSupervisor:
             while self._transaction.savepoints:  # names may repeat
                 yield f"ROLLBACK TO {quoted(name)}"
                 yield f"RELEASE {quoted(name)}"
-            self.uncommitted.has_revisions_writes = False
+            self.uncommitted.has_revisions_writes, self.uncommitted.revisions_rows = False, set()
             yield from self._forget_schema(after_rollback=True)
 
     # -- what the driver calls
@@ -298,10 +315,10 @@ class MigrationSupervisor:
             self._next_log = time.monotonic() + _LOG_INTERVAL
             log.info("committing: %s", commit.describe())
 
-    def explained(self, steps: Steps[None]) -> Steps[None]:
+    def explained(self, steps: Steps[Any]) -> Steps[Any]:
         """Run `steps`. An error for a lost connection says what is stored, and what to do."""
         try:
-            yield from steps
+            return (yield from steps)
         except Error as error:
             self.last_error = error
             if not self.is_running or not isinstance(error, LockLost):
@@ -360,6 +377,9 @@ class MigrationSupervisor:
         yield PROCEED
         if statement.kind is Kind.ROLLBACK_TO:
             yield from self._forget_schema(after_rollback=True)
+        is_released = statement.kind is Kind.RELEASE and not self._is_in_programs_savepoint
+        if is_released and self._is_savepoint_on_sqlite:
+            self.uncommitted.commit_on_sqlite()
 
     def _begin(self) -> Steps[None]:
         """Carry out a BEGIN in a run. With SQLite's driver, no transaction would be open now."""
@@ -370,6 +390,8 @@ class MigrationSupervisor:
             self._is_explicit = True
         else:
             yield from self._begin_as_sqlite()
+        # Even before its first write: after a commit, the rest would run without this BEGIN.
+        self.uncommitted.has_revisions_writes |= not self._begins_itself
 
     def _change(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a write or a SAVEPOINT."""
@@ -388,8 +410,7 @@ class MigrationSupervisor:
                 yield from self.tracker.suspend()
             if statement.kind is Kind.WRITE and (begins or self._begins_itself):
                 yield from self._begin_as_sqlite()
-            if (statement.kind is Kind.WRITE and not self.tracker.is_own) or self._begins_itself:
-                self.note_write()
+            self._follow_sqlite3(statement)
             yield from self._before_change(statement)
             yield from self.tracker.execute(statement)
         except Exception:
@@ -413,8 +434,10 @@ class MigrationSupervisor:
             effects = schema.effects_of(statement.text)
             is_revisions = self.is_like_sqlite and unseen.has_revisions_writes
             changed = unseen.revisions_rows if is_revisions else unseen.rows
-            changed |= schema.affected_by(effects) if self._are_keys_on else effects.tables
-            if not self._are_keys_on:
+            changed |= effects.tables
+            if self._are_keys_on:  # so their actions run
+                changed |= schema.orphaned_by(effects)
+            else:
                 yield from self._check.before(schema, effects, is_strict=bool(self.enforces_keys))
             if is_write and not self._are_keys_on:
                 yield from self._parents.before_write(schema, effects, wants_keys=self._wants_keys)
@@ -431,7 +454,7 @@ class MigrationSupervisor:
         """Return the schema as the open transaction sees it."""
         if self.schema is None:
             schema = Schema()
-            yield from schema.read()
+            yield from schema.read(has_temp=self._executor.has_own_schema)
             self.schema = schema
         return self.schema
 
@@ -469,7 +492,10 @@ class MigrationSupervisor:
             yield from self._put_aside()
             yield from self._set_keys(on=keys)
             try:
-                yield from lock.begin() if lock is not None else _begin_alone()
+                if lock is None:
+                    yield "BEGIN IMMEDIATE"
+                else:
+                    yield from lock.begin()
             finally:
                 if not self.is_running and not transaction.is_open:
                     self._aside = None
@@ -579,10 +605,6 @@ class MigrationSupervisor:
             self.enforces_keys = self._wants_keys
         yield from self._catch_up()
 
-    def _restore_keys(self) -> Steps[None]:
-        self._wants_keys = bool(self.enforces_keys)
-        yield from self._catch_up()
-
     def _set_keys(self, *, on: bool) -> Steps[None]:
         if on != self._are_keys_on:
             self._are_keys_on = on
@@ -615,10 +637,6 @@ class MigrationSupervisor:
         if is_strict(self.tracker.dialect):
             raise IntegrityError(problem, hint=f"{self.progress.summary()}; {remedy}. {SWITCH}")
         refuse(self.tracker.dialect, problem, remedy)  # which only warns now
-
-
-def _begin_alone() -> Steps[None]:
-    yield "BEGIN IMMEDIATE"
 
 
 def _create_savepoints(names: tuple[str, ...]) -> Steps[None]:

@@ -11,28 +11,22 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from itertools import count, pairwise
-from typing import Any, NamedTuple
+from typing import Any
 
 from dqlite_dbapi.errors import Error, NotSupportedError, ProgrammingError
 from dqlite_dbapi.sql import Token, quoted, single_tokens
 from dqlite_dbapi.sql.names import closing, fold, is_double_quoted, names_in, replaced, unquoted
 
+from .catalog import Stored
 from .log import log
 from .refusals import follows_sqlite, refuse
 from .tracker import BatchTracker
-from .triggers import MARK
+from .triggers import MARK, event_of
 
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
 _NO_COLUMN = re.compile(r"no such column: (.*)", re.DOTALL)
 _MAX_NAMED = 20  # broken objects in one message
 _serial = count()
-
-
-class _Object(NamedTuple):
-    kind: str
-    name: str
-    table: str
-    sql: str
 
 
 class _BrokenError(Exception):
@@ -49,7 +43,7 @@ class Dependents:
         """
         self._tracker = tracker
         self._run = tracker.run
-        self._objects: dict[tuple[str, str], _Object] = {}
+        self._objects: dict[tuple[str, str], Stored] = {}
         #: For each object that works, the double-quoted names that SQLite takes for strings.
         self._strings: dict[tuple[str, str], set[str]] = {}
         self._names_in = cache(names_in)
@@ -70,7 +64,7 @@ class Dependents:
         self._compare()
 
     def _compare(self) -> None:
-        objects = {(row[0], fold(row[1])): _Object(*row) for row in self._run(_SCHEMA)}
+        objects = {(row[0], fold(row[1])): Stored(*row) for row in self._run(_SCHEMA)}
         strings = {key: found for key, found in self._strings.items() if key in objects}
         broken = []
         for key in _affected(self._objects, objects, self._names_in):
@@ -92,7 +86,7 @@ class Dependents:
             )
         self._objects, self._strings = objects, strings
 
-    def _is_error(self, found: _Object, reason: str, *, has_worked: bool) -> bool:
+    def _is_error(self, found: Stored, reason: str, *, has_worked: bool) -> bool:
         """Whether a broken object fails the migration. If not, do with it what SQLite would."""
         tracker = self._tracker
         if not follows_sqlite(tracker.dialect):
@@ -108,7 +102,7 @@ class Dependents:
             log.warning(message, found.kind, found.name, reason)
         return False
 
-    def _try(self, found: _Object) -> set[str]:
+    def _try(self, found: Stored) -> set[str]:
         """Return the double-quoted names that are strings; raise `_BrokenError` if it fails."""
         if found.kind == "table":
             # A full-text table looks at its content table only when it reads a row.
@@ -142,16 +136,12 @@ class Dependents:
             else:
                 return strings
 
-    def _try_event(self, trigger: _Object) -> None:
+    def _try_event(self, trigger: Stored) -> None:
         """Raise `_BrokenError` if no column of UPDATE OF exists: the trigger would never fire."""
-        tokens = single_tokens(trigger.sql)
-        head = tokens[: next(n for n, token in enumerate(tokens) if token.upper == "ON")]
-        for number, (first, second) in enumerate(pairwise(head)):
-            if (first.upper, second.upper) == ("UPDATE", "OF"):
-                watched = [unquoted(token) for token in head[number + 2 :: 2]]
-                rows = self._ask(f"PRAGMA main.table_info({quoted(trigger.table)})")
-                if not {fold(row[1]) for row in rows} & set(map(fold, watched)):
-                    raise _BrokenError(f"no such column: {watched[0]}")
+        if watched := [unquoted(token) for token in event_of(trigger.sql)[2::2]]:
+            rows = self._ask(f"PRAGMA main.table_info({quoted(trigger.table)})")
+            if not {fold(row[1]) for row in rows} & set(map(fold, watched)):
+                raise _BrokenError(f"no such column: {watched[0]}")
 
     def _ask(self, statement: str) -> list[Any]:
         try:
@@ -170,8 +160,8 @@ def is_refusal(error: BaseException | None) -> bool:
 
 
 def _affected(
-    before: dict[tuple[str, str], _Object],
-    after: dict[tuple[str, str], _Object],
+    before: dict[tuple[str, str], Stored],
+    after: dict[tuple[str, str], Stored],
     names_of: Callable[[str], set[str]],
 ) -> list[tuple[str, str]]:
     """The objects to try: those that changed, or use what changed, directly or through others."""
@@ -192,7 +182,7 @@ def _affected(
     return sorted(affected)
 
 
-def _has_content_table(found: _Object) -> bool:
+def _has_content_table(found: Stored) -> bool:
     return found.sql.startswith("CREATE VIRTUAL") and bool(re.search(r"(?i)content\s*=", found.sql))
 
 
@@ -212,7 +202,7 @@ def _compare_strings(old: str, were_strings: set[str], new: str, are_strings: se
         raise _BrokenError(f"no such column: {min(lost)}")
 
 
-def _uses_of_view(view: _Object) -> Iterator[str]:
+def _uses_of_view(view: Stored) -> Iterator[str]:
     yield f"SELECT * FROM main.{quoted(view.name)}"  # noqa: S608
     tokens = single_tokens(view.sql)
     begin = next(n for n, token in enumerate(tokens) if token.upper == "AS") + 1
@@ -220,7 +210,7 @@ def _uses_of_view(view: _Object) -> Iterator[str]:
         yield view.sql[tokens[begin].start :]
 
 
-def _uses_of_trigger(trigger: _Object) -> Iterator[str]:
+def _uses_of_trigger(trigger: Stored) -> Iterator[str]:
     """Yield the condition and the statements of a trigger, in a form that compiles by itself."""
     tokens = single_tokens(trigger.sql)
     ends = [n for n, token in enumerate(tokens) if token.text == ";"]
@@ -238,7 +228,7 @@ def _uses_of_trigger(trigger: _Object) -> Iterator[str]:
         yield _outside_trigger(trigger, tokens[start + 1 : end])
 
 
-def _outside_trigger(trigger: _Object, tokens: Sequence[Token]) -> str:
+def _outside_trigger(trigger: Stored, tokens: Sequence[Token]) -> str:
     """Return the text of `tokens` with stand-ins for NEW, OLD and RAISE."""
     changes, number = [], 0
     while number < len(tokens) - 2:

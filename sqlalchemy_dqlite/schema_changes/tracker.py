@@ -4,7 +4,7 @@ A revision for SQLite counts on its triggers being gone after a batch: it fills 
 creates them again. With the dialects named `sqlite`, they are suspended until the run ends, but
 only inside its transactions, so that they keep firing for other clients.
 
-Otherwise they fire, and the revision is told so if it creates one again without a DROP.
+Otherwise they fire, and the revision is told so when it restores one.
 """
 
 # ruff: noqa: S608 - names are quoted
@@ -60,12 +60,14 @@ class BatchTracker:
         self._writes: dict[str, set[str]] = defaultdict(set)  # by table, their words and names
         self._revisions_writes: dict[str, set[str]] = defaultdict(set)  # of the current revision
         self._replaced: set[str] = set()  # the triggers that an equal one has replaced
+        self._fired: dict[object, Creation] = {}  # by meaning: kept, fired, and dropped IF EXISTS
         self._added: list[Creation] = []  # the new triggers that replace none
         self.is_own = False  #: whether statements are ours, and not the revision's
 
     def begin_revision(self) -> None:
         """Forget what a run of the next revision alone would not know."""
         self._revisions_writes.clear()
+        self._fired.clear()
         if not follows_sqlite(self.dialect):
             self.kept.clear()
 
@@ -158,6 +160,9 @@ class BatchTracker:
             for name, kept in list(self.kept.items()):
                 if names in ({"trigger", name}, {"table", fold(kept.table)}):
                     del self.kept[name]
+                    has_fired = triggers.may_fire(kept.sql, self._writes[fold(kept.table)])
+                    if has_fired and "exists" in names_in(statement.text):
+                        self._fired[kept.meaning] = kept
             if any(names == {"trigger", name} for name in self._replaced):
                 return
         if statement.verb == "ALTER" and not self.is_own:
@@ -203,7 +208,9 @@ class BatchTracker:
         if new.kind == "trigger" and not self.is_own:
             old = old or (yield from self._twin(new))
             kept = self.kept.pop(fold((old or new).name), None)
-            if former := old or kept:  # IF NOT EXISTS leaves an equal one in place
+            if fired := self._fired.pop(new.meaning, None):
+                yield from self._require_not_fired(fired)
+            elif former := old or kept:  # IF NOT EXISTS leaves an equal one in place
                 yield from self._require_not_fired(former)
                 self._replaced.add(fold(former.name))
             elif follows_sqlite(self.dialect):

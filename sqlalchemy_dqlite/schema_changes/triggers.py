@@ -13,7 +13,7 @@ from dqlite_dbapi.sql.names import fold, replaced, unquoted
 MARK = "suspended until the migration ends: "
 
 
-def _event(sql: str) -> list[Token]:
+def event_of(sql: str) -> list[Token]:
     """The words of a stored CREATE TRIGGER such as DELETE, or UPDATE OF and its columns."""
     tokens = single_tokens(sql)
     words = [token.upper for token in tokens]
@@ -23,12 +23,12 @@ def _event(sql: str) -> list[Token]:
 
 def is_suspended(sql: str) -> bool:
     """Whether `suspended` has made this definition."""
-    return MARK in sql and unquoted(_event(sql)[-1]).startswith(MARK)
+    return MARK in sql and unquoted(event_of(sql)[-1]).startswith(MARK)
 
 
 def suspended(sql: str) -> str:
     """Return the definition in a form that never fires."""
-    event = _event(sql)
+    event = event_of(sql)
     start, end = event[0].start, event[-1].end
     return replaced(sql, [(start, end, f"UPDATE OF {quoted(MARK + sql[start:end])}")])
 
@@ -37,17 +37,17 @@ def resumed(sql: str) -> str:
     """Return the definition as it was before `suspended`, if it is suspended."""
     if not is_suspended(sql):
         return sql
-    first, *_, last = _event(sql)
+    first, *_, last = event_of(sql)
     return replaced(sql, [(first.start, last.end, unquoted(last).removeprefix(MARK))])
 
 
 def verb(sql: str) -> str:
     """Return the kind of statement that fires a trigger."""
-    return _event(sql)[0].upper
+    return event_of(sql)[0].upper
 
 
 def may_fire(sql: str, names: set[str]) -> bool:
     """Whether writes to the trigger's table fire it, given their folded words and names."""
-    first, *rest = (fold(unquoted(token)) for token in _event(sql))
+    first, *rest = (fold(unquoted(token)) for token in event_of(sql))
     has_verb = first in names or (first == "insert" and "into" in names)
     return has_verb and (not rest or not names.isdisjoint(rest[1:]))

@@ -275,6 +275,113 @@ def test_a_callers_rollback_and_commit_leave_the_rows_of_sqlite(db, tmp_path, ca
         assert outcome(db, "commit") == outcome(plain, "commit")
 
 
+def in_block(*functions):
+    def revision(op):
+        with op.get_context().autocommit_block():
+            steps(*functions)(op)
+
+    return revision
+
+
+def in_savepoint(op):
+    with op.get_bind().begin_nested():
+        cents(op)
+
+
+def looks(op):
+    rows(op.get_bind().engine)
+
+
+def undoes(op):
+    op.get_bind().connection.rollback()
+
+
+def reads_raw(op, column="price"):
+    with closing(op.get_bind().engine.raw_connection()) as second:
+        assert second.execute(f"SELECT {column} FROM items").fetchall()
+
+
+def creates_other(op):
+    with op.get_bind().engine.begin() as second:
+        second.exec_driver_sql("CREATE TABLE IF NOT EXISTS Other (n)")
+
+
+adds_stars = sql("ALTER TABLE items ADD stars")
+TRANSACTIONS = {
+    "begin": in_block(sql("BEGIN"), cents, looks, undoes),
+    "begin, read": steps(sql("BEGIN"), reads_raw, cents, sql("ROLLBACK")),
+    "begin, ddl": steps(sql("BEGIN"), adds_stars, looks, fails),
+    "with": steps(sql("WITH one AS (SELECT 1) INSERT INTO other SELECT * FROM one"), writes),
+    "savepoint": steps(in_savepoint, reads),
+    "savepoint, write": steps(in_savepoint, writes),
+    "inner savepoint": steps(sql("BEGIN"), notes, in_savepoint, looks, fails),
+    "raw": steps(notes, reads_raw),
+    "if not exists": steps(cents, creates_other),
+}
+
+
+@blocking
+@pytest.mark.parametrize("name", TRANSACTIONS)
+@pytest.mark.parametrize("options", [{}, {"isolation_level": "AUTOCOMMIT"}])
+def test_a_revision_has_a_transaction_when_sqlite3_has_one(db, tmp_path, name, options):
+    plain = filled(sa.create_engine(f"sqlite:///{tmp_path}/plain", poolclass=sa.NullPool))
+    for engine in (plain, db):
+        with suppress(ZeroDivisionError):
+            run(engine.execution_options(**options), steps(), TRANSACTIONS[name])
+    assert (rows(db), rows(db, "other")) == (rows(plain), rows(plain, "other"))
+
+
+@blocking
+def test_a_read_does_not_commit_what_env_py_has_written(db):
+    with db.connect() as connection:
+        context = configure(connection, [steps(adds_stars, looks, fails)])
+        connection.exec_driver_sql("UPDATE items SET price = 0")
+        with pytest.raises(ZeroDivisionError), context.begin_transaction():
+            context.run_migrations()
+    assert rows(db) == [(1, 5)]
+
+
+@blocking
+def test_with_autocommit_false_a_release_is_no_commit(db, make_engine):
+    with pytest.raises(ZeroDivisionError):
+        run(make_engine(connect_args={"autocommit": False}), steps(in_savepoint, looks, fails))
+    assert rows(db) == [(1, 5)]
+
+
+@blocking
+def test_an_answer_that_misses_a_temporary_table_names_the_remedy(db):
+    with db.connect() as second:
+        second.exec_driver_sql("CREATE TEMP TABLE mine (n)")
+        second.commit()
+        query = sa.text("SELECT * FROM items, mine")
+        with pytest.raises(sa.exc.OperationalError) as caught:
+            run(db, steps(adds_stars, notes, lambda _: second.execute(query)))
+    assert "TEMP tables on op.get_bind()" in caught.value.orig.hint
+
+
+@blocking
+def test_an_answer_with_other_rows_than_on_sqlite_is_logged(db, caplog):
+    run(db, cents, steps(notes, looks), steps(cents, looks, looks))
+    [told] = [each for each in caplog.messages if "second connection" in each]
+    assert "sees the changes to items in 'upgrade 2 -> 3'" in told
+
+
+@blocking
+@pytest.mark.parametrize("remedy", ["block", "option"])
+def test_a_raw_connection_that_misses_a_column_has_a_remedy(db, make_engine, remedy):
+    def read(op):
+        reads_raw(op, "stars")
+
+    with pytest.raises(dqlite_dbapi.OperationalError, match="no such column") as caught:
+        run(db, steps(adds_stars, cents, read))
+    assert "autocommit_block()" in caught.value.hint
+    if remedy == "block":
+        run(db, steps(adds_stars, cents, in_block(read)))
+    else:
+        run(make_engine("&strict_migrations=false"), steps(adds_stars, cents, read))
+    assert rows(db) == [(1, 500, None)]
+
+
 def test_a_read_does_not_commit_the_rows_of_a_revision_that_fails(db):
     revision = steps(sql("ALTER TABLE items ADD stars"), notes, reads_stars, reads)
     with pytest.raises(ZeroDivisionError):

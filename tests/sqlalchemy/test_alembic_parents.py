@@ -39,6 +39,11 @@ CREATE TABLE c (k REFERENCES kinds ON DELETE CASCADE);
 INSERT INTO kinds VALUES (1, 'guest', 'old'); INSERT INTO c VALUES (1); DELETE FROM kinds;
 INSERT INTO kinds VALUES (1, '{}', 'new');
 """
+RESEED = "DROP TABLE roles;" + NEW.replace("new", "roles") + STAFF + ADMIN
+COPY_GRANTS = """
+CREATE TABLE g (who, role REFERENCES roles); INSERT INTO g SELECT who, {} FROM grants;
+DROP TABLE grants; ALTER TABLE g RENAME TO grants;
+"""
 BEFORE = [(10, "staff"), (11, "guest"), (12, "guest")]
 
 
@@ -95,6 +100,11 @@ def test_the_error_names_the_rows_and_the_remedy(db):
         [DELETE, rebuild, ADMIN],
         [DELETE, ADMIN, "COMMIT"],
         [SWAP],
+        ["CREATE TABLE copy AS SELECT * FROM roles", RESEED],
+        ["UPDATE grants SET role = 3 - role", RESEED],
+        [COPY_GRANTS.format("role"), RESEED],
+        [RESEED, COPY_GRANTS.format("role")],
+        ["PRAGMA foreign_keys = OFF", DELETE + ADMIN],
         [DELETE + ADMIN, "UPDATE roles SET note = 1"],
         [
             "CREATE TABLE p (n, k AS (n + 1) UNIQUE); CREATE TABLE c (k REFERENCES p (k))",
@@ -151,20 +161,13 @@ def test_another_parent_fails_the_run(db, revisions):
                 "INSERT INTO c VALUES ('A'), (1)"
             ),
         ],
-        [NEW, RENUMBER, "UPDATE grants SET role = 3 - role", REPLACE_TABLE],
-        [
-            NEW,
-            RENUMBER,
-            "CREATE TABLE g (who, role REFERENCES roles)",
-            "INSERT INTO g SELECT who, 3 - role FROM grants; DROP TABLE grants",
-            "ALTER TABLE g RENAME TO grants",
-            REPLACE_TABLE,
-        ],
+        [NEW, RENUMBER, "UPDATE grants SET role = 3 - role;" + REPLACE_TABLE],
+        [NEW, RENUMBER, COPY_GRANTS.format("3 - role") + REPLACE_TABLE],
+        [NEW, "INSERT INTO new SELECT * FROM roles", REPLACE_TABLE],
         [NEW, REPLACE_TABLE, STAFF, GUEST],
         [
             NEW,
-            "INSERT INTO new SELECT id, 0, name FROM roles",
-            REPLACE_TABLE,
+            "INSERT INTO new SELECT id, 0, name FROM roles;" + REPLACE_TABLE,
             "UPDATE roles SET name = note",
         ],
         [
@@ -215,6 +218,17 @@ def delete_in_block(op):
 def test_each_remedy_works(db, first, admins):
     migrate(db, first, ADMIN, "INSERT INTO grants VALUES (13, 2)")
     assert [who for who, name in grants(db) if name == "admin"] == admins
+
+
+def test_the_pragma_ends_with_its_revision(db):
+    migrate(db, "PRAGMA foreign_keys = OFF", delete_in_block, ADMIN)
+    assert grants(db) == BEFORE[:1]
+
+
+def test_the_orphans_of_a_temporary_trigger_fail_the_run(db):
+    trigger = f"CREATE TEMP TRIGGER x AFTER UPDATE ON roles BEGIN {DELETE} END"
+    with pytest.raises(sa.exc.IntegrityError, match="2 rows break"):
+        migrate(db, trigger, "UPDATE roles SET note = 1")
 
 
 def test_results_of_statements_are_the_revisions_own(db):

@@ -147,7 +147,7 @@ def test_a_full_text_table_stays_in_step(site):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite"])
-@pytest.mark.parametrize("restore", RESTORES[:-1])
+@pytest.mark.parametrize("restore", RESTORES)
 def test_a_trigger_that_has_overwritten_rows_fails_the_run(site, restore):
     with pytest.raises(CommandError, match=r"trigger stamp again.*strict_migrations=false"):
         site.migrate(revision(rebuild, FILL, rebuild, *restore))
