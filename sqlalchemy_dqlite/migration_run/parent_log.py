@@ -127,10 +127,15 @@ class ParentLog:
 
     def orphan_query(self, key: ForeignKey) -> str:
         """Return the query for a child whose key was freed, and has no parent now."""
-        values, stored = _of("+c", key.columns), _of("p", key.parent_columns)
+        values, stored, freed = [], _of("p", key.parent_columns), _of("f", self._k)
+        for column, declared in zip(_of("c", key.columns), self.original.key_types, strict=True):
+            kind, collate, name = declared.rpartition(" COLLATE ")
+            # An integer key's affinity applies without the `+`, which rules out the child's index.
+            values.append(f"{'' if 'INT' in kind.upper() else '+'}{column}{collate}{name}")
         return (
-            f"SELECT 1 FROM main.{quoted(key.child)} AS c WHERE {self._is_freed(values)} AND NOT"
-            f" EXISTS (SELECT 1 FROM main.{quoted(key.parent)} p WHERE {_equal(stored, values)})"
+            f"SELECT 1 FROM main.{quoted(key.child)} AS c WHERE ({', '.join(values)}) IN"
+            f" (SELECT {', '.join(freed)} FROM {self.freed} AS f WHERE NOT EXISTS (SELECT 1"
+            f" FROM main.{quoted(key.parent)} p WHERE {_equal(stored, _of('+f', self._k))}))"
             " LIMIT 1"
         )
 

@@ -6,6 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 from dqlite_dbapi.sql import split
+from sqlalchemy_dqlite.migration_run.parent_log import ParentLog
 from tests.support.migrations import run_revisions
 
 pytestmark = pytest.mark.slow
@@ -267,6 +268,37 @@ def test_only_changed_keys_are_logged_and_only_once(db):
         assert "Program" not in [row[1] for row in run("EXPLAIN UPDATE roles SET note = 1")]
 
     migrate(db, ADMIN + "CREATE TABLE more (role REFERENCES roles)", revision)
+
+
+@pytest.mark.parametrize(
+    ("parent", "key", "child", "value"),
+    [("INT", 1, "TEXT", "'01'"), ("TEXT", 1, "", 1), ("TEXT COLLATE NOCASE", "'a'", "TEXT", "'A'")],
+)
+@pytest.mark.parametrize("columns", ["k", "k, n"])
+def test_an_orphan_is_remembered_however_its_key_compares(db, parent, key, child, value, columns):
+    tables = f"""
+    CREATE TABLE p (k {parent}, n INT, name TEXT UNIQUE, PRIMARY KEY ({columns}));
+    CREATE TABLE c (k {child}, n INT, FOREIGN KEY ({columns}) REFERENCES p);
+    CREATE INDEX i ON c (k, n);
+    INSERT INTO p VALUES ({key}, 1, 'old'); INSERT INTO c VALUES ({value}, 1)
+    """
+    with pytest.raises(sa.exc.IntegrityError, match="another parent"):
+        migrate(db, tables, "DELETE FROM p", f"INSERT INTO p VALUES ({key}, 1, 'new')")
+
+
+def test_orphans_are_found_by_the_index_of_the_child(db, monkeypatch):
+    queries, original = [], ParentLog.orphan_query
+
+    def record(log, key):
+        queries.append(original(log, key))
+        return queries[-1]
+
+    def explain(op):
+        plan = op.get_bind().exec_driver_sql(f"EXPLAIN QUERY PLAN {queries[0]}").all()
+        assert plan[0][3].startswith("SEARCH c USING")
+
+    monkeypatch.setattr(ParentLog, "orphan_query", record)
+    migrate(db, "CREATE INDEX i ON grants (role);" + DELETE, explain, GUEST)
 
 
 def test_many_parents_are_followed_by_index(db):
