@@ -172,7 +172,9 @@ def _outdated(directory: Path, manifest: _Manifest) -> list[str]:
             names = [name, *(each.name for each in closed)]
             return has_transactions(directory / name) and not stale_open_segments(directory, names)
         if found := Segments.of([name]).closed:
-            return found[0].last > manifest.committed
+            # A look into a backup adds a list of members, where the next copy has an open segment.
+            is_look = manifest.phase != _STOPPED and not has_transactions(directory / name)
+            return found[0].last > manifest.committed and not is_look
         return not name.startswith((STATE, f"{HISTORY}/", f"{BASE}/"))
 
     if manifest.phase == _RUNNING and not opened and is_newer(_FIRST_OPEN):

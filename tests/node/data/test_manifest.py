@@ -88,6 +88,11 @@ os.kill(Peer.of(channel).pid, {signal.SIGSTOP:d}), os._exit(0)
     assert sql_in(backup, SELECT) == [(row,)]
 
 
+def test_a_newer_copy_opens_after_a_look_into_the_backup(copy, data_dir):
+    assert sql_in(copy("new"), SELECT) == [(2,)]
+    assert sql_in(copy("killed"), SELECT) == [(3,)]
+
+
 def test_a_stale_open_segment_is_refused_without_any_other_sign(copy, states, data_dir):
     shutil.copy(member_folder(states / "killed") / "open-1", member_folder(copy("last")))
     with pytest.raises(OperationalError, match="a copy was put over it"):
