@@ -11,6 +11,8 @@ from pathlib import Path
 
 from dqlite_dbapi.wire.log import Segment, Segments, read_entries, read_transaction
 from dqlite_node.binding.libdqlite import checksum
+from dqlite_node.data.log import METADATA
+from dqlite_node.data.state_files import METADATA_FILES
 
 
 def stale_open_segments(directory: Path, names: Iterable[str]) -> list[str]:
@@ -41,6 +43,13 @@ def stale_closed_segments(names: Iterable[str], saved: int) -> list[str]:
 def has_transactions(path: Path) -> bool:
     """Whether a segment changes any database."""
     return any(_stamps(path))
+
+
+def is_of_later_term(directory: Path, name: str) -> bool:
+    """Whether a segment has a term that the directory's metadata has not reached."""
+    contents = [path.read_bytes() for each in METADATA_FILES for path in directory.glob(each)]
+    known = [METADATA.unpack(each)[2] for each in contents if len(each) == METADATA.size]
+    return any(term > max(known, default=0) for term, _ in _stamps(directory / name))
 
 
 def _last_stamp(directory: Path, closed: Sequence[Segment]) -> tuple[int, int]:

@@ -28,6 +28,7 @@ from dqlite_node.data.base_reader import COMMITTED, read_committed, read_mark
 from dqlite_node.data.directory import data_files
 from dqlite_node.data.log_leftovers import (
     has_transactions,
+    is_of_later_term,
     stale_closed_segments,
     stale_open_segments,
 )
@@ -177,7 +178,8 @@ def _outdated(directory: Path, manifest: _Manifest) -> list[str]:
             return found[0].last > manifest.committed and not is_look
         return not name.startswith((STATE, f"{HISTORY}/", f"{BASE}/"))
 
-    if manifest.phase == _RUNNING and not opened and is_newer(_FIRST_OPEN):
+    is_unlisted = manifest.phase == _RUNNING and not opened and is_newer(_FIRST_OPEN)
+    if is_unlisted and not is_of_later_term(directory, _FIRST_OPEN):  # else a later run wrote it
         listed.add(_FIRST_OPEN)
     surplus = sorted(sizes.keys() - listed)
     if any(map(is_newer, surplus)):

@@ -93,6 +93,17 @@ def test_a_newer_copy_opens_after_a_look_into_the_backup(copy, data_dir):
     assert sql_in(copy("killed"), SELECT) == [(3,)]
 
 
+def test_a_reader_s_copy_gets_no_segment_of_a_later_run(copy, data_dir, tmp_path):
+    backup = tmp_path / "backup"
+    copying = f"os.system({shlex.join(['cp', '-a', str(data_dir), str(backup)])!r})"
+    script_in(copy("new"), SELECT, ending=copying)
+    script_in(data_dir, "DELETE FROM t", ending=ENDINGS["SIGTERM"])
+    wait_until(lambda: member_pid(data_dir) is None)
+    shutil.copytree(backup, data_dir, dirs_exist_ok=True)
+    with pytest.raises(OperationalError, match="a copy was put over it"):
+        sql_in(data_dir, SELECT)
+
+
 def test_a_stale_open_segment_is_refused_without_any_other_sign(copy, states, data_dir):
     shutil.copy(member_folder(states / "killed") / "open-1", member_folder(copy("last")))
     with pytest.raises(OperationalError, match="a copy was put over it"):
