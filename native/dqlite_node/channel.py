@@ -95,6 +95,8 @@ def connect(directory: str | os.PathLike[str]) -> socket.socket | None:
         try:
             connection.connect(name)
         except ConnectionRefusedError:
+            if not os.access(member_folder(directory), os.W_OK):  # a socket ignores a mount's `ro`
+                raise
             connect_to_file(connection, member_folder(directory) / CHANNEL_SOCKET)
         if Peer.of(connection).uid in (0, owner, os.geteuid()):
             return connection
@@ -135,8 +137,7 @@ def in_use(directory: str | os.PathLike[str]) -> errors.NodeStartError:
     return errors.NodeStartError(
         f"data directory {directory} is in use by another member",
         hint="connect to that member's address, as dqlite://ADDRESS/DATABASE without `dir`; or stop"
-        " it first. Only `App` and URLs with `dir` share a directory. If the member has an address,"
-        " or is of release 0.3.0 or earlier, containers must also share their network (`--network"
-        " container:NAME`; in Compose, `network_mode: service:NAME`). Another member of the cluster"
-        " needs its own directory",
+        " it first. Only `App` and URLs with `dir` share a directory. Containers share only a"
+        " private member, of a release after 0.3.0. Another member of the cluster needs its own"
+        " directory",
     )

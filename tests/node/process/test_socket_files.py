@@ -146,7 +146,7 @@ def test_the_error_for_a_member_with_an_address_names_what_works(
     web = start(f"&address={addresses[0]}", OWN_PROCESSES)
     web.run("CREATE TABLE t AS SELECT 1 AS n")
     error = start().stderr.read()
-    assert "--network container:NAME" in error
+    assert "Containers share only a private member" in error
     assert "dqlite://ADDRESS/DATABASE" in error
     assert not sockets(data)
     worker = start(launcher=OWN_PROCESSES)
@@ -155,3 +155,14 @@ def test_the_error_for_a_member_with_an_address_names_what_works(
     worker.run("SELECT 1")
     with closing(connect(f"dqlite://{addresses[0]}/shop")) as db:
         assert db.execute("SELECT n FROM t").fetchall() == [(1,)]
+
+
+def test_a_read_only_mount_is_refused(start, data):
+    start().run("CREATE TABLE t AS SELECT 1 AS n")
+    worker = start()
+    assert worker.run("SELECT n FROM t") == "[(1,)]"
+    mount = 'mount --bind -o ro "$0" "$0" && exec "$@"'
+    reader = start(launcher=("unshare", "--mount", "--net", "sh", "-c", mount, str(data)))
+    reader.stdin.close()
+    assert "read-only" in reader.stderr.read().lower()
+    assert reader.wait() == 1
