@@ -300,7 +300,8 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, with a warning if closing the connection loses DDL."""
-        roll_back(driver_connection(dbapi_connection), super().do_rollback)
+        rollback = partial(super().do_rollback, dbapi_connection)
+        roll_back(driver_connection(dbapi_connection), rollback)
 
     def _call_driver(self, function: str, driver: Any, **options: Any) -> None:
         """Call a function of `dqlite_dbapi`, or its asyncio version, with a connection."""

@@ -63,13 +63,13 @@ def note_ddl(connection: engine.Connection, sql: str) -> None:
             _last_ddl[driver] = " ".join(ddl[1].split()), driver.executor.transaction.serial
 
 
-def roll_back(driver: Any, do_rollback: Callable[[Any], None]) -> None:
+def roll_back(driver: Any, rollback: Callable[[], None]) -> None:
     """Roll back. Warn if that undoes DDL, unless the program has called `rollback()`."""
     sql, serial = _last_ddl.pop(driver, ("", 0))
     warns = sql and serial == driver.executor.transaction.serial and not internals.is_in_rollback()
     # The text of a statement does not tell whether its table is temporary.
     version = _schema_version(driver) if warns and driver.executor.has_own_schema else None
-    do_rollback(driver)
+    rollback()
     if warns and (version is None or version != _schema_version(driver)):
         get_logger(_LOGGER).warning(
             "a connection was closed without a commit, so its DDL is rolled back (%s); call"
