@@ -109,6 +109,11 @@ def may_change_data(statement: Statement) -> bool:
     return statement.pragma is None or statement.pragma.name in _DURABLE_PRAGMAS
 
 
+def begins_in_sqlite3(write: Statement) -> bool:
+    """Whether `sqlite3` begins a transaction for this write. It looks only at the first word."""
+    return write.encoded[:4].upper() != b"WITH"
+
+
 def begins_with_lock(statement: Statement) -> bool:
     """True for BEGIN IMMEDIATE and BEGIN EXCLUSIVE, which wait for other writers."""
     return statement.kind is Kind.BEGIN and _LOCKS.search(statement.encoded) is not None
@@ -233,7 +238,7 @@ class Transaction:
             self.may_have_written = self.has_work = True
         self.was_early = self.is_early
         if self.is_early and statement.kind is Kind.WRITE and not self.savepoints:
-            self.is_early = statement.encoded[:4].upper() == b"WITH"  # `sqlite3` reads one word
+            self.is_early = not begins_in_sqlite3(statement)
 
     def not_compiled(self, statement: Statement) -> None:
         """Record that `statement` has a mistake. `sqlite3` begins no transaction for such a one."""

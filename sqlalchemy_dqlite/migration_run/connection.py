@@ -120,7 +120,7 @@ def _reset(raw: Any, supervisor: MigrationSupervisor, _: object, *, is_async: bo
     if raw.executor.supervisor is supervisor:
         supervisor.is_leaving = True
         steps.append(supervisor.after_end())
-    if raw.options.foreign_keys and supervisor.enforces_keys is False:  # env.py switched them off
+    if raw.options.foreign_keys and supervisor.keys.are_enforced is False:  # by env.py
         steps.append(set_pragma(raw.executor, "PRAGMA foreign_keys = 1"))
     with suppress(Error):
         for each in steps:

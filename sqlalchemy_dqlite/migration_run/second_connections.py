@@ -70,7 +70,7 @@ class SecondConnections:
 
     def _admit_read(self, sql: str, *, locks: bool) -> bool:
         supervisor, unseen = self._supervisor, self._supervisor.uncommitted
-        self._run(supervisor.read_schema())
+        self._run(supervisor.keys.read_schema())
         if supervisor.is_like_sqlite and (locks or self._misses(sql, unseen.rows)):
             if supervisor.is_atomic_on_sqlite or supervisor.obstacle_to_commit:
                 for name in sorted(self._tables_in(sql) & unseen.revisions_rows):
@@ -90,7 +90,7 @@ class SecondConnections:
         return True
 
     def _tables_in(self, sql: str) -> set[str]:
-        schema = self._supervisor.schema
+        schema = self._supervisor.keys.schema
         return tables_in(sql, schema.views if schema else {})
 
     def _misses(self, sql: str, rows: set[str]) -> bool:

@@ -18,26 +18,32 @@ import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from alembic.util import CommandError
 
 from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.supervision import PROCEED, Steps, set_pragma
-from dqlite_dbapi.core.transaction import TransactionState, is_already_open, may_change_data
-from dqlite_dbapi.errors import ConnectionLost, Error, IntegrityError, LockLost
+from dqlite_dbapi.core.supervision import PROCEED, Steps
+from dqlite_dbapi.core.transaction import (
+    TransactionState,
+    begins_in_sqlite3,
+    is_already_open,
+    may_change_data,
+)
+from dqlite_dbapi.errors import ConnectionLost, Error, LockLost
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
 from ..schema_changes.effects import direct_effects
 from ..schema_changes.log import log
-from ..schema_changes.refusals import SWITCH, follows_sqlite, is_strict, refuse
+from ..schema_changes.refusals import SWITCH, follows_sqlite, is_strict
 from ..schema_changes.tracker import BatchTracker
+from .foreign_keys import ForeignKeyGuard
 from .key_check import KeyCheck
 from .lock import NAME, MigrationLock
-from .parent_check import ParentCheck
 from .progress import Progress, Uncommitted
-from .schema import Schema, may_change_rows
+from .schema import may_change_rows
 
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
@@ -51,6 +57,15 @@ class _Unwritten(NamedTuple):
 
     opening: Statement
     savepoints: tuple[str, ...]
+
+
+@dataclass
+class _OpenTransaction:
+    serial: int | None = None  # its number, once it is supervised
+    is_savepoint: bool = False  # whether the RELEASE of its outermost savepoint commits it
+    is_explicit: bool = False  # whether a revision has begun it by a statement
+    must_be_kept: bool = False  # whether its rollback fails the run
+    vacuum: str | None = None  # the VACUUM that follows its commit
 
 
 class MigrationSupervisor:
@@ -69,8 +84,7 @@ class MigrationSupervisor:
         self.check_dependents: Callable[[], None] | None = None
         self.is_leaving = False  #: whether the supervision ends with the open transaction
         self.is_rollback_wanted = False  #: whether the program has called `rollback()` itself
-        #: Whether the connection enforces foreign keys, apart from migrations; None until asked.
-        self.enforces_keys: bool | None = None
+        self.keys = ForeignKeyGuard(executor, tracker.dialect, self.progress)
         self.is_like_sqlite = follows_sqlite(tracker.dialect)
         #: Whether the run is in a savepoint, or in a transaction begun after `configure()`.
         self.may_be_dry_run = False
@@ -79,9 +93,6 @@ class MigrationSupervisor:
         self._executor = executor
         self._transaction = executor.transaction
         self._lock: MigrationLock | None = None
-        self._check = KeyCheck()
-        self.schema: Schema | None = None  #: None until `read_schema`, and after DDL
-        self._are_keys_on = self._wants_keys = False  # now; between transactions
         self._aside: _Unwritten | None = None  # the caller's transaction, until it is committed
         self._callers_serial: int | None = None  # of a transaction that wrote before the run
         self._failure: tuple[str, str] | None = None  # why the run cannot go on; the remedy
@@ -89,19 +100,14 @@ class MigrationSupervisor:
         self._next_log = 0.0  # monotonic
         # About the open transaction:
         self.uncommitted = Uncommitted()
-        self._parents = ParentCheck(executor)
+        self._open = _OpenTransaction()
         self._has_ddl_in_savepoint = False  # in `_REVISION`
-        self._serial: int | None = None  # its number, once it is supervised
-        self._is_savepoint = False  # whether the RELEASE of its outermost savepoint commits it
-        self._is_savepoint_on_sqlite = False  # the same, on a SQLite file
-        self._is_explicit = False  # whether a revision has begun it by a statement
-        self._must_be_kept = False  # whether its rollback fails the run
-        self._vacuum: str | None = None  # the VACUUM that follows its commit
+        self._is_savepoint_on_sqlite = False  # as `_open.is_savepoint`, on a SQLite file
 
     @property
     def has_transaction(self) -> bool:
         """Whether a transaction is supervised, or waits to be begun."""
-        return self._serial is not None or self._aside is not None
+        return self._open.serial is not None or self._aside is not None
 
     # -- a run
 
@@ -126,11 +132,13 @@ class MigrationSupervisor:
         yield from self._catch_up()
         self._require_whole()
         yield from self._enter()
-        self._must_be_kept |= self.is_like_sqlite and self.may_be_dry_run and not self.has_committed
+        self._open.must_be_kept |= (
+            self.is_like_sqlite and self.may_be_dry_run and not self.has_committed
+        )
         if self.progress.current is None:
-            self._wants_keys = bool(self.enforces_keys)  # as if the revision ran alone
+            self.keys.are_wanted = bool(self.keys.are_enforced)  # as if the revision ran alone
             self.tracker.begin_revision()
-            yield from self._parents.begin_revision(self.read_schema)
+            yield from self.keys.parents.begin_revision(self.keys.read_schema)
 
     def end_revision(self) -> Steps[None]:
         """Record that a revision has ended."""
@@ -141,7 +149,7 @@ class MigrationSupervisor:
         unseen.commit_on_sqlite()
         self.tracker.is_shared = False
         self.progress.end()
-        self._must_be_kept |= bool(self.progress.pending)
+        self._open.must_be_kept |= bool(self.progress.pending)
 
     def needs_autocommit(self, statement: Statement) -> Steps[bool]:
         """Return whether a statement would fail or have another result in the open transaction."""
@@ -149,9 +157,9 @@ class MigrationSupervisor:
         if self._is_in_programs_savepoint:  # which are a transaction in autocommit mode too
             return False
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
-            return self._are_keys_on and not pragma.is_on
-        if kind is Kind.WRITE and self._wants_keys and not self._are_keys_on:
-            return (yield from self.read_schema()).may_cascade(statement.text)
+            return self.keys.are_on and not pragma.is_on
+        if kind is Kind.WRITE and self.keys.are_wanted and not self.keys.are_on:
+            return (yield from self.keys.read_schema()).may_cascade(statement.text)
         # A plain VACUUM follows the commit.
         return kind is Kind.BEGIN or (kind is Kind.VACUUM and "INTO" in statement.text.upper())
 
@@ -160,8 +168,7 @@ class MigrationSupervisor:
         yield from self._catch_up()
         self._require_whole()
         self._transaction.require_usable()
-        yield from self._check_parents()
-        yield from self._check_keys()
+        yield from self.keys.before_commit()
         if self._lock is not None and self._lock.has_lease:
             yield from self._enter()
             yield from self._lock.remove_lease()
@@ -174,7 +181,7 @@ class MigrationSupervisor:
         transaction, lock, aside = self._transaction, self._lock, self._aside
         if transaction.serial != self._callers_serial:
             yield "ROLLBACK"
-            self.progress.pending, self._check = [], KeyCheck()  # the error tells of them
+            self.progress.pending, self.keys.orphans = [], KeyCheck()  # the error tells of them
             yield from self._catch_up()
             if self._executor.session.is_connected:
                 if lock is not None and lock.has_lease:
@@ -182,7 +189,7 @@ class MigrationSupervisor:
                 if self.has_committed:
                     with suppress(Error):
                         yield from self.tracker.resume()
-                self._wants_keys = bool(self.enforces_keys)
+                self.keys.are_wanted = bool(self.keys.are_enforced)
                 yield from self._catch_up()
                 self._aside = aside
                 with suppress(Error):
@@ -194,7 +201,7 @@ class MigrationSupervisor:
         lock, self._lock, self._aside = self._lock, None, None
         self.is_running, self.is_leaving = False, True
         self.progress.current = None
-        self._wants_keys = bool(self.enforces_keys)
+        self.keys.are_wanted = bool(self.keys.are_enforced)
         if lock is not None:
             yield from lock.release()
         yield from self.after_end()
@@ -227,8 +234,7 @@ class MigrationSupervisor:
         if statement.kind is Kind.SAVEPOINT and not is_nested:
             self._is_savepoint_on_sqlite = not is_open
         is_write = statement.kind is Kind.WRITE and not self.tracker.is_own
-        # `sqlite3` looks only at the first word.
-        if is_open or (is_write and (is_nested or statement.encoded[:4].upper() != b"WITH")):
+        if is_open or (is_write and (is_nested or begins_in_sqlite3(statement))):
             self.note_write()
 
     @property
@@ -273,8 +279,8 @@ class MigrationSupervisor:
             self.is_like_sqlite
             and self.progress.current is not None
             and self._transaction.is_open
-            and self._serial != self._callers_serial
-            and not self._is_explicit
+            and self._open.serial != self._callers_serial
+            and not self._open.is_explicit
             # The schema would not match its version.
             and not (undoes_ddl and is_strict(self.tracker.dialect))
             # SQLAlchemy would end the caller's transaction, and the run would commit the next one.
@@ -334,9 +340,9 @@ class MigrationSupervisor:
 
     def after_end(self) -> Steps[None]:
         """Catch up with the end of a transaction, and end the supervision if it is over."""
-        if self.enforces_keys is not None:
+        if self.keys.are_enforced is not None:
             yield from self._catch_up()
-        if self.is_leaving and not self.is_running and self._serial is None:
+        if self.is_leaving and not self.is_running and self._open.serial is None:
             self._executor.supervisor = None
 
     # -- statements
@@ -361,7 +367,7 @@ class MigrationSupervisor:
         elif kind is Kind.BEGIN and (self.is_running or self.defers_begin):
             yield from self._begin()
         elif kind is Kind.VACUUM and transaction.is_open and "INTO" not in statement.text.upper():
-            self._vacuum = statement.text  # SQLite refuses it in a transaction
+            self._open.vacuum = statement.text  # SQLite refuses it in a transaction
         elif (kind in _CHANGES and may_change_data(statement)) or kind is Kind.SAVEPOINT:
             yield from self._change(statement, begins=begins)
         else:
@@ -387,7 +393,7 @@ class MigrationSupervisor:
             self._aside, self._begins_itself = _Unwritten(_BEGIN, ()), True
         elif not self._transaction.is_open:
             yield from self._enter()
-            self._is_explicit = True
+            self._open.is_explicit = True
         else:
             yield from self._begin_as_sqlite()
         # Even before its first write: after a commit, the rest would run without this BEGIN.
@@ -397,14 +403,14 @@ class MigrationSupervisor:
         """Run a write or a SAVEPOINT."""
         is_first_write = self.limits_rollback and self.obstacle_to_commit is None
         is_first_write &= not self._transaction.savepoints
-        if is_first_write and self._must_be_kept and _OR_ROLLBACK.match(statement.text):
+        if is_first_write and self._open.must_be_kept and _OR_ROLLBACK.match(statement.text):
             yield from self.commit_early("uses OR ROLLBACK")  # which no savepoint stops
         is_bare = not (begins or self._transaction.is_open)
         is_bare &= self._aside is None or self.has_work
         is_alone = is_bare and statement.kind is not Kind.SAVEPOINT
-        yield from self._enter(keys=is_alone and self._wants_keys)
+        yield from self._enter(keys=is_alone and self.keys.are_wanted)
         if is_bare:
-            self._is_explicit, self._is_savepoint = True, not is_alone
+            self._open.is_explicit, self._open.is_savepoint = True, not is_alone
         try:
             if self.progress.current is not None:
                 yield from self.tracker.suspend()
@@ -421,8 +427,8 @@ class MigrationSupervisor:
         if statement.kind in _CHANGES:
             self.progress.wrote()
             # A revision may take back its own rows. SQLite's driver would have committed its DDL.
-            is_ddl = statement.kind is Kind.SCHEMA and not self._is_explicit
-            self._must_be_kept |= is_ddl or self.progress.current is None
+            is_ddl = statement.kind is Kind.SCHEMA and not self._open.is_explicit
+            self._open.must_be_kept |= is_ddl or self.progress.current is None
         if is_alone:
             yield from self._commit(checks=False)
 
@@ -430,42 +436,32 @@ class MigrationSupervisor:
         """Note what a statement is about to change, for the checks and for other connections."""
         is_write, unseen = statement.kind is Kind.WRITE, self.uncommitted
         if may_change_rows(statement):
-            schema = yield from self.read_schema()
+            schema = yield from self.keys.read_schema()
             effects = schema.effects_of(statement.text)
             is_revisions = self.is_like_sqlite and unseen.has_revisions_writes
             changed = unseen.revisions_rows if is_revisions else unseen.rows
             changed |= effects.tables
-            if self._are_keys_on:  # so their actions run
+            if self.keys.are_on:  # so their actions run
                 changed |= schema.orphaned_by(effects)
             else:
-                yield from self._check.before(schema, effects, is_strict=bool(self.enforces_keys))
-            if is_write and not self._are_keys_on:
-                yield from self._parents.before_write(schema, effects, wants_keys=self._wants_keys)
-        if self._wants_keys and not (self._are_keys_on or self.tracker.is_own):
-            yield from self._parents.before_copy_or_drop(self.read_schema, statement)
+                yield from self.keys.before_change(schema, effects, is_write=is_write)
+        if self.keys.are_wanted and not (self.keys.are_on or self.tracker.is_own):
+            yield from self.keys.parents.before_copy_or_drop(self.keys.read_schema, statement)
         if statement.kind in _CHANGES and not is_write:
             unseen.has_ddl = self._has_ddl_in_savepoint = True
             unseen.definitions.update(direct_effects(statement.text).tables)
             if statement.verb == "ALTER":
-                self._parents.note_rename(statement.text)
+                self.keys.parents.note_rename(statement.text)
             yield from self._forget_schema()
 
-    def read_schema(self) -> Steps[Schema]:
-        """Return the schema as the open transaction sees it."""
-        if self.schema is None:
-            schema = Schema()
-            yield from schema.read(has_temp=self._executor.has_own_schema)
-            self.schema = schema
-        return self.schema
-
     def _forget_schema(self, *, after_rollback: bool = False) -> Steps[None]:
-        self.schema = None
+        self.keys.schema = None
         self.tracker.has_suspended &= not after_rollback
-        yield from self._parents.suspend(after_rollback=after_rollback)
+        yield from self.keys.parents.suspend(after_rollback=after_rollback)
 
     def _ends_transaction(self, statement: Statement) -> bool:
         transaction = self._transaction
-        if statement.kind is Kind.RELEASE and self._is_savepoint:
+        if statement.kind is Kind.RELEASE and self._open.is_savepoint:
             names = transaction.savepoints
             return names[:1] == [statement.target] and statement.target not in names[1:]
         return statement.kind is Kind.COMMIT and transaction.is_open
@@ -476,21 +472,21 @@ class MigrationSupervisor:
         """See to a supervised transaction, if possible with foreign keys set to `keys`."""
         transaction, lock = self._transaction, self._lock
         is_first = self.is_running and not self.has_work
-        if self._serial is not None and not is_first:
+        if self._open.serial is not None and not is_first:
             return
-        is_fit = not self.is_running and self._are_keys_on == keys
+        is_fit = not self.is_running and self.keys.are_on == keys
         if transaction.is_open and (transaction.may_have_written or is_fit):
             if transaction.is_concurrent:
                 yield from self._keep_write_lock()
             if lock is not None:
                 yield from lock.join()
             opening = transaction.opening
-            self._is_savepoint |= opening is not None and opening.kind is Kind.SAVEPOINT
-            self._must_be_kept = True
+            self._open.is_savepoint |= opening is not None and opening.kind is Kind.SAVEPOINT
+            self._open.must_be_kept = True
         else:
             was_open = transaction.is_open
             yield from self._put_aside()
-            yield from self._set_keys(on=keys)
+            yield from self.keys.switch(on=keys)
             try:
                 if lock is None:
                     yield "BEGIN IMMEDIATE"
@@ -500,9 +496,9 @@ class MigrationSupervisor:
                 if not self.is_running and not transaction.is_open:
                     self._aside = None
             if self._aside is not None and (is_first or was_open):
-                self._is_savepoint = self._aside.opening.kind is Kind.SAVEPOINT
+                self._open.is_savepoint = self._aside.opening.kind is Kind.SAVEPOINT
                 yield from _create_savepoints(self._aside.savepoints)
-        self._serial, self.has_work = transaction.serial, True
+        self._open.serial, self.has_work = transaction.serial, True
 
     def _keep_write_lock(self) -> Steps[None]:
         """Let no other writer into the caller's concurrent transaction any more."""
@@ -519,7 +515,7 @@ class MigrationSupervisor:
         if transaction.is_open and transaction.opening is not None:
             self._aside = _Unwritten(transaction.opening, tuple(transaction.savepoints))
             yield "ROLLBACK"
-            self._serial, self._must_be_kept = None, False
+            self._open.serial, self._open.must_be_kept = None, False
 
     def _put_back(self) -> Steps[None]:
         """Begin the caller's transaction again, as it was."""
@@ -532,15 +528,13 @@ class MigrationSupervisor:
         """Commit the open transaction, or roll it back and raise the reason."""
         # A revision that has switched keys off may break them for a while, and a warning can wait.
         can_wait = self.progress.current is not None and not (
-            self.enforces_keys and self._wants_keys
+            self.keys.are_enforced and self.keys.are_wanted
         )
         try:
-            yield from self._check_parents()
-            if checks and not can_wait:
-                yield from self._check_keys()
+            yield from self.keys.before_commit(checks_orphans=checks and not can_wait)
             if self.tracker.kept and not self.tracker.is_shared:
                 yield from self.tracker.resume()
-            if self._lock is not None and self._serial is not None:
+            if self._lock is not None and self._open.serial is not None:
                 yield from self._lock.renew()
             yield "COMMIT"
         except Error as error:
@@ -549,7 +543,7 @@ class MigrationSupervisor:
             yield "ROLLBACK"
             yield from self.after_end()
             raise
-        vacuum, self._must_be_kept, self.has_committed = self._vacuum, False, True
+        vacuum, self._open.must_be_kept, self.has_committed = self._open.vacuum, False, True
         self.progress.committed()
         yield from self._catch_up()
         if vacuum is not None:
@@ -561,22 +555,19 @@ class MigrationSupervisor:
     def _catch_up(self) -> Steps[None]:
         """Record that the supervised transaction has ended, by a rollback unless it was told."""
         transaction = self._transaction
-        if self.enforces_keys is None:
-            is_on = (yield "PRAGMA foreign_keys") == [(1,)]
-            self.enforces_keys = self._are_keys_on = self._wants_keys = is_on
-        if self._serial is not None and self._serial != transaction.serial:
+        yield from self.keys.read_setting()
+        if self._open.serial is not None and self._open.serial != transaction.serial:
             self._tell_of_rollback()
-            self._serial = self._vacuum = self._aside = None
-            self._is_savepoint = self._is_explicit = self._must_be_kept = False
-            self.schema, self._parents = None, ParentCheck(self._executor)
+            self._open, self._aside = _OpenTransaction(), None
+            self.keys.after_transaction()
             self.uncommitted, self.tracker.has_suspended = Uncommitted(), False
         if transaction.state is TransactionState.IDLE:
-            yield from self._set_keys(on=self._wants_keys)
+            yield from self.keys.switch(on=self.keys.are_wanted)
 
     def _tell_of_rollback(self) -> None:
         progress = self.progress
         undone = ", ".join(f"'{each}'" for each in progress.pending)
-        if self.is_running and self._must_be_kept:
+        if self.is_running and self._open.must_be_kept:
             culprit = f"in '{progress.current}'" if progress.current else "between two revisions"
             self._failure = (
                 f"a rollback {culprit} has undone {undone or 'a part of this run'}",
@@ -595,48 +586,13 @@ class MigrationSupervisor:
     def _explain(self, cause: str, remedy: str) -> str:
         return f"{cause}; {self.progress.summary()}. {remedy}"
 
-    # -- foreign keys
-
     def _want_keys(self, *, on: bool) -> Steps[None]:
         """Carry out the program's `PRAGMA foreign_keys`, once no transaction is open."""
-        self._wants_keys = on
-        yield from self._parents.suspend()
+        self.keys.are_wanted = on
+        yield from self.keys.parents.suspend()
         if not self.is_running:
-            self.enforces_keys = self._wants_keys
+            self.keys.are_enforced = self.keys.are_wanted
         yield from self._catch_up()
-
-    def _set_keys(self, *, on: bool) -> Steps[None]:
-        if on != self._are_keys_on:
-            self._are_keys_on = on
-            yield from set_pragma(self._executor, f"PRAGMA foreign_keys = {on:d}")
-
-    def _check_parents(self) -> Steps[None]:
-        if not self._parents.is_due:
-            return
-        if rows := (yield from self._parents.run((yield from self.read_schema()))):
-            self._refuse(
-                f"{rows}: a key is used again, and ON DELETE and ON UPDATE do not run in a"
-                " migration. Have the revision delete or update these rows, or change the parent"
-                " in op.get_context().autocommit_block(), where cascades run",
-                "if the new parent is intended, run PRAGMA foreign_keys=OFF in the revision first",
-            )
-
-    def _check_keys(self) -> Steps[None]:
-        if not self._check.is_due:
-            return
-        schema = yield from self.read_schema()
-        broken = yield from self._check.run(schema, is_strict=bool(self.enforces_keys))
-        if broken is not None:
-            self._refuse(
-                broken,
-                "have the revision repair or delete these rows (ON DELETE CASCADE does not run in"
-                " it), or connect with foreign keys off",
-            )
-
-    def _refuse(self, problem: str, remedy: str) -> None:
-        if is_strict(self.tracker.dialect):
-            raise IntegrityError(problem, hint=f"{self.progress.summary()}; {remedy}. {SWITCH}")
-        refuse(self.tracker.dialect, problem, remedy)  # which only warns now
 
 
 def _create_savepoints(names: tuple[str, ...]) -> Steps[None]:

@@ -1,0 +1,85 @@
+"""Switches foreign keys off for a migration's transactions, and checks them before each commit."""
+
+from __future__ import annotations
+
+from sqlalchemy.engine import Dialect
+
+from dqlite_dbapi.core.executor import Executor
+from dqlite_dbapi.core.supervision import Steps, set_pragma
+from dqlite_dbapi.errors import IntegrityError
+
+from ..schema_changes.effects import Effects
+from ..schema_changes.refusals import SWITCH, is_strict, refuse
+from .key_check import KeyCheck
+from .parent_check import ParentCheck
+from .progress import Progress
+from .schema import Schema
+
+
+class ForeignKeyGuard:
+    """A connection's `PRAGMA foreign_keys`, and the checks that replace it while it is off."""
+
+    def __init__(self, executor: Executor, dialect: Dialect, progress: Progress) -> None:
+        self._executor, self._dialect, self._progress = executor, dialect, progress
+        self.are_enforced: bool | None = None  #: outside of migrations; None until `read_setting`
+        self.are_wanted = False  #: between the migration's transactions
+        self.are_on = False  #: now
+        self.orphans = KeyCheck()
+        self.parents = ParentCheck(executor)  #: for the open transaction
+        self.schema: Schema | None = None  #: None until `read_schema`, and after DDL
+
+    def read_setting(self) -> Steps[None]:
+        """Ask whether the connection enforces foreign keys, unless that is known."""
+        if self.are_enforced is None:
+            is_on = (yield "PRAGMA foreign_keys") == [(1,)]
+            self.are_enforced = self.are_on = self.are_wanted = is_on
+
+    def switch(self, *, on: bool) -> Steps[None]:
+        """Set `PRAGMA foreign_keys`. No transaction may be open."""
+        if on != self.are_on:
+            self.are_on = on
+            yield from set_pragma(self._executor, f"PRAGMA foreign_keys = {on:d}")
+
+    def read_schema(self) -> Steps[Schema]:
+        """Return the schema as the open transaction sees it."""
+        if self.schema is None:
+            schema = Schema()
+            yield from schema.read(has_temp=self._executor.has_own_schema)
+            self.schema = schema
+        return self.schema
+
+    def before_change(self, schema: Schema, effects: Effects, *, is_write: bool) -> Steps[None]:
+        """Record what a statement is about to change while keys are off."""
+        yield from self.orphans.before(schema, effects, is_strict=bool(self.are_enforced))
+        if is_write:
+            yield from self.parents.before_write(schema, effects, wants_keys=self.are_wanted)
+
+    def before_commit(self, *, checks_orphans: bool = True) -> Steps[None]:
+        """Raise `IntegrityError`, or warn, if rows have another parent than before, or none."""
+        if self.parents.is_due:
+            schema = yield from self.read_schema()
+            if rows := (yield from self.parents.run(schema)):
+                self._refuse(
+                    f"{rows}: a key is used again, and ON DELETE and ON UPDATE do not run in a"
+                    " migration. Have the revision delete or update these rows, or change the"
+                    " parent in op.get_context().autocommit_block(), where cascades run",
+                    "if the new parent is intended, run PRAGMA foreign_keys=OFF in the revision"
+                    " first",
+                )
+        if checks_orphans and self.orphans.is_due:
+            schema = yield from self.read_schema()
+            if broken := (yield from self.orphans.run(schema, is_strict=bool(self.are_enforced))):
+                self._refuse(
+                    broken,
+                    "have the revision repair or delete these rows (ON DELETE CASCADE does not run"
+                    " in it), or connect with foreign keys off",
+                )
+
+    def after_transaction(self) -> None:
+        """Discard what holds for one transaction only."""
+        self.schema, self.parents = None, ParentCheck(self._executor)
+
+    def _refuse(self, problem: str, hint: str) -> None:
+        if is_strict(self._dialect):
+            raise IntegrityError(problem, hint=f"{self._progress.summary()}; {hint}. {SWITCH}")
+        refuse(self._dialect, problem, hint)  # which only warns now
