@@ -98,7 +98,14 @@ start_engine() {
 stop_engine() {
     kill "$daemon" 2>/dev/null || :
     wait "$daemon" || :
-    find /sys/fs/cgroup -depth -type d -path "*/$group*" -delete
+    # After an interrupt, the steps of a build outlive the engine, and keep their groups busy.
+    for _ in {1..100}; do
+        find /sys/fs/cgroup -depth -type d -path "*/$group*" -delete 2>/dev/null && return 0
+        find /sys/fs/cgroup -path "*/$group/*" -name cgroup.procs -exec grep -hvx 0 {} + |
+            sort -u | xargs -r kill -KILL 2>/dev/null || :
+        sleep 0.1
+    done
+    fail "cannot delete the control group $group"
 }
 
 [ $# -ge 2 ] || fail 'usage: bash .ci/docker.sh FOLDER COMMAND...'

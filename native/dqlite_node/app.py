@@ -16,6 +16,7 @@ from dqlite_dbapi.own_member import leave_unused
 from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
 from dqlite_node.control.call_lock import CallLock
+from dqlite_node.control.workers import stop_unused
 from dqlite_node.credentials import SECRET_OPTIONS, unless_user
 from dqlite_node.data.directory import read_cluster
 from dqlite_node.earlier import EarlierApp
@@ -89,7 +90,7 @@ class App(EarlierApp):
         self._node = self._node_class(address or "", data_dir, cluster=cluster, **with_roles(given))
         self._cluster = self._node._settings.cluster
         self._is_private = not address
-        self._has_started = self._is_closed = False
+        self._has_tried = self._has_started = self._is_closed = False
         self._lock = CallLock()
 
     @_signature_of(_initialize)
@@ -155,6 +156,7 @@ class App(EarlierApp):
         with self._lock:
             if self._has_started or self._is_closed:
                 raise NodeStartError("an App can be started only once", address=self.address)
+            self._has_tried = True
             self._node.start()
             self._has_started = True
 
@@ -187,6 +189,8 @@ class App(EarlierApp):
             _in_use_by_url.discard(self)
             leave_unused(self.data_dir)  # what a URL with `dir` has kept for later connections
             self._node.close(handover=seconds > 0, handover_timeout=seconds)
+            if not self._has_tried:
+                stop_unused(self.data_dir, seconds)
 
     @_signature_of(_close)
     def close(self, handover_timeout: float = _HANDOVER_TIMEOUT) -> None:
@@ -196,6 +200,7 @@ class App(EarlierApp):
         started again; `close` may be called again. `handover_timeout`: in seconds, by default the
         option if it was given; 0 or less stops at once. NodeStopError as for `Node.close`.
 
+        Without a `start`, it stops a member that other processes have left running.
         A signal handler may call it. If it interrupts `start`, this happens when `start` ends.
         """
 

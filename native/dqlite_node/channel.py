@@ -10,7 +10,9 @@ Messages are lines of JSON. Releases talk to each other here, so add keys, and c
     member: "accepted", to later users with the descriptor of its log; "refused"; or "ending"
     member: "state", at each change; it has `facts` once the member runs
     user:   {"stop": what to give away first, "seconds", perhaps "reason"}, or the end of file
-    member: "left" if its container has other users; else "stopped" or "failed", and it ends
+    member: "left" if it goes on running; else "stopped" or "failed", and it ends
+
+A process that sends "stop" as its first message is accepted only to leave: see `control.workers`.
 """
 
 from __future__ import annotations
@@ -32,8 +34,8 @@ PREDECESSOR = 5.0  #: seconds that a start waits for the users of the last membe
 SERVING, JOINING, NO_SPACE, REPLACED = "serving", "joining", "no space", "replaced"
 #: What a member gives to others before it stops: leadership and role, leadership only, nothing.
 ALL, LEADERSHIP, NOTHING = "all", "leadership", "nothing"
-#: Reasons to leave without `close`: the process exits, or Python has freed its `App`.
-EXIT, FREED = "exit", "freed"
+#: Reasons to leave without `close`: a program or a worker exits, or Python has freed an `App`.
+EXIT, WORKER_EXIT, FREED = "exit", "worker exit", "freed"
 #: Exit status of a member that ends itself because it cannot use its disk. The last line of its
 #: standard error says why.
 DISK_FAILED = os.EX_IOERR
@@ -80,6 +82,14 @@ def is_replaced(folder: str | os.PathLike[str], state: Message) -> bool:
             return bool(socket_name(lock.fileno()) != name)
     except OSError as error:  # a member reports other faults of its disk
         return isinstance(error, FileNotFoundError | NotADirectoryError)
+
+
+def archive_id(options: Message) -> list[int] | None:
+    """Return which folder this container has at the path of a member's archive, if it has one."""
+    with suppress(OSError):
+        found = os.stat(options["archive"] or "")
+        return [found.st_dev, found.st_ino]
+    return None
 
 
 def connect(directory: str | os.PathLike[str]) -> socket.socket | None:

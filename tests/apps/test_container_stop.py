@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.root, pytest.mark.programs, pytest.mark.hosting, pytes
 
 GUNICORN = "gunicorn --bind 127.0.0.1:PORT --timeout 90 -w 2 flask_app:app"
 UVICORN = "uvicorn --port PORT --timeout-worker-healthcheck 90"
+ASGI_WORKERS = GUNICORN.replace("flask_app", "-k uvicorn.workers.UvicornWorker unclosed")
 CELERY = "celery --app {} worker --concurrency 2"
 
 
@@ -30,6 +31,17 @@ def shop(tmp_path):
         options = {"archive": str(shop.folder / "archive"), "archive_interval": 3600}
         (shop.folder / "options.json").write_text(json.dumps(options))
         yield shop
+
+
+def wait_for_workers(shop, count):
+    pids = []
+
+    def have_all_answered():
+        with suppress(ConnectionError):
+            pids.append(shop.get())
+        return len(pids) >= 10 and len(set(pids)) == count
+
+    wait_until(have_all_answered, PATIENCE, 0.05)
 
 
 def stop_and_check(shop, container):
@@ -52,20 +64,51 @@ def check_end(shop, container):
         GUNICORN,
         pytest.param(f"{GUNICORN} --preload", marks=pytest.mark.release),
         pytest.param(f"{UVICORN} unclosed:app", marks=pytest.mark.release),
-        f"{UVICORN} --workers 2 unclosed:releasing_app",
+        pytest.param("python stop_hook.py PORT", marks=pytest.mark.release),
+        f"{ASGI_WORKERS} --config stop_hook.py",
     ],
-    ids=["gunicorn", "gunicorn --preload", "uvicorn", "uvicorn --workers"],
+    ids=["gunicorn", "gunicorn --preload", "uvicorn", "uvicorn's workers", "UvicornWorker"],
 )
 def test_a_web_server(shop, line):
-    container, pids = shop.start(line, OWN_PROCESSES), []
-
-    def have_all_answered():
-        with suppress(ConnectionError):
-            pids.append(shop.get())
-        return len(pids) >= 10 and len(set(pids)) == (2 if " 2 " in line else 1)
-
-    wait_until(have_all_answered, PATIENCE, 0.05)
+    container = shop.start(line, OWN_PROCESSES)
+    wait_for_workers(shop, 1 if line.startswith(UVICORN) else 2)
     stop_and_check(shop, container)
+
+
+@pytest.mark.release
+def test_a_reload_keeps_the_member_in_spite_of_the_hook(shop):
+    container = shop.start(f"{ASGI_WORKERS} --config stop_hook.py", OWN_PROCESSES)
+    wait_for_workers(shop, 2)
+    members = shop.members()
+    os.kill(main_process(container), signal.SIGHUP)
+    wait_until(lambda: shop.read("log").count("startup complete") == 4, PATIENCE, 0.1)
+    assert shop.members() == members
+    stop_and_check(shop, container)
+
+
+def test_a_process_of_docker_exec_does_not_hide_the_end(shop):
+    container = shop.start(GUNICORN.replace("-w 2", "-w 1"), OWN_PROCESSES)
+    wait_for_workers(shop, 1)
+    enter = ("nsenter", f"--target={main_process(container)}", "--pid", "--mount", "--wd")
+    shop.start("python -c 'import flask_app, signal; print(\"entered\"); signal.pause()'", enter)
+    wait_until(lambda: "entered" in shop.read("log"), PATIENCE, 0.1)
+    stop_and_check(shop, container)
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_script_whose_pool_alone_connects(shop, is_private):
+    if is_private:
+        shop.environment.update(ADDRESS="", CLUSTER="")
+    script = """
+import db, multiprocessing, dqlite_node
+def work(count):
+    engine = db.engine(None)
+    return [db.hit(engine) for _ in range(count)]
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    pool.apply(work, [10])
+dqlite_node.App("data").close()
+"""
+    check_end(shop, shop.start(f"python -c '{script}'", OWN_PROCESSES))
 
 
 @pytest.mark.parametrize("module", ["late_tasks", pytest.param("tasks", marks=pytest.mark.release)])

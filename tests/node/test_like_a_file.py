@@ -65,6 +65,13 @@ def test_a_script_shows_the_last_warning_of_its_member(data_dir, tmp_path, endin
 
 
 @pytest.mark.slow
+def test_a_disabled_logger_shows_no_last_warning(data_dir, tmp_path):
+    ending = "import logging; logging.getLogger('dqlite_node').disabled = True"
+    done = script_in(data_dir, CREATE, ending=ending, archive=str(tmp_path / "no" / "ne"))
+    assert "stops before" not in done.stderr
+
+
+@pytest.mark.slow
 def test_a_killed_script_gets_its_archive_without_a_change_of_files(data_dir, tmp_path, eventually):
     (archive := tmp_path / "archive").mkdir()
     options = {"archive": str(archive), "archive_interval": 3600}

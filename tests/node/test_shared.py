@@ -24,6 +24,7 @@ from dqlite_node.control.member_process import MemberProcess
 from dqlite_node.data.lineage import read_origin
 from dqlite_node.shared import SharedMember
 from tests.support.hosts import is_process
+from tests.support.namespaces import OWN_PROCESSES
 
 pytestmark = pytest.mark.slow
 
@@ -87,8 +88,8 @@ def names(app):
         return [name for (name,) in connection.execute("SELECT name FROM item")]
 
 
-def run(script, *words):
-    command = [sys.executable, "-c", script, *words]
+def run(script, *words, launcher=()):
+    command = [*launcher, sys.executable, "-c", script, *words]
     return subprocess.run(
         command, check=True, timeout=100, stdout=subprocess.PIPE, text=True
     ).stdout
@@ -114,26 +115,42 @@ def test_a_member_outlives_its_starter_and_ends_after_a_killed_user(
     eventually(lambda: not is_process(pid))
 
 
-def test_a_reload_keeps_the_member_and_the_last_worker_stops_it(data, addresses):
+@pytest.mark.parametrize(
+    "launcher", [(), pytest.param(OWN_PROCESSES, marks=pytest.mark.root)], ids=["host", "container"]
+)
+def test_the_only_worker_is_replaced_without_a_restart(start, data, addresses, tmp_path, launcher):
     script = """
-import os, sys, time
+import os, sys
 from dqlite_node import App
-reader, writer = os.pipe()
-for is_new in (False, True):
+for number in range(2):
     if not os.fork():
-        if is_new:
-            os.read(reader, 1)
-            time.sleep(0.5)  # it loads the application, while the old worker exits
         app = App(*sys.argv[1:])
         app.start()
+        db = app.connect("shop", autocommit=True)
+        db.execute("CREATE TABLE IF NOT EXISTS item (name)")
+        db.execute("INSERT INTO item VALUES (?)", [number])
         print(app.node.pid, flush=True)
-        os.write(writer, b".")
         sys.exit()
-os.wait(), os.wait()
+    os.wait()
 """
-    old, new = run(script, data, addresses[0]).split()
+    old, new = run(script, data, addresses[0], launcher=launcher).split()
     assert old == new
+    App(data).close()
     assert channel.connect(data) is None
+    assert names(start(directory=shutil.copytree(data, tmp_path / "copy"))) == [0, 1]
+
+
+def test_a_close_without_a_start_neither_starts_nor_takes_away_a_member(start, data, addresses):
+    App(data).close()
+    assert not data.exists()
+    with Node(addresses[0], data) as node:
+        App(data).close()
+        node.wait_ready()
+    app = start(addresses[0])
+    pid = app.node.pid
+    App(data).close()
+    add(app, "tea")
+    assert app.node.pid == pid
 
 
 @pytest.mark.crashes

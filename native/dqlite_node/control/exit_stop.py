@@ -14,7 +14,7 @@ import os
 import posix
 import sys
 from contextlib import suppress
-from logging import WARNING
+from logging import WARNING, Logger
 from threading import TIMEOUT_MAX
 
 from dqlite_node import channel
@@ -69,8 +69,8 @@ class _Channel:
 class UnreadLog:
     """A member's log from the byte `offset` on. Its warnings are printed at exit, until `close`."""
 
-    def __init__(self, descriptor: int, offset: int) -> None:
-        self.descriptor, self.offset = descriptor, offset
+    def __init__(self, descriptor: int, offset: int, logger: Logger) -> None:
+        self.descriptor, self.offset, self._logger = descriptor, offset, logger
         self.member = self.folder = ""  #: as messages name them
         self.level = WARNING  #: the lowest that is printed
         self._pid, self._pinned = os.getpid(), PINNED
@@ -105,7 +105,7 @@ class UnreadLog:
         size = self._fstat(self.descriptor).st_size
         rest = self._pread(self.descriptor, size, self.offset if self.offset <= size else 0)
         for level, text in map(self.parse, rest.splitlines()):
-            if level >= self.level:
+            if level >= self.level and not self._logger.disabled:
                 self._write(2, f"{self.with_name(text)}\n".encode(errors="replace"))
 
 

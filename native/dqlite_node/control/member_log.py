@@ -22,7 +22,7 @@ class MemberLog:
     def __init__(self, descriptor: int, directory: str, offset: int = 0) -> None:
         """Own `descriptor`, the log of the member in `directory`; begin at the byte `offset`."""
         self.last_lines: deque[str] = deque(maxlen=LAST_LINES)
-        self._unread = UnreadLog(descriptor, offset)
+        self._unread = UnreadLog(descriptor, offset, _log)
         self._directory = directory
 
     def forward(self, name: str, *, is_last: bool = False) -> None:

@@ -21,6 +21,7 @@ from dqlite_node import channel
 from dqlite_node.channel import Facts, Message
 from dqlite_node.control import exit_stop, routes
 from dqlite_node.control.member_log import MemberLog
+from dqlite_node.control.workers import is_worker
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 
 if TYPE_CHECKING:
@@ -134,27 +135,29 @@ class MemberProcess:
         _warn_of_unsafe_forks()
         threading.Thread(target=self._read, name=f"dqlite_node {self.pid}", daemon=True).start()
 
-    def stop(self, giving: str, handover_timeout: float | None, stop_timeout: float) -> None:
+    def stop(
+        self, giving: str, handover_timeout: float | None, stop_timeout: float, reason: str = ""
+    ) -> None:
         """Leave; without other users the member hands over and stops. NodeStopError if killed."""
         if handover_timeout is None:
             handover_timeout = self.options["handover_timeout"]
         handover_timeout = max(0.0, handover_timeout)  # or it would use up `stop_timeout`
         self.is_end_expected = True
         self.send_signal(signal.SIGCONT)  # it may be paused
-        self._send({"stop": giving, "seconds": handover_timeout})
+        self._send({"stop": giving, "seconds": handover_timeout, "reason": reason})
         if sys.is_finalizing():  # a destructor calls, and the thread that reads runs no more
             if not self._hello["is_shared"]:  # else `exit_stop` waits for it
                 self.leave()
             return
         if not self._has_ended.wait(min(stop_timeout + handover_timeout, threading.TIMEOUT_MAX)):
             self.kill()
-            reason = "no answer in time"
+            problem = "no answer in time"
         elif self.has_stopped or self._has_left:
             return
         else:
-            reason = self.answer.get("message") or self.end().message
+            problem = self.answer.get("message") or self.end().message
         raise NodeStopError(
-            f"member {self.name} did not stop and was killed: {reason}", address=self.address
+            f"member {self.name} did not stop and was killed: {problem}", address=self.address
         )
 
     def kill(self) -> None:
@@ -273,6 +276,7 @@ class MemberProcess:
                 self._member_log = MemberLog(self._given_log, self._directory, message["log"])
             if message.get("remark"):
                 _log.log(message["level"], "%s", message["remark"])
+            self._compare_archives(message.get("archive"))
         elif event == "state":
             if self._member_log:
                 self._member_log.forward(self.name)
@@ -281,7 +285,8 @@ class MemberProcess:
                 routes.add(self._socket, self._directory, message)
             self.state = message
             if has_started and self._hello["is_shared"]:
-                exit_stop.stop_at_exit(self._socket, self._stop_order(channel.EXIT))
+                reason = channel.WORKER_EXIT if is_worker() else channel.EXIT
+                exit_stop.stop_at_exit(self._socket, self._stop_order(reason))
             self._on_change(self)
             if has_started:
                 self.is_decided.set()
@@ -289,6 +294,17 @@ class MemberProcess:
             self.answer = message
             self._has_left |= event in ("left", "refused", "ending")
         self.is_greeted.set()
+
+    def _compare_archives(self, members: list[int] | None) -> None:
+        """Any user may have to start the member again, so each needs the same folder."""
+        if members and members != channel.archive_id(self.options):
+            _log.error(
+                "member %s runs in a container that has another folder at %s than this one, so"
+                " the archive lacks commits whenever the member runs in the wrong one: mount the"
+                " archive's volume at that path in each container",
+                self.name,
+                self.options["archive"],
+            )
 
     def _stop_order(self, reason: str) -> Message:
         giving = channel.NOTHING if self.is_private else channel.ALL

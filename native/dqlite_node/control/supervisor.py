@@ -23,6 +23,7 @@ from typing import Any
 from dqlite_dbapi import NodeInfo, __version__
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.layout import member_folder
+from dqlite_node import channel
 from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, Facts, Message, member_name
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.member_process import MemberProcess
@@ -408,9 +409,12 @@ class Supervisor:
 
         `returns`: the member has run before, so it must not begin in an empty directory.
         """
+        known, folder = self.known_cluster, member_folder(self._data_dir)
+        is_same = "lock" in known.state and not channel.is_replaced(folder, known.state)
         hello = {
             "options": self._wanted_options(),
-            "inherited": (inherits and self.known_cluster.options) or None,
+            "inherited": (inherits and known.options) or None,
+            "last_address": known.address if is_same else "",
             "returns": returns,
             "is_shared": self._is_shared,
             "is_url": self._is_url,
@@ -418,7 +422,7 @@ class Supervisor:
             "debug": _log.isEnabledFor(logging.DEBUG),
         }
         has_ended = threading.Event()
-        on_change = partial(_on_change, self.known_cluster, has_ended)
+        on_change = partial(_on_change, known, has_ended)
         process = start_or_attach(hello, self._launcher, timeout, on_change)
         self._no_restart.set()
         self._no_restart = threading.Event()
@@ -432,7 +436,8 @@ class Supervisor:
 
     def _on_worker_exit(self, **_details: Any) -> None:
         """Leave the member: Celery's pool calls `os._exit` next, which skips `exit_stop`."""
-        self.close()
+        with self._transition("close"):
+            self._stop_process(ALL, reason=channel.WORKER_EXIT)
 
     def _restart_after(self, end: threading.Event | None, no_restart: threading.Event) -> None:
         # A weak reference, so that a node that its owner has forgotten is freed and stops.
@@ -443,12 +448,14 @@ class Supervisor:
         assert self._process is not None  # noqa: S101 - TRANSITIONS lets only a running one pass
         return self._process
 
-    def _stop_process(self, giving: str, handover_timeout: float | None = None) -> None:
+    def _stop_process(
+        self, giving: str, handover_timeout: float | None = None, reason: str = ""
+    ) -> None:
         self._no_restart.set()
         self._before_stop()
         if self._process is not None:
             try:
-                self._process.stop(giving, handover_timeout, self._stop_timeout)
+                self._process.stop(giving, handover_timeout, self._stop_timeout, reason)
             finally:
                 self._forget_process()
 

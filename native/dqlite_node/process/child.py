@@ -45,7 +45,7 @@ from dqlite_node.process.directory_checks import check_return, disk_problem, ope
 from dqlite_node.process.member import HostedMember
 from dqlite_node.process.memory import DISK_THREADS, statement_threads
 from dqlite_node.process.placement import settle_address
-from dqlite_node.process.users import Users
+from dqlite_node.process.users import PREPARE, Users
 from dqlite_node.settings import Settings, layout_warnings
 
 T = TypeVar("T")
@@ -146,7 +146,7 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
         for warning in () if hello["returns"] else layout_warnings(settings):
             _log.warning("%s", warning)
         open_directory(settings)
-        settings = settle_address(settings, account.owner)
+        settings = settle_address(settings, account.owner, hello.get("last_address", ""))
         set_pool_threads(statement_threads(settings))
         member = HostedMember(
             settings, users.report, lambda: users.end(NOTHING, wants_restart=True)
@@ -158,12 +158,15 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
             _warn_of_exposure(settings, facts.bind_address, is_open=member.is_open)
         account.give_files()
         users.report(facts=facts, directory_id=directory_id(Path(settings.data_dir)))
-        while (order := take(users.orders, SIGNAL_CHECK)) in (None, RELOAD):
-            if order:
+        while (order := take(users.orders, SIGNAL_CHECK)) in (None, RELOAD, PREPARE):
+            if order == RELOAD:
                 member.reload_tls()
+            elif order == PREPARE:
+                member.prepare_for_kill()
+                users.prepared += 1
             account.give_files()  # in case it is killed
         users.end(order)  # if a signal has given the order
-        member.stop(order, users.handover_timeout)
+        member.stop(order, users.handover_timeout, restarts=users.wants_restart)
     users.finish("stopped", wants_restart=users.wants_restart)
 
 

@@ -22,10 +22,11 @@ PRIVATE_LOG = 4 << 20  #: bytes, by default: a private member has no followers t
 _log = get_logger("dqlite_node")
 
 
-def settle_address(settings: Settings, owner: int) -> Settings:
+def settle_address(settings: Settings, owner: int, last_address: str) -> Settings:
     """Return the settings with an address, and let the directory's only member take it.
 
-    `owner`: the user id that may connect to a private member. Raises NodeError.
+    `owner`: the user id that may connect to a private member. `last_address`: under which the
+    starter has used this very directory, perhaps through another container. Raises NodeError.
     """
     directory = Path(settings.data_dir)
     identity = read_identity(directory)
@@ -40,7 +41,7 @@ def settle_address(settings: Settings, owner: int) -> Settings:
             " --private`",
         )
     if is_private:
-        address = _private_address(directory, owner, identity)
+        address = _private_address(directory, owner, identity, last_address)
         kept_log = settings.kept_log or PRIVATE_LOG
         settings = replace(settings, address=address, bind_address=address, kept_log=kept_log)
     if identity is None or (identity.address == settings.address and not is_moving(directory)):
@@ -62,15 +63,17 @@ def _may_move(directory: Path, identity: Identity) -> bool:
     return is_moving(directory) or is_alone(directory, identity)
 
 
-def _private_address(directory: Path, owner: int, identity: Identity | None) -> str:
+def _private_address(directory: Path, owner: int, identity: Identity | None, last: str) -> str:
     """Return an abstract socket. Its name tells native/member/server/peers.c who may connect.
 
     A copy of the directory gets another name, or clients could reach the wrong one.
     """
     place = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:8]
     prefix = f"{PRIVATE}{owner}-{place}-"
-    if identity and identity.address.startswith(prefix) and not bind_problem(identity.address):
-        return identity.address
+    stored = identity.address if identity else ""
+    is_own = stored.startswith(f"{PRIVATE}{owner}-" if stored == last else prefix)
+    if is_own and not bind_problem(stored):
+        return stored
     return prefix + secrets.token_hex(6)
 
 

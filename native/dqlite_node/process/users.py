@@ -23,9 +23,10 @@ from dqlite_node.data.manifest import freeze
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinning import with_real_path
 from dqlite_node.process.agreement import Options, Standing, compare, is_unwanted
+from dqlite_node.process.container import Rank, is_in_container, rank_of
 from dqlite_node.process.socket_files import SocketFiles
-from dqlite_node.process.workers import has_sibling_workers
 
+PREPARE = "prepare"  #: the order to get ready for the end of the container, without a stop
 LINGER = 4.0  #: seconds that a shared member waits for a new user, after a kill or in a reload
 STOP_DEADLINE = 4.0  #: seconds that a member of one program may take to stop, when that is gone
 SHARED_DEADLINE = 30.0  #: the same for a shared member, after its hand-over
@@ -43,21 +44,20 @@ class User:
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
         self.socket = connection
-        self.pid = Peer.of(connection).pid  #: 0 if it is outside the member's container
+        self.rank = rank_of(Peer.of(connection).pid)
         self.order: Message = {}  #: by which it has asked to leave
         self.ordered_at = 0.0
+        self.preparation = 0  #: the number of the order PREPARE that it waits for
         self.standing: Standing | None = None  #: None until it is accepted
         self.is_url = False  #: its connections follow the member to another address
         self.is_behind = False  #: it lacks the newest state
         self._received = self._unsent = b""
 
     @property
-    def awaits_successor(self) -> bool:
-        """Whether its program, or another worker of its server, can still connect in its place."""
-        if time.monotonic() > self.ordered_at + LINGER:
-            return False
-        reason = self.order.get("reason")
-        return reason == channel.FREED or (reason == channel.EXIT and has_sibling_workers(self.pid))
+    def may_return(self) -> bool:
+        """Whether Python has just freed its `App`, so that its program may make another one."""
+        is_freed = self.order.get("reason") == channel.FREED
+        return is_freed and time.monotonic() < self.ordered_at + LINGER
 
     def receive(self) -> list[Message] | None:
         """Return the messages that have come; None at the end."""
@@ -97,6 +97,8 @@ class Users:
         self.orders: queue.SimpleQueue[str] = queue.SimpleQueue()
         self.handover_timeout: float | None = None  #: seconds, if the last user has set some
         self.wants_restart = False  #: whether the users have to start a new process
+        self.prepared = 0  #: how many orders PREPARE the main thread has carried out
+        self._preparations = 0  # how many were given
         self._options, self._hello = options, hello
         self._parent = os.getppid()
         self._starter = User(starter)
@@ -212,28 +214,54 @@ class Users:
             self._drop(user)
             if user.standing and not self._accepted:
                 self._end_if_private()
+            if user.standing and self._outranks_others(user):
+                self._prepare()  # nobody waits for it, so the container may end first
         for message in messages or ():
             if user not in self._users:
                 return
             if user.standing is None:
                 self._greet(user, message)
-            else:
+            if user.standing and "stop" in message:
                 user.order, user.ordered_at = message, time.monotonic()
                 self._release(user)
 
     def _release(self, user: User) -> None:
-        """Let a user leave. The last one, and the last in this container, waits for the stop."""
+        """Let a user leave. If its container may end next, it waits until that does no harm.
+
+        A worker cannot know whether its server replaces it or ends. So a member with an address
+        prepares for the end, and goes on.
+        """
         others = [each for each in self._accepted if each is not user]
-        if any(each.pid or not user.pid for each in others):
-            user.send("left")
-            self._drop(user)
-        elif (others or self._options["address"]) and user.awaits_successor:
+        has_address = bool(self._options["address"])
+        awaits_worker = has_address and user.order.get("reason") == channel.WORKER_EXIT
+        if not self._outranks_others(user):
+            self._dismiss(user)
+        elif self._is_ending or ((others or has_address) and user.may_return):
             return
+        elif awaits_worker or any(each.rank is not Rank.OUTSIDE for each in others):
+            user.preparation = user.preparation or self._prepare()
+            if user.preparation <= self.prepared:
+                self._dismiss(user)
         elif others:
             self.end(LEADERSHIP, wants_restart=True)
         else:
             self.handover_timeout = user.order["seconds"]
             self.end(user.order["stop"])
+
+    def _outranks_others(self, user: User) -> bool:
+        return all(each.rank < user.rank for each in self._accepted if each is not user)
+
+    def _prepare(self) -> int:
+        """Give the order PREPARE, if the member runs in a container; return its number, or 0."""
+        if not (is_in_container() and self._hello["is_shared"] and "facts" in self._state):
+            return 0
+        self.orders.put(PREPARE)
+        self._preparations += 1
+        return self._preparations
+
+    def _dismiss(self, user: User) -> None:
+        user.send("left")
+        self._drop(user)
 
     def _end_if_private(self) -> None:
         """End with a last user that was killed: its shell may be copying the directory already.
@@ -267,6 +295,11 @@ class Users:
             self._drop(user)
 
     def _admit(self, user: User, hello: Message) -> None:
+        if "stop" in hello:
+            if self._hello["is_shared"]:
+                user.standing = Standing.TOLERATES
+                user.send("accepted", LOG, log=os.fstat(LOG).st_size)
+            return
         others = {each.standing for each in self._accepted if not each.order}
         if self._is_ending:
             user.send("ending")
@@ -290,7 +323,8 @@ class Users:
             start = os.fstat(LOG).st_size if "facts" in self._state else 0
             level = logging.INFO if verdict.standing is Standing.TOLERATES else logging.WARNING
             remark = {"remark": verdict.remark, "level": level}
-            user.send("accepted", LOG, options=self._options, log=start, **remark)
+            archive = channel.archive_id(self._options)
+            user.send("accepted", LOG, options=self._options, log=start, archive=archive, **remark)
 
     def _yields_to(self, hello: Message) -> bool:
         """Scripts with only `dir` must not keep out the application that has the full URL."""

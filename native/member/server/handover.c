@@ -50,6 +50,7 @@ static struct handover {
 
 static queue held_requests = { &held_requests, &held_requests };
 static atomic_llong timeout_ms, stop_deadline, max_wait_ms;
+static atomic_bool drains_for_stop, is_drained; /* a leader without a successor waits for open work, too */
 
 void member_limit_handover(long long ms)
 {
@@ -61,6 +62,12 @@ void member_limit_handover(long long ms)
 void member_hand_over_within(long long ms)
 {
 	stop_deadline = now_ms() + ms;
+}
+
+int member_drain(void)
+{
+	drains_for_stop = true;
+	return is_drained;
 }
 
 /* --- what a request is for ------------------------------------------------------------------------ */
@@ -317,7 +324,10 @@ static void drain(long long now)
 		each_client(mark_overdue, NULL);
 		handover.stage = TRANSFERRING;
 		handover.reads_wait_until = now + MAX_READ_WAIT_MS;
-		release(handover.request);
+		is_drained = drains_for_stop;
+		if (handover.request != NULL) {
+			release(handover.request);
+		}
 		return;
 	}
 	if (work.has_transactions != handover.has_transactions) {
@@ -339,6 +349,9 @@ static bool is_over(const struct raft *r)
 {
 	if (is_member_stopping() || r->state != RAFT_LEADER || r->current_term != handover.term) {
 		return true;
+	}
+	if (drains_for_stop && (handover.stage == DRAINING || is_drained)) {
+		return false;
 	}
 	if (handover.stage == DRAINING) {
 		return handover.request == NULL || is_abandoned(handover.request);
@@ -376,13 +389,13 @@ static long long wait_limit(const struct request_call *call)
 	return (long long)ms / 2 < max_wait_ms ? (long long)ms / 2 : max_wait_ms; /* the election needs the other half */
 }
 
-static bool begin_handover(struct held *request)
+static bool begin_handover(const struct request_call *call, struct held *request)
 {
 	handover = (struct handover){
 		.request = request,
 		.term = member_raft()->current_term,
 		.begun_at = now_ms(),
-		.limit = wait_limit(&request->call),
+		.limit = wait_limit(call),
 		.progress_at = now_ms(),
 		.has_transactions = true,
 	};
@@ -413,13 +426,16 @@ bool waits_for_handover(const struct request_call *call)
 		c->handover.active_at = now_ms();
 		c->handover.is_overdue = c->handover.is_overdue && has_open_work(c);
 	}
+	if (drains_for_stop && handover.stage == INACTIVE && member_raft()->state == RAFT_LEADER) {
+		begin_handover(call, NULL);
+	}
 	enum purpose purpose = purpose_of(call);
 	struct held *h = purpose == ENDS_LEADERSHIP || has_to_wait(c, purpose) ? malloc(sizeof *h) : NULL;
 	if (h == NULL) {
 		return false;
 	}
 	*h = (struct held){ .call = *call, .purpose = purpose, .socket = client_socket(), .session = c == NULL ? 0 : c->session };
-	if (handover.stage == INACTIVE && !begin_handover(h)) {
+	if (handover.stage == INACTIVE && !begin_handover(call, h)) {
 		free(h);
 		return false;
 	}

@@ -1,21 +1,8 @@
-"""FastAPI: `app` never disposes of its engine, and `releasing_app` has the manual's lifespan."""
-
-from contextlib import asynccontextmanager
+"""FastAPI that never disposes of its engine."""
 
 import flask_app
 from fastapi import FastAPI
 from fastapi.responses import PlainTextResponse
 
-from dqlite_node import App
-
-
-@asynccontextmanager
-async def lifespan(_application):
-    yield
-    flask_app.engine.dispose()
-    App("data").close()
-
-
-app, releasing_app = FastAPI(), FastAPI(lifespan=lifespan)
-for each in (app, releasing_app):
-    each.get("/", response_class=PlainTextResponse)(flask_app.home)
+app = FastAPI()
+app.get("/", response_class=PlainTextResponse)(flask_app.home)

@@ -9,14 +9,16 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, closing
 
 import pytest
 
 from dqlite_dbapi import Error, aio, connect
 from dqlite_dbapi.network.sockets import Peer, connect_to_file
-from dqlite_node import channel
+from dqlite_node import App, channel
 from tests.support.namespaces import OWN_NETWORK, OWN_PROCESSES, main_process
+from tests.support.pools import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.hosting, pytest.mark.timeout(180)]
 
@@ -73,6 +75,11 @@ def url(data):
     return f"dqlite:///shop?dir={data}&connect_timeout=60"
 
 
+def after(command):
+    """Return the launcher of a container that runs a shell command first."""
+    return (*OWN_NETWORK, "sh", "-c", f'{command} && exec "$@"', "sh")
+
+
 def sockets(data):
     return list(data.glob("*/member.*socket*"))
 
@@ -92,6 +99,45 @@ def test_a_survivor_starts_the_member_again(start, data, end):
     for worker in workers:
         assert ("crashed" in worker.stop()) is (end is Container.crash)
     assert not sockets(data)
+
+
+def test_an_orderly_stop_lets_a_neighbours_transactions_finish(start, monkeypatch):
+    monkeypatch.setenv("DQLITE_HANDOVER_WAIT_MS", "60000")
+    web, count = start(), 0
+    web.run("CREATE TABLE t (n)")
+    worker = start()
+    worker.run("SELECT 1")
+    web.stdin.close()
+    while web.poll() is None:
+        worker.run("BEGIN")
+        worker.run("INSERT INTO t VALUES (1)")
+        time.sleep(0.05)  # so that a transaction is open nearly all the time
+        worker.run("COMMIT")
+        count += 1
+    assert worker.run("SELECT count(*) FROM t") == f"[({count},)]"
+
+
+def test_a_survivor_with_another_path_keeps_the_identity(start, data, tmp_path):
+    other = tmp_path / "other"
+    other.mkdir()
+    data.mkdir()
+    web = start(launcher=after(f"mount --bind {other} {data}"))
+    web.run("CREATE TABLE t AS SELECT 1 AS n")
+    with App(other) as app, closing(app.connect("shop", connect_timeout=60)) as db:
+        before = app.id, app.address
+        web.stop()
+        assert db.execute("SELECT n FROM t").fetchall() == [(1,)]
+        wait_until(lambda: app.node.is_running, 60)
+        assert (app.id, app.address) == before
+
+
+def test_a_container_without_the_archives_volume_is_told_so(start, data, tmp_path):
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    with App(data, archive=archive):
+        assert start().stop() == ""
+        errors = start(launcher=after(f"mount -t tmpfs none {archive}")).stop()
+    assert f"has another folder at {archive}" in errors
 
 
 def test_a_directory_can_be_copied_after_a_kill_and_one_more_run(start, data, tmp_path):
@@ -116,7 +162,7 @@ def test_a_directory_is_never_taken_for_its_copy(start, data, tmp_path, monkeypa
     monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 0)
     start().stop()
     copy = shutil.copytree(data, tmp_path / "copy")
-    mounted = (*OWN_NETWORK, "sh", "-c", f'mount --bind {copy} {data} && exec "$@"', "sh")
+    mounted = after(f"mount --bind {copy} {data}")
     start(launcher=mounted).run("CREATE TABLE t AS SELECT 'copy'")
     with closing(connect(url(data))), pytest.raises(Error, match="already uses a copy"):
         connect(url(copy))
@@ -125,7 +171,7 @@ def test_a_directory_is_never_taken_for_its_copy(start, data, tmp_path, monkeypa
 
 
 def test_the_permissions_of_the_files_keep_other_users_out(start, data, monkeypatch):
-    start(launcher=(*OWN_NETWORK, "sh", "-c", 'umask 0; exec "$@"', "sh")).run("SELECT 1")
+    start(launcher=after("umask 0")).run("SELECT 1")
     start().stop()
     files = sockets(data)
     assert len(files) == 2
