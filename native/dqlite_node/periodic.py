@@ -74,10 +74,11 @@ class PeriodicTask:
         self._is_finishing = True
         self.wake()
 
-    def join(self, timeout: float) -> None:
-        """Wait until the task has ended, for at most `timeout` seconds."""
+    def join(self, timeout: float) -> bool:
+        """Wait until the task has ended, for at most `timeout` seconds; return whether it has."""
         if self._thread.is_alive():
             self._thread.join(timeout)
+        return not self._thread.is_alive()
 
     def _run(self) -> None:
         pause, is_last = self._delay, False

@@ -37,7 +37,7 @@ from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
 from dqlite_node.data.log import encode_members
 from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
-from dqlite_node.data.manifest import check_not_mixed, note_change
+from dqlite_node.data.manifest import check_not_mixed, note_change, rescue_warning
 from dqlite_node.data.mark import Mark
 from dqlite_node.data.recovery import make_alone
 from dqlite_node.data.restoring import restoring
@@ -143,7 +143,7 @@ def _is_secured(cluster: Options, access: str) -> bool:
 
 
 def _directory_history(folder: Path) -> MemberHistory:
-    warnings = [difference_warning(read_finding(folder).state, str(folder))]
+    warnings = [difference_warning(read_finding(folder).state, str(folder)), rescue_warning(folder)]
     with suppress(NodeError):  # a restore can do without that file
         if (own := read_identity(folder)) and own.role == Role.SPARE:
             warnings.append(f"{folder} belongs to a spare, so the result may lack newer commits")
@@ -259,6 +259,9 @@ def restore_member(
 
     if address:
         check_advertised(address)
+    if any(directory.glob("generation/" + "[0-9]" * 6)):
+        problem = f"{directory} contains an archive, which a member's files would hide"
+        raise ArchiveError(problem, hint="restore into another directory")
     with (
         restoring(directory, wants_subfolder=not address) as folder,
         open_histories(source, key_file) as histories,

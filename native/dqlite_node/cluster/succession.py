@@ -227,16 +227,20 @@ class Succession:
 
     def _must_wait(self, origin: Origin, running: Mapping[str, Profile], answers: Answers) -> bool:
         """Whether the listed members, which name no leader now, may have one or get one."""
-        for address, answer in answers.items():
-            if isinstance(answer, Error) and self._members.is_refused(address, answer):
-                words = shell_words(address, self._directory)
-                self._awaited = (
-                    f"{address} is running, but cannot be asked ({answer.message}). Give both the"
-                    " same secret or certificate authority. If an unrelated cluster has that"
-                    " address now, stop this member, take the address out of --cluster, and run"
-                    f" `python -m dqlite_node recover --gone {words}`"
-                )
-                return True
+        refusals = {
+            address: f"{address} is running, but cannot be asked ({answer.message})"
+            for address, answer in answers.items()
+            if isinstance(answer, Error) and self._members.is_refused(address, answer)
+        }
+        if refusals:
+            words = shell_words(",".join(refusals), self._directory)
+            self._awaited = (
+                f"{'; '.join(refusals.values())}. Give all members the same secret or certificate"
+                " authority. If an unrelated cluster runs there now, stop this member, take that"
+                " cluster's addresses out of --cluster, and run"
+                f" `python -m dqlite_node recover --gone {words}`"
+            )
+            return True
         for peer in running.values():
             voters = _voters(peer)
             if 2 * len(running.keys() & voters) > len(voters):

@@ -149,7 +149,7 @@ class MemberProcess:
             if not self._hello["is_shared"]:  # else `exit_stop` waits for it
                 self.leave()
             return
-        if not self._has_ended.wait(min(stop_timeout + handover_timeout, threading.TIMEOUT_MAX)):
+        if not self._await_end(min(stop_timeout + handover_timeout, threading.TIMEOUT_MAX)):
             self.kill()
             problem = "no answer in time"
         elif self.has_stopped or self._has_left:
@@ -159,6 +159,15 @@ class MemberProcess:
         raise NodeStopError(
             f"member {self.name} did not stop and was killed: {problem}", address=self.address
         )
+
+    def _await_end(self, timeout: float) -> bool:
+        """Whether the process ends in time. The time begins again while it fills its archive."""
+        seen = None
+        while not self._has_ended.wait(timeout):
+            before, seen = seen, self.state.get("archiving")
+            if seen == before:
+                return False
+        return True
 
     def kill(self) -> None:
         """End the process with SIGKILL, as a crash or a power cut would."""

@@ -19,9 +19,11 @@ from dqlite_node.data.damage import damaged, read_whole
 from dqlite_node.data.directory import link_aside, log_files
 from dqlite_node.data.log import (
     METADATA,
+    Metadata,
     closed_segments,
     intact,
     open_segments,
+    read_metadata,
     read_segment,
     write_segment,
 )
@@ -149,13 +151,8 @@ def finish_exchange(directory: Path) -> None:
 
 def _raise_term(directory: Path, term: int) -> None:
     """Let the member be in `term` at least. It cannot have voted there if that is new to it."""
-    paths = [directory / name for name in METADATA_FILES]
-    known = [
-        METADATA.unpack(path.read_bytes())
-        for path in paths
-        if path.exists() and path.stat().st_size == METADATA.size
-    ]
-    _, version, own, _ = max(known, key=lambda each: each[1], default=(1, 0, 0, 0))
+    known = read_metadata(directory).values()
+    _, version, own, _ = max(known, key=lambda each: each.version, default=Metadata())
     if own < term:
         # libdqlite writes the versions to the two files in turn, beginning with the first.
-        write_file(paths[version % 2], METADATA.pack(1, version + 1, term, 0))
+        write_file(directory / METADATA_FILES[version % 2], METADATA.pack(1, version + 1, term, 0))

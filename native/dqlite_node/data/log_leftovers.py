@@ -1,7 +1,8 @@
 """Finds the segments that an earlier copy of a directory has left beside those of a later one.
 
 An open segment has no entry numbers, so libdqlite would apply a stale one after all others, and
-put old pages back. Its stamps give it away: each transaction has a later one than all before it.
+put old pages back. A current one begins with a later term or a later stamp than the log before it.
+Stamps alone do not tell: they can go back in a new term, if the clock was set back.
 """
 
 from __future__ import annotations
@@ -11,8 +12,7 @@ from pathlib import Path
 
 from dqlite_dbapi.wire.log import Segment, Segments, read_entries, read_transaction
 from dqlite_node.binding.libdqlite import checksum
-from dqlite_node.data.log import METADATA
-from dqlite_node.data.state_files import METADATA_FILES
+from dqlite_node.data.log import read_metadata
 
 
 def stale_open_segments(directory: Path, names: Iterable[str]) -> list[str]:
@@ -47,9 +47,8 @@ def has_transactions(path: Path) -> bool:
 
 def is_of_later_term(directory: Path, name: str) -> bool:
     """Whether a segment has a term that the directory's metadata has not reached."""
-    contents = [path.read_bytes() for each in METADATA_FILES for path in directory.glob(each)]
-    known = [METADATA.unpack(each)[2] for each in contents if len(each) == METADATA.size]
-    return any(term > max(known, default=0) for term, _ in _stamps(directory / name))
+    known = max((each.term for each in read_metadata(directory).values()), default=0)
+    return any(term > known for term, _ in _stamps(directory / name))
 
 
 def _last_stamp(directory: Path, closed: Sequence[Segment]) -> tuple[int, int]:

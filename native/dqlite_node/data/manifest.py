@@ -77,6 +77,8 @@ def open_for_changes(directory: Path) -> None:
     What a newer copy has left of an older one is removed.
     """
     outdated = check_not_mixed(directory)
+    if warning := rescue_warning(directory):
+        _log.warning("%s", warning)
     if outdated and not _states(directory):
         text = "files of an earlier state are removed from %s, so check the data: %s"
         _log.warning(text, directory, ", ".join(outdated))
@@ -92,6 +94,19 @@ def open_for_changes(directory: Path) -> None:
     with suppress(OSError):  # not removed: a copy of this state has to replace other manifests
         (directory / MANIFEST).touch(0o600)
         os.truncate(directory / MANIFEST, 0)
+
+
+def rescue_warning(directory: Path) -> str:
+    """Return a warning if the state files were deleted, as to rescue a backup; otherwise "".
+
+    Segments of an abandoned state can fit the log in entries, terms and stamps: no check finds all.
+    """
+    if _states(directory) or not (directory / MANIFEST).exists():
+        return ""
+    return (
+        f"{directory} has lost its file {STATE}*, so it may mix several copies. If the original"
+        " ever went back to an earlier state, rows may be wrong or missing: check them"
+    )
 
 
 def update_manifest(directory: Path, *, renames_state: bool = False) -> None:

@@ -20,7 +20,7 @@ from dqlite_node.data.state_files import RESTORING_FILE
 from dqlite_node.errors import ArchiveError, NodeStartError
 
 _OF_VOLUME = re.compile(r"backup-|lost\+found$")  #: what `recover` and ext4 put there
-_HINT = "wait for `dqlite-py restore`; if it was interrupted, run it again with an empty directory"
+_HINT = "wait for `dqlite-py restore`; if it was interrupted, empty {} and run it again"
 
 
 @contextmanager
@@ -34,7 +34,7 @@ def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
     has_files = any(not _OF_VOLUME.match(path.name) for path in folder.glob("*"))
     if has_files and (folder.name == SUBFOLDER or has_member(folder)):
         remedy = "name a new directory, or stop that member and move this folder away"
-        hint = _HINT if (folder / RESTORING_FILE).exists() else remedy
+        hint = _HINT.format(folder) if (folder / RESTORING_FILE).exists() else remedy
         raise ArchiveError(f"{folder} is not empty: it has a member's files", hint=hint)
     prepare_directory(folder)
     nests = folder.name != SUBFOLDER and (has_files or wants_subfolder)
@@ -59,4 +59,5 @@ def check_restore_finished(directory: Path) -> None:
     """Raise NodeStartError if a restore is filling the directory, or was interrupted there."""
     check_not_foreign(directory / RESTORING_FILE)
     if (directory / RESTORING_FILE).exists():
-        raise NodeStartError(f"the restore into {directory} has not finished", hint=_HINT)
+        hint = _HINT.format(directory)
+        raise NodeStartError(f"the restore into {directory} has not finished", hint=hint)

@@ -10,7 +10,7 @@ from dqlite_dbapi.util.layout import member_folder
 from dqlite_node.cluster.founding_wait import read_first_voters
 from dqlite_node.data.base import Base
 from dqlite_node.data.comparison import compare_at_start
-from dqlite_node.data.damage import damaged, read_whole
+from dqlite_node.data.damage import damaged
 from dqlite_node.data.directory import (
     check_damage,
     check_has_identity,
@@ -24,7 +24,7 @@ from dqlite_node.data.exchange import finish_exchange, is_unfinished
 from dqlite_node.data.founding import undo_founding
 from dqlite_node.data.layout import find_folder
 from dqlite_node.data.lineage import read_origin, read_successor
-from dqlite_node.data.log import METADATA, closed_segments, read_segment
+from dqlite_node.data.log import METADATA, closed_segments, read_metadata, read_segment
 from dqlite_node.data.log_reader import LocalFiles
 from dqlite_node.data.manifest import check_not_mixed, open_for_changes
 from dqlite_node.data.merging import merge_segments
@@ -32,7 +32,7 @@ from dqlite_node.data.ownership import check_reserved_names
 from dqlite_node.data.restoring import check_restore_finished
 from dqlite_node.data.secured import check_not_secured
 from dqlite_node.data.snapshots import newest_snapshot
-from dqlite_node.data.state_files import FOUNDING_FILE, METADATA_FILES
+from dqlite_node.data.state_files import FOUNDING_FILE
 from dqlite_node.data.whole_log import WholeLog
 from dqlite_node.errors import ArchiveError, NodeStartError
 from dqlite_node.settings import Settings
@@ -104,12 +104,9 @@ def _check_state_files(directory: Path) -> None:
 
 
 def _check_metadata(directory: Path) -> None:
-    """Read term and vote as libdqlite does, which ignores a file that is too short."""
-    for path in filter(Path.exists, map(directory.joinpath, METADATA_FILES)):
-        if len(content := read_whole(path)) >= METADATA.size:
-            disk_format, version, _, _ = METADATA.unpack_from(content)
-            if disk_format != 1 or not version or len(content) > METADATA.size:
-                raise damaged(path, "it has no valid term and vote")
+    for path, found in read_metadata(directory).items():
+        if found.disk_format != 1 or not found.version or path.stat().st_size > METADATA.size:
+            raise damaged(path, "it has no valid term and vote")
 
 
 def _check_log(directory: Path, saved: int, outdated: list[str]) -> None:

@@ -137,6 +137,8 @@ class Users:
         """Change the state that the users see."""
         with self._lock:
             self._state |= news
+            if "archiving" in news:  # the time limits of a stop begin again
+                self._last_used = time.monotonic()
             for user in self._accepted:
                 user.is_behind = True
             self._inform()

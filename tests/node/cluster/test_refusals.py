@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 import shlex
 import time
@@ -10,12 +11,16 @@ from contextlib import closing
 import pytest
 from click.testing import CliRunner
 
-from dqlite_dbapi import connect
+from dqlite_dbapi import Role, connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.own_member import leave_unused
+from dqlite_node import App
 from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.commands import recover
+from dqlite_node.data.base import Base
+from dqlite_node.data.comparison import StoredDatabase
 from dqlite_node.data.lineage import read_origin
+from tests.node.data.test_comparison import flip
 from tests.support.directories import sql_in, url_in
 from tests.support.forgery import PAYMENT, RIGHT, dumped_payment
 from tests.support.hosts import read, write
@@ -72,6 +77,13 @@ def test_the_remedy_for_an_address_of_an_unrelated_cluster(hosts, access):
     assert read(two.start([1], cluster=[], **access["other secret"])[0]) == ["early"]
 
 
+def test_the_remedy_names_all_addresses_that_refuse(hosts, access):
+    restore_beside(three := hosts(3), access["secret"])
+    three.start([2], cluster=[], **access["secret"])
+    first, _, last = three.addresses
+    start_waiting(three.make(1, **access["other secret"]), f"--gone {first},{last} ")
+
+
 def test_looking_into_a_restored_directory_decides_nothing(hosts, access):
     restore_beside(two := hosts(2), access["secret"])
     for _ in range(2):  # before it has seen the other cluster, and after
@@ -106,6 +118,58 @@ def test_no_second_cluster_is_bootstrapped(hosts, access, own):
     two = hosts(2)
     two.start([0], cluster=[], **access["secret"])
     start_waiting(two.make(1, bootstrap=True, **access[own]), "is running, but cannot be asked")
+
+
+@pytest.fixture
+def one_refuses(hosts, access):
+    """Three voters. The first leads, and the second was restarted with another secret."""
+    three = hosts(3, adjust_interval=60, **access["secret"])
+    write(three.start()[0], "early")
+    wait_until(lambda: three.roles() == [Role.VOTER] * 3, 60)
+    leader = three.leader()
+    order = three.apps[leader:] + three.apps[:leader]
+    order[1].close(0)
+    order[1] = three.make(three.apps.index(order[1]), **access["other secret"])
+    order[1].start()
+    return order
+
+
+def test_a_joining_member_does_not_replace_one_that_refuses(one_refuses, hosts, access, tmp_path):
+    leader, refusing, _ = one_refuses
+    options = {"bind_address": hosts(1).addresses[0], **access["secret"]}
+    with closing(App(tmp_path / "twin", refusing.address, [leader.address], **options)) as twin:
+        start_waiting(twin, f"{refusing.address}, which is running, but cannot be asked")
+    with leader.client() as client:
+        assert refusing.node.id in [each.id for each in client.cluster()]
+
+
+def test_a_handover_passes_over_a_voter_that_refuses(one_refuses, caplog):
+    caplog.set_level(logging.INFO, "dqlite_node")
+    leader, _, other = one_refuses
+    leader.close(60)
+    assert f"leadership passed to {other.address}" in caplog.text
+
+
+@pytest.mark.release
+def test_a_damaged_member_names_one_that_refuses_and_heals_later(hosts, access):
+    two = hosts(2, kept_log=1 << 20, **access["secret"])
+    two.start()
+
+    def is_checkpointed():
+        write(two.apps[0], "x" * 500_000)
+        return all(Base(each).size > 500_000 for each in two.directories)
+
+    wait_until(is_checkpointed, 60)
+    rows = read(two.apps[0])
+    for app in two.apps:
+        app.close(0)
+    flip(StoredDatabase.at(Base(two.directories[1]), "library").path, 100_000)
+    (refusing := two.make(0, **access["other secret"])).start()
+    assert "no other member answers" not in start_waiting(two.make(1), f"{refusing.address}: ")
+    refusing.close(0)
+    two.start([0])
+    two.apps[1].ready(60)
+    assert read(two.apps[1]) == rows
 
 
 @pytest.mark.release

@@ -134,6 +134,17 @@ def test_a_backup_without_a_manifest_is_rescued(data_dir, tmp_path):
     assert sql_in(tmp_path / "rescued", SELECT) == [(0,), (1,), (2,)]
 
 
+def test_a_rescue_warns_even_if_no_segment_looks_stale(copy, data_dir, tmp_path, caplog):
+    for name in ("new", "old"):
+        copy(name, ignore=shutil.ignore_patterns(f"{STATE}*"))
+    os.truncate(member_folder(data_dir) / MANIFEST, 0)
+    restore_member(str(data_dir), tmp_path / "restored", "", NEWEST)
+    assert caplog.text.count("rows may be wrong") == 1
+    for directory in (data_dir, data_dir, tmp_path / "restored"):
+        sql_in(directory, SELECT)
+        assert caplog.text.count("rows may be wrong") == 2
+
+
 def test_a_restore_leaves_out_stale_segments(copy, data_dir, tmp_path):
     for name in ("killed", "last"):
         copy(name, ignore=shutil.ignore_patterns(f"{STATE}*"))

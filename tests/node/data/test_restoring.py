@@ -10,6 +10,7 @@ from dqlite_dbapi import connect
 from dqlite_node import App
 from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.moment import NEWEST
+from dqlite_node.data.restoring import restoring
 from dqlite_node.errors import ArchiveError
 from tests.support.directories import content_of, put_files, sql_in, url_in
 
@@ -21,6 +22,8 @@ def test_a_restored_private_member_goes_on_with_its_archive(data_dir, tmp_path, 
     (archive := tmp_path / "archive").mkdir()
     with App(data_dir, archive=archive):
         sql_in(data_dir, CREATE)
+    with pytest.raises(ArchiveError, match="contains an archive"):
+        restore_member(str(archive), archive, "", NEWEST)
     restore_member(str(archive), new := tmp_path / "new", "", NEWEST)
     with App(new, archive=archive):
         sql_in(new, INSERT)
@@ -52,3 +55,10 @@ def test_a_failed_restore_leaves_only_the_users_files(tmp_path):
     with pytest.raises(ArchiveError):
         restore_member(str(archive), new, "", NEWEST)
     assert list(new.iterdir()) == [new / "sales.csv"]
+
+
+def test_an_unfinished_restore_names_only_its_own_folder(tmp_path):
+    put_files(tmp_path, "sales.csv")
+    with restoring(tmp_path, wants_subfolder=False), pytest.raises(ArchiveError) as refusal:
+        restore_member(str(tmp_path / "archive"), tmp_path, "", NEWEST)
+    assert f"empty {tmp_path / 'member.dqlite'} and" in refusal.value.hint
