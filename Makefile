@@ -172,6 +172,12 @@ no-retries: ready-test-core $(network) ## COMMITS=50000 of programs that never r
 forgetful: ready-test-core ## the same checker must fail a build that takes a forgotten receipt for "not applied"
 	@sh .ci/faulty_build.sh DQLITE_FORGOTTEN_IS_NOT_APPLIED '^  duplicated: ' --workload 'no retries' --fault 'receipts overflow'
 
+waiters: ready-test-core $(network) ## programs that wait for changes, under all faults
+	@$(run) -m tests.faults.matrix --shape three --workload waiters --seconds 20 --lanes 2 $(ARGS)
+
+unwoken: ready-test-core ## the same checker must fail a build that wakes no waiter after a new term
+	@sh .ci/faulty_build.sh DQLITE_NEW_TERM_WAKES_NOBODY 'anomalies: .*a waiter has missed' --workload waiters --fault 'kill leader'
+
 life: ready-test-core ready-network ## restores throughout clusters' lives under faults (ARGS=--quick: a few minutes)
 	@$(run) -m tests.faults.life $(ARGS)
 

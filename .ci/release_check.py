@@ -35,7 +35,7 @@ STEP_VARIABLES = {"ARGS": "", "MAKEFLAGS": "", "REQUIRE_ROOT": "1", "REQUIRE_HIS
 TARGETS = (
     *("lint", "types", "docs", "api", "audit", "demo", "browser", "test", "newest", "oldest"),
     *("test-slow", "test-release", "compatibility-all", "windows", "installs", "wheel ARGS=all"),
-    *("uncompared", "forgetful", "containers", "no-retries"),
+    *("uncompared", "forgetful", "unwoken", "containers", "no-retries", "waiters"),
     *("damage", "beyond-memory", "serial-order", "shapes"),
     *("hosting", "soak", "sanitize", "suites", "life ARGS='--steps 3000'", "fuzz", "faults"),
     "matrix ARGS='--lanes 2'",

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from dqlite_dbapi.errors import InterfaceError
 from dqlite_dbapi.options import parse_address
 from dqlite_dbapi.protocol.identity import are_strangers
+from dqlite_dbapi.protocol.seen_changes import SeenChanges
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
@@ -49,6 +50,7 @@ class MemoryNodeStore:
         self._learned_at = -math.inf
         self._logged: tuple[ListedMember, ...] = ()
         self.members = tuple(known)  #: as the last leader has listed them
+        self.seen_changes: dict[str, SeenChanges] = {}  #: of the databases that were waited for
 
     def candidates(self) -> tuple[str, ...]:
         """The addresses in the order to try: the last leader first, slow members last."""
@@ -64,7 +66,13 @@ class MemoryNodeStore:
             self._note_other_cluster(session)
             self._learned = _ranked(session.members)
             self._learned_at = time.monotonic()
-            self.members = session.members
+            self._set_members(session.members)
+
+    def _set_members(self, members: tuple[ListedMember, ...]) -> None:
+        if self.seen_changes and are_strangers(self.members, members):
+            for seen in list(self.seen_changes.values()):
+                seen.reset()
+        self.members = members
 
     def _note_other_cluster(self, session: Session) -> None:
         """Log it once if clients go on with another cluster, whose data may differ."""
@@ -83,7 +91,7 @@ class MemoryNodeStore:
         """Prefer the cluster with these members to another one at the same addresses."""
         if members and (not self.members or are_strangers(self.members, members)):
             self._leader = ""
-            self.members = tuple(members)
+            self._set_members(tuple(members))
 
     @property
     def leader(self) -> str:

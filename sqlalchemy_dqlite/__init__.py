@@ -19,6 +19,7 @@ __all__ = [
     "release_lock",
     "run_transaction",
     "try_lock",
+    "wait_for_change",
 ]
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
     from dqlite_dbapi import __version__ as __version__
 
+    from .changes import wait_for_change
     from .dbapi import DqliteDialect, SqliteDqliteDialect
     from .locks import acquire_lock, lock, release_lock, try_lock
     from .retry import run_transaction
@@ -35,6 +37,7 @@ else:
         "__version__": "dqlite_dbapi",
         "insert": "sqlalchemy.dialects.sqlite",
         "run_transaction": ".retry",
+        "wait_for_change": ".changes",
         **dict.fromkeys(("DqliteDialect", "SqliteDqliteDialect"), ".dbapi"),
         **dict.fromkeys(("acquire_lock", "lock", "release_lock", "try_lock"), ".locks"),
     }

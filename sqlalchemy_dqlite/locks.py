@@ -24,16 +24,16 @@ from weakref import WeakKeyDictionary, finalize, ref
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
-from sqlalchemy.exc import ArgumentError, DBAPIError, InvalidRequestError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.orm import Session
 
-from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi import ProgrammingError
 from dqlite_dbapi.core.locks import must_be_kept
 from dqlite_dbapi.errors import lock_lost, lock_timeout
 from dqlite_dbapi.util.escaping import get_logger
 
 from . import internals
+from .driver_calls import call_driver, is_async_bind, wrapped
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
@@ -125,7 +125,7 @@ def acquire_lock(
         return connection.run_sync(acquire_lock, name, blocking=blocking, timeout=timeout)
     _require_locks(connection)
     driver: Any = connection.connection.dbapi_connection
-    if not _call(connection, driver.acquire_lock, name, blocking=blocking, timeout=timeout):
+    if not call_driver(connection, driver.acquire_lock, name, blocking=blocking, timeout=timeout):
         return False
     held = _held.get(connection)
     if held is None or not held.counts:
@@ -152,7 +152,7 @@ def release_lock(connection: Any, name: str) -> Any:
         return connection.run_sync(release_lock, name)
     held = _held.get(connection)
     if held is None or name not in held.counts:
-        raise _wrapped(ProgrammingError(f"this connection does not hold the lock {name!r}"))
+        raise wrapped(ProgrammingError(f"this connection does not hold the lock {name!r}"))
     held.counts -= Counter([name])
     if not held.counts:
         held.keeper.detach()
@@ -160,7 +160,7 @@ def release_lock(connection: Any, name: str) -> Any:
             event.remove(session, "after_begin", held.guard_next)
     if held.driver.closed:
         raise _lost([name])
-    return _call(connection, held.driver.release_lock, name)
+    return call_driver(connection, held.driver.release_lock, name)
 
 
 def close_if_locked(driver: Any, entry: ConnectionPoolEntry) -> None:
@@ -212,7 +212,7 @@ class _BaseBlock:
 
     def _give_up(self) -> None:
         if self.is_required:
-            raise _wrapped(lock_timeout(self.name, self.timeout))
+            raise wrapped(lock_timeout(self.name, self.timeout))
 
 
 class _Block(_BaseBlock, ContextDecorator):
@@ -253,35 +253,8 @@ class _AsyncBlock(_BaseBlock, AsyncContextDecorator):
 
 
 def _is_async(bind: Any, *, engines: bool) -> bool:
-    """Whether `bind` is for asyncio; `ArgumentError` unless it is a connection, or an engine."""
-    is_async = not isinstance(bind, Engine | Connection)
-    kinds: tuple[type, type] = (Connection, Engine)
-    if is_async:
-        # Imported here, so that `import sqlalchemy_dqlite` does not load the support for asyncio.
-        with suppress(ImportError):  # it needs greenlet
-            from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
-
-            kinds = (AsyncConnection, AsyncEngine)
-    if not isinstance(bind, kinds if engines else kinds[0]):
-        raise ArgumentError(
-            f"a lock needs a connection{' or an engine' if engines else ''}, not {bind!r}; write"
-            " `with lock(engine, name) as connection`, and for the ORM `Session(connection)`"
-        )
-    dialect = bind.dialect  # type: ignore[attr-defined]
-    if not getattr(dialect, "is_dqlite", False):
-        raise ArgumentError(f"named locks need dqlite, not {dialect.name}+{dialect.driver}")
-    return is_async
-
-
-def _call(connection: Connection, method: Callable[..., Any], name: str, **options: Any) -> Any:
-    """Call a method of the driver's connection, blocking or asyncio."""
-    try:
-        result = method(name, **options)
-        if connection.dialect.is_async:
-            return internals.await_(result)
-    except DriverError as error:
-        raise _wrapped(error) from error
-    return result
+    remedy = "write `with lock(engine, name) as connection`, and for the ORM `Session(connection)`"
+    return is_async_bind(bind, "a lock", remedy, engines=engines)
 
 
 def _session_of(connection: Connection) -> ref[Session] | None:
@@ -305,9 +278,4 @@ def _require_locks(connection: Connection, *_: object) -> None:
 
 
 def _lost(names: list[str]) -> Exception:
-    return _wrapped(lock_lost(names, "it was invalidated, or returned to the pool"))
-
-
-def _wrapped(error: DriverError) -> Exception:
-    """Return SQLAlchemy's error for one of the driver."""
-    return DBAPIError.instance(None, None, error, DriverError)
+    return wrapped(lock_lost(names, "it was invalidated, or returned to the pool"))

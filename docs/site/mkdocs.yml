@@ -70,6 +70,7 @@ nav:
       - how-to/exactly-once.md
       - how-to/pool.md
       - how-to/locks.md
+      - how-to/wait-for-changes.md
       - how-to/concurrent.md
       - how-to/read-near.md
       - how-to/statistics.md

@@ -33,7 +33,7 @@ from dqlite_dbapi.wire.responses import decode_result
 MAX_NAME = 255  #: bytes of UTF-8
 #: Seconds for which the member lets one request wait. A longer wait takes many requests, so that
 #: both sides notice when the other one has gone. Below `SILENCE`, after which a leader is suspect.
-_LONGEST_REQUEST = 0.8 * SILENCE
+MAX_REQUEST_WAIT = 0.8 * SILENCE
 _PING = lookup("SELECT 1")
 _log = get_logger("dqlite_dbapi.connection")
 #: What keeps the locks of freed connections. The same locks can be acquired again only after they
@@ -57,7 +57,7 @@ def check_name(name: object) -> None:
 
 
 def seconds_to_wait(blocking: bool, timeout: float | None) -> float:
-    """Return how long `acquire_lock` may wait. As in `threading`, a timeout of -1 is none."""
+    """Return how long a call may wait. As in `threading`, a timeout of -1 is none."""
     if timeout is None or timeout == -1:
         return math.inf if blocking else 0
     if not blocking:
@@ -87,7 +87,7 @@ def acquire(executor: Executor, name: str, give_up: float) -> Flow[bool]:
         started = time.monotonic() if attempts is None else attempts.started
         yield from _connect(executor, started + executor.timeout)
         left = max(give_up - time.monotonic(), 0)
-        seconds = min(left, _LONGEST_REQUEST, executor.timeout / 2)
+        seconds = min(left, MAX_REQUEST_WAIT, executor.timeout / 2)
         is_last = seconds == left
         operation = LockOperation.ACQUIRE if is_last else LockOperation.ACQUIRE_OR_QUEUE
         had_transaction = executor.transaction.is_open

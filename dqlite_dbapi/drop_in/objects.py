@@ -18,7 +18,7 @@ from dqlite_dbapi.util.defaults import DefaultSeconds, is_given, plain_defaults
 
 _LONGEST_WAIT = 1e6  #: seconds
 DEFAULT_WAIT = DefaultSeconds(5)  #: `busy_timeout` in a URL replaces it
-_LOCK_METHODS = ("lock", "acquire_lock", "release_lock")
+_CLUSTER_METHODS = ("lock", "acquire_lock", "release_lock", "wait_for_change")
 
 
 class _Shell:
@@ -150,7 +150,7 @@ class Connection(_Shell, metaclass=_Kind):
 
     def __getattr__(self, name: str) -> Any:
         # Not on the class: programs for files may use these names for attributes of their own.
-        if name not in _LOCK_METHODS:
+        if name not in _CLUSTER_METHODS:
             return super().__getattr__(name)
         if not isinstance(vars(self).get("_real"), ClusterConnection):
             raise AttributeError(f"{name}() is for databases of a cluster; this one is a file")

@@ -58,6 +58,11 @@ class VirtualTable(NamedTuple):
         return self.module in _LIKE_VIEWS
 
     @property
+    def has_own_rows(self) -> bool:
+        """Whether it is known to show only what was written to it."""
+        return self.module in _SHADOWS and not (self.is_like_view or self.options.get("content"))
+
+    @property
     def is_full_text(self) -> bool:
         """Whether it is a full-text index."""
         return self.module.startswith("fts")

@@ -41,6 +41,7 @@ class Request(IntEnum):
     LINEARIZABLE_QUERY = 204
     ENROL = 205
     OUTCOME = 206
+    WAIT = 207
     LOGIN = 210  #: all four messages of a login, before the version (protocol.md, 1.4)
 
 

@@ -51,6 +51,12 @@ def encode_transfer(member_id: int, timeout: float) -> bytes:
     return frame(Request.TRANSFER, U64.pack(member_id) + U64.pack(milliseconds), 0)
 
 
+def encode_wait(after: int, milliseconds: int, tables: Sequence[str]) -> bytes:
+    """Encode a WAIT for `tables`; without any, for the whole database."""
+    names = b"".join(map(encode_text, tables))
+    return frame(Request.WAIT, U64.pack(after) + U64.pack(milliseconds) + names)
+
+
 def _field(form: str, name: str, value: Any, schema: int) -> bytes:
     if form == "u64":
         return U64.pack(value)

@@ -33,6 +33,14 @@ class Welcome(NamedTuple):
     heartbeat_timeout: int
 
 
+class TableVersion(NamedTuple):
+    """The RESULT of a WAIT (protocol.md, 2.11)."""
+
+    log_index: int
+    version: int
+    schema_version: int
+
+
 class ListedMember(NamedTuple):
     """One member in SERVERS."""
 
@@ -92,6 +100,7 @@ class Metadata(NamedTuple):
     weight: int
 
 
+_TABLE_VERSION = Struct("<QQQ")
 _RESULT = Struct("<qQ")
 
 
@@ -100,6 +109,13 @@ def decode_result(body: bytes | bytearray) -> Result:
     if len(body) < _RESULT.size:
         raise ProtocolViolation(f"a RESULT of {len(body)} bytes")
     return Result(*_RESULT.unpack_from(body))
+
+
+def decode_table_version(body: bytes | bytearray) -> TableVersion:
+    """Decode the RESULT of a WAIT. Raises `ProtocolViolation` if it has less than three words."""
+    if len(body) < _TABLE_VERSION.size:
+        raise ProtocolViolation(f"a RESULT of {len(body)} bytes")
+    return TableVersion(*_TABLE_VERSION.unpack_from(body))
 
 
 def decode_failure(body: bytes | bytearray) -> Failure:

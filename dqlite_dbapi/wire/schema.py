@@ -38,6 +38,7 @@ REQUESTS: dict[Request, tuple[tuple[str, str], ...]] = {
     Request.LINEARIZABLE_QUERY: (("db", "u64"), ("sql", "text"), ("params", "params")),
     Request.ENROL: (("unused", "u64"),),
     Request.OUTCOME: (("serial", "u64"),),  # and the body of the response to ENROL
+    Request.WAIT: (("after", "u64"), ("wait", "u64")),  # and a text for each table
     Request.LOGIN: (("message", "text"),),
 }
 

@@ -267,7 +267,7 @@ def test_what_cannot_hold_a_lock_is_refused(db):
         lock(Session(db), "job")
     with pytest.raises(sa.exc.ArgumentError, match="needs a connection, not Engine"):
         acquire_lock(db, "job")
-    with pytest.raises(sa.exc.ArgumentError, match="need dqlite"):
+    with pytest.raises(sa.exc.ArgumentError, match="needs dqlite"):
         lock(sa.create_engine("sqlite://"), "job")
 
 

@@ -193,6 +193,7 @@ def _other_requests(raw: _Connection, other: _Connection) -> None:
         *((kind, 0) for kind in (Request.DESCRIBE, Request.WEIGHT, Request.OUTCOME)),
         (Request.CLUSTER, 1),
         (Request.DUMP, DATABASE),
+        (Request.WAIT, 0, 0),
         (Request.LOCK, LockOperation.ACQUIRE, 0, "name", "client"),
         (Request.LOCK, LockOperation.RELEASE, 0, "name", "client"),
     ):

@@ -16,6 +16,8 @@ struct batch {
 	uint32_t part;           /* pages in each of its entries; 0 if it has only one */
 	unsigned changed_by;     /* of all: ACTION_DELETE and so on */
 	sqlite3_int64 changed_rows; /* by the one that has changed most */
+	struct tables tables;       /* that they may have changed */
+	bool changes_header;
 	struct receipts receipts;   /* for its last entry */
 };
 

@@ -98,6 +98,8 @@ static struct line *line_up(struct connection *c, const struct commit *commit)
 	}
 	batch->pages += commit->pages;
 	line->pages += commit->pages;
+	add_tables(&batch->tables, &c->commit->written);
+	batch->changes_header |= commit->changes_header;
 	batch->changed_by |= c->commit->changed_by;
 	batch->changed_rows = c->commit->changed_rows > batch->changed_rows ? c->commit->changed_rows : batch->changed_rows;
 	c->commit->answer.first_commit = c->commit->answer.first_commit != 0 ? c->commit->answer.first_commit : batch->serial;
@@ -138,6 +140,7 @@ void confirm_first(struct line *line, uint64_t index)
 	require(line->store, progress->is_written && index == progress->indexes[(progress->entries - 1) % PARTS_AHEAD],
 		"commits 1, the entry that confirms a batch is the one that was written for it");
 	confirm_version(line->store, line->first->version, index);
+	note_changes(line->store, line->first->changes_header ? NULL : &line->first->tables, index);
 }
 
 static void forget_first(struct line *line)

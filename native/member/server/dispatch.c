@@ -95,6 +95,9 @@ int __wrap_gateway__handle(struct gateway *g, struct handle *request, int type, 
 		cb(request, 0, FAILURE, 0);
 		return 0;
 	}
+	if (type == WAIT) { /* it is no activity for which a handover would wait */
+		return schema == 0 ? handle_wait(g, request, buffer, cb) : SQLITE_ERROR;
+	}
 	if (waits_for_handover(&(struct request_call){ g, request, type, schema, buffer, cb, route_request })) {
 		return 0;
 	}

@@ -12,6 +12,13 @@ sqlite3 *open_about(void);
 sqlite3 *open_for_files(void);
 void forget_about(void);
 
+/* change_waits.c */
+/* Answer a WAIT request, now or later. Return an error code if it cannot be decoded. */
+int handle_wait(struct gateway *g, struct handle *request, struct buffer *out, void (*respond)(struct handle *, int, uint8_t, uint8_t));
+/* If a connection waits for a change, let its request fail: since it is cancelled; or since its database is closed. */
+void cancel_change_wait(sqlite3_int64 session);
+void end_change_wait(struct connection *c);
+
 /* connection.c */
 /* Open a connection for READ requests, which is watched as those of clients are. Return an error code of SQLite. */
 int open_reader(const char *name, sqlite3 **db, const char *vfs);
@@ -137,7 +144,7 @@ void end_idle_transactions(void);
 void log_long_writers(void);
 /* dqlite_writers([database]): who holds write locks, as a JSON array. */
 void list_writers(sqlite3_context *context, int count, sqlite3_value **values);
-/* End the request of a connection, if it waits for the write lock, a named lock, a majority or a handover. */
+/* End the request of a connection, if it waits for the write lock, a named lock, a change, a majority or a handover. */
 void cancel_waits(sqlite3_int64 session);
 /* dqlite_terminate(number of a connection): close it; whether there was one. */
 void terminate_session(sqlite3_context *context, int count, sqlite3_value **values);

@@ -156,6 +156,7 @@ void cancel_waits(sqlite3_int64 session)
 {
 	if (!cancel_wait(session)) {
 		cancel_lock_wait(session);
+		cancel_change_wait(session);
 		cancel_linearizable(session);
 		cancel_row_wait(session);
 		cancel_handover_wait(session);

@@ -293,6 +293,9 @@ int authorize(void *connection, int action, const char *a, const char *b, const 
 	if (c->run->observer != NULL) {
 		c->run->observer(c, action, a, b, trigger);
 	}
+	if (is_write(action)) { /* also in triggers, and in the actions of foreign keys */
+		add_table(&c->commit->compiled, a);
+	}
 	if (is_write(action) || changes_schema(action)) {
 		c->run->work |= WORK_ROWS;
 		c->run->actions |= is_write(action) ? ACTION_WRITE : ACTION_OTHER;

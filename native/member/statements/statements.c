@@ -27,6 +27,7 @@ struct statement {
 	size_t length; /* of its text; 0 if it is not to be kept */
 	int size;      /* bytes, compiled */
 	bool is_heavy; /* it was slow to compile, or has a long text */
+	struct tables tables; /* that it may write */
 	unsigned actions;
 	unsigned work;
 	enum pace pace;
@@ -88,6 +89,22 @@ unsigned statement_actions(struct connection *c, sqlite3_stmt *handle)
 {
 	struct statement *s = *find(c, handle);
 	return s == NULL ? ACTION_OTHER : s->actions;
+}
+
+/* Called after each step of a write. One that has changed no row does not count: else a worker that looks for a job, in a transaction
+ * that also writes something else, would wake itself.
+ */
+void note_tables(struct connection *c, sqlite3_stmt *handle, bool has_changed_rows)
+{
+	struct statement *s = *find(c, handle);
+	if (s == NULL) {
+		memset(&c->commit->written, 0xff, sizeof c->commit->written);
+		return;
+	}
+	add_tables(&s->tables, &c->commit->compiled); /* the step may have compiled it again, with a new trigger */
+	if (has_changed_rows) {
+		add_tables(&c->commit->written, &s->tables);
+	}
 }
 
 void note_duration(struct connection *c, sqlite3_stmt *handle)
@@ -232,6 +249,7 @@ static int compile(struct connection *c, const char *sql, sqlite3_stmt **out, co
 		return SQLITE_ERROR;
 	}
 	c->run->actions = c->run->work = 0;
+	c->commit->compiled = (struct tables){ 0 };
 	c->run->searches = 0;
 	c->run->is_privileged = false;
 	c->run->instead[0] = '\0';
@@ -309,6 +327,7 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 		s->handle = *out;
 		/* A virtual table that has connected meanwhile may have compiled writes of its own. */
 		s->actions = only_reads(*out) ? c->run->actions & ~ACTIONS_ON_ROWS : c->run->actions;
+		s->tables = c->commit->compiled;
 		s->work = c->run->work;
 		s->size = sqlite3_stmt_status(*out, SQLITE_STMTSTATUS_MEMUSED, 0);
 		s->is_heavy = length > MOST_LENGTH || worked_ms() - begun > MOST_QUICK_MS;

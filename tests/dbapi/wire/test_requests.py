@@ -73,6 +73,7 @@ GOLDEN = [
     (Request.LINEARIZABLE_QUERY, (0, "?", ()), "02000000 cc 00 0000", u64(0) + text("?")),
     (Request.ENROL, (0,), "01000000 cd 00 0000", u64(0)),
     (Request.OUTCOME, (7,), "01000000 ce 00 0000", u64(7)),
+    (Request.WAIT, (7, 800), "02000000 cf 00 0000", u64(7, 800)),
     (Request.LOGIN, ("v=proof",), "01000000 d2 00 0000", text("v=proof")),
 ]
 

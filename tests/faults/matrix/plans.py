@@ -36,6 +36,7 @@ IN_THE_SLICE = [
     Choice(USUAL, "serial", "partition one"),
     Choice(USUAL, "no retries", "broken connections"),
     Choice(USUAL, "no retries", "receipts overflow"),
+    Choice(USUAL, "waiters", "kill leader", 2),
     Choice("standby", "large", "kill on slow disk", 6),
     Choice("five", "set", "kill in commit", 5),
     Choice("founding", "set", "kill in commit", 8),
@@ -88,8 +89,8 @@ def pairs() -> list[Choice]:
 
 def chosen_slice() -> list[Choice]:
     """Nearly each fault once, each workload several times, and some kills in each shape."""
-    # These two have pairs of their own.
-    kinds = [name for name in WORKLOADS if name not in ("serial", "no retries")]
+    # These have pairs of their own.
+    kinds = [name for name in WORKLOADS if name not in ("serial", "no retries", "waiters")]
     elsewhere = {each.fault for each in IN_THE_SLICE} | {each.name for each in FOR_NO_RETRIES}
     in_turn = [
         Choice(USUAL, kinds[number % len(kinds)], fault)

@@ -15,6 +15,7 @@ from tests.faults.matrix.workloads.register import RegisterWorkload
 from tests.faults.matrix.workloads.serial import SerialWorkload
 from tests.faults.matrix.workloads.sessions import SessionsWorkload
 from tests.faults.matrix.workloads.sets import AutocommitWorkload, SetWorkload
+from tests.faults.matrix.workloads.waiters import WaitersWorkload
 
 WORKLOADS: dict[str, type[Workload]] = {
     each.name: each
@@ -31,6 +32,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         PartsWorkload,
         SerialWorkload,
         NoRetriesWorkload,
+        WaitersWorkload,
     )
 }
 

@@ -1,0 +1,73 @@
+"""Waits for changes of tables on SQLAlchemy's engines and connections, blocking and asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any, overload
+
+from sqlalchemy import TableClause, inspect
+from sqlalchemy.engine import Connection, Engine
+from sqlalchemy.exc import ArgumentError
+from sqlalchemy.orm import Mapper
+
+from .driver_calls import call_driver, is_async_bind
+
+if TYPE_CHECKING:
+    from sqlalchemy import FromClause
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+
+
+@overload
+def wait_for_change(
+    bind: Engine | Connection,
+    *tables: str | FromClause | type,
+    after: int = 0,
+    timeout: float | None = None,
+) -> int: ...
+@overload
+def wait_for_change(
+    bind: AsyncEngine | AsyncConnection,
+    *tables: str | FromClause | type,
+    after: int = 0,
+    timeout: float | None = None,
+) -> Coroutine[Any, Any, int]: ...
+def wait_for_change(bind: Any, *tables: Any, after: int = 0, timeout: float | None = None) -> Any:
+    """Wait for a change of `tables`, as the driver's method does; with asyncio, await it.
+
+    `bind` is a connection, or an engine that lends one for the wait. `tables` are names, `Table`
+    objects or mapped classes. A class also stands for the tables of its parents and subclasses.
+    Errors are SQLAlchemy's, with the driver's as `orig`.
+    """
+    is_async = is_async_bind(bind, "wait_for_change()", "pass the engine first", engines=True)
+    names = dict.fromkeys(name for table in tables for name in _names_of(table))
+    wait = partial(_wait, names=tuple(names), after=after, timeout=timeout)
+    if is_async:
+        return _run_async(bind, wait)
+    if isinstance(bind, Connection):
+        return wait(bind)
+    with bind.connect() as connection:
+        return wait(connection)
+
+
+def _wait(connection: Connection, names: tuple[str, ...], **options: Any) -> Any:
+    driver: Any = connection.connection.dbapi_connection
+    return call_driver(connection, driver.wait_for_change, *names, **options)
+
+
+async def _run_async(bind: Any, wait: partial[Any]) -> Any:
+    if not hasattr(bind, "connect"):
+        return await bind.run_sync(wait)
+    async with bind.connect() as connection:
+        return await connection.run_sync(wait)
+
+
+def _names_of(table: object) -> list[str]:
+    if isinstance(table, str):
+        return [table]
+    found = inspect(table, raiseerr=False)
+    if isinstance(found, TableClause):
+        return [found.name]
+    if isinstance(found, Mapper):
+        return [each.name for mapper in found.self_and_descendants for each in mapper.tables]
+    raise ArgumentError(f"wait_for_change() takes names, tables and mapped classes, not {table!r}")
