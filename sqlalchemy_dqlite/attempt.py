@@ -52,13 +52,17 @@ class Participant:
 class Attempt:
     """Controls the transaction of each connection of an attempt, and watches their commits."""
 
-    def __init__(self, options: Callable[[str], dict[str, Any]], deadline: float) -> None:
+    def __init__(
+        self, options: Callable[[str], dict[str, Any]], deadline: float, is_last: bool
+    ) -> None:
         """`options` returns the execution options for a connection, given its mode of BEGIN.
 
         `deadline`: the monotonic time at which the search for a lost COMMIT's outcome ends.
+        `is_last`: whether no retry is left.
         """
         self._options = options
         self._deadline = deadline
+        self._is_last = is_last
         self._participants: list[Participant] = []
         self._by_bind: dict[Engine | Connection, Participant] = {}
         self._uses_dqlite = self._may_have_committed = False
@@ -158,6 +162,8 @@ class Attempt:
         settings = dialect.transaction_settings(participant.driver)
         self._at_end.callback(setattr, settings, "deadline", settings.deadline)
         settings.deadline = self._deadline
+        self._at_end.callback(setattr, participant.driver.executor, "is_retried", False)
+        participant.driver.executor.is_retried = not self._is_last
         read_only = {"dqlite_read_only": True} if participant.is_read_only else {}
         chosen = participant.connection.get_execution_options().get("dqlite_begin")
         return {**self._options(chosen or participant.driver.executor.begin), **read_only}

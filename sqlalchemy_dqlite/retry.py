@@ -75,7 +75,7 @@ class RetryState:
 
     def attempt(self) -> Attempt:
         """Start the next attempt."""
-        return Attempt(self._execution_options, self._repeats.deadline)
+        return Attempt(self._execution_options, self._repeats.deadline, self._repeats.is_last)
 
     def _execution_options(self, usual_begin: str) -> dict[str, Any]:
         mode = begin_mode(self.begin, usual_begin)

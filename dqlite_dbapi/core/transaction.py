@@ -51,6 +51,11 @@ BLOCK_BEGIN_BY_MODE = {
     **BEGIN_BY_MODE,
     "concurrent": lookup(f"{BEGIN_CONCURRENT} /*or locked*/ TRANSACTION"),
 }
+#: For the text of a concurrent BEGIN: one that also tells the leader that a conflict is retried.
+RETRIED_BEGIN = {
+    begin.text: lookup(begin.text.removesuffix(" TRANSACTION") + " /*retried*/ TRANSACTION")
+    for begin in (BEGIN_BY_MODE["concurrent"], BLOCK_BEGIN_BY_MODE["concurrent"])
+}
 #: The default of the argument `begin`.
 DEFAULT_BEGIN = DefaultText("immediate")
 

@@ -66,10 +66,14 @@ class Retries:
         self._conflicts = 0
 
     @property
+    def is_last(self) -> bool:
+        """Whether the next attempt is the last one that the number of retries allows."""
+        return self.failures == self._most
+
+    @property
     def needs_lock(self) -> bool:
         """Whether the next attempt has to keep the write lock, so that it meets no conflict."""
-        is_last = self.failures == self._most
-        return self._conflicts >= (1 if is_last else _MAX_CONFLICTS)
+        return self._conflicts >= (1 if self.is_last else _MAX_CONFLICTS)
 
     def pause(self, error: Error, *, is_harmless: bool = False) -> float | None:
         """Return the seconds to wait before the next attempt; None to raise `error` instead.

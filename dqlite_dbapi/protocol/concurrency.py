@@ -15,7 +15,7 @@ class Concurrency(NamedTuple):
     """The transactions with `begin="concurrent"` at one member.
 
     Current values: `parked` transactions have released the write lock while they wait for their
-    clients. The recorded statements of all open transactions take `record_bytes` of memory.
+    clients. The records and parked pages of all open transactions take `record_bytes` of memory.
 
     Counted since the member's start: `replays` of parked transactions, their `replayed_statements`,
     and `conflicts`, which are transactions that have failed because of another one.

@@ -206,6 +206,17 @@ def test_the_first_run_transaction_lets_others_in(driver, driver_open, other, op
     assert numbers(other) == [1, 7]
 
 
+@pytest.mark.parametrize("exactly_once", [True, False])
+@pytest.mark.parametrize("retries", [0, None])
+def test_only_a_begin_that_would_be_retried_says_so(driver, driver_open, exactly_once, retries):
+    db, sent = driver_open(begin="concurrent"), []
+    db.set_trace_callback(sent.append)
+    driver.run(db, lambda _: None, exactly_once=exactly_once, retries=retries)
+    driver.begin(db)
+    marks = ["/*retried*/" in sql for sql in sent if "/*concurrent*/" in sql]
+    assert (marks[0], marks[-1]) == (retries is None, False)
+
+
 def test_the_argument_wins_over_the_option(driver, driver_open, other):
     driver.run(
         driver_open(begin="concurrent"), lambda _: write_lock_error(other), begin="immediate"

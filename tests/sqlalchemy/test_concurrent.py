@@ -216,3 +216,17 @@ def test_a_conflict_in_one_database_commits_in_neither(single, database, create,
         run_transaction(sessionmaker(engines[0]), work)
         assert [numbers(each)[1:] for each in writers] == [[7], [7]]
     assert len(attempts) == 2
+
+
+@pytest.mark.parametrize("exactly_once", [True, False])
+@pytest.mark.parametrize("retries", [0, None])
+def test_only_a_begin_that_would_be_retried_says_so(make_engine, other, exactly_once, retries):
+    engine, sent = make_engine(CONCURRENT), []
+    with engine.connect() as connection:
+        connection.connection.driver_connection.set_trace_callback(sent.append)
+    options = {"exactly_once": exactly_once, "retries": retries}
+    run_transaction(sessionmaker(engine), lambda session: session.add(Item()), **options)
+    with engine.begin() as connection:
+        connection.exec_driver_sql(ADD)
+    marks = ["/*retried*/" in sql for sql in sent if "/*concurrent*/" in sql]
+    assert marks[-2:] == [retries is None, False]

@@ -10,6 +10,7 @@ enum {
 	MOST_BYTES = 256 << 10,   /* of a record */
 	MOST_OF_ALL = 64 << 20,   /* of all records, with their spare room */
 	SHARE_OF_MEMORY = 8,      /* nor do they take more than this part of what all statements may */
+	SHARE_FOR_PAGES = 4,      /* pages are kept only within this part of that limit, since records need the room more */
 	FIRST_ROOM = 1024
 };
 
@@ -30,10 +31,25 @@ void free_record(struct record *record)
 	*record = (struct record){ 0 };
 }
 
+static long long memory_limit(void)
+{
+	return lower(MOST_OF_ALL, memory_for_statements() / SHARE_OF_MEMORY);
+}
+
 bool may_record(size_t more)
 {
-	long long all = atomic_load(&concurrent_counters.record_bytes) + (long long)more;
-	return all <= MOST_OF_ALL && all <= memory_for_statements() / SHARE_OF_MEMORY;
+	return atomic_load(&concurrent_counters.record_bytes) + (long long)more <= memory_limit();
+}
+
+bool may_keep_pages(size_t bytes)
+{
+	return atomic_load(&concurrent_counters.record_bytes) + (long long)bytes <= memory_limit() / SHARE_FOR_PAGES;
+}
+
+void set_kept_bytes(struct transaction *t, size_t bytes)
+{
+	atomic_fetch_add(&concurrent_counters.record_bytes, (long long)bytes - (long long)t->kept_bytes);
+	t->kept_bytes = bytes;
 }
 
 bool is_half_full(const struct record *record)
@@ -103,7 +119,11 @@ static void digest_bytes(struct record *record, const void *bytes, size_t size)
 	digest_number(record, (sqlite3_int64)size);
 	for (size_t at = 0; bytes != NULL && at < size; at += WORD) {
 		sqlite3_int64 word = 0;
-		memcpy(&word, (const char *)bytes + at, size - at < WORD ? size - at : WORD);
+		if (size - at >= WORD) { /* a copy of constant size is one instruction */
+			memcpy(&word, (const char *)bytes + at, WORD);
+		} else {
+			memcpy(&word, (const char *)bytes + at, size - at);
+		}
 		digest_number(record, word);
 	}
 }

@@ -23,6 +23,7 @@ __attribute__((constructor)) static void set_callbacks(void)
 		.needs_replay = needs_replay,
 		.before_statement = prepare_to_run,
 		.note_compile_error = note_compile_error,
+		.after_part = add_cost,
 		.before_commit = note_overtaking,
 		.ask_for_lock = schedule_parking,
 	};
