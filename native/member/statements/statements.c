@@ -2,15 +2,20 @@
  *
  * libdqlite compiles each text anew. Compiling takes longer than running for most statements of an ORM.
  * SQLite compiles a kept statement again by itself if the schema has changed.
+ *
+ * The cache begins small, and grows whenever a text comes again that it has evicted. So a program with many statements gets room
+ * for them, and one that writes its values into the text does not fill the memory.
  */
 #include "engine.h"
 #include "parking.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 enum {
-	MOST_KEPT = 64,          /* statements of one connection */
+	MOST_KEPT = 64,          /* statements of one connection, before its cache grows */
 	MOST_SIZE = 2 << 20,     /* bytes of these, compiled: those of INSERTs with many rows have 500 KB each */
+	MAX_GROWN_SIZE = 16 << 20, /* the same, after it has grown */
 	MOST_KEPT_BY_ALL = 128 << 20, /* bytes, of the whole member */
 	MOST_LENGTH = 16384,     /* bytes of a text */
 	WORTH_MEASURING = 5,     /* uses */
@@ -46,12 +51,14 @@ static void finalize(struct statement *s)
 }
 
 /* Remove the statement after `*place` from the list. */
-static struct statement *take(struct statement **place)
+static struct statement *take(struct connection *c, struct statement **place)
 {
 	struct statement *s = *place;
 	*place = s->next;
 	if (s->is_kept) {
 		s->is_kept = false;
+		c->run->cache.count--;
+		c->run->cache.size -= s->size;
 		atomic_fetch_sub(&kept, s->size);
 	}
 	return s;
@@ -59,13 +66,13 @@ static struct statement *take(struct statement **place)
 
 static void put_first(struct connection *c, struct statement *s)
 {
-	s->next = c->run->statements;
-	c->run->statements = s;
+	s->next = c->run->cache.first;
+	c->run->cache.first = s;
 }
 
 static struct statement **find(struct connection *c, sqlite3_stmt *handle)
 {
-	struct statement **place = &c->run->statements;
+	struct statement **place = &c->run->cache.first;
 	while (*place != NULL && (*place)->handle != handle) {
 		place = &(*place)->next;
 	}
@@ -74,15 +81,64 @@ static struct statement **find(struct connection *c, sqlite3_stmt *handle)
 
 static sqlite3_stmt *reuse(struct connection *c, const char *sql, size_t length)
 {
-	for (struct statement **place = &c->run->statements; *place != NULL; place = &(*place)->next) {
+	for (struct statement **place = &c->run->cache.first; *place != NULL; place = &(*place)->next) {
 		struct statement *s = *place;
 		if (s->is_kept && s->length == length && memcmp(sqlite3_sql(s->handle), sql, length) == 0) {
-			put_first(c, take(place));
+			put_first(c, take(c, place));
 			s->uses++;
 			return s->handle;
 		}
 	}
 	return NULL;
+}
+
+static unsigned checksum_of(const struct statement *s)
+{
+	return member_checksum(sqlite3_sql(s->handle), s->length);
+}
+
+/* Make room for a newly compiled statement, if the cache had it before. Growth leaves half of the member's limit to other
+ * connections, and most of a small member's memory to the statements that run.
+ */
+static void grow_for(struct statement_cache *cache, const struct statement *s)
+{
+	bool has_room = MOST_KEPT + cache->extra_count < MAX_CACHED_STATEMENTS && MOST_SIZE + cache->extra_size + s->size <= MAX_GROWN_SIZE;
+	if (s->length == 0 || !has_room || atomic_load(&kept) > MIN(MOST_KEPT_BY_ALL / 2, memory_for_statements() / 8)) {
+		return;
+	}
+	unsigned checksum = checksum_of(s);
+	for (unsigned i = 0; i < MIN(cache->evictions, MAX_CACHED_STATEMENTS); i++) {
+		if (cache->evicted[i] == checksum) {
+			cache->extra_count++;
+			cache->extra_size += s->size;
+			return;
+		}
+	}
+}
+
+static bool is_overfull(const struct statement_cache *cache)
+{
+	return cache->count > MOST_KEPT + cache->extra_count || cache->size > MOST_SIZE + cache->extra_size ||
+	       atomic_load(&kept) > MOST_KEPT_BY_ALL;
+}
+
+/* Keep `s`, and evict the statements that were not used for longest; in the end `s` itself. */
+static void keep(struct connection *c, struct statement *s)
+{
+	struct statement_cache *cache = &c->run->cache;
+	s->is_kept = true;
+	cache->count++;
+	cache->size += s->size;
+	atomic_fetch_add(&kept, s->size);
+	put_first(c, s);
+	while (cache->count > 0 && is_overfull(cache)) {
+		struct statement **oldest = &cache->first;
+		for (struct statement **place = &cache->first->next; *place != NULL; place = &(*place)->next) {
+			oldest = (*place)->is_kept ? place : oldest;
+		}
+		cache->evicted[cache->evictions++ % MAX_CACHED_STATEMENTS] = checksum_of(*oldest);
+		finalize(take(c, oldest));
+	}
 }
 
 unsigned statement_actions(struct connection *c, sqlite3_stmt *handle)
@@ -117,7 +173,7 @@ void note_duration(struct connection *c, sqlite3_stmt *handle)
 
 void forget_paces(struct connection *c)
 {
-	for (struct statement *s = c->run->statements; s != NULL; s = s->next) {
+	for (struct statement *s = c->run->cache.first; s != NULL; s = s->next) {
 		s->schema = 0;
 	}
 }
@@ -202,9 +258,9 @@ void finalize_statements(struct connection *c)
 {
 	sqlite3_finalize(c->run->placeholder);
 	c->run->placeholder = NULL;
-	for (struct statement **place = &c->run->statements; *place != NULL;) {
+	for (struct statement **place = &c->run->cache.first; *place != NULL;) {
 		if ((*place)->is_kept) {
-			finalize(take(place));
+			finalize(take(c, place));
 		} else {
 			place = &(*place)->next;
 		}
@@ -228,8 +284,8 @@ bool has_long_names(struct connection *c, sqlite3_stmt *handle)
 void free_statements(struct connection *c)
 {
 	forget_dropped(c);
-	while (c->run->statements != NULL) {
-		free(take(&c->run->statements));
+	while (c->run->cache.first != NULL) {
+		free(take(c, &c->run->cache.first));
 	}
 }
 
@@ -336,6 +392,7 @@ int compile_statement(struct connection *c, const char *sql, sqlite3_stmt **out,
 		 */
 		bool is_known = (c->run->actions | c->run->work) != 0;
 		s->length = is_known && !c->run->is_privileged && *end == '\0' && length <= MOST_LENGTH && s->size <= MOST_SIZE ? length : 0;
+		grow_for(&c->run->cache, s);
 		put_first(c, s);
 	}
 	if (s != NULL && is_prepared) {
@@ -354,28 +411,16 @@ int __wrap_sqlite3_finalize(sqlite3_stmt *handle)
 	if (place == NULL || *place == NULL) {
 		return sqlite3_finalize(handle);
 	}
-	struct statement *s = take(place);
+	struct statement *s = take(c, place);
 	if (s->is_prepared) {
 		count_prepared(c, s, -1);
 	}
-	if (s->length == 0 || s->actions & ACTION_OTHER || atomic_load(&kept) >= MOST_KEPT_BY_ALL) {
+	if (s->length == 0 || s->actions & ACTION_OTHER) {
 		finalize(s);
 		return SQLITE_OK;
 	}
 	sqlite3_reset(handle);
 	sqlite3_clear_bindings(handle);
-	s->is_kept = true;
-	atomic_fetch_add(&kept, s->size);
-	put_first(c, s);
-	int count = 0, size = 0;
-	for (place = &c->run->statements; *place != NULL;) {
-		s = *place;
-		if (s->is_kept && (++count > MOST_KEPT || s->size > MOST_SIZE - size)) {
-			finalize(take(place));
-		} else {
-			size += s->size;
-			place = &s->next;
-		}
-	}
+	keep(c, s);
 	return SQLITE_OK;
 }
