@@ -327,7 +327,9 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
             if locks_rows:
                 driver = driver_connection(context.root_connection.connection)
                 at_leader = "leader" if consistency in FROM_COPIES else consistency
-                execute = partial(cursor.execute, consistency=at_leader)
+                # None stands for the connection's option, and allows the driver's fast path.
+                chosen = None if at_leader == connection.options.consistency else at_leader
+                execute = partial(cursor.execute, consistency=chosen)
                 execute_locked(driver, context, execute, statement, parameters)
             elif wanted is None:
                 cursor.execute(statement, parameters)

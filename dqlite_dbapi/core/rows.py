@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.wire.responses import Result
-from dqlite_dbapi.wire.rows import Row, type_codes
+from dqlite_dbapi.wire.rows import Row
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar  # with the default, `Connection` alone is a whole type
@@ -54,11 +54,6 @@ class RowBuffer:
             return True
         self.require_complete()
         return False
-
-    @property
-    def codes(self) -> tuple[int, ...] | None:
-        """Type codes of the values in the first row; None without rows."""
-        return type_codes(self.head, len(self.names)) if self.head else None
 
     def extend(self, rows: list[Row]) -> None:
         """Append the rows of the next part.

@@ -230,6 +230,16 @@ def test_a_worker_without_a_job_holds_no_lock(db, other):
         assert is_locked(other)
 
 
+@pytest.mark.parametrize(("column", "value"), [(Job.id, 1), (sa.null(), None)])
+def test_skip_locked_runs_its_select_once(db, other, column, value):
+    sent = []
+    with db.begin() as connection:
+        connection.connection.dbapi_connection.set_trace_callback(sent.append)
+        assert connection.execute(NEXT_ID.with_only_columns(column)).all() == [(value,)]
+        assert sum("FROM jobs" in each for each in sent) == 1
+        assert is_locked(other)
+
+
 def test_a_missing_row_stays_missing_without_skip_locked(db, other):
     with Session(db) as session:
         assert session.get(Job, 7, with_for_update=True) is None
