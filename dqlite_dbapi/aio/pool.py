@@ -215,7 +215,8 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             if connection is not None:
                 return connection
             waiter = self._state.queue(started, gate.set)
-            self._wake()
+            if self._state.size < self.max_size or not tasks.is_running(self._worker):
+                self._wake()
         try:
             await gate.wait(give_up - now)
         except BaseException:

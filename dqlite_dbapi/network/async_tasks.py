@@ -37,9 +37,15 @@ class Signal:
 
     async def wait(self, seconds: float) -> None:
         """Wait for at most `seconds`."""
-        self._waiter = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        self._waiter = loop.create_future()
         if not self._is_set:
-            await asyncio.wait({self._waiter}, timeout=max(seconds, 0))
+            # `asyncio.wait` would cost a second future, and another round of the event loop.
+            timer = loop.call_later(max(seconds, 0), _wake, self._waiter)
+            try:
+                await self._waiter
+            finally:
+                timer.cancel()
         self._is_set, self._waiter = False, None
 
 
