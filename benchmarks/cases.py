@@ -242,18 +242,6 @@ def _ordinary() -> list[Case]:
     ]  # fmt: skip
 
 
-def _web() -> list[Case]:
-    kinds = (", SQLite file", ", PostgreSQL", "")
-    turns = tuple(
-        Turn(f"web application{kind}", "requests", FREE, kind[2:] or "driver") for kind in kinds
-    )
-    return [
-        Case(f"web-{threads}", f"web application, {threads} threads, a tenth of requests write",
-             "calls/s", turns, n=800 // threads, m=threads, share=0.5)
-        for threads in (4, 16)
-    ]  # fmt: skip
-
-
 def _pages() -> list[Case]:
     one, three = (World(members, functions=("django",)) for members in (1, 3))
     places = (("website, on a file", one, "file"), ("website", one, "1 member"),
@@ -295,7 +283,6 @@ CASES: tuple[Case, ...] = (
     *_linearizable(),
     *_alchemy(),
     *_ordinary(),
-    *_web(),
     *_pages(),
 )
 

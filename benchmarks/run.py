@@ -23,7 +23,7 @@ from rich.table import Table
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 import dqlite_dbapi
-from benchmarks import contestants, figures, goals, writers
+from benchmarks import contestants, figures, goals, modelled, writers
 from benchmarks.cases import CASES, Case, Turn, chosen
 from benchmarks.worlds import Arena, Arenas, Places, Process, Reply, World
 from dqlite_node import NodeError, engine_version
@@ -38,7 +38,6 @@ SLOW = (
     "stream-10000000",
     "callback",
     "work-",
-    "web-",
 )
 
 
@@ -140,21 +139,17 @@ def main(
 ) -> None:
     """Measure the floor, the peers and the driver against members that this command starts."""
     if listing:
-        click.echo("\n".join(f"{case.key:40}{case.title}" for case in (*CASES, *writers.CELLS)))
+        _list_cases()
         return
     cases = chosen(patterns)
     cells = writers.chosen(patterns) if patterns or not quick else []
+    keys = modelled.chosen(patterns) if patterns or not quick else []
     if quick:
         rounds = min(rounds, QUICK_ROUNDS)
         cases = [case for case in cases if patterns or not any(s in case.key for s in SLOW)]
-    if not cases and not cells:
+    if not (cases or cells or keys):
         raise click.UsageError("no such case; --list shows them")
-    left_out = () if peers else contestants.FOREIGN
-    names = {turn.contestant for case in cases for turn in case.turns}
-    names = names.union(*(cell.contestants for cell in cells)) - set(left_out)
-    contestants.BUILT.mkdir(exist_ok=True)
-    ready, absent = contestants.build([name for name in contestants.NAMES if name in names])
-    console = Console(width=None if sys.stdout.isatty() else 150)
+    ready, absent = _build(cases, cells, keys, peers)
     with (
         TemporaryDirectory(dir=directory) as memory,
         TemporaryDirectory(dir=disk or contestants.BUILT) as on_disk,
@@ -163,10 +158,12 @@ def main(
         machine = _machine(places)
         summary: figures.Summary = {}
         side_by_side: writers.Summary = {}
+        workloads: modelled.Summary = {}
         try:
             summary.update(_measure_all(cases, places, ready, rounds, quick))
             for found in writers.measure(cells, places, ready, rounds):
                 side_by_side.update(found)
+            workloads.update(modelled.measure(keys, places, ready, rounds))
         except KeyboardInterrupt:
             click.echo("stopped; what was measured so far follows", err=True)
     report = {
@@ -174,12 +171,31 @@ def main(
         "absent": absent,
         "cases": summary,
         "writers": side_by_side,
+        "modelled": workloads,
         "goals": goals.results(summary),
     }
-    _show(console, report)
+    _show(report)
     if json_path is not None:
         json_path.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
+    if failed := [f"{key}: {each['error']}" for key, each in workloads.items() if "error" in each]:
+        raise click.ClickException("\n".join(failed))
     _publish(report, pages, plots)
+
+
+def _list_cases() -> None:
+    every = {case.key: case for case in (*CASES, *writers.CELLS)} | modelled.CASES
+    click.echo("\n".join(f"{key:40}{case.title}" for key, case in every.items()))
+
+
+def _build(
+    cases: list[Case], cells: list[writers.Cell], keys: list[str], peers: bool
+) -> tuple[dict[str, contestants.Contestant], dict[str, str]]:
+    """Return the contestants that are ready for these cases, and why the others are absent."""
+    names = {turn.contestant for case in cases for turn in case.turns}
+    names.update(*(cell.contestants for cell in cells), *map(modelled.contestants_of, keys))
+    names.difference_update(() if peers else contestants.FOREIGN)
+    contestants.BUILT.mkdir(exist_ok=True)
+    return contestants.build([name for name in contestants.NAMES if name in names])
 
 
 def _measure_all(
@@ -214,11 +230,13 @@ def _publish(report: dict[str, Any], pages: tuple[Path, ...], plots: Path | None
         draw(report, plots)
 
 
-def _show(console: Console, report: dict[str, Any]) -> None:
+def _show(report: dict[str, Any]) -> None:
+    console = Console(width=None if sys.stdout.isatty() else 150)
     if report["cases"]:
         console.print(figures.render(report["cases"]))
         console.print(goals.render(report["goals"]))
-    for heads, rows in writers.tables(report["writers"]).values():
+    compared = writers.tables(report["writers"]) | modelled.tables(report["modelled"])
+    for heads, rows in compared.values():
         table = Table(*heads)
         for row in rows:
             table.add_row(*row)

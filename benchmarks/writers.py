@@ -11,11 +11,9 @@ from contextlib import ExitStack, closing
 from operator import truediv
 from typing import Any, NamedTuple
 
-import dqlite_dbapi
-from benchmarks import contestants, postgres
+from benchmarks.comparison import FAILURES, Servers, TurnError, order
 from benchmarks.contestants import Contestant
-from benchmarks.worlds import Arena, Places, Process, Reply, World
-from dqlite_node import NodeError
+from benchmarks.worlds import Places, Process, Reply
 
 OURS, POSTGRES, C = "writers", "writers, PostgreSQL", "C"  #: the contestants
 CONCURRENT = "writers, concurrent"  #: ours, with `begin=concurrent` in the URL
@@ -31,7 +29,6 @@ SERVICE = {
     "service-eight": "eight statements",
     "service-call": "a call of 20 ms after the flush",
     "service-slow": "one request in 100 takes a second",
-    "service-hot": "like TPC-B, one hot row",
     "service-lines": "add a row and count one's own, three times",
 }
 #: With TLS and passwords on both sides. Cursors are in autocommit.
@@ -111,17 +108,6 @@ def chosen(patterns: tuple[str, ...]) -> list[Cell]:
     return [cell for cell in CELLS if cell.key in patterns or cell.key.startswith(starts)]
 
 
-class TurnError(Exception):
-    """A contestant has failed, or its figure would be wrong."""
-
-
-def _order(process: Process, operation: str, n: int = 0, m: int = 0) -> Reply:
-    reply = process.order(operation, n, m)
-    if "error" in reply:
-        raise TurnError(reply["error"])
-    return reply
-
-
 class Clients:
     """The processes of one contestant, which share the clients of a cell."""
 
@@ -130,7 +116,7 @@ class Clients:
         self._is_counted = processes[0].name != C
         self._made = 0
         if self._is_counted:
-            _order(processes[0], "prepare")
+            order(processes[0], "prepare")
             self._made = sum(each["made"] for each in self._all("warm", 0, max_clients))
 
     def turn(self, cell: Cell) -> dict[str, float]:
@@ -142,7 +128,7 @@ class Clients:
         laps = sorted(lap for reply in replies for lap in reply["laps"])
         if cell.slow and cell.work != "selects" and laps[0] < _DELAY:
             raise TurnError(f"a commit took {laps[0] * 1e3:.2f} ms: it has not waited for the disk")
-        if self._is_counted and (rows := _order(self._processes[0], "count")["rows"]) != self._made:
+        if self._is_counted and (rows := order(self._processes[0], "count")["rows"]) != self._made:
             raise TurnError(f"{self._made} commits have left {rows} rows")
         return {
             "rate": sum(reply["calls"] for reply in replies) / window * 1000,
@@ -167,23 +153,21 @@ class Clients:
         working = self._processes[:clients]
         threads = clients // len(working)
         with ThreadPoolExecutor(len(working)) as pool:
-            return list(pool.map(lambda each: _order(each, operation, n, threads), working))
+            return list(pool.map(lambda each: order(each, operation, n, threads), working))
 
 
 class Stage:
     """The servers and clients for cells of one kind. Each starts when it is first needed."""
 
     def __init__(self, cells: Sequence[Cell], places: Places, stack: ExitStack) -> None:
-        self._launcher = contestants.slow_log() if cells[0].slow else ()
-        self._secured, self._max_clients = cells[0].secured, max(cell.clients for cell in cells)
-        self._places, self._stack = places, stack
-        self._arena: Arena | None = None
+        self._servers = Servers(places, stack, slow=cells[0].slow, secured=cells[0].secured)
+        self._max_clients, self._stack = max(cell.clients for cell in cells), stack
         self._clients: dict[str, Clients] = {}
 
     def clients(self, contestant: Contestant) -> Clients:
         """Return the clients of a contestant, connected to its servers."""
         if contestant.name not in self._clients:
-            addresses, database, more = self._servers(contestant.name)
+            addresses, database, more = self._servers.target(contestant.name == POSTGRES)
             environment = {"MEMBER_CLOCKS": "", "WINDOW_MS": str(WINDOW_MS), **more}
             started = (
                 Process(contestant, addresses, database, {**environment, "PROCESS": str(number)})
@@ -192,25 +176,6 @@ class Stage:
             processes = [self._stack.enter_context(closing(each)) for each in started]
             self._clients[contestant.name] = Clients(processes, self._max_clients)
         return self._clients[contestant.name]
-
-    def _servers(self, name: str) -> tuple[Sequence[str], str, dict[str, str]]:
-        if name == POSTGRES:
-            servers = postgres.three_copies(self._places.disk, self._launcher, self._secured)
-            address, password = self._stack.enter_context(servers)
-            more = postgres.SECURED if self._secured else {}
-            return [address], "postgres", {"PGPASSWORD": password, **more}
-        if self._arena is None:
-            world = World(
-                3, disk=True, slow_disk=bool(self._launcher), patient=True, secured=self._secured
-            )
-            self._arena = self._stack.enter_context(closing(Arena(world, self._places)))
-        database = self._arena.database(1, 0)
-        more = (
-            {"BENCH_LOGIN": f"{database}:{self._arena.add_user(database)}@"}
-            if self._secured
-            else {}
-        )
-        return self._arena.addresses, database, more
 
 
 def _measure_on(
@@ -227,7 +192,7 @@ def _measure_on(
                     continue
                 try:
                     figures = stage.clients(ready[name]).turn(cell)
-                except (TurnError, dqlite_dbapi.Error, NodeError, OSError) as error:
+                except FAILURES as error:
                     absent[name] = f"{cell.key}: {error}"
                 else:
                     turns[cell].setdefault(name, []).append(figures)

@@ -17,6 +17,7 @@ BUILT = FOLDER.parents[1] / ".benchmarks"  #: what is compiled and installed, ke
 GOPATH = "/usr/share/gocode"  #: where Debian's Go libraries are
 PEERS = ("dqlite-dbapi==0.8.0", "sqlalchemy-dqlite==0.8.0")
 PEER_PYTHON = (3, 13)
+PSYCOPG = "psycopg[binary]"
 
 
 class AbsentError(Exception):
@@ -139,15 +140,30 @@ def postgres_programs() -> tuple[Path, dict[str, str]]:
     return max(unpacked.glob(pattern)).parent, {"LD_LIBRARY_PATH": libraries}
 
 
-def _postgres(script: str, kind: str | None = None) -> tuple[str, ...]:
-    """PostgreSQL, with a driver that is installed beside what the other contestants use."""
-    programs, environment = postgres_programs()
-    packages = BUILT / "postgres"
-    if not packages.exists():
-        command = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(packages)]
-        _run([*command, "psycopg[binary]"], "pip install")
-    words = (f"{name}={value}" for name, value in {**environment, "PYTHONPATH": packages}.items())
-    return ("env", *words, sys.executable, str(FOLDER / script), kind or str(programs))
+def _installed(requirement: str) -> Path:
+    """Return a folder with a package that the project's own environment does not need."""
+    folder = BUILT / f"{requirement.partition('[')[0]}-{sys.implementation.cache_tag}"
+    if not folder.exists():
+        command = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary=:all:"]
+        _run([*command, "--target", str(folder), requirement], "pip install")
+    return folder
+
+
+def _python_with(*requirements: str) -> tuple[str, ...]:
+    """This Python, with further packages and `benchmarks` on its path."""
+    folders = [FOLDER.parents[1], *map(_installed, requirements)]
+    return ("env", f"PYTHONPATH={os.pathsep.join(map(str, folders))}", sys.executable)
+
+
+def _postgres_writers() -> tuple[str, ...]:
+    postgres_programs()  # or the contestant is absent
+    return (*_python_with(PSYCOPG), str(FOLDER / "writers.py"), "postgres")
+
+
+def _modelled(kind: str, *drivers: str) -> tuple[str, ...]:
+    if kind == "postgres":
+        postgres_programs()  # or the contestant is absent
+    return (*_python_with("uvloop", *drivers), "-m", "benchmarks.workloads.client", kind)
 
 
 def _own(script: str, kind: str) -> Callable[[], tuple[str, ...]]:
@@ -167,12 +183,12 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
     "ordinary work, in memory": _own("ordinary.py", "sqlite3"),
     "ordinary work, in memory, with round trips": _own("ordinary.py", "distant"),
     "ordinary work": _own("ordinary.py", "driver"),
-    "web application, SQLite file": _own("web.py", "sqlite3"),
-    "web application, PostgreSQL": lambda: _postgres("web.py"),
-    "web application": _own("web.py", "driver"),
+    "modelled": lambda: _modelled("driver"),
+    "modelled, concurrent": lambda: _modelled("concurrent"),
+    "modelled, PostgreSQL": lambda: _modelled("postgres", PSYCOPG, "asyncpg"),
     "writers": _own("writers.py", "driver"),
     "writers, concurrent": _own("writers.py", "concurrent"),
-    "writers, PostgreSQL": lambda: _postgres("writers.py", "postgres"),
+    "writers, PostgreSQL": _postgres_writers,
     "website, on a file": _own("website.py", "file"),
     "website": _own("website.py", "members"),
     "script, on a file": _own("directory.py", "sqlite3"),
@@ -185,7 +201,7 @@ _COMMANDS: dict[str, Callable[[], tuple[str, ...]]] = {
 NAMES = tuple(_COMMANDS)
 FOREIGN = (
     "writers, PostgreSQL",
-    "web application, PostgreSQL",
+    "modelled, PostgreSQL",
     "go-dqlite",
     "dqlite-dbapi",
     "dqlite-dbapi asyncio",

@@ -27,7 +27,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from dqlite_dbapi import Busy
 
-ACCOUNTS, TELLERS, LINES = 1000, 10, 3
+ACCOUNTS, LINES = 1000, 3
 #: Seconds that a service's statement takes on the network, and that its requests wait for others.
 NETWORK, CALL, SLOW_CALL, SLEEP = 0.001, 0.02, 1.0, 10.0
 PROCESS = int(os.environ["PROCESS"])
@@ -69,14 +69,6 @@ class Line(Base):
     __tablename__ = "line"
     id: Mapped[int] = mapped_column(primary_key=True)
     writer: Mapped[int] = mapped_column(index=True)
-
-
-class Total(Base):
-    """A hot row: one of the tellers, or the only branch, whose number follows theirs."""
-
-    __tablename__ = "total"
-    id: Mapped[int] = mapped_column(primary_key=True)
-    amount: Mapped[int]
 
 
 _BY_KEY = sa.select(Account.__table__).filter_by(id=sa.bindparam("key"))
@@ -141,17 +133,6 @@ def _eight_statements(session: Session) -> None:
     order.text = session.scalars(sa.select(Order.text).filter_by(id=order.id)).one().upper()
 
 
-def _hot_rows(session: Session) -> None:
-    """The five statements of TPC-B, with one branch: each transaction changes that row."""
-    number = random.randrange(ACCOUNTS)
-    connection = session.connection()
-    connection.execute(sa.update(Account).filter_by(id=number).values(orders=Account.orders + 1))
-    connection.scalar(sa.select(Account.orders).filter_by(id=number))
-    for row in (random.randrange(TELLERS), TELLERS):
-        connection.execute(sa.update(Total).filter_by(id=row).values(amount=Total.amount + 1))
-    connection.execute(sa.insert(Order), {"account": number, "text": TEXT})
-
-
 def _add_lines(session: Session) -> None:
     """Add a row and count this thread's rows, three times: such transactions take turns."""
     writer = threading.get_native_id()
@@ -191,7 +172,6 @@ class Contestant:
         Base.metadata.create_all(self._engine)
         with Session(self._engine) as session:
             session.add_all(Account(id=number, orders=0) for number in range(ACCOUNTS))
-            session.add_all(Total(id=number, amount=0) for number in range(TELLERS + 1))
             session.commit()
         return {}
 
@@ -264,10 +244,6 @@ class Contestant:
             _order_and_wait(session, 0 if next(self._requests) % 100 else SLOW_CALL)
 
         return self._serve(request, begin, threads)
-
-    def service_hot(self, begin: int, threads: int) -> Reply:
-        """Like TPC-B."""
-        return self._serve(_hot_rows, begin, threads)
 
     def service_lines(self, begin: int, threads: int) -> Reply:
         """Three INSERTs, each with a read of that table."""

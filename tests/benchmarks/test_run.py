@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from benchmarks import cases, contestants, figures, goals, page, worlds, writers
+from benchmarks import cases, contestants, figures, goals, modelled, page, worlds, writers
 from benchmarks.run import main
 
 pytestmark = pytest.mark.release
@@ -57,6 +57,13 @@ def report(ours: float = 3e-6, unit: str = "us") -> dict[str, Any]:
         "absent": {"Go": "no Go"},
         "cases": summary,
         "writers": side_by_side(),
+        "modelled": {
+            "modelled-sysbench": {
+                modelled.OURS: {"rounds": [2, 20, 30], "retries": 0.07},
+                modelled.POSTGRES: {"rounds": [1, 1, 10], "retries": 0},
+            },
+            "modelled-queue": {"error": "a job has run twice"},
+        },
         "goals": goals.results(summary),
     }
 
@@ -103,6 +110,18 @@ def test_writers_are_measured_on_a_slow_disk_and_with_a_secret(
     assert {path.name for path in tmp_path.glob("*.png")} == {"loopback.png", "writers.png"}
 
 
+@pytest.mark.programs
+def test_a_modelled_workload_is_measured_in_both_modes(tmp_path: Path) -> None:
+    options = ["--no-peers", "--rounds=1", f"--disk={tmp_path}", "--case=modelled-sysbench"]
+    done = CliRunner().invoke(main, options, catch_exceptions=False)
+    assert (done.exit_code, done.output.count("sysbench")) == (0, 2), done.output
+
+
+def test_the_table_of_modelled_workloads_compares_round_by_round() -> None:
+    _, rows = modelled.tables(report()["modelled"])["modelled"]
+    assert [row[1:] for row in rows] == [["20", "1", "3.00", "2.00 to 20.00", "7"]]
+
+
 def test_thirty_cells_are_compared_with_postgresql() -> None:
     compared = [
         cell for cell in writers.chosen(("writers",)) if writers.POSTGRES in cell.contestants
@@ -147,9 +166,8 @@ def test_a_run_of_writers_alone_keeps_the_other_tables(tmp_path: Path) -> None:
 
 def test_the_cases_are_listed() -> None:
     lines = CliRunner().invoke(main, ["--list"]).output.splitlines()
-    assert [line.split()[0] for line in lines] == [
-        each.key for each in (*cases.CASES, *writers.CELLS)
-    ]
+    keys = [each.key for each in (*cases.CASES, *writers.CELLS)]
+    assert [line.split()[0] for line in lines] == [*keys, *modelled.CASES]
 
 
 def test_an_unknown_case_is_refused() -> None:
@@ -161,6 +179,7 @@ def test_keys_are_unique_and_every_turn_has_its_contestant() -> None:
     assert len({each.key for each in cases.CASES}) == len(cases.CASES)
     taking_part = {turn.contestant for each in cases.CASES for turn in each.turns}
     taking_part.update(*(cell.contestants for cell in writers.CELLS))
+    taking_part.update(*map(modelled.contestants_of, modelled.CASES))
     assert taking_part == set(contestants.NAMES)
     assert all(len({turn.label for turn in each.turns}) == len(each.turns) for each in cases.CASES)
 

@@ -1,0 +1,58 @@
+"""The modelled workloads run, and their checks notice damage."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+import dqlite_dbapi
+from benchmarks.workloads import WORKLOADS
+from benchmarks.workloads.client import Client
+from benchmarks.workloads.database import InconsistentError
+
+pytestmark = pytest.mark.release
+
+
+@pytest.fixture
+def url(single, database):
+    return f"dqlite://{single.addresses[0]}/{database}"
+
+
+@pytest.fixture
+def client(key, url):
+    workload = WORKLOADS[key]
+    option = "?begin=concurrent" if key == "tpcc-distant" else ""
+    with (
+        closing(asyncio.new_event_loop()) as loop,
+        closing(Client(workload, url + option, 0, loop)) as made,
+    ):
+        made.load()
+        yield made
+
+
+@pytest.mark.parametrize("key", WORKLOADS)
+def test_the_tables_have_the_confirmed_work(client):
+    done, stored = client.warm(23), client.audit()["stored"]
+    assert done["calls"] == 23
+    assert stored == {name: done["confirmed"].get(name, 0) for name in stored}
+
+
+@pytest.mark.parametrize(
+    ("key", "damage", "condition"),
+    [
+        ("techempower-updates", "UPDATE world SET number = 8 WHERE id = 7", "their numbers"),
+        ("sysbench", "DELETE FROM sbtest WHERE id = 7", "no row is missing"),
+        ("queue", "UPDATE job SET state = 'done', runs = 2 WHERE id = 7", "has run once"),
+        ("tpcc-local", "UPDATE warehouse SET ytd = 0; UPDATE district SET ytd = 1", "1, 8, 9$"),
+        ("tpcc-local", "DELETE FROM new_order WHERE o IN (99, 150)", "2, 3, 5, 11$"),
+        ("tpcc-local", "UPDATE order_line SET delivered = 'now' WHERE o = 99", "7, 10, 12$"),
+        ("tpcc-local", "UPDATE orders SET lines = 1; UPDATE stock SET ytd = 1", "4, 6, stock$"),
+    ],
+)
+def test_damage_is_noticed(client, url, damage, condition):
+    with closing(dqlite_dbapi.connect(url)) as db:
+        db.executescript(damage)
+    with pytest.raises(InconsistentError, match=condition):
+        client.audit()
