@@ -8,7 +8,7 @@
 #define UNSAFE "it uses a function or a virtual table that cannot be replayed"
 
 enum {
-	MOST_KEPT = 64,             /* analyses of a connection */
+	MOST_KEPT = 64,             /* analyses of a connection; both limits grow with its cache of statements */
 	MOST_KEPT_BYTES = 128 << 10 /* of their texts */
 };
 
@@ -280,13 +280,14 @@ static struct analysis *new_analysis(struct connection *c, const char *text, boo
 	return a;
 }
 
-static void keep_first(struct catalog *catalog, struct analysis *a)
+static void keep_first(struct catalog *catalog, const struct statement_cache *cache, struct analysis *a)
 {
 	struct analysis **place = &a->next;
-	size_t bytes = strlen(a->text);
+	size_t bytes = strlen(a->text), max_bytes = MOST_KEPT_BYTES + (size_t)cache->extra_size;
+	int max_count = MOST_KEPT + cache->extra_count;
 	a->next = catalog->analyses;
 	catalog->analyses = a;
-	for (int count = 1; *place != NULL && count < MOST_KEPT && (bytes += strlen((*place)->text)) <= MOST_KEPT_BYTES; count++) {
+	for (int count = 1; *place != NULL && count < max_count && (bytes += strlen((*place)->text)) <= max_bytes; count++) {
 		place = &(*place)->next;
 	}
 	free_analyses(place);
@@ -325,7 +326,7 @@ struct analysis *analyze(struct connection *c, sqlite3_stmt *statement)
 	}
 	c->view->looks_ahead = c->run->is_compiling = false;
 	if (a != NULL) {
-		keep_first(&r->catalog, a);
+		keep_first(&r->catalog, &c->run->cache, a);
 	}
 	return a;
 }

@@ -40,6 +40,13 @@ static long closing;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t closed = PTHREAD_COND_INITIALIZER;
 
+static __thread int opened;
+
+int opened_temporary_files(void)
+{
+	return opened;
+}
+
 static void count_closing(long more)
 {
 	pthread_mutex_lock(&lock);
@@ -173,6 +180,7 @@ static int close_file(sqlite3_file *file)
 	struct temporary *t = (struct temporary *)file;
 	void *descriptor = (void *)(intptr_t)t->descriptor;
 	pthread_t thread;
+	opened--;
 	count_closing(1);
 	if (t->size >= LARGE && is_event_loop() && pthread_create(&thread, NULL, close_descriptor, descriptor) == 0) {
 		pthread_detach(thread);
@@ -255,6 +263,7 @@ int open_temporary(sqlite3_file *file, int flags, int *given)
 		return errno == EMFILE || errno == ENFILE ? MEMBER_TOO_MANY_FILES : fail_by_system(SQLITE_CANTOPEN);
 	}
 	*(struct temporary *)file = (struct temporary){ .base = { &methods }, .descriptor = descriptor };
+	opened++;
 	if (given != NULL) {
 		*given = flags;
 	}
