@@ -12,6 +12,7 @@ from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 
 BEGIN = "BEGIN /*concurrent*/ DEFERRED"
+RETRIED = "/*retried*/"
 BUSY, CONFLICT, ENDED = 5, 517, 265
 ADD, COUNT = "INSERT INTO t (v) VALUES (?)", "UPDATE counter SET n = n + 1"
 _PATIENT, _HASTY = 60_000, 100  # ms

@@ -30,6 +30,7 @@ static void list_transaction(struct connection *c)
 	struct order *o = &c->replay->order;
 	if (o->lock == 0) {
 		o->lock = lock_of(++last_number, TRANSACTION_LOCK);
+		o->is_retried = c->replay->transaction.is_retried;
 		o->next = listed;
 		listed = c->replay;
 		atomic_fetch_add(&c->view->store->concurrent, 1);
@@ -251,6 +252,17 @@ bool is_alone(struct connection *c)
 	const struct order *o = &c->replay->order;
 	pthread_mutex_lock(&mutex);
 	bool is_so = other_from(listed, c) == NULL && o->by_key.footprint.table_count + o->by_time.footprint.table_count == 0;
+	pthread_mutex_unlock(&mutex);
+	return is_so;
+}
+
+bool are_others_retried(struct connection *c)
+{
+	bool is_so = true;
+	pthread_mutex_lock(&mutex);
+	EACH_OTHER(r, c) {
+		is_so &= r->order.is_retried;
+	}
 	pthread_mutex_unlock(&mutex);
 	return is_so;
 }

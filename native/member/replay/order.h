@@ -49,6 +49,7 @@ struct order {
 	struct overtakers by_key, by_time;
 	struct footprint predecessors; /* the writers of contended tables that have committed since its BEGIN */
 	bool has_turn;
+	bool is_retried;          /* as in `struct transaction`, once it is listed */
 	bool is_dependent;        /* on a predecessor, or on others of its own kind */
 	atomic_bool is_slow;      /* a wait for it has lasted to its limit */
 	atomic_int requests;      /* that have run, from the first one that was given a key */
@@ -68,6 +69,8 @@ void end_footprint(struct connection *c);
 bool owns_lock(const struct order *o, uint64_t lock);
 /* Whether there is no other transaction to compare it with. */
 bool is_alone(struct connection *c);
+/* Whether the clients of all those would retry a conflict. */
+bool are_others_retried(struct connection *c);
 /* "key" or "time", if a transaction that it depends on has committed a later one; else NULL. */
 const char *overtaken_value(struct connection *c);
 /* The latest time that has overtaken one of its own, else 0; a replay has given all its statements that time, or a later one. */
