@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
+
+from tests.support.pools import wait_until
 
 MIB = 1 << 20
 #: Some 300 kB when it is compiled.
@@ -45,8 +49,10 @@ def test_their_memory_is_limited(raw):
 
 
 @pytest.mark.release
-def test_all_connections_share_a_limit(raw, connect):
-    clients = [connect() for _ in range(70)]
-    for client in clients:
-        rotate(client, 10, rounds=2, column=LARGE)
-    assert 100 * MIB < sum(kept(client)[1] or 0 for client in clients) <= 130 * MIB
+def test_growth_has_its_own_limit_in_the_member_and_ends_with_the_connection(raw, connect):
+    with ExitStack() as stack:
+        clients = [stack.enter_context(connect()) for _ in range(80)]
+        for client in clients:
+            rotate(client, 12, rounds=2, column=LARGE)
+        assert 170 * MIB < sum(kept(client)[1] or 0 for client in clients) <= 194 * MIB
+    wait_until(lambda: rotate(raw, 20, rounds=2, column=LARGE) or kept(raw)[0] == 20)

@@ -17,6 +17,7 @@ enum {
 	MOST_SIZE = 2 << 20,     /* bytes of these, compiled: those of INSERTs with many rows have 500 KB each */
 	MAX_GROWN_SIZE = 16 << 20, /* the same, after it has grown */
 	MOST_KEPT_BY_ALL = 128 << 20, /* bytes, of the whole member */
+	MAX_GROWTH_OF_ALL = 64 << 20, /* beyond that, so that grown caches take nothing from other connections */
 	MOST_LENGTH = 16384,     /* bytes of a text */
 	WORTH_MEASURING = 5,     /* uses */
 	MOST_QUICK_MS = 2,       /* of compiling: SQLite may compile a statement again whenever it runs */
@@ -42,7 +43,17 @@ struct statement {
 	int uses;
 };
 
-static atomic_int kept;
+static atomic_int kept, grown; /* bytes of the whole member: in the caches without their growth, and that growth */
+
+/* Add bytes to the content of a cache, and to its growth. */
+static void account(struct statement_cache *cache, int size, int extra_size)
+{
+	int before = MAX(cache->size - cache->extra_size, 0);
+	cache->size += size;
+	cache->extra_size += extra_size;
+	atomic_fetch_add(&kept, MAX(cache->size - cache->extra_size, 0) - before);
+	atomic_fetch_add(&grown, extra_size);
+}
 
 static void finalize(struct statement *s)
 {
@@ -58,8 +69,7 @@ static struct statement *take(struct connection *c, struct statement **place)
 	if (s->is_kept) {
 		s->is_kept = false;
 		c->run->cache.count--;
-		c->run->cache.size -= s->size;
-		atomic_fetch_sub(&kept, s->size);
+		account(&c->run->cache, -s->size, 0);
 	}
 	return s;
 }
@@ -97,20 +107,18 @@ static unsigned checksum_of(const struct statement *s)
 	return member_checksum(sqlite3_sql(s->handle), s->length);
 }
 
-/* Make room for a newly compiled statement, if the cache had it before. Growth leaves half of the member's limit to other
- * connections, and most of a small member's memory to the statements that run.
- */
+/* Make room for a newly compiled statement, if the cache had it before. A small member needs its memory for those that run. */
 static void grow_for(struct statement_cache *cache, const struct statement *s)
 {
 	bool has_room = MOST_KEPT + cache->extra_count < MAX_CACHED_STATEMENTS && MOST_SIZE + cache->extra_size + s->size <= MAX_GROWN_SIZE;
-	if (s->length == 0 || !has_room || atomic_load(&kept) > MIN(MOST_KEPT_BY_ALL / 2, memory_for_statements() / 8)) {
+	if (s->length == 0 || !has_room || atomic_load(&grown) + s->size > MIN(MAX_GROWTH_OF_ALL, memory_for_statements() / 8)) {
 		return;
 	}
 	unsigned checksum = checksum_of(s);
 	for (unsigned i = 0; i < MIN(cache->evictions, MAX_CACHED_STATEMENTS); i++) {
 		if (cache->evicted[i] == checksum) {
 			cache->extra_count++;
-			cache->extra_size += s->size;
+			account(cache, 0, s->size);
 			return;
 		}
 	}
@@ -128,8 +136,7 @@ static void keep(struct connection *c, struct statement *s)
 	struct statement_cache *cache = &c->run->cache;
 	s->is_kept = true;
 	cache->count++;
-	cache->size += s->size;
-	atomic_fetch_add(&kept, s->size);
+	account(cache, s->size, 0);
 	put_first(c, s);
 	while (cache->count > 0 && is_overfull(cache)) {
 		struct statement **oldest = &cache->first;
@@ -287,6 +294,7 @@ void free_statements(struct connection *c)
 	while (c->run->cache.first != NULL) {
 		free(take(c, &c->run->cache.first));
 	}
+	account(&c->run->cache, 0, -c->run->cache.extra_size);
 }
 
 sqlite3_stmt *kept_statement(struct connection *c, const char *sql, const char **tail)
