@@ -176,7 +176,7 @@ waiters: ready-test-core $(network) ## programs that wait for changes, under all
 	@$(run) -m tests.faults.matrix --shape three --workload waiters --seconds 20 --lanes 2 $(ARGS)
 
 unwoken: ready-test-core ## the same checker must fail a build that wakes no waiter after a new term
-	@sh .ci/faulty_build.sh DQLITE_NEW_TERM_WAKES_NOBODY 'anomalies: .*a waiter has missed' --workload waiters --fault 'kill leader'
+	@sh .ci/faulty_build.sh DQLITE_NEW_TERM_WAKES_NOBODY 'anomalies: .*a waiter has missed' --workload waiters --fault 'kill leader' --seconds 20
 
 life: ready-test-core ready-network ## restores throughout clusters' lives under faults (ARGS=--quick: a few minutes)
 	@$(run) -m tests.faults.life $(ARGS)
