@@ -65,9 +65,10 @@ class ChangeWait:
             )
         executor.is_cancelled = False
         while True:
-            # Also before the first poll, or a program that writes after each call would spin.
-            if self._after and not executor.session.has_wait:
-                yield Sleep(self._time_left(_POLL_INTERVAL))
+            # Other tasks that the last commit has woken go first. A pause also precedes the first
+            # poll, or a program that writes after each call would spin.
+            if self._after:
+                yield Sleep(0 if executor.session.has_wait else self._time_left(_POLL_INTERVAL))
             if executor.is_cancelled:  # between two requests, when the member had none to end
                 reason = "the wait for a change was cancelled"
                 raise Interrupted(reason, code=STATEMENT_ENDED, address=executor.session.address)
