@@ -76,7 +76,7 @@ clean: ## remove what the other targets made
 
 ##@ Releases
 
-release-check: ready-environment ## run all that a release needs, or what has not passed yet (many hours; ARGS=--list)
+release-check: ready-environment ## run all that a release needs, or what has not passed yet (three hours; ARGS=--list, ARGS=--full)
 	@$(run) .ci/release_check.py $(ARGS)
 
 wheel: ready-environment ## build and test wheels for x86-64 and arm64 in dist/ (ARGS=all: test on arm64 too)

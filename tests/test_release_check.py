@@ -1,29 +1,41 @@
-"""The runner of `make release-check`, with small steps in a repository of its own."""
+"""`.ci/run` and `make release-check`: their runners, with small steps, and their real plan."""
 
 from __future__ import annotations
 
 import re
-import runpy
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
+
+from tests.faults.matrix.faults import FAULTS
+from tests.faults.matrix.plans import chosen_sample
 
 pytestmark = pytest.mark.programs  # git
 
 ROOT = Path(__file__).resolve().parents[1]
-RUNNER = runpy.run_path(str(ROOT / ".ci" / "release_check.py"))
+with patch.object(sys, "path", [str(ROOT / ".ci"), *sys.path]):
+    import ci_check
+    import release_check
+    from steps import CHANGELOG, Level, Step, ci_steps, release_steps
+
+#: The files and the level of the small steps, by their names.
+TRAITS = dict.fromkeys("abc", ()) | {
+    "d": (CHANGELOG,),
+    "f": ((), Level.FULL),
+    "n": ((), Level.NETWORK),
+}
+SET_VERSION = """echo '__version__ = "{}"' >dqlite_dbapi/__init__.py"""
 COMMIT = "git -c user.name=a -c user.email=a@example.org commit --quiet --no-gpg-sign -am change"
 NO_CHECKS = {"bench", "clean", "figures", "pin", "release-check"}
 #: Targets whose checks are part of another target.
 CONTAINED = {
     "test-all": {"doctest", "hazards", "programs"},
     "test": {"check"},
-    "faults": {"faults-short", "outages", "stale-reads", "upgrade"},
-    "suites": {"suites-short"},
-    "sanitize": {"sanitize-short"},
-    "compatibility-all": {"compatibility"},
+    "docs": {"browser"},
+    "faults": {"stale-reads", "upgrade"},
 }
 
 
@@ -35,15 +47,24 @@ def shell(command):
 def check(tmp_path, monkeypatch, capsys):
     """Runs steps; returns the exit status, the steps that began, and the results in the table."""
     monkeypatch.chdir(tmp_path)
-    shell(f"git init -q; mkdir build; echo build >.gitignore; echo 1 >code; git add .; {COMMIT}")
+    shell(f"mkdir build dqlite_dbapi; {SET_VERSION.format(1)}")
+    shell(f"git init -q; echo build >.gitignore; echo 1 >code; git add .; {COMMIT}")
 
-    def run(*arguments, **commands):
+    def run(*arguments, as_ci=False, **commands):
+        def plan(seed):
+            return [
+                Step(name, f"printf {name} >>{begun}; {each.format(seed=seed)}", *TRAITS[name])
+                for name, each in commands.items()
+            ]
+
         begun = Path("build/begun")
         begun.write_text("")
-        steps = {name: f"printf {name} >>{begun}; {each}" for name, each in commands.items()}
-        status = RUNNER["main"](steps, arguments)
-        rows = capsys.readouterr().out.partition("\nstep ")[2].splitlines()[1:-1]
-        return status, begun.read_text(), [re.split("  +", row)[1] for row in rows]
+        if as_ci:
+            status = ci_check.main(plan(1), keep_going="--keep-going" in arguments)
+        else:
+            status = release_check.main(plan, arguments)
+        rows = re.findall(r"(?m)^  (\w)  +(\w+(?: \w+)?)", capsys.readouterr().out)
+        return status, begun.read_text(), [outcome for _, outcome in sorted(rows)]
 
     return run
 
@@ -75,7 +96,8 @@ def test_it_is_resumed_after_ctrl_c(check, monkeypatch):
 def test_it_waits_for_the_step_of_a_run_that_was_killed(check):
     def start(step):
         code = (
-            f"import runpy; runpy.run_path({RUNNER['__file__']!r})['main']({{'a': {step!r}}}, [])"
+            f"import sys; sys.path.insert(0, {str(ROOT / '.ci')!r}); from release_check import *;"
+            f"sys.exit(main(lambda seed: [Step('a', {step!r})], []))"
         )
         return subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True)
 
@@ -83,11 +105,12 @@ def test_it_waits_for_the_step_of_a_run_that_was_killed(check):
     with start("kill -9 $PPID; cat build/pipe >build/done") as killed:
         assert killed.wait() == -9
     with start("grep finished build/done") as resumed:
-        first_line = resumed.stdout.readline()
+        resumed.stdout.readline()  # the seed
+        notice = resumed.stdout.readline()
         Path("build/pipe").write_text("finished")
         resumed.communicate()
-    assert first_line.startswith("waiting for a step of another run")
-    assert check(a="true") == (0, "", ["passed"])
+    assert notice.startswith("waiting for a step of another run")
+    assert resumed.returncode == 0
 
 
 def test_steps_may_skip_no_test(check):
@@ -117,7 +140,7 @@ def test_results_of_a_shortened_run_do_not_count(check, monkeypatch, variable):
 def test_a_step_during_which_the_code_changes_has_checked_neither_version(check):
     assert check(a="true", b="echo 2 >code") == (1, "ab", ["code changed"] * 2)
     shell("echo 1 >code")
-    assert check("--list", a="true", b="true") == (0, "", ["passed", "code changed"])
+    assert check("--list", a="true", b="echo 2 >code") == (0, "", ["passed", "code changed"])
 
 
 def test_named_steps_run_alone_and_again(check):
@@ -138,8 +161,122 @@ def test_steps_do_not_get_the_arguments_of_the_runner(check, monkeypatch):
     assert check("a", a="make a") == (0, "a", ["passed"])
 
 
-def test_a_release_runs_every_check_of_the_makefile(monkeypatch):
+def test_a_result_outlasts_commits_and_changes_to_the_files_of_other_steps(check):
+    check(a="true", d="true")
+    shell("echo today >CHANGELOG.md")
+    assert check(a="true", d="true") == (0, "d", ["passed"] * 2)
+    shell(f"git add .; {COMMIT}")
+    assert check(a="true", d="true") == (0, "", ["passed"] * 2)
+
+
+def test_full_lengths_need_the_switch_and_the_network_needs_the_name(check):
+    steps = dict.fromkeys("afn", "true")
+    assert check(**steps) == (0, "a", ["passed", "not run", "not run"])
+    assert check("--full", **steps) == (0, "f", ["passed", "passed", "not run"])
+    assert check("n", **steps) == (0, "n", ["passed"] * 3)
+
+
+def test_the_seed_is_kept_until_the_next_version(check):
+    steps = {"a": "true", "b": "test {seed} = 100000000"}  # larger than any that is drawn
+    assert check(**steps) == (1, "ab", ["passed", "FAILED"])
+    assert check("--list", **steps) == (0, "", ["passed", "FAILED"])
+    assert check("--seed=100000000", **steps) == (0, "b", ["passed"] * 2)
+    shell("echo 2 >code")
+    assert check(**steps) == (0, "ab", ["passed"] * 2)
+    shell(SET_VERSION.format(2))
+    assert check(**steps) == (1, "ab", ["passed", "FAILED"])
+
+
+def test_ci_always_runs_its_steps_and_they_count_for_a_release(check, monkeypatch):
+    for _ in range(2):
+        assert check(as_ci=True, a="true")[:2] == (0, "a")
+    monkeypatch.setenv("VENV", "as make exports it")
+    assert check(a="true", b="true") == (0, "b", ["passed"] * 2)
+
+
+def test_ci_stops_at_a_failure_unless_it_is_to_keep_going(check):
+    assert check(as_ci=True, a="false", b="true")[:2] == (1, "a")
+    assert check("--keep-going", as_ci=True, a="false", b="true")[:2] == (1, "ab")
+
+
+def test_only_ci_works_without_a_repository(check, capsys):
+    clean = ci_steps()[-1].command
+    shell("touch new")
+    assert check(as_ci=True, a=clean)[:2] == (1, "a")
+    shell("rm -rf .git")
+    assert check(as_ci=True, a=clean)[:2] == (0, "a")
+    with pytest.raises(SystemExit):
+        check(a="true")
+    assert "in a clone of the repository" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("system", "given", "used"),
+    [("debian", "", "apt"), ("debian", "none", "none"), ("ubuntu", "", ""), ("fedora", "", "")],
+)
+def test_apt_is_only_the_default_and_only_on_debian(check, monkeypatch, system, given, used):
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": system})
+    monkeypatch.delenv("DQLITE_PLACES", raising=False)
+    if given:
+        monkeypatch.setenv("DQLITE_PLACES", given)
+    assert check(as_ci=True, a=f'test "$DQLITE_PLACES" = "{used}"')[0] == 0
+
+
+@pytest.fixture
+def real_steps(monkeypatch):
     monkeypatch.chdir(ROOT)
-    run = set(re.findall(r"make (\S+)", " ".join(RUNNER["release_steps"]().values())))
+    return release_steps(1)
+
+
+def test_a_full_release_runs_every_check_of_the_makefile(real_steps):
+    assert len({step.name for step in real_steps}) == len(real_steps)
+    run = set(re.findall(r"make (?!ready)(\S+)", " ".join(step.command for step in real_steps)))
     covered = run.union(*(CONTAINED.get(target, ()) for target in run))
     assert covered == set(re.findall(r"(?m)^  (\S+)", shell("make help"))) - NO_CHECKS
+
+
+def test_which_results_a_file_invalidates(real_steps):
+    def readers(path):
+        return {step.name for step in short if step.depends_on(path)}
+
+    short = [step for step in real_steps if step.level is Level.SHORT]
+    assert readers("CHANGELOG.md") == {"docs", "lint", "test", "test-slow", "clean-checkout"}
+    assert readers("tests/faults/life/judge.py") & {"life", "fuzz", "matrix"} == {"life"}
+    for path in ("dqlite_dbapi/pool.py", "native/member/a.c", "tests/support/ports.py", "new/file"):
+        assert len(readers(path)) == len(short)
+
+
+def test_a_step_depends_on_all_that_its_files_import(real_steps):
+    imports = {
+        (str(path), imported)
+        for path in (*Path("tests").rglob("*.py"), *Path("benchmarks").rglob("*.py"))
+        for module in re.findall(r"(?:from|import) ((?:tests|benchmarks)\S*)", path.read_text())
+        for imported in (module.replace(".", "/") + end for end in (".py", "/"))
+        if Path(imported).exists()
+    }
+    assert not {
+        (step.name, path, imported)
+        for step in real_steps
+        for path, imported in imports
+        if step.depends_on(path) and not step.depends_on(imported)
+    }
+
+
+def test_a_sample_of_the_matrix_has_each_fault_and_follows_its_seed():
+    assert [each.fault for each in chosen_sample(1)] == list(FAULTS)
+    assert chosen_sample(1) == chosen_sample(1) != chosen_sample(2)
+
+
+def test_a_sample_of_tests_ends_at_its_limit_and_follows_its_seed(tmp_path):
+    def passed(options):
+        output = shell(
+            f"cd {tmp_path}; PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 PYTHONPATH={ROOT} {sys.executable}"
+            f" -m pytest -v -p tests.support.sampling {options}"
+        )
+        return re.findall(r"(\w+) PASSED", output)
+
+    (tmp_path / "test_all.py").write_text("".join(f"def test_{n}(): pass\n" for n in range(20)))
+    everything = passed("--shuffle=1 --stop-after=60")
+    assert len(everything) == 20
+    assert passed("--shuffle=1 --stop-after=0") == everything[:1]
+    assert passed("--shuffle=2") != everything

@@ -15,7 +15,7 @@ from pathlib import Path
 from dqlite_node import engine_version
 from tests.faults.matrix.faults import FAULTS
 from tests.faults.matrix.links import HOW
-from tests.faults.matrix.plans import Choice, chosen_kills, chosen_slice, pairs, plan
+from tests.faults.matrix.plans import Choice, chosen_kills, chosen_sample, chosen_slice, pairs, plan
 from tests.faults.matrix.report import line, table, totals, write_page
 from tests.faults.matrix.rig import CERTIFICATES, OPEN, SECRET
 from tests.faults.matrix.runner import run_all
@@ -38,6 +38,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--fault", action="append", choices=list(FAULTS), metavar="F")
     fixed = parser.add_mutually_exclusive_group()
     fixed.add_argument("--slice", action="store_true", help="a fixed choice: that of CI")
+    fixed.add_argument("--sample", action="store_true", help="each fault once; pairs by the seed")
     fixed.add_argument("--kills", type=int, metavar="N", help="a fixed choice: N in each shape")
     parser.add_argument("--seconds", type=float, help=f"of each pair; {SECONDS:g} by default")
     parser.add_argument("--commits", type=int, default=0, metavar="N", help="at least, in all")
@@ -75,6 +76,8 @@ def _arguments() -> argparse.Namespace:
 def _choices(given: argparse.Namespace) -> list[Choice]:
     if given.kills:
         return chosen_kills(given.shape, given.kills)
+    if given.sample:
+        return chosen_sample(given.seed)
     return chosen_slice() if given.slice else pairs()
 
 

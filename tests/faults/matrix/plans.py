@@ -100,6 +100,12 @@ def chosen_slice() -> list[Choice]:
     return in_turn + IN_THE_SLICE
 
 
+def chosen_sample(seed: int) -> list[Choice]:
+    """Each fault once, with a workload and a shape that the seed chooses."""
+    chance, everything = random.Random(seed), pairs()
+    return [chance.choice([each for each in everything if each.fault == name]) for name in FAULTS]
+
+
 def chosen_kills(shapes: Sequence[str] | None, kills: int) -> list[Choice]:
     """So many kills in each of the shapes; by default in all but the usual one."""
     chosen = []

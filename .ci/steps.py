@@ -1,0 +1,203 @@
+"""The steps of `.ci/run` and of `make release-check`, and the files that each depends on."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+from enum import Enum, auto
+from fnmatch import fnmatchcase
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+Patterns = tuple[str, ...]
+
+# Files that only some steps read. All others count for every step: the product, its build, and the
+# helpers that tests share. `*` also matches a slash.
+CHANGELOG = ("CHANGELOG.md", "docs/changelog.md", "docs/changes/*")
+README = ("README.md", "docs/reference/engine.md")  # distributions contain them
+MANUAL = (*README, "docs/*", "*.md")
+SUITES = ("tests/suites/*",)
+BROWSER = ("tests/browser/*",)
+CONTAINERS = ("tests/containers/*", ".ci/docker.sh")
+WINDOWS = ("tests/windows/*", ".ci/windows.sh")
+WHEEL = (".ci/wheel*", ".ci/aio.c", ".ci/licences.py")
+INSTALLS = (".ci/installs.py",)
+SANITIZE = (".ci/sanitize.sh", ".ci/races.py")
+FUZZ = ("tests/fuzz/*",)
+MATRIX = ("tests/faults/matrix/*", "tests/faults/fuzz.py", "tests/faults/lost_entries.py")
+LIFE = ("tests/faults/life/*", *MATRIX)
+DAMAGE = ("tests/faults/damage/*", *LIFE)
+OUTAGES = ("tests/faults/outages/*", "tests/faults/test_outages.py")
+FAULTS = (*OUTAGES, "tests/faults/test_*", *MATRIX, *FUZZ)
+IMPORTED_TESTS = ("tests/node/*/test_*",)  # tests of other folders use their helpers
+RELEASES = ("tests/releases/test_*", *IMPORTED_TESTS)
+MEMBER_TESTS = ("tests/member/*", *IMPORTED_TESTS, *MATRIX, *FUZZ)
+NODE_TESTS = (*IMPORTED_TESTS, "tests/node/test_*", *DAMAGE)
+OTHER_TESTS = (
+    *SUITES,
+    *OUTAGES,
+    *MATRIX,
+    *FUZZ,
+    "tests/*test_*",
+    "tests/checkers/*",
+    "benchmarks/*",
+)
+TESTS = (*MEMBER_TESTS, *NODE_TESTS, *OTHER_TESTS, *MANUAL)
+RUNNERS = (".ci/run", ".ci/*_check.py", ".ci/results.py", ".ci/steps.py", ".ci/pin.py", ".github/*")
+#: A file belongs to the first of these patterns that it matches.
+EVERYTHING = (
+    *(*CHANGELOG, *SUITES, *MANUAL, *BROWSER, *CONTAINERS, *WINDOWS, *WHEEL, *INSTALLS, *SANITIZE),
+    *(*FAULTS, *RELEASES, *TESTS, *RUNNERS),
+)
+#: Targets that show that a checker of the matrix can fail.
+FAULTY_BUILDS = ("uncompared", "forgetful", "unwoken")
+
+
+class Level(Enum):
+    """When `make release-check` runs a step."""
+
+    SHORT = auto()  #: always
+    FULL = auto()  #: with --full
+    NETWORK = auto()  #: only by its name, since it contacts more than package registries
+
+
+class Step(NamedTuple):
+    """A shell command, and those patterns of `EVERYTHING` whose files it reads."""
+
+    name: str
+    command: str
+    reads: Patterns = ()
+    level: Level = Level.SHORT
+
+    def depends_on(self, path: str) -> bool:
+        """Return whether a change to this file invalidates the step's result."""
+        return _first_pattern(path) in (None, *self.reads)
+
+
+@cache
+def _first_pattern(path: str) -> str | None:
+    return next((pattern for pattern in EVERYTHING if fnmatchcase(path, pattern)), None)
+
+
+def _make(words: str, reads: Patterns = (), args: str = "", *, name: str = "") -> Step:
+    """Return the step `make WORDS ARGS=...`, which by default has the name of its target."""
+    command = f"make {words} ARGS={shlex.quote(args)}" if args else f"make {words}"
+    return Step(name or words.split(maxsplit=1)[0], command, reads)
+
+
+def _python_versions() -> list[str]:
+    return re.findall(r"Python :: (3\.\d+)", Path("pyproject.toml").read_text("utf-8"))
+
+
+def _on_python(version: str, words: str, reads: Patterns) -> Step:
+    command = f'make {words} PYTHON="$python" VENV=.venv{version.replace(".", "")}'
+    return Step(f"python-{version}", f"python=$(sh .ci/python.sh {version}) && {command}", reads)
+
+
+def ci_steps() -> list[Step]:
+    """Return the steps of `.ci/run`. Short ones that fail often come first.
+
+    Seeds are fixed, so that a failure can be repeated.
+    """
+    is_clean = 'changed=$(git status --porcelain) && echo "$changed" && [ -z "$changed" ]'
+    return [
+        _make("ready-test-core", name="build"),  # apt needs capabilities
+        # The README's command has to work without them, and before other steps install packages.
+        Step(
+            "test", "setpriv --bounding-set=-all --inh-caps=-all make test TEST_SEED=1", EVERYTHING
+        ),
+        _make("lint", EVERYTHING),
+        _make("types"),
+        _make("docs browser", MANUAL + CHANGELOG + BROWSER),
+        _make("compatibility", RELEASES + MANUAL),
+        _make("oldest TEST_SEED=1", TESTS),
+        _make("newest TEST_SEED=1", TESTS),
+        _make("suites-short", SUITES),
+        _make("test-slow TEST_SEED=1", EVERYTHING),
+        _make("sanitize-short", TESTS + SANITIZE),
+        _make("faults-short", FAULTS),
+        _make("slice", MATRIX, "--seconds 5 --seed 1"),
+        _make("outages", OUTAGES, "--quick --lanes 2 --seed 1", name="outages-short"),
+        Step("clean-checkout", f"[ ! -e .git ] || ({is_clean})", EVERYTHING),
+    ]
+
+
+def _short_steps(seed: int) -> list[Step]:
+    """Return what a release adds to CI: two hours on two cores.
+
+    Steps that tend to find faults in the product come first, since a fix invalidates all results.
+    """
+
+    def sample(minutes: int) -> str:
+        return f"-p tests.support.sampling --stop-after={minutes} --shuffle={seed}"
+
+    def release_tests(name: str, paths: str, reads: Patterns, lanes: int, minutes: int) -> Step:
+        args = f"{paths} -n {lanes} --dist worksteal --randomly-seed={seed}"
+        limit = f"-p tests.support.sampling --stop-after={minutes}"
+        return _make("test-release", reads + MANUAL, f"{args} {limit}", name=f"test-release-{name}")
+
+    oldest, *_, newest = _python_versions()
+    outages = "tests/faults/test_outages.py"
+    faults = f"tests/faults --ignore={outages} -m release"
+    # The one quick test that reads the changelog is about words, not about Python.
+    quick = f"test TEST_SEED={seed} PYTEST_ADDOPTS=--ignore=tests/test_wording.py"
+    return [
+        _make("api", RELEASES + MANUAL),
+        _make("demo"),
+        release_tests("node", "tests/node", NODE_TESTS, 3, 10),
+        release_tests("member", "tests/member", MEMBER_TESTS, 2, 8),
+        release_tests("other", "--ignore=tests/node --ignore=tests/member", OTHER_TESTS, 2, 8),
+        _make("life", LIFE, f"--steps 600 --seed {seed}"),
+        _make("sanitize SANITIZER=thread", MEMBER_TESTS + SANITIZE + MANUAL, sample(6)),
+        _make("matrix", MATRIX, f"--sample --seconds 20 --lanes 2 --seed {seed}"),
+        _make(f"faults SEED={seed} RESTARTS=5", FAULTS, f"{faults} {sample(6)}"),
+        _make("faults", OUTAGES, f"{outages} -n 2 {sample(4)}", name="outages"),
+        _make("damage", DAMAGE, f"--flips 2 --cuts 1 --seed {seed}"),
+        _make("fuzz MINUTES=0.5", FUZZ),
+        _make(FAULTY_BUILDS[seed % len(FAULTY_BUILDS)], MATRIX, name="faulty-build"),
+        _make("compatibility-all", RELEASES + MANUAL),
+        _make("windows", TESTS + WINDOWS),
+        _make("containers", CONTAINERS + MANUAL),
+        _make("installs", INSTALLS + README),
+        _make("wheel", WHEEL + README),
+        _on_python(oldest, quick, TESTS),
+        _on_python(newest, quick, TESTS),
+    ]
+
+
+def _full_steps() -> list[Step]:
+    """Return the checks that the short steps shorten or leave out: over 15 hours on two cores."""
+    own_version = f"3.{sys.version_info.minor}"
+    older_sqlalchemy = "test-all VENV=.venv20 SQLALCHEMY='<2.1'"
+    steps = [
+        _make("test-release", TESTS),
+        _make("wheel", WHEEL + README, "all"),
+        *(_make(target, MATRIX) for target in FAULTY_BUILDS),
+        *(_make(target, MATRIX) for target in ("no-retries", "waiters", "serial-order", "shapes")),
+        *(_make("slice", MATRIX, f"--{each}", name=each) for each in ("open", "certificates")),
+        _make("damage", DAMAGE),
+        _make("beyond-memory"),
+        _make("hosting", TESTS + FAULTS),
+        _make("soak"),
+        _make("sanitize", TESTS + SANITIZE),
+        _make("suites", SUITES),
+        _make("life", LIFE, "--steps 3000"),
+        _make("fuzz", FUZZ),
+        _make("faults", FAULTS),
+        _make("matrix", MATRIX, "--lanes 2"),
+        _make(older_sqlalchemy, TESTS, "tests/sqlalchemy", name="sqlalchemy-2.0"),
+        *(
+            _on_python(each, "test-all", EVERYTHING)
+            for each in _python_versions()
+            if each != own_version
+        ),
+    ]
+    return [step._replace(name=f"{step.name}-full", level=Level.FULL) for step in steps]
+
+
+def release_steps(seed: int) -> list[Step]:
+    """Return all steps. The seed chooses what the short trials cover."""
+    audit = Step("audit", "make audit", level=Level.NETWORK)
+    return [*ci_steps(), *_short_steps(seed), *_full_steps(), audit]

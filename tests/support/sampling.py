@@ -1,0 +1,34 @@
+"""A plugin that runs as many tests as fit into a time: `pytest -p tests.support.sampling`."""
+
+from __future__ import annotations
+
+import math
+import random
+import time
+
+import pytest
+
+DEADLINE = pytest.StashKey[float]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add `--shuffle` and `--stop-after`."""
+    parser.addoption("--shuffle", type=int, metavar="SEED", help="mix the tests of all files")
+    parser.addoption(
+        "--stop-after", type=float, default=math.inf, metavar="MINUTES", help="then skip the rest"
+    )
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Shuffle across files. pytest-randomly keeps files together, so a sample would have few."""
+    if config.option.shuffle is not None:
+        random.Random(config.option.shuffle).shuffle(items)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Skip a test that would start too late. The time counts from the first test."""
+    now, minutes = time.monotonic(), item.config.option.stop_after
+    if now > item.config.stash.setdefault(DEADLINE, now + 60 * minutes):
+        pytest.skip(f"left out of this sample of {minutes:g} minutes")
