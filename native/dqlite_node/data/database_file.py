@@ -11,9 +11,9 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire.log import PAGE, is_tombstone, listed_pages
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.damage import read_whole, reading
-from dqlite_node.data.history import UNSYNCED
 
 TOGETHER = 256  #: pages in one write
+UNSYNCED = 1 << 20  #: Sync after this many bytes, so that writes of the log are not delayed.
 
 
 class DatabaseFile:
