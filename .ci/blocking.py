@@ -14,7 +14,10 @@ import sys
 from pathlib import Path
 
 DRIVER = Path(__file__).resolve().parents[1] / "dqlite_dbapi"
-MODULES = ("cluster", "connection", "cursor", "near", "pool", "retry", "snapshot", "transaction")
+MODULES = (
+    *("cluster", "connection", "cursor", "pool"),
+    *("replica_reads", "retry", "snapshot", "transaction"),
+)
 NOTE = "# Made from aio/{}.py by .ci/blocking.py: change that file.\n"
 #: Patterns and what stands for them in the blocking world, in this order.
 RULES = (

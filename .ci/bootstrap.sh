@@ -13,7 +13,7 @@ set -eu
 extra=$1
 venv=${VENV:-.venv}
 stamp=$venv/.ready-$extra
-inputs='pyproject.toml .ci/bootstrap.sh native/native_*.py native/libdqlite native/member native/rows'
+inputs='pyproject.toml .ci/bootstrap.sh native/native_build.py native/buildlib/*.py native/libdqlite native/member native/rows'
 
 say() { printf 'bootstrap: %s\n' "$*" >&2; }
 
@@ -186,7 +186,7 @@ fi
 engine='' packages=''
 trap 'kill $engine $packages 2>/dev/null || :; exit 130' INT TERM
 trap wait EXIT
-"$python" native/native_engine.py &
+PYTHONPATH=native "$python" -m buildlib.libraries &
 engine=$!
 make_venv
 pip='-m pip install --no-input --disable-pip-version-check --no-compile --quiet'

@@ -10,7 +10,7 @@ mkdir -p "$work/code/docs" "$work/code/native"
 cp -R dqlite_dbapi native/dqlite_node tests pyproject.toml "$work/code"
 cp -R docs/reference "$work/code/docs"
 # Some tests build an extension, others read the sources and the page beside them.
-cp -R native/native_*.py native/libdqlite native/member native/rows "$work/code/native"
+cp -R native/native_build.py native/buildlib native/libdqlite native/member native/rows "$work/code/native"
 ln -s "$PWD/.engines" "$work/code"
 rm -f "$work"/code/dqlite_*/*.so
 PYTHONPATH=native "$python" -c '

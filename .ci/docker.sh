@@ -27,7 +27,7 @@ PY
 # Usage: install_debian FOLDER OPTION...
 install_debian() {
     local mirror
-    mirror=$(PYTHONPATH=native "$python" -c 'import native_apt; print(native_apt.mirror())')
+    mirror=$(PYTHONPATH=native "$python" -c 'from buildlib import apt; print(apt.mirror())')
     unshare --mount mmdebstrap --variant=apt "${@:2}" trixie "$1" "$mirror"
     echo 'nameserver 127.0.0.1' >"$1/etc/resolv.conf"
 }
@@ -43,12 +43,13 @@ make_stand_in() {
     (cd "$base/offline" && dpkg-scanpackages . | install -D /dev/stdin "$index")
     echo 'deb [trusted=yes] copy:/offline trixie main' >"$base/etc/apt/sources.list"
     PYTHONPATH=native "$python" - "$base/offline/pool/main" <<'PY'
-import pathlib, sys, native_apt, native_pins
+import pathlib, sys
+from buildlib import apt, pins
 
-for name in (pin.debian.format(pin.version) for pin in native_pins.PINS):
+for name in (pin.debian.format(pin.version) for pin in pins.PINS):
     file = pathlib.Path(sys.argv[1], name)
     file.parent.mkdir(parents=True)
-    native_apt.download(name, file)
+    apt.download(name, file)
 PY
     requirements | "$python" -m pip download --quiet --no-cache-dir --only-binary :all: \
         --python-version 3.13 --dest "$base/offline/wheels" --requirement /dev/stdin
@@ -128,7 +129,7 @@ python=${VENV:-.venv}/bin/python
 mkdir -p "$folder"
 exec 9>"$folder/lock"
 flock --nonblock 9 || fail "another Docker engine is running in $folder"
-digest=$({ requirements; cat native/native_pins.py; declare -f install_debian make_stand_in make_root; } | sha256sum)
+digest=$({ requirements; cat native/buildlib/pins.py; declare -f install_debian make_stand_in make_root; } | sha256sum)
 if [ "$(cat "$root/digest" 2>/dev/null)" != "$digest" ]; then
     make_root
     echo "$digest" >"$root/digest"

@@ -5,9 +5,9 @@ import sys
 from pathlib import Path
 
 sys.path.insert(0, "native")
-from native_pins import PINS
-from native_source import find_source
-from native_tools import BuildError, reported
+from buildlib.pins import PINS
+from buildlib.sources import find_source
+from buildlib.toolchain import BuildError, reported
 
 #: libdqlite's licence refers to these texts. The first place is Debian's, the second Arch's.
 GNU = {

@@ -1,4 +1,4 @@
-"""Pins another version of a library in native/native_pins.py: `python .ci/pin.py NAME [VERSION]`.
+"""Pins another version of a library in native/buildlib/pins.py: `python .ci/pin.py NAME [VERSION]`.
 
 Without VERSION it takes the one that Debian has now, checked by Debian's signature. With it, the
 digest is that of whatever the first place gives, so name a copy that you trust with DQLITE_SOURCES.
@@ -9,12 +9,12 @@ import sys
 from pathlib import Path
 
 sys.path.insert(0, "native")
-from native_archive import Release
-from native_pins import PINS, Pin
-from native_source import debians_release, first_release, local_places, remote_places
-from native_tools import BuildError, reported
+from buildlib.pins import PINS, Pin
+from buildlib.sources import debians_release, first_release, local_places, remote_places
+from buildlib.toolchain import BuildError, reported
+from buildlib.unpack import Release
 
-TABLE = Path("native/native_pins.py")
+TABLE = Path("native/buildlib/pins.py")
 
 
 def find(pin: Pin, version: str) -> Release:

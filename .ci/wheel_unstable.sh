@@ -21,7 +21,7 @@ unpack() {
     mkdir -p "$work/archives/partial" "$work/lists/partial" "$work/preferences.d" "$root/usr/lib"
     ln -s usr/lib "$root/lib"
     keyring=/usr/share/keyrings/debian-archive-keyring.gpg
-    mirror=$(PYTHONPATH=native python -c 'import native_apt; print(native_apt.mirror())')
+    mirror=$(PYTHONPATH=native python -c 'from buildlib import apt; print(apt.mirror())')
     echo "deb [signed-by=$keyring] $mirror unstable main" >"$work/sources.list"
     apt_unstable update
     apt_unstable install --yes --download-only --no-install-recommends \

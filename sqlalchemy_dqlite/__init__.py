@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from dqlite_dbapi import __version__ as __version__
 
-    from .changes import wait_for_change
+    from .change_notification import wait_for_change
     from .dbapi import DqliteDialect, SqliteDqliteDialect
     from .locks import acquire_lock, lock, release_lock, try_lock
     from .retry import run_transaction
@@ -37,7 +37,7 @@ else:
         "__version__": "dqlite_dbapi",
         "insert": "sqlalchemy.dialects.sqlite",
         "run_transaction": ".retry",
-        "wait_for_change": ".changes",
+        "wait_for_change": ".change_notification",
         **dict.fromkeys(("DqliteDialect", "SqliteDqliteDialect"), ".dbapi"),
         **dict.fromkeys(("acquire_lock", "lock", "release_lock", "try_lock"), ".locks"),
     }

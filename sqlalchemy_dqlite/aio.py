@@ -22,7 +22,7 @@ import dqlite_dbapi.aio
 
 from .base import DqliteDialectBase, ExecutionContext
 from .internals import await_, execute_mutex
-from .sqlite_habits import SqliteHabits
+from .sqlite_compat import SqliteHabits
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL

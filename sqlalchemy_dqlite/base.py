@@ -20,20 +20,21 @@ from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi.core.transaction import BEGIN_BY_MODE, DEFAULT_BEGIN
 from dqlite_dbapi.options import FROM_COPIES
 from dqlite_dbapi.sql import Kind, split
-from dqlite_dbapi.sql.names import fold
+from dqlite_dbapi.sql.identifiers import fold
 
 from . import internals
+from .active_migrations import note_raw_connection, note_second_connection, run_on_database_of
 from .alembic_plugin import register as register_with_alembic
+from .checks.keys_and_defaults import check_defaults, check_foreign_keys, read_row
+from .checks.missing_schema import raise_if_schema_is_missing
+from .checks.old_uuids import refuse_lost_uuids
+from .checks.other_dialects import warn_of_variant
 from .column_types import COLSPECS, REFLECTED_TYPES
 from .ddl import DqliteDDLCompiler, DqliteTypeCompiler
+from .embedded_member import MemberHolds
 from .execution_options import CHARACTERISTICS, TransactionSettings, read_consistency
 from .for_update import DqliteCompiler, execute_locked
 from .locks import close_if_locked
-from .member_holds import MemberHolds
-from .missing_schema import raise_if_schema_is_missing
-from .old_uuids import refuse_lost_uuids
-from .open_runs import note_raw_connection, note_second_connection, run_on_database_of
-from .other_dialects import warn_of_variant
 from .pool_return import Connection as DqliteConnection
 from .pool_return import (
     close_if_in_transaction,
@@ -43,7 +44,6 @@ from .pool_return import (
     roll_back,
 )
 from .reflection import InlineKeys, table_kinds
-from .schema_checks import check_defaults, check_foreign_keys, read_row
 from .url import read_url
 from .warn import warn_once
 

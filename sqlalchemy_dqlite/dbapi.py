@@ -12,7 +12,7 @@ from sqlalchemy.pool import Pool, QueuePool
 import dqlite_dbapi
 
 from .base import DqliteDialectBase
-from .sqlite_habits import SqliteHabits
+from .sqlite_compat import SqliteHabits
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL

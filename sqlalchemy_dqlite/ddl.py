@@ -14,9 +14,9 @@ from sqlalchemy.sql.base import DialectKWArgs
 from sqlalchemy.sql.compiler import DDLCompiler
 from sqlalchemy.sql.expression import TypeClause
 
+from .checks.other_dialects import warn_of_options, warn_of_sequence, warn_of_variant
 from .column_types import stored_type
-from .defaults import translated
-from .other_dialects import warn_of_options, warn_of_sequence, warn_of_variant
+from .server_defaults import translated
 from .warn import warn_once
 
 _OWN, _INHERITED = "dqlite_", "sqlite_"

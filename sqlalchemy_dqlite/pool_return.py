@@ -18,7 +18,7 @@ from dqlite_dbapi.core.foreign_keys import are_left_off
 from dqlite_dbapi.util.escaping import get_logger
 
 from . import internals
-from .schema_checks import read_row
+from .checks.keys_and_defaults import read_row
 
 if TYPE_CHECKING:
     from sqlalchemy.pool import ConnectionPoolEntry, PoolResetState

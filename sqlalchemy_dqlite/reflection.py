@@ -15,7 +15,7 @@ from sqlalchemy.engine import Connection, reflection
 
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
-from dqlite_dbapi.sql.names import fold, items, parentheses, unquoted
+from dqlite_dbapi.sql.identifiers import fold, items, parentheses, unquoted
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 
 _MANY = 20  #: scans of sqlite_master, after which its rows are listed

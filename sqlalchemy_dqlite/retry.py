@@ -18,8 +18,8 @@ from dqlite_dbapi import Error as DriverError
 from dqlite_dbapi.core.transaction import DEFAULT_BEGIN, begin_mode
 from dqlite_dbapi.protocol.backoff import Retries, draw
 
-from .attempt import Attempt
 from .internals import greenlet_spawn
+from .retry_attempt import Attempt
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import (

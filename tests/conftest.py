@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from dqlite_dbapi.own_member import leave_unused
+from dqlite_dbapi.embedded_member import leave_unused
 from dqlite_node import LocalCluster
 from tests.support import ports
 from tests.support.certificates import Certificates

@@ -43,7 +43,7 @@ BACK_IMPORTS = {
     ("dqlite_dbapi.aio.connection", "dqlite_dbapi.aio.snapshot"),
     ("dqlite_dbapi.aio.awaitables", "dqlite_dbapi.aio.connection"),
     # A part names the type of what it works on.
-    ("dqlite_dbapi.core.supervision", "dqlite_dbapi.core.executor"),
+    ("dqlite_dbapi.core.statement_hooks", "dqlite_dbapi.core.executor"),
     ("dqlite_dbapi.core.transaction", "dqlite_dbapi.core.retry"),
     ("sqlalchemy_dqlite.schema_changes.batch", "sqlalchemy_dqlite.schema_changes.impl"),
     # Support for Alembic is loaded only when it is used.
@@ -257,11 +257,11 @@ def test_imports_follow_the_layers() -> None:
         ("dqlite_dbapi.backup.snapshot", "from dqlite_dbapi.loading import restore", False),
         ("dqlite_dbapi.core.pool", "import dqlite_dbapi", False),
         ("dqlite_dbapi.core.pool", "import asyncio", False),
-        ("dqlite_node.data.base", "from dqlite_node.process import memory", False),
+        ("dqlite_node.data.checkpoint.apply", "from dqlite_node.process import engine", False),
         ("dqlite_dbapi.cli.backup", "from dqlite_node.archive.restore import survey", False),
         ("dqlite_dbapi.cli.backup", "from dqlite_node import engine_version", False),
         ("dqlite_node.cli.history", "from dqlite_node.archive.restore import survey", True),
-        ("dqlite_node.data.directory", "from dqlite_node._ffi import lib", False),
+        ("dqlite_node.data.directory.contents", "from dqlite_node._ffi import lib", False),
         ("dqlite_node.binding.libdqlite", "from dqlite_node._ffi import lib", True),
     ],
 )

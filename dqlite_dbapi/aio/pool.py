@@ -28,7 +28,7 @@ from dqlite_dbapi.errors import InterfaceError, details_of
 from dqlite_dbapi.network import async_tasks as tasks
 from dqlite_dbapi.options import Options
 from dqlite_dbapi.rowfactory import RowFactory
-from dqlite_dbapi.util.dependency import DependencySignature, without_parameters
+from dqlite_dbapi.util.fastapi_dependency import DependencySignature, without_parameters
 from dqlite_dbapi.util.forks import notice_fork
 
 Hook = Callable[[AsyncConnection[Any]], Awaitable[object]]

@@ -6,7 +6,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from dqlite_dbapi.core.conditional import is_read_only
+from dqlite_dbapi.core.conditional_ddl import is_read_only
 from dqlite_dbapi.core.retry import Policy, keep_token
 from dqlite_dbapi.core.transaction import (
     BLOCK_BEGIN_BY_MODE,
@@ -18,7 +18,7 @@ from dqlite_dbapi.errors import BusySnapshot, Error, ProgrammingError, Rollback
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.statement import lookup
-from dqlite_dbapi.util.defaults import plain_defaults
+from dqlite_dbapi.util.argument_defaults import plain_defaults
 
 if TYPE_CHECKING:
     from dqlite_dbapi.aio.connection import AsyncConnection

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from dqlite_dbapi.backup.base_files import FileDownload, PagedSink
-from dqlite_dbapi.backup.sources import ASK_TIMEOUT, Sources, difference_warning, lag_warning
+from dqlite_dbapi.backup.source_member import ASK_TIMEOUT, Sources, difference_warning, lag_warning
 from dqlite_dbapi.errors import (
     Error,
     NoLeader,
@@ -23,10 +23,10 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.protocol import membership, profile
 from dqlite_dbapi.protocol.effects import Aside, Flow, Limit, Sleep
 from dqlite_dbapi.protocol.identity import greet, greet_at
-from dqlite_dbapi.protocol.leader_search import LeaderSearch
+from dqlite_dbapi.protocol.leader.search import LeaderSearch
 from dqlite_dbapi.protocol.login import is_refusal
 from dqlite_dbapi.protocol.member_view import MemberView
-from dqlite_dbapi.protocol.near import no_member_error
+from dqlite_dbapi.protocol.replica_reads import no_member_error
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import responses
 from dqlite_dbapi.wire.constants import Request, Response

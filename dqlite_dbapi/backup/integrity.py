@@ -13,8 +13,8 @@ from contextlib import closing
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING
 
-from dqlite_dbapi.backup import stand_ins
-from dqlite_dbapi.backup.stand_ins import BUILT_IN_COLLATIONS, Definition, Parser
+from dqlite_dbapi.backup import schema_stubs
+from dqlite_dbapi.backup.schema_stubs import BUILT_IN_COLLATIONS, Definition, Parser
 from dqlite_dbapi.errors import DataError
 from dqlite_dbapi.sql.tokenizer import quoted, single_tokens
 from dqlite_dbapi.sql.virtual_tables import is_virtual
@@ -50,11 +50,11 @@ def check_integrity(database: sqlite3.Connection) -> None:
         return
     unchecked: dict[str, None] = {}
     with closing(Parser()) as parser:
-        found = stand_ins.with_indexes(stand_ins.definitions(database))
+        found = schema_stubs.with_indexes(schema_stubs.definitions(database))
         wanted = [each for group in found for each in _checkable(parser, *group, unchecked)]
-    stand_ins.use(database, wanted)
-    stand_ins.add_collations(database)
-    database.create_function(stand_ins.MISSING, 0, stand_ins.nothing, deterministic=True)
+    schema_stubs.use(database, wanted)
+    schema_stubs.add_collations(database)
+    database.create_function(schema_stubs.MISSING, 0, schema_stubs.nothing, deterministic=True)
     keys = unchecked.keys() & {each.name for each in wanted if each.kind == "index"}
     keys.update(_unknown_keys(database, wanted, unchecked))
     with closing(database.execute(f"PRAGMA integrity_check({_ALL})")) as rows:
@@ -86,14 +86,16 @@ def _checkable(
         return
     is_known = sql is not None
     if sql is None:  # only its pages can be checked
-        has_key = stand_ins.is_without_rowid(single_tokens(owner.sql or ""))
+        has_key = schema_stubs.is_without_rowid(single_tokens(owner.sql or ""))
         columns = "(x PRIMARY KEY) WITHOUT ROWID" if has_key else "(x)"
         sql = f"CREATE TABLE {quoted(owner.name)} {columns}"
-    computed = [each for each in stand_ins.expressions(sql) if each.keyword != "DEFAULT"]
+    computed = [each for each in schema_stubs.expressions(sql) if each.keyword != "DEFAULT"]
     is_plain = is_known and all(_is_plain(sql[each.start : each.end]) for each in computed)
     if not is_plain or (computed and _has_own_collation(sql)):
         unchecked[owner.name] = None
-        sql = stand_ins.replaced(stand_ins.without_strict(sql), lambda e: e.keyword != "DEFAULT")
+        sql = schema_stubs.replaced(
+            schema_stubs.without_strict(sql), lambda e: e.keyword != "DEFAULT"
+        )
     yield owner._replace(sql=sql)
     for each in indexes:
         text = (

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import zip_longest
 from typing import Any, NamedTuple, Protocol
 
-from dqlite_dbapi.backup.mark_file import decode_mark
+from dqlite_dbapi.backup.checkpoint_file import decode_mark
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.membership import MARK
 from dqlite_dbapi.wire import log

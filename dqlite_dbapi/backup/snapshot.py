@@ -16,13 +16,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
-from dqlite_dbapi.backup import stand_ins
+from dqlite_dbapi.backup import schema_stubs
 from dqlite_dbapi.backup.dump import Fetch, Origin, Sink
 from dqlite_dbapi.backup.integrity import check_integrity
+from dqlite_dbapi.embedded_member import MemberHold, store_of
 from dqlite_dbapi.errors import DataError, Error, NoLeader
 from dqlite_dbapi.options import Options, check_database
-from dqlite_dbapi.options.local_files import unreachable_hint
-from dqlite_dbapi.own_member import MemberHold, store_of
+from dqlite_dbapi.options.file_name_hints import unreachable_hint
 from dqlite_dbapi.protocol.backoff import draw
 from dqlite_dbapi.protocol.effects import Call, Flow
 from dqlite_dbapi.sql.virtual_tables import is_virtual
@@ -130,7 +130,7 @@ class FileSink(Sink):
         self.close()
         target = target.resolve()
         with reading("copy"), closing(sqlite3.connect(self.path, isolation_level=None)) as database:
-            stand_ins.skip_unknown(database)
+            schema_stubs.skip_unknown(database)
             # SQLite itself merges the write-ahead log into the database.
             database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             database.execute("PRAGMA journal_mode = DELETE")
@@ -352,7 +352,7 @@ def open_image(sink: MemorySink, database: str, origin: Origin) -> Snapshot:
     try:
         with reading("copy"):
             connection.deserialize(image)  # type: ignore[attr-defined,unused-ignore]
-            stand_ins.make_readable(connection)
+            schema_stubs.make_readable(connection)
     except BaseException:
         connection.close()
         raise
@@ -384,10 +384,10 @@ def open_copy(path: Path, *, is_temporary: bool = False) -> sqlite3.Connection:
 
     connection = connect("rw" if is_temporary else "ro")
     try:
-        if not stand_ins.understands(connection):
+        if not schema_stubs.understands(connection):
             connection.close()
             connection = connect("rw")
-            stand_ins.make_readable(connection)
+            schema_stubs.make_readable(connection)
             connection.execute("PRAGMA query_only = 1")
     except BaseException:
         connection.close()
@@ -474,14 +474,14 @@ def _prepare_dump(database: sqlite3.Connection) -> None:
 
     Such a virtual table counts as empty: its shadow tables, which are dumped too, have its content.
     """
-    found = stand_ins.definitions(database)
+    found = schema_stubs.definitions(database)
     virtual = (each for each in found if is_virtual(each.sql or ""))
-    unknown = {each.name for each in virtual if not stand_ins.can_read(database, each.name)}
+    unknown = {each.name for each in virtual if not schema_stubs.can_read(database, each.name)}
     if unknown:
         database.execute("PRAGMA query_only = 0")
         wanted = [
-            stand_ins.as_view(each, "SELECT 0 AS x WHERE 0") if each.name in unknown else each
-            for each in stand_ins.for_reading(found)
+            schema_stubs.as_view(each, "SELECT 0 AS x WHERE 0") if each.name in unknown else each
+            for each in schema_stubs.for_reading(found)
         ]
-        stand_ins.use(database, wanted)
-    stand_ins.add_collations(database)
+        schema_stubs.use(database, wanted)
+    schema_stubs.add_collations(database)

@@ -11,7 +11,7 @@ import click
 
 from dqlite_dbapi import Error, Options, parse_options
 from dqlite_dbapi.cli.help_text import argument
-from dqlite_dbapi.own_member import hold_for
+from dqlite_dbapi.embedded_member import hold_for
 
 _ANY_SCHEME = re.compile(r"\s*\ufeff?\w[\w+-]+:/")
 

@@ -13,8 +13,8 @@ from dqlite_dbapi.cli.exit_status import DONE, FAILED
 from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.cli.help_text import examples, option
 from dqlite_dbapi.cli.status import describe_member, first_health
+from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.errors import LOGIN_LATER
-from dqlite_dbapi.own_member import store_of
 from dqlite_dbapi.protocol.profile import NOT_SERVING_YET
 
 _PAUSE = 0.2  # seconds between two checks

@@ -18,7 +18,7 @@ from dqlite_dbapi import Change, Client, Health, MemberHealth, Options, PageCach
 from dqlite_dbapi.cli.arguments import Seconds, UrlCommand, url_argument
 from dqlite_dbapi.cli.formats import WRITERS, width
 from dqlite_dbapi.cli.help_text import examples, option
-from dqlite_dbapi.own_member import store_of
+from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.protocol.health import changes
 from dqlite_dbapi.util.escaping import printable, shortened
 

@@ -28,7 +28,7 @@ from dqlite_dbapi.errors import (
 from dqlite_dbapi.options import BEGIN_MODES
 from dqlite_dbapi.sql import BEGIN_CONCURRENT, Kind, Statement
 from dqlite_dbapi.sql.statement import lookup
-from dqlite_dbapi.util.defaults import DefaultText, is_given
+from dqlite_dbapi.util.argument_defaults import DefaultText, is_given
 
 if TYPE_CHECKING:
     from dqlite_dbapi.core.retry import TransactionToken

@@ -14,7 +14,7 @@ from typing import Any
 from dqlite_dbapi.drop_in.cluster import ClusterConnection
 from dqlite_dbapi.drop_in.links import find_database
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, check_isolation_level
-from dqlite_dbapi.util.defaults import DefaultSeconds, is_given, plain_defaults
+from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given, plain_defaults
 
 _LONGEST_WAIT = 1e6  #: seconds
 DEFAULT_WAIT = DefaultSeconds(5)  #: `busy_timeout` in a URL replaces it

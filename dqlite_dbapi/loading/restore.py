@@ -13,16 +13,16 @@ from hashlib import blake2b
 from itertools import groupby
 from typing import Any, NamedTuple
 
+from dqlite_dbapi.core.batch.script import Script
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import RowBuffer
-from dqlite_dbapi.core.script import Script
 from dqlite_dbapi.errors import DataError, InterfaceError, OperationalError, ProgrammingError
 from dqlite_dbapi.loading.resumable import BEGINNING, DEADLINE, PIECE, Place, Record, ResumableLoad
 from dqlite_dbapi.loading.sqlite_source import Operation, RawText, Source, Table, literal
 from dqlite_dbapi.options import Options, parse
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql import quoted
-from dqlite_dbapi.sql.own_tables import LOAD_TABLE, TOKEN_TABLE
+from dqlite_dbapi.sql.internal_tables import LOAD_TABLE, TOKEN_TABLE
 from dqlite_dbapi.sql.statement import lookup
 from dqlite_dbapi.util.escaping import get_logger
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from dqlite_dbapi.core.executemany import execute_many
+from dqlite_dbapi.core.batch.executemany import execute_many
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import RowBuffer
 from dqlite_dbapi.errors import Error

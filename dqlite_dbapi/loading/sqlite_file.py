@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dqlite_dbapi.backup import stand_ins
+from dqlite_dbapi.backup import schema_stubs
 from dqlite_dbapi.backup.snapshot import reading
 from dqlite_dbapi.errors import InterfaceError, NotSupportedError
 from dqlite_dbapi.loading.sqlite_source import Source
@@ -30,7 +30,7 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
     with ExitStack() as stack:
         database = _connected(uri, stack)
         try:
-            stand_ins.understands(database)
+            schema_stubs.understands(database)
         except sqlite3.OperationalError:
             # After a crash SQLite first writes to the file: it undoes or completes a transaction.
             # It also writes beside a file in WAL mode. So that is done with a copy.
@@ -56,13 +56,13 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
     Stand-ins need a file that may be written to, so they get a temporary copy. `is_own`: no
     program uses the connection, so that it may skip views, indexes and triggers.
     """
-    if stand_ins.understands(database):
+    if schema_stubs.understands(database):
         yield database
         return
     if is_own:
-        found = stand_ins.definitions(database)
+        found = schema_stubs.definitions(database)
         tables = {each for each in found if each.kind == "table"}
-        if tables <= set(stand_ins.for_reading(tables)):
+        if tables <= set(schema_stubs.for_reading(tables)):
             yield database
             return
     with ExitStack() as stack:
@@ -71,7 +71,7 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
         with ExitStack() as copying:
             database.backup(_connected(file_uri(path), copying))
         copy = _connected(file_uri(path), stack)
-        stand_ins.make_readable(copy)
+        schema_stubs.make_readable(copy)
         yield copy
 
 

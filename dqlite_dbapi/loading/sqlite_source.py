@@ -15,13 +15,13 @@ from functools import partial
 from math import isinf
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dqlite_dbapi.backup import stand_ins
+from dqlite_dbapi.backup import schema_stubs
 from dqlite_dbapi.errors import DataError, NotSupportedError
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import ROWID_NAMES
-from dqlite_dbapi.sql.names import fold, unquoted
-from dqlite_dbapi.sql.own_tables import LOAD_TABLE, TOKEN_TABLE
+from dqlite_dbapi.sql.identifiers import fold, unquoted
+from dqlite_dbapi.sql.internal_tables import LOAD_TABLE, TOKEN_TABLE
 from dqlite_dbapi.sql.virtual_tables import TableKinds, VirtualTable, is_virtual
 
 if TYPE_CHECKING:
@@ -271,7 +271,7 @@ class Source:
             virtual = kinds.virtual.get(fold(name))
             if virtual and any(virtual.owns(each) is None for each in kinds.possible_shadows):
                 shadows |= kinds.possible_shadows & self._created_with(sql)
-        stand_ins.add_collations(self._database)
+        schema_stubs.add_collations(self._database)
         return [
             self._virtual_table(kinds.virtual[fold(name)], sql)
             if is_virtual(sql)
@@ -298,7 +298,7 @@ class Source:
         name, rowid = table.name, ("rowid",) if table.is_full_text else ()
         if table.is_contentless:
             raise NotSupportedError(f"cannot copy the full-text table {name} without its text")
-        if stand_ins.can_read(self._database, name):
+        if schema_stubs.can_read(self._database, name):
             columns = [column for column, _, _ in self._columns(name)]
             forms = [
                 table.inserted(unquoted(single_tokens(each)[0])) for each in (*rowid, *columns)

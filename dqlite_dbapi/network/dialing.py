@@ -15,7 +15,15 @@ from contextlib import closing
 from typing import NamedTuple
 
 from dqlite_dbapi.errors import Timeout
-from dqlite_dbapi.network.names import GRACE, LookUp, Name, Target, literal, name_of, unreachable
+from dqlite_dbapi.network.dns_cache import (
+    GRACE,
+    LookUp,
+    Name,
+    Target,
+    literal,
+    name_of,
+    unreachable,
+)
 from dqlite_dbapi.network.sockets import (
     AutoResetEvent,
     Peer,

@@ -19,7 +19,7 @@ from dqlite_dbapi.options.names import (
     split_list,
 )
 from dqlite_dbapi.options.url import Target, interpret, split_url
-from dqlite_dbapi.util.defaults import DefaultSeconds, is_given
+from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given
 from dqlite_dbapi.util.redaction import HIDDEN, shown_url
 
 _PLAIN = frozenset({str, int, float, DefaultSeconds, bool, type(None)})

@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Any
 
 from dqlite_dbapi.sql import Token, quoted, single_tokens
-from dqlite_dbapi.sql.names import (
+from dqlite_dbapi.sql.identifiers import (
     closing,
     fold,
     is_double_quoted,

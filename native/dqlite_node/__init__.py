@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from dqlite_dbapi import __version__ as __version__
     from dqlite_node.app import App
     from dqlite_node.binding.libdqlite import engine_version
-    from dqlite_node.earlier import features, is_recommended
+    from dqlite_node.compat import features, is_recommended
     from dqlite_node.errors import (
         ClusterError,
         ClusterJoinError,
@@ -37,7 +37,7 @@ else:
         "Node": "dqlite_node.node",
         "TLSFiles": "dqlite_node.gate.tls",
         "engine_version": "dqlite_node.binding.libdqlite",
-        **dict.fromkeys(("features", "is_recommended"), "dqlite_node.earlier"),
+        **dict.fromkeys(("features", "is_recommended"), "dqlite_node.compat"),
     }
 
     def __getattr__(name):

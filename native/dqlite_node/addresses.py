@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 from dqlite_dbapi import Error, InterfaceError
-from dqlite_dbapi.network import dialing, liveness, names
+from dqlite_dbapi.network import dialing, dns_cache, keepalive
 from dqlite_dbapi.options import PEER_TIMEOUT, parse_address, split_address
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.errors import NodeError
@@ -99,7 +99,7 @@ def same(one: str, other: str) -> bool:
 def is_served(address: str, timeout: float) -> bool:
     """Whether a process accepts connections at `address`; a frozen one does as well."""
     try:
-        names.resolve(address)  # a slow name server must not make a member seem to be down
+        dns_cache.resolve(address)  # a slow name server must not make a member seem to be down
         dialing.connect(address, timeout).close()
     except Error:
         return False
@@ -124,7 +124,7 @@ def numeric_address(address: str) -> str:
         return address
     host, port = split_address(check_address(address))
     try:
-        found = names.resolve(address)
+        found = dns_cache.resolve(address)
     except Error as error:
         reason = error.message.removeprefix("cannot connect: ")
         raise NodeError(f"cannot resolve {host!r}: {reason}", address=address) from error
@@ -144,7 +144,7 @@ class Dialer:
         """
         self._timeout = timeout
         # Seconds for which the machine of another member may be silent.
-        self._silence = peer_timeout * liveness.BETWEEN_MEMBERS
+        self._silence = peer_timeout * keepalive.BETWEEN_MEMBERS
         self._check = check
         self._lock = threading.Lock()
         self._failures: dict[str, BaseException] = {}
@@ -175,7 +175,7 @@ class Dialer:
     def _open(self, address: str) -> socket.socket:
         connection = dialing.connect(address, self._timeout)
         try:
-            liveness.tune(connection, self._silence)
+            keepalive.tune(connection, self._silence)
         except BaseException:
             connection.close()
             raise

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import quote, urlencode
 
 from dqlite_dbapi import Client, Connection, Health, NodeInfo, connect
-from dqlite_dbapi.own_member import leave_unused
-from dqlite_dbapi.util.layout import member_folder
+from dqlite_dbapi.embedded_member import leave_unused
+from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
+from dqlite_node.compat import EarlierApp
 from dqlite_node.control.call_lock import CallLock
-from dqlite_node.control.workers import stop_unused
+from dqlite_node.control.server_workers import stop_unused
 from dqlite_node.credentials import SECRET_OPTIONS, unless_user
-from dqlite_node.data.directory import read_cluster
-from dqlite_node.earlier import EarlierApp
+from dqlite_node.data.directory.contents import read_cluster
 from dqlite_node.errors import ClusterJoinError, NodeNotRunningError, NodeStartError
 from dqlite_node.gate.tls import TLSFiles
 from dqlite_node.keywords import with_roles

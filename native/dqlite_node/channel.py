@@ -24,7 +24,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dqlite_dbapi.network.sockets import Peer, connect_to_file
-from dqlite_dbapi.util.layout import LOCK_FILE, member_folder
+from dqlite_dbapi.util.data_directory import LOCK_FILE, member_folder
 from dqlite_node import errors
 
 #: An environment variable of a member's process and of its children: the member's folder.

@@ -13,7 +13,7 @@ from typing import Any
 
 from dqlite_node.credentials import SECRET_OPTIONS, with_secret
 from dqlite_node.errors import NodeError
-from dqlite_node.option import check_values, declared, option
+from dqlite_node.option_field import check_values, declared, option
 
 PATH_OPTIONS = ("archive", "archive_key", "secret_file")
 _ROLE_KEYWORDS = ("voters", "standbys", "weight", "adjust_interval")

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
     from sqlalchemy.engine import Connection, Transaction
 
-    from ..open_runs import OpenRun
+    from ..active_migrations import OpenRun
 
 #: The watched connections whose last transaction was begun by `begin()` or a BEGIN statement.
 _begun_explicitly: WeakSet[Connection] = WeakSet()

@@ -10,12 +10,12 @@ from typing import Any, TypeVar
 from sqlalchemy import event
 from sqlalchemy.engine import Connection
 
-from dqlite_dbapi.core.supervision import Steps, run_steps, set_pragma
+from dqlite_dbapi.core.statement_hooks import Steps, run_steps, set_pragma
 from dqlite_dbapi.errors import Error
 
 from .. import internals
 from ..schema_changes.dependents import Dependents
-from ..schema_changes.tracker import BatchTracker
+from ..schema_changes.preserved_tracker import BatchTracker
 from .supervisor import MigrationSupervisor
 
 T = TypeVar("T")

@@ -5,15 +5,15 @@ from __future__ import annotations
 from sqlalchemy.engine import Dialect
 
 from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.supervision import Steps, set_pragma
+from dqlite_dbapi.core.statement_hooks import Steps, set_pragma
 from dqlite_dbapi.errors import IntegrityError
 
-from ..schema_changes.effects import Effects
-from ..schema_changes.refusals import SWITCH, is_strict, refuse
-from .key_check import KeyCheck
-from .parent_check import ParentCheck
+from ..schema_changes.statement_effects import Effects
+from ..schema_changes.strict_mode import SWITCH, is_strict, refuse
+from .affected_tables import Schema
+from .foreign_key_check import KeyCheck
 from .progress import Progress
-from .schema import Schema
+from .reparenting_check import ParentCheck
 
 
 class ForeignKeyGuard:

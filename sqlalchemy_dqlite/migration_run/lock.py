@@ -18,9 +18,9 @@ from contextlib import suppress
 
 from dqlite_dbapi.core import locks
 from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.supervision import Steps
+from dqlite_dbapi.core.statement_hooks import Steps
 from dqlite_dbapi.errors import Busy, Error, LockLost, NotSupportedError, OperationalError, Timeout
-from dqlite_dbapi.sql.own_tables import MIGRATION_LOCK_TABLE
+from dqlite_dbapi.sql.internal_tables import MIGRATION_LOCK_TABLE
 
 from ..schema_changes.log import log
 

@@ -14,12 +14,12 @@ from alembic.util import CommandError
 from sqlalchemy import event, select
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
-from dqlite_dbapi.core.supervision import Steps
+from dqlite_dbapi.core.statement_hooks import Steps
 from dqlite_dbapi.errors import Busy, ConnectionLost, Error, IntegrityError
 from dqlite_dbapi.sql import classify
 
 from .. import internals
-from ..open_runs import OpenRun, note_second_connection, run_on_database_of
+from ..active_migrations import OpenRun, note_second_connection, run_on_database_of
 from ..schema_changes.dependents import Dependents
 from ..schema_changes.log import log
 from . import callers_transaction

@@ -13,10 +13,10 @@ from typing import Any
 
 from alembic.util import CommandError
 
-from dqlite_dbapi.core.supervision import Steps
+from dqlite_dbapi.core.statement_hooks import Steps
 from dqlite_dbapi.core.transaction import may_change_data
 from dqlite_dbapi.sql import Kind, classify, single_tokens
-from dqlite_dbapi.sql.names import fold, tables_in
+from dqlite_dbapi.sql.identifiers import fold, tables_in
 
 from ..schema_changes.log import log
 from .supervisor import MigrationSupervisor

@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 from alembic.util import CommandError
 
 from dqlite_dbapi.core.executor import Executor
-from dqlite_dbapi.core.supervision import PROCEED, Steps
+from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
 from dqlite_dbapi.core.transaction import (
     TransactionState,
     begins_in_sqlite3,
@@ -35,15 +35,15 @@ from dqlite_dbapi.errors import ConnectionLost, Error, LockLost
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 
-from ..schema_changes.effects import direct_effects
 from ..schema_changes.log import log
-from ..schema_changes.refusals import SWITCH, follows_sqlite, is_strict
-from ..schema_changes.tracker import BatchTracker
+from ..schema_changes.preserved_tracker import BatchTracker
+from ..schema_changes.statement_effects import direct_effects
+from ..schema_changes.strict_mode import SWITCH, follows_sqlite, is_strict
+from .affected_tables import may_change_rows
+from .foreign_key_check import KeyCheck
 from .foreign_keys import ForeignKeyGuard
-from .key_check import KeyCheck
 from .lock import NAME, MigrationLock
 from .progress import Progress, Uncommitted
-from .schema import may_change_rows
 
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")

@@ -18,17 +18,17 @@ from alembic.operations.ops import (
 from sqlalchemy import Boolean
 
 from dqlite_dbapi.sql.ddl import columns_of, parse_column
-from dqlite_dbapi.sql.names import fold, normalized
-from dqlite_dbapi.sql.own_tables import OWN_TABLES
+from dqlite_dbapi.sql.identifiers import fold, normalized
+from dqlite_dbapi.sql.internal_tables import OWN_TABLES
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 from dqlite_dbapi.util.escaping import get_logger
 
 from ..column_types import stored_type
-from ..defaults import is_same_default
 from ..internals import reverse_of
 from ..reflection import table_kinds
+from ..server_defaults import is_same_default
 from .catalog import Catalog
-from .names import default_name
+from .constraint_names import default_name
 
 if TYPE_CHECKING:
     from sqlalchemy import Column, UniqueConstraint

@@ -12,22 +12,22 @@ from sqlalchemy.exc import DBAPIError, IntegrityError, NoSuchTableError
 from dqlite_dbapi import errors
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Column, Definition, Index
-from dqlite_dbapi.sql.names import fold, names_in
+from dqlite_dbapi.sql.identifiers import fold, names_in
 
 from .. import internals
-from . import arguments, copy_effects, in_place, keywords
-from .assumed import assumed, rounds
+from . import alembic_side_effects, batch_arguments, in_place, known_keywords
+from .apply_operations import Change
 from .catalog import Catalog, message_of
-from .change import Change
-from .columns import NoSuchIndexError, Operation
+from .column_resolution import NoSuchIndexError, Operation
+from .constraint_names import apply_convention
 from .dependents import is_refusal
 from .in_place import NeedsRebuildError, Step
-from .kept import kept_clauses, kept_objects
 from .log import log
-from .names import apply_convention
+from .preserved_objects import kept_clauses, kept_objects
 from .rebuild import rebuild
-from .refusals import SWITCH, follows_sqlite, is_strict
-from .set_aside import SetAside
+from .strict_mode import SWITCH, follows_sqlite, is_strict
+from .suspended_dependents import SetAside
+from .unknown_table import assumed, rounds
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
@@ -49,7 +49,7 @@ class Batch:
         operations: Sequence[Operation],
         options: BatchOperationsImpl | None = None,
     ) -> None:
-        keywords.check(impl.dialect, table, operations)
+        known_keywords.check(impl.dialect, table, operations)
         self._impl = impl
         self._name = table
         self._operations = list(operations)
@@ -115,23 +115,27 @@ class Batch:
         """Apply the operations and the arguments to the definition."""
         dialect, catalog, options = self._impl.dialect, self._catalog, self._options
         if options and not self._is_assumed:
-            copy_effects.remove_added_again(dialect, catalog, table, stored, self._operations)
+            alembic_side_effects.remove_added_again(
+                dialect, catalog, table, stored, self._operations
+            )
         change = Change(
             dialect, table, indexes, self._operations, options, self._conventional, stored
         )
         if options:
-            arguments.extend(options, change)
-            self._defaults = copy_effects.default_values(dialect, catalog.connection, change)
+            batch_arguments.extend(options, change)
+            self._defaults = alembic_side_effects.default_values(
+                dialect, catalog.connection, change
+            )
             if options.copy_from is None:
-                copy_effects.declare_key_as_integer(dialect, catalog, change)
+                alembic_side_effects.declare_key_as_integer(dialect, catalog, change)
                 if follows_sqlite(dialect) and not is_strict(dialect):
-                    copy_effects.drop_unnamed_checks(change, options.reflect_args)
-            copy_effects.warn_of_unused_defaults(catalog, change)
-        arguments.drop_idle_autoincrement(change.table)
+                    alembic_side_effects.drop_unnamed_checks(change, options.reflect_args)
+            alembic_side_effects.warn_of_unused_defaults(catalog, change)
+        batch_arguments.drop_idle_autoincrement(change.table)
         return change
 
     def _drop_index(self, name: str, may_be_missing: bool) -> None:
-        clause = "IF EXISTS " if may_be_missing or copy_effects.is_stray_index(name) else ""
+        clause = "IF EXISTS " if may_be_missing or alembic_side_effects.is_stray_index(name) else ""
         try:
             self._catalog.execute(f"DROP INDEX {clause}{self._catalog.qualified(name)}")
         except DBAPIError as error:
@@ -143,11 +147,11 @@ class Batch:
         """The table that the operations apply to, and its indexes."""
         options, indexes = self._options, self._catalog.indexes(self._name)
         if options and options.copy_from is not None and (stored or self._impl.as_sql):
-            table, listed = arguments.copied(options, stored)
+            table, listed = batch_arguments.copied(options, stored)
             if stored is None:
                 return table, listed
-            copy_effects.warn_of_omitted_columns(self._catalog, table, stored)
-            self._operations[:0] = arguments.index_operations(options, stored, table, indexes)
+            alembic_side_effects.warn_of_omitted_columns(self._catalog, table, stored)
+            self._operations[:0] = batch_arguments.index_operations(options, stored, table, indexes)
             return table, indexes
         if stored is None:
             is_online = not self._impl.as_sql
@@ -161,8 +165,8 @@ class Batch:
             return assumed(self._impl.dialect, self._name, self._operations), []
         table = stored.renamed({})
         if options:
-            arguments.override(options, table)
-            self._operations[:0] = arguments.left_out(options, table, indexes)
+            batch_arguments.override(options, table)
+            self._operations[:0] = batch_arguments.left_out(options, table, indexes)
             if options.naming_convention:
                 self._conventional = apply_convention(
                     table, options.naming_convention, self._key_of

@@ -15,7 +15,7 @@ from sqlalchemy.schema import ExecutableDDLElement
 
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Definition, Index
-from dqlite_dbapi.sql.names import fold, literal, names_in
+from dqlite_dbapi.sql.identifiers import fold, literal, names_in
 from dqlite_dbapi.sql.virtual_tables import is_virtual
 
 _HEAD = re.compile(r"CREATE (?:UNIQUE )?(?:INDEX|TRIGGER|VIEW) ")

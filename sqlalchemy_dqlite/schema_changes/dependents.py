@@ -15,12 +15,19 @@ from typing import Any
 
 from dqlite_dbapi.errors import Error, NotSupportedError, ProgrammingError
 from dqlite_dbapi.sql import Token, quoted, single_tokens
-from dqlite_dbapi.sql.names import closing, fold, is_double_quoted, names_in, replaced, unquoted
+from dqlite_dbapi.sql.identifiers import (
+    closing,
+    fold,
+    is_double_quoted,
+    names_in,
+    replaced,
+    unquoted,
+)
 
 from .catalog import Stored
 from .log import log
-from .refusals import follows_sqlite, refuse
-from .tracker import BatchTracker
+from .preserved_tracker import BatchTracker
+from .strict_mode import follows_sqlite, refuse
 from .triggers import MARK, event_of
 
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"

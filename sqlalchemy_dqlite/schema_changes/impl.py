@@ -10,15 +10,15 @@ from sqlalchemy import DDL, PrimaryKeyConstraint, TextClause
 from sqlalchemy.schema import CreateIndex
 
 from .. import internals
-from ..other_dialects import warn_of_options
+from ..checks.other_dialects import warn_of_options
+from .alembic_side_effects import is_stray_index
 from .autogenerate import AutogenerateImpl
 from .batch import Batch
 from .catalog import Verbatim
-from .columns import Operation
-from .copy_effects import is_stray_index
+from .column_resolution import Operation
 from .log import log
-from .recreated import offline_drop
-from .refusals import follows_sqlite
+from .recreated_objects import offline_drop
+from .strict_mode import follows_sqlite
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
-from dqlite_dbapi.sql.names import fold, normalized, parentheses
+from dqlite_dbapi.sql.identifiers import fold, normalized, parentheses
 
 #: Versions of SQLite that can drop a column (safely), and add and drop NOT NULL and CHECK.
 DROPS_COLUMNS, ALTERS_CONSTRAINTS = (3, 35, 5), (3, 53)

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.ddl import ROWID_NAMES, Definition, Index
-from dqlite_dbapi.sql.names import literal
+from dqlite_dbapi.sql.identifiers import literal
 
 from .catalog import Catalog
 

@@ -8,7 +8,7 @@ and outlasts a run that is killed.
 from __future__ import annotations
 
 from dqlite_dbapi.sql import Token, quoted, single_tokens
-from dqlite_dbapi.sql.names import fold, replaced, unquoted
+from dqlite_dbapi.sql.identifiers import fold, replaced, unquoted
 
 MARK = "suspended until the migration ends: "
 

@@ -18,7 +18,7 @@ from dqlite_dbapi import (
     connect,
 )
 from dqlite_dbapi import sqlite3 as drop_in
-from dqlite_dbapi.protocol import removal
+from dqlite_dbapi.protocol import drop_database
 from dqlite_dbapi.snapshot import dump, snapshot
 from dqlite_node import LocalCluster
 from tests.dbapi.test_cluster import new_client  # noqa: F401 - a fixture
@@ -181,14 +181,14 @@ def test_a_lock_ends_with_its_database(client, tenant, database):
 
 
 def lose_the_answer(monkeypatch, meanwhile):
-    remove = removal.remove
+    remove = drop_database.remove
 
     def lost(session):
         yield from remove(session)
         meanwhile()
         raise ConnectionLost("the member closed the connection")
 
-    monkeypatch.setattr(removal, "remove", lost)
+    monkeypatch.setattr(drop_database, "remove", lost)
 
 
 def test_a_lost_answer(client, tenant, database, monkeypatch):
@@ -207,7 +207,7 @@ def test_a_removal_is_never_repeated(client, tenant, database, monkeypatch):
 def test_the_leader_is_lost_before_the_commit(new_client, victims, database, monkeypatch):  # noqa: F811
     with closing(connect(victims.addresses, database)) as connection:
         create(connection, "old")
-    lock, leaders = removal.lock, [victims.leader_index()]
+    lock, leaders = drop_database.lock, [victims.leader_index()]
 
     def lock_and_kill(*arguments, **options):
         exists = yield from lock(*arguments, **options)
@@ -215,7 +215,7 @@ def test_the_leader_is_lost_before_the_commit(new_client, victims, database, mon
             victims.kill(leaders.pop())
         return exists
 
-    monkeypatch.setattr(removal, "lock", lock_and_kill)
+    monkeypatch.setattr(drop_database, "lock", lock_and_kill)
     client = new_client(victims.addresses)
     with pytest.raises(CommitUnknown):
         client.drop_database(database)

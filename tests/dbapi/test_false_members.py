@@ -13,7 +13,8 @@ import pytest
 from scramp import ScramMechanism
 
 from dqlite_dbapi import AuthenticationError, NoLeader
-from dqlite_dbapi.protocol import leader_search, login
+from dqlite_dbapi.protocol import login
+from dqlite_dbapi.protocol.leader import search
 from dqlite_dbapi.wire.values import encode_text
 from tests.support.fakeserver import FakeServer
 from tests.support.tlsproxy import Authority
@@ -119,7 +120,7 @@ def test_with_an_authority_the_certificate_counts_too(driver_connect, context, t
 
 
 def test_a_member_that_may_lag_is_asked_again(driver_connect, context, monkeypatch):
-    monkeypatch.setattr(leader_search, "CATCH_UP", 60)
+    monkeypatch.setattr(search, "CATCH_UP", 60)
     codes = iter((535, 279))
     answer = lambda _: failure(next(codes, 279), "unknown")  # noqa: E731
     with (

@@ -13,8 +13,8 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, NoLeader, OperationalError, parse_options
-from dqlite_dbapi.network import dialing, names
-from dqlite_dbapi.protocol import leader_search
+from dqlite_dbapi.network import dialing, dns_cache
+from dqlite_dbapi.protocol.leader import search
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.responses import ListedMember
 from dqlite_node import LocalCluster
@@ -61,7 +61,7 @@ def network(production, monkeypatch):
         held = [stack.enter_context(reserve_port()) for _ in range(4)]
         nowhere, *ports = ("{}:{}".format(*each.getsockname()) for each in held)
         routes = dict.fromkeys(own, nowhere) | dict(zip(ports, own, strict=True))
-        monkeypatch.setattr(dialing, "literal", lambda at: names.literal(routes.get(at, at)))
+        monkeypatch.setattr(dialing, "literal", lambda at: dns_cache.literal(routes.get(at, at)))
         yield SimpleNamespace(own=own, ports=ports, routes=routes, nowhere=nowhere)
 
 
@@ -99,7 +99,7 @@ def test_all_forwarded_ports_lead_to_their_own_cluster(crossed, driver_connect, 
 
 
 def test_a_client_that_has_lost_its_cluster_takes_no_other(crossed, driver_connect, monkeypatch):
-    monkeypatch.setattr(leader_search, "LAST_CHANCE", 0)
+    monkeypatch.setattr(search, "LAST_CHANCE", 0)
     driver_connect(crossed.ports, **LOGIN).close()
     crossed.routes |= dict.fromkeys(crossed.ports, crossed.nowhere)
     with pytest.raises(NoLeader):

@@ -57,7 +57,7 @@ def patience():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dqlite_dbapi.core.cluster._SPREAD", 60)
         patch.setattr("dqlite_dbapi.protocol.users._ANSWER", 60)
-        patch.setattr("dqlite_dbapi.protocol.leader_search.SECOND_OPINION", 60)
+        patch.setattr("dqlite_dbapi.protocol.leader.search.SECOND_OPINION", 60)
         yield
 
 

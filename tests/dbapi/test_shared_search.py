@@ -19,7 +19,8 @@ from dqlite_dbapi import Client
 from dqlite_dbapi.core import leader_session
 from dqlite_dbapi.network.async_io import AsyncIO
 from dqlite_dbapi.network.sync_io import SyncIO
-from dqlite_dbapi.protocol import connect_queue, leader_search, login
+from dqlite_dbapi.protocol import login
+from dqlite_dbapi.protocol.leader import connect_queue, search
 from dqlite_dbapi.protocol.session import Session
 from dqlite_node import LocalCluster
 from tests.support.logins import NEW
@@ -43,8 +44,8 @@ def pair():
 def options(pair, monkeypatch):
     """Those of `connect`. No attempt times out when the machine stalls, and no lease expires."""
     monkeypatch.setattr(connect_queue, "GRACE", 600)
-    monkeypatch.setattr(leader_search, "FIRST_ATTEMPT", 60)
-    monkeypatch.setattr(leader_search, "RACED_ATTEMPT", 60)
+    monkeypatch.setattr(search, "FIRST_ATTEMPT", 60)
+    monkeypatch.setattr(search, "RACED_ATTEMPT", 60)
     limits = {"connect_timeout": 60, "timeout": 60}
     return {"target": pair.addresses, "user": "web", "password": PASSWORD, **limits}
 
@@ -100,7 +101,7 @@ def test_a_password_function_may_outlast_the_time_limit(options, driver_connect,
     clock = {"monotonic": lambda: time.monotonic() + skipped["seconds"]}
     monkeypatch.setattr(leader_session, "time", SimpleNamespace(**vars(time) | clock))
     monkeypatch.setattr(leader_session, "FIRST_ATTEMPT", 60)
-    searches = record(monkeypatch, leader_search.LeaderSearch, "find")
+    searches = record(monkeypatch, search.LeaderSearch, "find")
 
     def prompt():
         skipped["seconds"] = 1000
@@ -135,7 +136,7 @@ if sys.argv[1] == "gevent":
 import os, threading, time
 import dqlite_dbapi
 from dqlite_dbapi.network import dialing
-from dqlite_dbapi.protocol import connect_queue
+from dqlite_dbapi.protocol.leader import connect_queue
 
 connect_queue.GRACE = 600
 dial, dialled, rows, may_dial = dialing.connect, [], [], threading.Event()

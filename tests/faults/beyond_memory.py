@@ -23,10 +23,10 @@ from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.retry import run_transaction
 from dqlite_dbapi.snapshot import dump
 from dqlite_node import Node
-from dqlite_node.data.base import Base
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.local_cluster import reserve_port
-from dqlite_node.process.memory import BESIDE_CACHE
+from dqlite_node.process.memory_budget import BESIDE_CACHE
 from tests.support.crashes import crashes
 from tests.support.pools import wait_until
 

@@ -18,8 +18,8 @@ from contextlib import closing, suppress
 from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster
-from dqlite_node.data.base import Base
-from dqlite_node.data.comparison import StoredDatabase
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.checkpoint.page_check import StoredDatabase
 from tests.faults.replicas import replicas_agree
 from tests.support.pools import wait_until
 

@@ -15,7 +15,7 @@ from typing import Any
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_dbapi.wire.log import PAGE
-from dqlite_node.data.base import Base
+from dqlite_node.data.checkpoint.apply import Base
 
 SCHEMA = "SELECT type, name, sql FROM sqlite_master ORDER BY name"
 PATIENCE = 10.0  #: seconds without any change

@@ -21,7 +21,7 @@ import pytest
 from dqlite_dbapi import Client, Error, connect
 from dqlite_dbapi.retry import run_transaction
 from dqlite_node import LocalCluster
-from dqlite_node.archive.archive import Archive
+from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file
 from tests.support.disks import Disks
 

@@ -18,7 +18,7 @@ from dqlite_dbapi import Client
 from dqlite_node import LocalCluster
 from dqlite_node.channel import NO_SPACE, SERVING
 from dqlite_node.control.supervisor import NodeState
-from dqlite_node.data.directory import MIB
+from dqlite_node.data.directory.contents import MIB
 from tests.faults.matrix.workloads import Target
 from tests.faults.matrix.workloads.writers import Writers
 from tests.faults.replicas import replicas_agree

@@ -10,9 +10,9 @@ import pytest
 from dqlite_dbapi import connect
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster
-from dqlite_node.data.base import Base
-from dqlite_node.data.database_file import DatabaseFile
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.base.database_file import DatabaseFile
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.segments import closed_segments
 
 VALUES = [os.urandom(1_000_000) for _ in range(30)]
 

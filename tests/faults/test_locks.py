@@ -14,7 +14,7 @@ import pytest
 
 import dqlite_dbapi
 from dqlite_node import LocalCluster
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.log.segments import closed_segments
 from tests.support.locks import claims
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient

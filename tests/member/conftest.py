@@ -99,9 +99,9 @@ def build_extension(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., P
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(ROOT / "native")
         patch.chdir(ROOT)
-        import native_engine
+        from buildlib import libraries
 
-        folders = [*native_engine.find_engine().include_dirs, "native/member"]
+        folders = [*libraries.find_engine().include_dirs, "native/member"]
 
     def build(body: str, functions: str = "") -> Path:
         source = tmp_path_factory.mktemp("extension") / "extension.c"

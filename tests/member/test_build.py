@@ -28,10 +28,10 @@ def _backend(monkeypatch):
 
 def test_a_function_that_libdqlite_does_not_call_ends_the_build(tmp_path):
     import native_build
-    import native_engine
+    from buildlib import libraries
 
     source, target = tmp_path / "own.c", tmp_path / "libdqlite.o"
-    library = native_engine.compile_engine(native_engine.find_engine()).dqlite
+    library = libraries.compile_engine(libraries.find_engine()).dqlite
     source.write_text("int __wrap_sqlite3_step(sqlite3_stmt *s) { }")
     native_build.link_engine(library, [str(source)], target)
     source.write_text("int __wrap_sqlite3_stop(sqlite3_stmt *s) { }")
@@ -40,9 +40,9 @@ def test_a_function_that_libdqlite_does_not_call_ends_the_build(tmp_path):
 
 
 def test_the_trial_of_untested_versions_accepts_the_tested_one_and_warns(capsys):
-    import native_trial
+    from buildlib import smoke_test
 
-    native_trial.try_members(Path(dqlite_node._ffi.__file__), "sqlite 9")
+    smoke_test.try_members(Path(dqlite_node._ffi.__file__), "sqlite 9")
     assert "WARNING: members are built with sqlite 9" in capsys.readouterr().err
 
 
@@ -55,37 +55,37 @@ def test_an_isolated_build_has_all_packages_that_the_trial_needs():
 
 
 def test_members_that_fail_the_trial_end_the_build(tmp_path):
-    import native_trial
+    from buildlib import smoke_test
 
     module = tmp_path / Path(dqlite_node._ffi.__file__).name
     module.write_text("no library")
-    with pytest.raises(native_trial.BuildError, match="sqlite 9: members failed the trial"):
-        native_trial.try_members(module, "sqlite 9")
+    with pytest.raises(smoke_test.BuildError, match="sqlite 9: members failed the trial"):
+        smoke_test.try_members(module, "sqlite 9")
 
 
 def test_a_module_that_cannot_be_loaded_ends_the_build(tmp_path):
-    import native_trial
+    from buildlib import smoke_test
 
     source, module = tmp_path / "own.c", tmp_path / "own.so"
     source.write_text("int absent(void); int call(void) { return absent(); }")
     subprocess.run([CC, "-shared", "-fPIC", source, "-o", module], check=True)
-    with pytest.raises(native_trial.BuildError, match=r"cannot be loaded .*absent"):
-        native_trial.check_loads(module)
+    with pytest.raises(smoke_test.BuildError, match=r"cannot be loaded .*absent"):
+        smoke_test.check_loads(module)
 
 
 def test_the_module_sqlite3_promises_the_pinned_version():
-    import native_pins
+    from buildlib import pins
 
-    version = native_pins.SQLITE.version.replace(".", ", ")
+    version = pins.SQLITE.version.replace(".", ", ")
     assert f"({version})" in (ROOT / "dqlite_dbapi/sqlite3.py").read_text()
 
 
 @pytest.fixture
 def copy(tmp_path, monkeypatch):
     """A copy of the tested source, named by DQLITE_SOURCE in a checkout without `.engines`."""
-    import native_engine
+    from buildlib import libraries
 
-    engine = native_engine.find_engine()
+    engine = libraries.find_engine()
     shutil.copytree(engine.sources[0].folder, tmp_path / "dqlite")
     (tmp_path / "libraries/usr/lib/any").mkdir(parents=True)
     (tmp_path / "libraries/usr/lib/any/libsqlite3.a").touch()
@@ -112,38 +112,38 @@ def pack(folder, target, inside="dqlite-1"):
 
 @pytest.mark.parametrize("inside", [None, "dqlite-1", "."])
 def test_the_tested_source_needs_no_trial_as_a_folder_or_an_archive(copy, monkeypatch, inside):
-    import native_engine
+    from buildlib import libraries
 
     (copy / "README.md").write_text("not used by the build")
     if inside:
         pack(copy, "source.tar.gz", inside)
         monkeypatch.setenv("DQLITE_SOURCE", "source.tar.gz")
-    assert not native_engine.find_engine().untested
+    assert not libraries.find_engine().untested
 
 
 def test_a_changed_source_needs_the_trial_unless_it_only_gives_headers(copy):
-    import native_engine
+    from buildlib import libraries
 
     change(copy / "src/vfs.c", "0x40000000;", "0x20000000;")
-    assert "a changed libdqlite" in native_engine.find_engine().untested
+    assert "a changed libdqlite" in libraries.find_engine().untested
     own = Path("libraries/usr/lib/any/libdqlite.a")
     own.touch()
-    engine = native_engine.find_engine()
+    engine = libraries.find_engine()
     assert not engine.untested
-    assert native_engine.compile_engine(engine).dqlite == [own]
+    assert libraries.compile_engine(engine).dqlite == [own]
 
 
 @pytest.mark.parametrize("variable", ["DQLITE_SOURCE", "DQLITE_ENGINE"])
 def test_a_release_takes_nothing_but_the_pinned_sources(copy, monkeypatch, variable):
-    import native_engine
+    from buildlib import libraries
 
     change(copy / "src/vfs.c", "0x40000000;", "0x20000000;")
     if variable == "DQLITE_SOURCE":
         monkeypatch.delenv("DQLITE_ENGINE")
-        monkeypatch.setattr(native_engine, "PINS", [native_engine.DQLITE])
+        monkeypatch.setattr(libraries, "PINS", [libraries.DQLITE])
     monkeypatch.setenv("DQLITE_PINNED", "1")
-    with pytest.raises(native_engine.BuildError, match=f"{variable}=.* not the pinned"):
-        native_engine.find_engine()
+    with pytest.raises(libraries.BuildError, match=f"{variable}=.* not the pinned"):
+        libraries.find_engine()
 
 
 @pytest.mark.parametrize(
@@ -157,21 +157,21 @@ def test_a_release_takes_nothing_but_the_pinned_sources(copy, monkeypatch, varia
     ],
 )
 def test_what_is_no_usable_source_is_refused(copy, monkeypatch, named, said):
-    import native_source
+    from buildlib import sources
 
     change(copy / "include/dqlite.h", "DQLITE_VERSION_MAJOR 1", "DQLITE_VERSION_MAJOR 0")
     pack(copy, "half.tar.gz")
     Path("half.tar.gz").write_bytes(Path("half.tar.gz").read_bytes()[:50_000])
     monkeypatch.setenv("DQLITE_SOURCE", named)
-    with pytest.raises(native_source.BuildError, match=f"DQLITE_SOURCE={named}: {said}"):
-        native_source.find_source(native_source.DQLITE)
+    with pytest.raises(sources.BuildError, match=f"DQLITE_SOURCE={named}: {said}"):
+        sources.find_source(sources.DQLITE)
 
 
 def test_objects_are_compiled_once_for_each_source_and_flags(copy, monkeypatch):
-    import native_engine
+    from buildlib import libraries
 
     def compiled():
-        (file,) = native_engine.compile_engine(native_engine.find_engine()).dqlite
+        (file,) = libraries.compile_engine(libraries.find_engine()).dqlite
         return file, file.stat().st_mtime_ns
 
     for file in copy.rglob("*.c"):
@@ -188,10 +188,10 @@ def test_objects_are_compiled_once_for_each_source_and_flags(copy, monkeypatch):
 
 
 def test_the_compiler_refuses_a_replaced_function_of_another_type(copy):
-    import native_engine
+    from buildlib import libraries
 
     change(copy / "src/lib/buffer.h", "void buffer__reset(", "int buffer__reset(")
-    places = [f"-I{folder}" for folder in native_engine.find_engine().include_dirs]
+    places = [f"-I{folder}" for folder in libraries.find_engine().include_dirs]
     command = [
         CC,
         "-fsyntax-only",

@@ -32,14 +32,14 @@ def pack(target, version="1.0", code="int one;"):
 
 @pytest.fixture
 def sources(tmp_path, monkeypatch):
-    """The module native_source, in an empty folder, on a system without apt."""
+    """The module buildlib.sources, in an empty folder, on a system without apt."""
     monkeypatch.syspath_prepend(ROOT / "native")
     monkeypatch.chdir(tmp_path)
     for name in ("DQLITE_PLACES", "DQLITE_SOURCES", "DQLITE_PINNED"):
         monkeypatch.setenv(name, "")
     monkeypatch.setenv("no_proxy", "*")
     monkeypatch.setenv("PATH", str(tmp_path))
-    return importlib.import_module("native_source")
+    return importlib.import_module("buildlib.sources")
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def debian_has(sources, monkeypatch):
 
     def offer(version, **options):
         archive = pack(Path("signed.tgz"), version, **options)
-        monkeypatch.setattr(sources.native_apt, "signed_sources", lambda _: nullcontext(archive))
+        monkeypatch.setattr(sources.apt, "signed_sources", lambda _: nullcontext(archive))
 
     return offer
 
@@ -79,7 +79,7 @@ def test_the_makers_serve_a_system_without_apt_once(sources, pin):
 
 @pytest.mark.skipif(not shutil.which("apt-get"), reason="needs apt")
 def test_apt_comes_before_the_makers(sources, pin, monkeypatch, capsys):
-    monkeypatch.setattr(sources.native_apt, "mirror", lambda: f"copy:{Path.cwd()}/mirror/")
+    monkeypatch.setattr(sources.apt, "mirror", lambda: f"copy:{Path.cwd()}/mirror/")
     pack(MAKERS)
     pack(POOL)
     assert sources.find_source(pin).is_pinned
@@ -154,10 +154,10 @@ def test_a_wrong_variable_is_named(sources, pin, monkeypatch, name):
 def test_one_command_changes_a_pin(sources, pin, debian_has, monkeypatch, version):
     debian_has("1.1")
     newer = sources.read(pin, pack(Path("makers/zip-1.1.tgz"), "1.1"))
-    table = Path("native/native_pins.py")
-    table.parent.mkdir()
+    table = Path("native/buildlib/pins.py")
+    table.parent.mkdir(parents=True)
     table.write_text(f'version="1.0",\n    digest="{pin.digest}",')
-    monkeypatch.setattr("native_pins.PINS", [pin])
+    monkeypatch.setattr("buildlib.pins.PINS", [pin])
     monkeypatch.setattr("sys.argv", ["pin.py", "zip", *version])
     runpy.run_path(str(ROOT / ".ci/pin.py"), run_name="__main__")
     assert table.read_text() == f'version="1.1",\n    digest="{newer.digest}",'

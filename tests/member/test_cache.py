@@ -11,7 +11,7 @@ import pytest
 
 from dqlite_dbapi import Client, connect
 from dqlite_node import LocalCluster
-from dqlite_node.data.base import Base
+from dqlite_node.data.checkpoint.apply import Base
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient
 

@@ -15,9 +15,9 @@ from dqlite_dbapi import Client, connect
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster
-from dqlite_node.data.base import Base
-from dqlite_node.data.database_file import DatabaseFile
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.base.database_file import DatabaseFile
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.segments import closed_segments
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused
 

@@ -11,7 +11,7 @@ import pytest
 
 from dqlite_dbapi.errors import ConnectionLost
 from dqlite_node import LocalCluster
-from dqlite_node.data.log import closed_segments, open_segments
+from dqlite_node.data.log.segments import closed_segments, open_segments
 from dqlite_node.local_cluster import reserve_port
 from tests.support.pools import wait_until
 from tests.support.raft import APPEND_ENTRIES, connect_as, message, words

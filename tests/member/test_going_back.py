@@ -13,11 +13,11 @@ from dqlite_dbapi import Error, connect
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.contents import decode_part
-from dqlite_node.archive.moments import Stamp
+from dqlite_node.archive.objects import decode_part
+from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member, survey
-from dqlite_node.data.log_reader import ALL, LocalFiles, LogReader
+from dqlite_node.archive.restore_points import Stamp
+from dqlite_node.data.log.reader import ALL, LocalFiles, LogReader
 from tests.support.leaders import PATIENT
 from tests.support.pools import wait_until
 

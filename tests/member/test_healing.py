@@ -12,10 +12,10 @@ import pytest
 from dqlite_dbapi import Client, OperationalError, Role, connect
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node import LocalCluster, Node
-from dqlite_node.data.base import Base
-from dqlite_node.data.comparison import DOUBTED, StoredDatabase
-from dqlite_node.data.directory import read_cluster, write_cluster
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.checkpoint.page_check import DOUBTED, StoredDatabase
+from dqlite_node.data.directory.contents import read_cluster, write_cluster
+from dqlite_node.data.log.segments import closed_segments
 from tests.faults.replicas import replicas_agree
 from tests.support.hosts import Hosts
 from tests.support.leaders import PATIENT

@@ -18,9 +18,9 @@ from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.log import read_transaction
 from dqlite_node import LocalCluster, Node
-from dqlite_node.data.base import Base
-from dqlite_node.data.log import closed_segments, open_segments, read_segment
-from dqlite_node.data.recovery import Recovery
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.segments import closed_segments, open_segments, read_segment
+from dqlite_node.data.offline.recovery import Recovery
 from dqlite_node.local_cluster import reserve_port
 from tests.faults.replicas import replicas_agree
 from tests.support.leaders import PATIENT

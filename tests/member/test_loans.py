@@ -12,12 +12,12 @@ from dqlite_dbapi.protocol.membership import DONE, MARK
 from dqlite_dbapi.wire.log import Segment
 from dqlite_node import LocalCluster
 from dqlite_node.binding import libdqlite
-from dqlite_node.data.base import Base
-from dqlite_node.data.checkpointer import LOAN_FACTOR, BaseKeeper
-from dqlite_node.data.directory import MIB
-from dqlite_node.data.loan import loan
-from dqlite_node.data.log import closed_segments
-from dqlite_node.data.mark import Mark
+from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.checkpoint.checkpointer import LOAN_FACTOR, BaseKeeper
+from dqlite_node.data.directory.contents import MIB
+from dqlite_node.data.log.lease import loan
+from dqlite_node.data.log.segments import closed_segments
 from dqlite_node.settings import Settings
 from tests.support.pools import wait_until
 

@@ -20,7 +20,7 @@ from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.log import read_entries
 from dqlite_dbapi.wire.requests import HANDSHAKE
 from dqlite_node import Node
-from dqlite_node.data.part import _PLAIN
+from dqlite_node.data.log.packed_segment import _PLAIN
 from tests.support.all_requests import REUSED, Trial
 from tests.support.compiler import CC
 from tests.support.logins import OLD

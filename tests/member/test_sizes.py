@@ -10,8 +10,8 @@ from dqlite_dbapi import Client, OperationalError, Role, connect
 from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode
 from dqlite_node import LocalCluster, Node
-from dqlite_node.cluster.takers import Takers
-from dqlite_node.data.directory import MIB
+from dqlite_node.cluster.chunk_support import Takers
+from dqlite_node.data.directory.contents import MIB
 from dqlite_node.local_cluster import HOST, reserve_port
 from tests.support.disks import Disks
 from tests.support.leaders import PATIENT

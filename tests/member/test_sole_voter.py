@@ -9,7 +9,7 @@ import pytest
 from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.wire.constants import Request
 from dqlite_node import LocalCluster
-from dqlite_node.data.log import open_segments
+from dqlite_node.data.log.segments import open_segments
 from tests.faults.replicas import replicas_agree
 from tests.support.pools import wait_until
 from tests.support.raw import RawClient, Refused

@@ -16,9 +16,9 @@ import pytest
 from dqlite_dbapi import Client, OperationalError, connect
 from dqlite_node import App
 from dqlite_node.archive.restore import restore_member
-from dqlite_node.cli.moment import NEWEST
-from dqlite_node.data.base import Base
-from dqlite_node.shared import SharedMember
+from dqlite_node.cli.time_format import NEWEST
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.embedded_member import SharedMember
 from tests.support.directories import (
     ENDINGS,
     content_of,
@@ -185,7 +185,7 @@ def test_new_connections_follow_a_link(data_dir):
 def test_a_script_does_not_keep_out_the_url_with_an_address(
     data_dir, addresses, monkeypatch, caplog
 ):
-    monkeypatch.setattr("dqlite_node.control.starting.PREDECESSOR", 0.0)
+    monkeypatch.setattr("dqlite_node.control.attach_or_start.PREDECESSOR", 0.0)
     sql_in(data_dir, CREATE, address=addresses[0])
     with closing(connect(url_in(data_dir), connect_timeout=60)) as db:
         assert "is now private" in caplog.text

@@ -10,9 +10,9 @@ import pytest
 
 from dqlite_node import App, Node, NodeError
 from dqlite_node.control.supervisor import Supervisor
-from dqlite_node.process.agreement import read_options
+from dqlite_node.embedded_member import SharedMember
+from dqlite_node.process.option_conflicts import read_options
 from dqlite_node.settings import Settings, layout_warnings
-from dqlite_node.shared import SharedMember
 from tests.support.optionpage import OPTIONS, PAGE, updated
 
 pytestmark = pytest.mark.slow

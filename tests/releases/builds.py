@@ -100,7 +100,7 @@ def packages(release: Release) -> Path:
 def _build(release: Release, work: Path) -> Path:
     source = _export(release, work)
     variables = {**os.environ, "DQLITE_NATIVE": "require"}
-    if not (source / "native/native_pins.py").exists():
+    if not any((source / "native").rglob("*pins.py")):
         # These would download whichever libdqlite Debian has today, but need that of their time.
         engine = work / "engine"
         run(sys.executable, PROGRAMS / "libraries.py", engine, cwd=_export(FIRST_WITH_PINS, work))

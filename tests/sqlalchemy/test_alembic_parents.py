@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 from dqlite_dbapi.sql import split
-from sqlalchemy_dqlite.migration_run.parent_log import ParentLog
+from sqlalchemy_dqlite.migration_run.parent_row_log import ParentLog
 from tests.support.migrations import run_revisions
 
 pytestmark = pytest.mark.slow

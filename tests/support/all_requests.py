@@ -13,8 +13,8 @@ from dqlite_dbapi.tls import login_context
 from dqlite_dbapi.wire.constants import ROWS_PART, LockOperation, Request, Response
 from dqlite_dbapi.wire.frames import Frame
 from dqlite_node import Node
-from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.contents import decode_part
+from dqlite_node.archive.objects import decode_part
+from dqlite_node.archive.reader import Archive
 from tests.support.everything import SCHEMA, VALUES
 from tests.support.leaders import PATIENT
 from tests.support.parking import BEGIN

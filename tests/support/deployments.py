@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from dqlite_dbapi.util.layout import member_folder
+from dqlite_dbapi.util.data_directory import member_folder
 from tests.support.pools import wait_until
 from tests.support.ports import reserve_port
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import dqlite_dbapi
+from dqlite_dbapi.embedded_member import leave_unused
 from dqlite_dbapi.network.sockets import Peer
-from dqlite_dbapi.own_member import leave_unused
 from dqlite_node import channel
 
 

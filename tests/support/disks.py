@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from dqlite_node.data.directory import MIB, disk_space
+from dqlite_node.data.directory.contents import MIB, disk_space
 
 SIZE = 512 * MIB  #: it is taken from memory when a disk is filled
 

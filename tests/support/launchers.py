@@ -35,8 +35,10 @@ def of_release(release: Release) -> tuple[str, ...]:
     """Return a launcher with which the member runs the code of an earlier release."""
     # This goes before the PROGRAM in `python -c PROGRAM ...`. The member must take its host
     # for one of its own release, or it would stop in order to be replaced.
+    process = packages(release) / "dqlite_node" / "process"
+    module = "agreement" if (process / "agreement.py").exists() else "option_conflicts"
     prelude = (
         f"import sys; sys.path.insert(0, {str(packages(release))!r});"
-        f" from dqlite_node.process import agreement; agreement.__version__ = {__version__!r};"
+        f" from dqlite_node.process import {module}; {module}.__version__ = {__version__!r};"
     )
     return ("bash", "-c", 'exec "$1" -c "$0 $3" "${@:4}"', prelude)

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from dqlite_node.keywords import SupervisorOptions
-from dqlite_node.option import declared
+from dqlite_node.option_field import declared
 from dqlite_node.settings import NodeOptions, RoleOptions
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "node.md"

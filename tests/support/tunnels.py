@@ -13,7 +13,7 @@ from dqlite_dbapi.network.tunnel import PIECE, Tunnel
 from dqlite_dbapi.options import split_address
 from dqlite_dbapi.protocol.login import log_in
 from dqlite_node.binding.tunnels import SWITCH, TESTED
-from dqlite_node.gate.blocking import Blocking
+from dqlite_node.gate.blocking_connection import Blocking
 
 CAN_CALL_DIRECTLY = (
     sys.version_info[:2] in TESTED and not sys.abiflags and hasattr(_ssl, "__file__")

@@ -29,7 +29,7 @@ from dqlite_dbapi.cli.csv_load.reader import CsvFile, Report, RowReader
 from dqlite_dbapi.loading.resumable import BEGINNING, Place, Record, ResumableLoad
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
-from dqlite_dbapi.sql.own_tables import CSV_LOAD_TABLE
+from dqlite_dbapi.sql.internal_tables import CSV_LOAD_TABLE
 from dqlite_dbapi.util.escaping import shortened
 
 #: The most rows and characters of one transaction. Members refuse too large ones.

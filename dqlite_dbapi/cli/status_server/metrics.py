@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from dqlite_dbapi import Health, Role
 from dqlite_dbapi.cli.status_server.history import CheckResult
-from dqlite_dbapi.util.layout import member_folder
+from dqlite_dbapi.util.data_directory import member_folder
 
 _ROLES = (*(role.name.lower() for role in Role), "unknown")
 _ROUND_TRIPS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)

@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import Any
 
 from dqlite_dbapi.options import PEER_TIMEOUT
-from dqlite_node.archive.hidden import is_hidden
+from dqlite_node.archive.hidden_files import is_hidden
 from dqlite_node.errors import ArchiveError
 
 #: Seconds for a request, or for the next bytes of an answer, unless a member has its own

@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from dqlite_dbapi.wire.log import Kind
-from dqlite_node.archive.contents import (
+from dqlite_node.archive.objects import (
     Checksums,
     Contents,
     Place,
@@ -24,9 +24,9 @@ from dqlite_node.archive.contents import (
     index_of,
     part_name,
 )
-from dqlite_node.archive.moments import show_stamp
-from dqlite_node.data.clock import Jump, Tick, Timeline, jumps_in
-from dqlite_node.data.part import Landmark, Part, WrongKey
+from dqlite_node.archive.restore_points import show_stamp
+from dqlite_node.data.history.clock_jumps import Jump, Tick, Timeline, jumps_in
+from dqlite_node.data.log.packed_segment import Landmark, Part, WrongKey
 from dqlite_node.errors import FileDamaged
 
 WRITER = "writer"  #: in `Part.about`: host and directory, and the first stamp that they stored

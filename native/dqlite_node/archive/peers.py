@@ -18,13 +18,13 @@ from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.verification import judge
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.addresses import same
-from dqlite_node.archive.contents import Cluster, Term
+from dqlite_node.archive.objects import Cluster, Term
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
-from dqlite_node.data.directory import read_identity
+from dqlite_node.data.directory.contents import read_identity
 from dqlite_node.data.lineage import Origin, read_origin
-from dqlite_node.data.log_reader import LocalFiles, LogReader, RemoteFiles
+from dqlite_node.data.log.reader import LocalFiles, LogReader, RemoteFiles
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut, NodeStartError
 from dqlite_node.settings import Settings
 

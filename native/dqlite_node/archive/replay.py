@@ -12,10 +12,10 @@ from itertools import chain
 
 from dqlite_dbapi.protocol.verification import name_databases
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_node.archive.contents import Checksums, StoredBase, ahead, index_of
-from dqlite_node.archive.copy import Copy, Reached
+from dqlite_node.archive.database_builder import Copy, Reached
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.moments import NEWEST
+from dqlite_node.archive.objects import Checksums, StoredBase, ahead, index_of
+from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.errors import ArchiveError, FileDamaged
 
 MAX_BEYOND = 4096  #: pages after the moment that are read to reach the next checksums

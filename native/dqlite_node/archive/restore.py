@@ -12,37 +12,33 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
 from dqlite_dbapi.backup.snapshot import beside
-from dqlite_dbapi.backup.sources import (
-    ASK_TIMEOUT,
-    best_first,
-    difference_warning,
-)
-from dqlite_dbapi.network.kept_connections import KeptConnections
+from dqlite_dbapi.backup.source_member import ASK_TIMEOUT, best_first, difference_warning
+from dqlite_dbapi.network.connection_cache import KeptConnections
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.addresses import PRIVATE, check_advertised
-from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.copy import TOGETHER, Copy, Period, Survey
-from dqlite_node.archive.folder import Folder
-from dqlite_node.archive.member import SEE, TOO_OLD, MemberHistory
-from dqlite_node.archive.moments import Stamp, duration
+from dqlite_node.archive.database_builder import TOGETHER, Copy, Period, Survey
+from dqlite_node.archive.history_reader import SEE, TOO_OLD, MemberHistory
+from dqlite_node.archive.reader import Archive
+from dqlite_node.archive.restore_files import Folder
+from dqlite_node.archive.restore_points import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.peer_client import PeerClient
-from dqlite_node.data.directory import Identity, generate_id, has_log, read_identity
-from dqlite_node.data.finding import read_finding
-from dqlite_node.data.layout import find_folder
+from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.copy_status import read_finding
+from dqlite_node.data.directory.contents import Identity, generate_id, has_log, read_identity
+from dqlite_node.data.directory.restore_flag import restoring
+from dqlite_node.data.directory.secured_flag import is_secured, mark_secured
+from dqlite_node.data.directory.state_files import BASE, INFO_FILE
+from dqlite_node.data.directory.subfolder import find_folder
 from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
-from dqlite_node.data.log import encode_members
-from dqlite_node.data.log_reader import LocalFiles, RemoteFiles
+from dqlite_node.data.log.reader import LocalFiles, RemoteFiles
+from dqlite_node.data.log.segments import encode_members
 from dqlite_node.data.manifest import check_not_mixed, note_change, rescue_warning
-from dqlite_node.data.mark import Mark
-from dqlite_node.data.recovery import make_alone
-from dqlite_node.data.restoring import restoring
-from dqlite_node.data.secured import is_secured, mark_secured
-from dqlite_node.data.state_files import BASE, INFO_FILE
+from dqlite_node.data.offline.recovery import make_alone
 from dqlite_node.errors import ArchiveError, NodeError
 
 T = TypeVar("T")

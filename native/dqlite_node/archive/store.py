@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from dqlite_dbapi.util.durable import sync
-from dqlite_node.archive.hidden import HIDDEN, is_hidden
+from dqlite_node.archive.hidden_files import HIDDEN, is_hidden
 from dqlite_node.errors import ArchiveError
 
 SCHEMES = ("s3", "gs", "az")

@@ -24,7 +24,7 @@ from dqlite_dbapi.util.escaping import get_logger, printable
 from dqlite_node.app import App
 from dqlite_node.channel import SERVING
 from dqlite_node.cli.flags import member_flags
-from dqlite_node.data.recovery import Recovery
+from dqlite_node.data.offline.recovery import Recovery
 from dqlite_node.errors import ArchiveError, NodeError, NodeNotRunningError
 from dqlite_node.gate.rights import ROLES
 from dqlite_node.gate.tls import TLSFiles
@@ -308,7 +308,7 @@ def assign_archive(location: str, member_id: int, key: str | None) -> None:
     After a fork, `dqlite-py history` shows this command for each branch.
     """
     from dqlite_node.archive.branches import split_location
-    from dqlite_node.archive.contents import Contents
+    from dqlite_node.archive.objects import Contents
     from dqlite_node.archive.owner import assign
 
     try:

@@ -25,7 +25,7 @@ from dqlite_dbapi.cli.status import describe_cache, describe_member, describe_re
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.options.declaration import DECLARED
 from dqlite_dbapi.sql import quoted
-from dqlite_dbapi.util.layout import member_folder
+from dqlite_dbapi.util.data_directory import member_folder
 
 _PACKAGES = (
     "cffi",
@@ -86,7 +86,7 @@ def engine() -> Iterator[Fact]:
         return
     from dqlite_node import NodeError, engine_version
     from dqlite_node.binding.libdqlite import sqlite_version
-    from dqlite_node.process.memory import divide, total_memory
+    from dqlite_node.process.memory_budget import divide, total_memory
 
     try:
         version = engine_version()
@@ -211,9 +211,14 @@ def _quorum_advice(health: Health) -> str:
 
 def directory(path: Path) -> Iterator[Fact]:
     """The state of a member's data directory; nothing in it is changed."""
-    from dqlite_node.data.directory import UNLIMITED, disk_space, folder_size, read_identity
-    from dqlite_node.data.secured import is_secured
-    from dqlite_node.data.state_files import ASIDE
+    from dqlite_node.data.directory.contents import (
+        UNLIMITED,
+        disk_space,
+        folder_size,
+        read_identity,
+    )
+    from dqlite_node.data.directory.secured_flag import is_secured
+    from dqlite_node.data.directory.state_files import ASIDE
 
     given, path = path, member_folder(path)
     if not path.is_dir():

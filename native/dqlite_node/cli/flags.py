@@ -10,7 +10,7 @@ import click
 
 from dqlite_dbapi.cli.help_text import Command, option
 from dqlite_node.keywords import SupervisorOptions
-from dqlite_node.option import Option, declared
+from dqlite_node.option_field import Option, declared
 from dqlite_node.settings import NodeOptions, RoleOptions
 
 

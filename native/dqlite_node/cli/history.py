@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from dqlite_dbapi import Options
+from dqlite_dbapi.backup.schema_stubs import add_collations
 from dqlite_dbapi.backup.snapshot import open_copy
-from dqlite_dbapi.backup.stand_ins import add_collations
 from dqlite_dbapi.cli.arguments import UrlCommand, read_url
 from dqlite_dbapi.cli.formats import WRITERS, say
 from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.options import is_url
 from dqlite_dbapi.util.escaping import printable
-from dqlite_node.cli.moment import NEWEST, read_moment, show_moment
-from dqlite_node.cli.table_text import table_text
+from dqlite_node.cli.table_as_sql import table_text
+from dqlite_node.cli.time_format import NEWEST, read_moment, show_moment
 
 if TYPE_CHECKING:
-    from dqlite_node.archive.copy import Period
+    from dqlite_node.archive.database_builder import Period
     from dqlite_node.archive.restore import Restored
 
 _STEPS = 1 << 20  #: of SQLite's machine, after which Ctrl-C can end a query
@@ -41,7 +41,7 @@ def read_source(text: str) -> Options | str:
 
 def read_time(text: str) -> float:
     """Parse a time as `read_moment` does, or a stamp as `history` prints it."""
-    from dqlite_node.archive.moments import PREFIX, Stamp
+    from dqlite_node.archive.restore_points import PREFIX, Stamp
 
     digits = text.removeprefix(PREFIX)
     return Stamp(digits) if digits != text and digits.isdecimal() else read_moment(text)
@@ -98,8 +98,8 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     wrote more than 8 MB, as migrations do. Each is listed with the last time before it, which you
     can pass to `restore --at`. Jumps of the leader's clock are listed too.
     """
-    from dqlite_node.archive.moments import show_stamp
     from dqlite_node.archive.restore import check_all, periods
+    from dqlite_node.archive.restore_points import show_stamp
 
     place = url if isinstance(url, str) else "the cluster"
     if check:
@@ -134,7 +134,7 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
 
 def _jumps(period: Period) -> Iterator[str]:
     """Yield a line for each jump of the clock in a period."""
-    from dqlite_node.archive.moments import duration
+    from dqlite_node.archive.restore_points import duration
 
     timeline = period.timeline
     for before, after, error in timeline.wrong:

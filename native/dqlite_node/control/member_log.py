@@ -6,9 +6,9 @@ import logging
 import os
 from collections import deque
 
+from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_dbapi.util.layout import member_folder
-from dqlite_node.control.exit_stop import UnreadLog
+from dqlite_node.control.stop_at_exit import UnreadLog
 
 LAST_LINES = 40  #: lines of standard error that a NodeCrashed holds
 LINE_LENGTH = 2000

@@ -19,9 +19,9 @@ from dqlite_dbapi.network.sockets import Peer
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.channel import Facts, Message
-from dqlite_node.control import exit_stop, routes
+from dqlite_node.control import socket_routes, stop_at_exit
 from dqlite_node.control.member_log import MemberLog
-from dqlite_node.control.workers import is_worker
+from dqlite_node.control.server_workers import is_worker
 from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopError
 
 if TYPE_CHECKING:
@@ -213,7 +213,7 @@ class MemberProcess:
                 self._socket.shutdown(socket.SHUT_RDWR)
             # A daemon may have closed all descriptors, and opened others.
             elif os.path.samestat(os.fstat(self._socket.fileno()), self._identity):
-                exit_stop.forget(self._socket)
+                stop_at_exit.forget(self._socket)
                 self._socket.close()
 
     def end(self) -> NodeError:
@@ -291,11 +291,11 @@ class MemberProcess:
                 self._member_log.forward(self.name)
             has_started = "facts" in message and not self.is_decided.is_set()
             if has_started and not self.options["address"]:
-                routes.add(self._socket, self._directory, message)
+                socket_routes.add(self._socket, self._directory, message)
             self.state = message
             if has_started and self._hello["is_shared"]:
                 reason = channel.WORKER_EXIT if is_worker() else channel.EXIT
-                exit_stop.stop_at_exit(self._socket, self._stop_order(reason))
+                stop_at_exit.stop_at_exit(self._socket, self._stop_order(reason))
             self._on_change(self)
             if has_started:
                 self.is_decided.set()
@@ -324,7 +324,7 @@ class MemberProcess:
             self._is_reaped.wait()
         elif not self._has_left:
             self._wait_until(_GONE)  # its port and its lock are free only then
-        exit_stop.forget(self._socket)
+        stop_at_exit.forget(self._socket)
         self._socket.close()
         if self._member_log:
             self._member_log.forward(self.name, is_last=True)

@@ -9,10 +9,10 @@ from typing import Any
 
 import dqlite_dbapi
 from dqlite_dbapi import Client, Connection, NoLeader
-from dqlite_dbapi.near import CopyReader
-from dqlite_dbapi.util.layout import member_folder
+from dqlite_dbapi.replica_reads import CopyReader
+from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
-from dqlite_node.data.directory import read_cluster
+from dqlite_node.data.directory.contents import read_cluster
 from dqlite_node.errors import ClusterQuorumLostError, NodeError, NodeNotRunningError
 
 Parameters = Sequence[object] | Mapping[str, object] | None

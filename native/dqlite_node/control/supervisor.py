@@ -21,14 +21,14 @@ from pathlib import Path
 from typing import Any
 
 from dqlite_dbapi import NodeInfo, __version__
+from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_dbapi.util.layout import member_folder
 from dqlite_node import channel
 from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, Facts, Message, member_name
+from dqlite_node.control.attach_or_start import start_or_attach
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.member_process import MemberProcess
 from dqlite_node.control.restarts import LONGEST_DELAY, RestartPolicy, restart_after_delays
-from dqlite_node.control.starting import start_or_attach
 from dqlite_node.credentials import SECRET_VARIABLES, client_options
 from dqlite_node.errors import (
     ClusterJoinError,

@@ -1,7 +1,7 @@
 """Two files in a data directory: which cluster this one replaces, and which one has replaced it.
 
-Each names the member that it was written for, and counts for no other one. `cluster/succession.py`
-draws the conclusions.
+Each names the member that it was written for, and counts for no other one.
+`cluster/membership/fencing.py` draws the conclusions.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ import yaml
 from dqlite_dbapi.nodestore import write_yaml, yaml_problem
 from dqlite_dbapi.util.durable import clear_flag
 from dqlite_node.addresses import same
-from dqlite_node.data.base_reader import read_mark
-from dqlite_node.data.clock import Tick, jumps_in
-from dqlite_node.data.directory import Identity, read_cluster, read_identity
-from dqlite_node.data.log_reader import Files
-from dqlite_node.data.ownership import check_not_foreign, is_foreign
-from dqlite_node.data.state_files import ORIGIN_FILE, REPLACED_FILE
-from dqlite_node.data.whole_log import WholeLog
+from dqlite_node.data.base.reader import read_mark
+from dqlite_node.data.directory.contents import Identity, read_cluster, read_identity
+from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign
+from dqlite_node.data.directory.state_files import ORIGIN_FILE, REPLACED_FILE
+from dqlite_node.data.history.clock_jumps import Tick, jumps_in
+from dqlite_node.data.history.log_scan import WholeLog
+from dqlite_node.data.log.reader import Files
 from dqlite_node.errors import ArchiveError, NodeStartError
 
 RECOVERED, RESTORED, MOVED = "recovered", "restored", "moved"

@@ -24,17 +24,24 @@ from dqlite_dbapi.options import USERS_DATABASE
 from dqlite_dbapi.util.durable import sync
 from dqlite_dbapi.util.escaping import get_logger, shell_words
 from dqlite_dbapi.wire.log import VERSION_SIZE, Segments, is_open_segment
-from dqlite_node.data.base_reader import COMMITTED, read_committed, read_mark
-from dqlite_node.data.directory import data_files
-from dqlite_node.data.log_leftovers import (
+from dqlite_node.data.base.reader import COMMITTED, read_committed, read_mark
+from dqlite_node.data.directory.contents import data_files
+from dqlite_node.data.directory.secured_flag import mark_secured
+from dqlite_node.data.directory.state_files import (
+    BASE,
+    HISTORY,
+    MANIFEST,
+    METADATA_FILES,
+    NEXT,
+    STATE,
+)
+from dqlite_node.data.log.reader import LocalFiles
+from dqlite_node.data.log.stale_segments import (
     has_transactions,
     is_of_later_term,
     stale_closed_segments,
     stale_open_segments,
 )
-from dqlite_node.data.log_reader import LocalFiles
-from dqlite_node.data.secured import mark_secured
-from dqlite_node.data.state_files import BASE, HISTORY, MANIFEST, METADATA_FILES, NEXT, STATE
 from dqlite_node.errors import ArchiveError, NodeStartError
 
 _RUNNING, _FROZEN, _STOPPED = "running", "frozen", "stopped"

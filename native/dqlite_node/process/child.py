@@ -27,25 +27,21 @@ from dqlite_node import channel
 from dqlite_node.binding.libdqlite import engine_version
 from dqlite_node.channel import ALL, NOTHING, Message
 from dqlite_node.credentials import SECRET_VARIABLES
-from dqlite_node.data.damage import unreadable_hint
-from dqlite_node.data.directory import (
-    DirectoryLock,
-    generate_id,
-    prepare_directory,
-)
-from dqlite_node.data.layout import claim_folder
+from dqlite_node.data.directory.contents import DirectoryLock, generate_id, prepare_directory
+from dqlite_node.data.directory.file_errors import unreadable_hint
+from dqlite_node.data.directory.restore_flag import check_restore_finished
+from dqlite_node.data.directory.state_files import SOCKET_REQUEST
+from dqlite_node.data.directory.subfolder import claim_folder
 from dqlite_node.data.manifest import directory_id
-from dqlite_node.data.restoring import check_restore_finished
-from dqlite_node.data.state_files import SOCKET_REQUEST
 from dqlite_node.errors import NodeError, NodeStartError
-from dqlite_node.pinning import pin
-from dqlite_node.process.account import run_as_owner
-from dqlite_node.process.agreement import completed, read_options
+from dqlite_node.pinned_directory import pin
+from dqlite_node.process.attachments import PREPARE, Users
 from dqlite_node.process.directory_checks import check_return, disk_problem, open_directory
 from dqlite_node.process.member import HostedMember
-from dqlite_node.process.memory import DISK_THREADS, statement_threads
-from dqlite_node.process.placement import settle_address
-from dqlite_node.process.users import PREPARE, Users
+from dqlite_node.process.memory_budget import DISK_THREADS, statement_threads
+from dqlite_node.process.option_conflicts import completed, read_options
+from dqlite_node.process.os_account import run_as_owner
+from dqlite_node.process.start_address import settle_address
 from dqlite_node.settings import Settings, layout_warnings
 
 T = TypeVar("T")

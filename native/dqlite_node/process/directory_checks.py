@@ -6,12 +6,11 @@ from collections import deque
 from contextlib import suppress
 from pathlib import Path
 
-from dqlite_dbapi.util.layout import member_folder
-from dqlite_node.cluster.founding_wait import read_first_voters
-from dqlite_node.data.base import Base
-from dqlite_node.data.comparison import compare_at_start
-from dqlite_node.data.damage import damaged
-from dqlite_node.data.directory import (
+from dqlite_dbapi.util.data_directory import member_folder
+from dqlite_node.cluster.membership.bootstrap_wait import read_first_voters
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.checkpoint.page_check import compare_at_start
+from dqlite_node.data.directory.contents import (
     check_damage,
     check_has_identity,
     damage_hint,
@@ -20,20 +19,21 @@ from dqlite_node.data.directory import (
     read_cluster,
     read_identity,
 )
-from dqlite_node.data.exchange import finish_exchange, is_unfinished
-from dqlite_node.data.founding import undo_founding
-from dqlite_node.data.layout import find_folder
+from dqlite_node.data.directory.file_errors import damaged
+from dqlite_node.data.directory.member_files import check_reserved_names
+from dqlite_node.data.directory.restore_flag import check_restore_finished
+from dqlite_node.data.directory.secured_flag import check_not_secured
+from dqlite_node.data.directory.state_files import FOUNDING_FILE
+from dqlite_node.data.directory.subfolder import find_folder
+from dqlite_node.data.history.log_scan import WholeLog
 from dqlite_node.data.lineage import read_origin, read_successor
-from dqlite_node.data.log import METADATA, closed_segments, read_metadata, read_segment
-from dqlite_node.data.log_reader import LocalFiles
+from dqlite_node.data.log.reader import LocalFiles
+from dqlite_node.data.log.segments import METADATA, closed_segments, read_metadata, read_segment
+from dqlite_node.data.log.snapshots import newest_snapshot
 from dqlite_node.data.manifest import check_not_mixed, open_for_changes
-from dqlite_node.data.merging import merge_segments
-from dqlite_node.data.ownership import check_reserved_names
-from dqlite_node.data.restoring import check_restore_finished
-from dqlite_node.data.secured import check_not_secured
-from dqlite_node.data.snapshots import newest_snapshot
-from dqlite_node.data.state_files import FOUNDING_FILE
-from dqlite_node.data.whole_log import WholeLog
+from dqlite_node.data.offline.bootstrap import undo_founding
+from dqlite_node.data.offline.install_copy import finish_exchange, is_unfinished
+from dqlite_node.data.offline.merge_segments import merge_segments
 from dqlite_node.errors import ArchiveError, NodeStartError
 from dqlite_node.settings import Settings
 

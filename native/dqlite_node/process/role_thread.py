@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dqlite_dbapi import Client, NodeInfo
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.role_keeper import RoleKeeper
+from dqlite_node.cluster.membership.role_manager import RoleKeeper
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings

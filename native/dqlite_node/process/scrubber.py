@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator
 
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
-from dqlite_node.cluster.healer import Healer
-from dqlite_node.data.base import Base
-from dqlite_node.data.checkpointer import BaseKeeper
-from dqlite_node.data.comparison import STRETCH, StoredDatabase
+from dqlite_node.cluster.replica.page_repair import Healer
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
+from dqlite_node.data.checkpoint.page_check import STRETCH, StoredDatabase
 from dqlite_node.periodic import PeriodicTask
 
 TICK = 0.25  #: seconds for each stretch, which makes 4 MB a second

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable
 
 from dqlite_dbapi.util.escaping import get_logger
-from dqlite_node.data.checkpointer import BaseKeeper
-from dqlite_node.data.damage import LIMITS_HINT
+from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
+from dqlite_node.data.directory.file_errors import LIMITS_HINT
 from dqlite_node.data.manifest import is_frozen
 from dqlite_node.errors import NodeStartError
 from dqlite_node.process.engine import Engine

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from dqlite_node.binding.tunnels import Admitted, NativeConnection
 from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET
-from dqlite_node.data.state_files import SOCKET_REQUEST
+from dqlite_node.data.directory.state_files import SOCKET_REQUEST
 from dqlite_node.gate.rights import UNRESTRICTED
 
 

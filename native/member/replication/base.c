@@ -1,6 +1,6 @@
 /* Lets libdqlite begin from the files of the base, and take no snapshots of everything.
  *
- * The folder `base` has each database as an ordinary file that follows the log (dqlite_node/data/base.py). At a start,
+ * The folder `base` has each database as an ordinary file that follows the log (dqlite_node/data/checkpoint/apply.py). At a start,
  * libdqlite finds a snapshot whose content names these files. While the member runs, libdqlite forgets the older entries
  * of the log as if it had taken a snapshot.
  */

@@ -1,7 +1,7 @@
 /* Knows what the other members can do, and keeps transactions in parts from those whose libdqlite would stop at the first one.
  *
  * Members tell their features with their messages (freshness.c). What is known of spares and of those that are away comes from
- * dqlite_node/process/peer_watch.py. One that is added when the log has parts begins behind them, from a snapshot or a copy.
+ * dqlite_node/process/peer_profiles.py. One that is added when the log has parts begins behind them, from a snapshot or a copy.
  */
 #include "commits.h"
 

@@ -1,4 +1,4 @@
-/* Gives other members, and backups, the files of the base and the segments of the log (dqlite_node/data/base.py).
+/* Gives other members, and backups, the files of the base and the segments of the log (dqlite_node/data/checkpoint/apply.py).
  *
  * These are SQL functions of the database without a name (about.c). Whatever needs the disk runs outside of the event loop, one
  * request at a time. Pages of databases are compared with their checksums first, so damage spreads to no copy.

@@ -12,7 +12,7 @@
 enum {
 	MOST_IN_BATCH = 1024,    /* pages */
 	MOST_UNCONFIRMED = 2048, /* pages, from which on the next writer waits */
-	MANY_ROWS = 20           /* make a transaction a landmark (dqlite_node/data/part.py), which needs a time of its own */
+	MANY_ROWS = 20           /* make a transaction a landmark (dqlite_node/data/log/packed_segment.py), which needs a time of its own */
 };
 
 struct replication_callbacks replication_callbacks;

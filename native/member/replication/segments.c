@@ -1,6 +1,6 @@
 /* Closes the open segment of the log before it is full.
  *
- * The base follows closed segments only (dqlite_node/data/base.py). Without this, a cluster with few writes would keep the
+ * The base follows closed segments only (dqlite_node/data/checkpoint/apply.py). Without this, a cluster with few writes would keep the
  * file of a removed database for months.
  */
 #include "engine.h"

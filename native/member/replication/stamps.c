@@ -4,7 +4,7 @@
  * and who goes back in time finds the moment without an index (dqlite_dbapi/wire/log.py).
  *
  * The stamp goes on steadily when the clock jumps, as far as this member knows how much time has passed. The entry also has the
- * offset of the clock from the stamp, so that readers see each jump (dqlite_node/data/clock.py).
+ * offset of the clock from the stamp, so that readers see each jump (dqlite_node/data/history/clock_jumps.py).
  */
 #include "engine.h"
 #include "inside.h"

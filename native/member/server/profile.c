@@ -1,4 +1,4 @@
-/* Keeps what a member tells others about its settings and its cluster's origin (dqlite_node/process/peer_watch.py). */
+/* Keeps what a member tells others about its settings and its cluster's origin (dqlite_node/process/peer_profiles.py). */
 #include "server.h"
 
 #include <pthread.h>

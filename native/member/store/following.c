@@ -1,4 +1,4 @@
-/* Lets the store follow the base, whose thread writes what the log has to the files (dqlite_node/data/base.py).
+/* Lets the store follow the base, whose thread writes what the log has to the files (dqlite_node/data/checkpoint/apply.py).
  *
  * The base never waits for readers. Before it writes over a page, that is held for the old versions which show it. Afterwards,
  * the places of the pages that the file has now are emptied. Neither changes what a version shows.

@@ -1,7 +1,7 @@
 /* Hides the user's files in a data directory from libdqlite.
  *
  * libdqlite deletes every file whose name begins with "tmp-", takes "2025-01" for a segment of its log, and aborts over a long
- * name. This file can go when tests/node/data/test_layout.py passes without it.
+ * name. This file can go when tests/node/data/directory/test_subfolder.py passes without it.
  */
 #include "engine.h"
 
@@ -26,7 +26,7 @@ static bool equals(const char *text, const char *other)
 	return text != NULL && strcmp(text, other) == 0;
 }
 
-/* libdqlite finds a snapshot by its .meta file. One without that may be the user's: see dqlite_node/data/ownership.py. */
+/* libdqlite finds a snapshot by its .meta file. One without that may be the user's: see dqlite_node/data/directory/member_files.py. */
 static bool is_of_log(const char *name)
 {
 	const char *final = strncmp(name, "tmp-", strlen("tmp-")) == 0 ? name + strlen("tmp-") : name;

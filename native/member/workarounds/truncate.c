@@ -2,9 +2,9 @@
  *
  * libdqlite writes the shorter segment, and then removes the old ones, the oldest first. If the process ends between two of
  * them, the log has a gap, which nobody could tell from a lost file. So they are removed from the newest to the oldest. The
- * shorter segment may still be left beside its longer twin: see `repair_log` in dqlite_node/data/log.py.
+ * shorter segment may still be left beside its longer twin: see `repair_log` in dqlite_node/data/log/repair.py.
  *
- * This can go when libdqlite removes the newest segment first: tests/node/data/test_log.py passes without it.
+ * This can go when libdqlite removes the newest segment first: tests/node/data/log/test_segments.py passes without it.
  */
 #include "engine.h"
 #include "replication/replication.h"

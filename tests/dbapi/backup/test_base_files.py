@@ -10,8 +10,8 @@ from dqlite_dbapi import ConnectionLost, OperationalError, connect
 from dqlite_dbapi.backup import base_files, dump
 from dqlite_dbapi.snapshot import snapshot
 from dqlite_node import LocalCluster
-from dqlite_node.data.base import Base
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.segments import closed_segments
 from tests.support.launchers import with_constants
 from tests.support.pools import wait_until
 
@@ -22,7 +22,7 @@ ROWS = "SELECT * FROM t"
 
 @pytest.fixture(scope="module")
 def member():
-    launcher = with_constants({"data.checkpointer.LOAN_FACTOR": 1})
+    launcher = with_constants({"data.checkpoint.checkpointer.LOAN_FACTOR": 1})
     with LocalCluster(1, kept_log=1 << 20, launcher=launcher) as cluster:
         yield cluster.members[0]
 

@@ -9,7 +9,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node import engine_version
-from dqlite_node.data.directory import put_aside
+from dqlite_node.data.directory.contents import put_aside
 from tests.support.statistics import ORDERS, add_rows
 
 

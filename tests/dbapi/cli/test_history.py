@@ -15,7 +15,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node.cli import history
-from dqlite_node.cli.moment import read_moment, show_moment
+from dqlite_node.cli.time_format import read_moment, show_moment
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""`dqlite-py cluster verify`. Copies that differ: tests/node/cluster/test_verifier.py."""
+"""`dqlite-py cluster verify`. Copies that differ: tests/node/cluster/replica/test_verifier.py."""
 
 from __future__ import annotations
 

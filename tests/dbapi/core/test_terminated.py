@@ -197,7 +197,7 @@ def test_another_error_does_not_hide_it(driver, connect, terminate, other_error,
         with suppress(LockLost):
             tx.release_lock("a") if other_error == "lock" else rows.fetchall()
 
-    monkeypatch.setattr("dqlite_dbapi.core.outcome.FIRST_ATTEMPT", 60)
+    monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.FIRST_ATTEMPT", 60)
     runs = []
     with pytest.raises(ConnectionLost):
         driver.run(connect(transaction_timeout=600), function)
@@ -205,8 +205,8 @@ def test_another_error_does_not_hide_it(driver, connect, terminate, other_error,
 
 
 def test_the_question_ends_with_the_transactions_time(connect, proxy, monkeypatch):
-    monkeypatch.setattr("dqlite_dbapi.core.outcome._REASON_TIMEOUT", 3600)
-    monkeypatch.setattr("dqlite_dbapi.core.outcome.MAX_SEARCH", 3600)
+    monkeypatch.setattr("dqlite_dbapi.core.commit_outcome._REASON_TIMEOUT", 3600)
+    monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.MAX_SEARCH", 3600)
     db = connect([proxy.address], timeout=3600, transaction_timeout=3600)
     db.execute(INSERT)
     proxy.is_cut = True
@@ -267,7 +267,7 @@ def test_a_full_leader_is_not_taken_for_a_crashed_one(driver_open):
 
 
 def test_an_autocommit_executemany_says_which_rows_stay(driver_open, error_of, monkeypatch):
-    monkeypatch.setattr("dqlite_dbapi.core.executemany._MAX_ROWS", 1)
+    monkeypatch.setattr("dqlite_dbapi.core.batch.executemany._MAX_ROWS", 1)
     db = driver_open(autocommit=True)
     db.execute("CREATE TABLE u (a)")
     sql = f"INSERT INTO u SELECT CASE WHEN ? THEN ({ENDLESS}) END"

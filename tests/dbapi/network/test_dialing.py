@@ -13,7 +13,7 @@ from contextlib import closing
 import pytest
 
 from dqlite_dbapi import ConnectionLost, NoLeader
-from dqlite_dbapi.network import dialing, names
+from dqlite_dbapi.network import dialing, dns_cache
 from dqlite_dbapi.network.sync_io import SyncIO
 from dqlite_dbapi.options import parse, split_address
 from dqlite_dbapi.protocol import health
@@ -50,7 +50,7 @@ class NameServer:
         return [(families[":" in each[0]], socket.SOCK_STREAM, 6, "", each) for each in places]
 
     def order(self):
-        return ["{}:{}".format(*each.place) for each in names.name_of(self.address).targets()]
+        return ["{}:{}".format(*each.place) for each in dns_cache.name_of(self.address).targets()]
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def test_a_slow_address_goes_on_while_the_next_one_is_tried(server):
         socket.create_connection(slow.getsockname()),  # fills its queue
     ):
         server.answer = ["{}:{}".format(*slow.getsockname()), "127.0.0.1:1"]
-        names.resolve(server.address)
+        dns_cache.resolve(server.address)
         with closing(dialing.Dial(server.address, 60, lambda: None)) as dial:
             wait_until(lambda: dial.advance() is None and dial.sockets and dial.pause > 1)
             slow.accept()[0].close()
@@ -113,7 +113,7 @@ def test_a_slow_address_goes_on_while_the_next_one_is_tried(server):
 
 def test_the_families_take_turns(server, listener):
     server.answer = ["[::1]:1", "[::1]:2", "127.0.0.1:1", listener]
-    names.resolve(server.address)
+    dns_cache.resolve(server.address)
     assert server.order() == ["::1:1", "127.0.0.1:1", "::1:2", listener]
 
 
@@ -130,7 +130,7 @@ def test_the_last_known_addresses_serve_while_the_name_server_fails(server, list
     assert dialled(server) == listener
     server.answer = error
     assert [dialled(server), dialled(server)] == [listener, listener]
-    assert names.resolve(server.address)
+    assert dns_cache.resolve(server.address)
 
 
 def test_connections_share_one_question_to_a_name_server_that_hangs(server, reach, single):
@@ -146,7 +146,7 @@ def test_connections_share_one_question_to_a_name_server_that_hangs(server, reac
 
 def test_a_host_that_has_moved_is_followed(server, full, listener):
     server.answer = [full]
-    names.resolve(server.address)
+    dns_cache.resolve(server.address)
     server.answer = [listener]
     assert dialled(server) == listener
     assert server.order() == [listener]
@@ -154,9 +154,9 @@ def test_a_host_that_has_moved_is_followed(server, full, listener):
 
 def test_the_error_says_that_the_address_is_an_old_one(server):
     server.answer = ["127.0.0.1:1"]
-    names.resolve(server.address)
+    dns_cache.resolve(server.address)
     server.answer = UNKNOWN
-    names.resolve(server.address)
+    dns_cache.resolve(server.address)
     with pytest.raises(ConnectionLost, match=r"refused .*the host name does not resolve"):
         dialled(server)
 
@@ -170,7 +170,7 @@ def test_another_cluster_at_the_old_address_of_a_name_is_not_used(server, reach,
     with App(tmp_path / "first", server.address, [server.address], bind_address=address):
         reach()
     server.answer = UNKNOWN
-    names.resolve(server.address)
+    dns_cache.resolve(server.address)
     with App(tmp_path / "second", server.address, [server.address], bind_address=address):
         with pytest.raises(NoLeader, match="its last address is another cluster's"):
             reach(connect_timeout=2)
@@ -180,7 +180,7 @@ def test_another_cluster_at_the_old_address_of_a_name_is_not_used(server, reach,
 
 def test_a_name_that_was_never_found_has_no_addresses(server):
     with pytest.raises(ConnectionLost, match="not known"):
-        names.resolve(server.address)
+        dns_cache.resolve(server.address)
     with pytest.raises(ConnectionLost, match="not known"):
         dialled(server)
 
@@ -210,7 +210,7 @@ def test_without_threads_the_name_is_looked_up_all_the_same(server, listener, mo
     def refuse(*_):
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
-    monkeypatch.setattr(names, "begin", refuse)
+    monkeypatch.setattr(dns_cache, "begin", refuse)
     server.answer = [listener]
     assert dialled(server) == listener
 

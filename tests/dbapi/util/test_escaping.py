@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 import dqlite_dbapi
 from dqlite_dbapi.util.escaping import file_uri, printable, shell_words
-from dqlite_node.data.directory import damage_hint
+from dqlite_node.data.directory.contents import damage_hint
 from tests.support.texts import odd_texts
 from tests.test_architecture import ROOT
 

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 from random import Random
 
-from dqlite_node.data.history import MAX_COPIED
+from dqlite_node.data.history.store import MAX_COPIED
 from tests.faults.life.files import kinds_in
 from tests.faults.life.model import Moment
 from tests.faults.life.restores import command

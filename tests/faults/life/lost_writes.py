@@ -14,7 +14,7 @@ from dqlite_dbapi import Error, Role
 from dqlite_dbapi.snapshot import dump
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.binding.libdqlite import page_sums
-from dqlite_node.data.base import Base
+from dqlite_node.data.checkpoint.apply import Base
 from tests.faults.life.application import LEDGER, patiently
 from tests.faults.life.faults import SiteFault
 from tests.faults.life.model import read

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from dqlite_node.cli.moment import NEWEST, show_moment
+from dqlite_node.cli.time_format import NEWEST, show_moment
 from tests.faults.replicas import content_of
 
 #: SQL, or SQL with the parameters for `executemany`.

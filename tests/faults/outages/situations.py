@@ -19,11 +19,11 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from dqlite_dbapi import Error, Role
-from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member
-from dqlite_node.data.base import Base
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.segments import closed_segments
 from tests.faults.outages.judge import MISSING, Wrong, check_copies, read_rows, require
 from tests.faults.outages.recording import run
 from tests.faults.outages.stage import DATABASES, PATIENCE, Stage

@@ -8,13 +8,13 @@ import struct
 from contextlib import closing
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE
-from dqlite_node.archive.copy import Copy
-from dqlite_node.archive.member import MemberHistory
-from dqlite_node.archive.moments import Stamp
-from dqlite_node.archive.upkeep import Upkeep
-from dqlite_node.data.base import Base
-from dqlite_node.data.history import History
-from dqlite_node.data.log_reader import LocalFiles
+from dqlite_node.archive.base_backups import Upkeep
+from dqlite_node.archive.database_builder import Copy
+from dqlite_node.archive.history_reader import MemberHistory
+from dqlite_node.archive.restore_points import Stamp
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.history.store import History
+from dqlite_node.data.log.reader import LocalFiles
 from tests.support.logs import command, write_segment
 
 FIRST_STAMP = 1_700_000_000_000_000

@@ -17,9 +17,9 @@ from obstore.exceptions import GenericError
 
 from dqlite_node import LocalCluster
 from dqlite_node.archive import bucket as bucket_module
-from dqlite_node.archive.archive import Archive
 from dqlite_node.archive.bucket import Bucket
 from dqlite_node.archive.owner import assign
+from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.conftest import KEYS

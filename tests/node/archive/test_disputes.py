@@ -9,8 +9,8 @@ import pytest
 
 from dqlite_dbapi import Client, Role
 from dqlite_node import LocalCluster
-from dqlite_node.data.base import Base
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.segments import closed_segments
 from tests.support.forgery import OPTIONS, RIGHT, WRONG, execute, fill, forge, restored_payment
 from tests.support.launchers import running_first
 from tests.support.pools import wait_until
@@ -18,9 +18,9 @@ from tests.support.pools import wait_until
 pytestmark = pytest.mark.slow
 
 SOON = """
-from dqlite_node.archive import upkeep
-from dqlite_node.cluster import verifier
-upkeep.MIN_COST, upkeep.PAUSE, verifier.INTERVAL = 4 << 20, 0.05, 0.5
+from dqlite_node.archive import base_backups
+from dqlite_node.cluster.replica import verifier
+base_backups.MIN_COST, base_backups.PAUSE, verifier.INTERVAL = 4 << 20, 0.05, 0.5
 """
 FULL_DISK = """
 import errno
@@ -30,22 +30,22 @@ verifier.write_finding = write_finding
 """
 #: Adds a byte to a file each time the member has decided whether a base is due.
 COUNT_LOOKS = """
-def look(self, place, real=upkeep.Upkeep._look):
+def look(self, place, real=base_backups.Upkeep._look):
     real(self, place)
     with open({!r}, "ab") as file:
         file.write(b".")
-upkeep.Upkeep._look = look
+base_backups.Upkeep._look = look
 """
 #: Creates a file when the first base is begun, and waits until that file is removed.
 HOLD_BASE = """
 import os, time
-def store_file(self, *arguments, real=upkeep.Upkeep._store_file):
-    upkeep.Upkeep._store_file = real
+def store_file(self, *arguments, real=base_backups.Upkeep._store_file):
+    base_backups.Upkeep._store_file = real
     open({0!r}, "x").close()
     while os.path.exists({0!r}):
         time.sleep(0.05)
     return real(self, *arguments)
-upkeep.Upkeep._store_file = store_file
+base_backups.Upkeep._store_file = store_file
 """
 
 

@@ -9,10 +9,10 @@ import pytest
 
 from dqlite_dbapi import ConnectionLost, Error, NodeInfo, Role, connect
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.moments import NEWEST, Stamp
 from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file
+from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.binding import libdqlite
 from dqlite_node.errors import ArchiveError, LogCut
 from tests.node.archive.made_up import follow, restored

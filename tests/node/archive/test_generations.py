@@ -14,12 +14,12 @@ from dqlite_dbapi import Client, Role, connect
 from dqlite_dbapi.cli.main import cli
 from dqlite_node import LocalCluster, Node
 from dqlite_node.archive import writer as writer_module
-from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.contents import Cluster, Previous, Start, Term
+from dqlite_node.archive.base_backups import KEPT_TERMS, remove_older
 from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.objects import Cluster, Previous, Start, Term
 from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.restore import restore_file, restore_member
-from dqlite_node.archive.upkeep import KEPT_TERMS, remove_older
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient

@@ -10,17 +10,17 @@ import pytest
 
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.archive import writer as writer_module
-from dqlite_node.archive.archive import Archive
-from dqlite_node.archive.contents import Cluster, Place, Start, StoredBase
 from dqlite_node.archive.generation import Generation
+from dqlite_node.archive.objects import Cluster, Place, Start, StoredBase
 from dqlite_node.archive.owner import assign
 from dqlite_node.archive.peers import Peers
+from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.store import FolderStore
 from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.checkpointer import BaseKeeper
-from dqlite_node.data.part import PAGE, Part
+from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
+from dqlite_node.data.log.packed_segment import PAGE, Part
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import begin, insert, last_number
 

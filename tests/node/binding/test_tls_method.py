@@ -8,7 +8,7 @@ import pytest
 
 from dqlite_dbapi.tls import login_context
 from dqlite_node.binding import tunnels
-from dqlite_node.gate.own_certificate import own_context
+from dqlite_node.gate.self_signed import own_context
 from dqlite_node.gate.tls import connected_pair
 from tests.support.tunnels import CAN_CALL_DIRECTLY
 

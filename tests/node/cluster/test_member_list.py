@@ -10,7 +10,7 @@ from dqlite_dbapi import Client, NodeInfo, Role
 from dqlite_node import ClusterError, ClusterJoinError
 from dqlite_node.binding.libdqlite import Handle
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.data.salvage import restore_metadata
+from dqlite_node.data.offline.salvage_log import restore_metadata
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
 from tests.support.launchers import with_constants
@@ -43,7 +43,7 @@ def test_machines_that_ran_alone_and_get_a_list(hosts, eventually, caplog):
         (app,) = three.start([number], cluster=[])
         write(app, f"from {number}")
         app.close()
-    asks_often = with_constants({"process.peer_watch.INTERVAL": 0.5})
+    asks_often = with_constants({"process.peer_profiles.INTERVAL": 0.5})
     first = three.start([0], launcher=asks_often)[0]  # the others are silent, which says nothing
     for number in (1, 2):
         three.make(number, launcher=asks_often).start()

@@ -10,13 +10,13 @@ from contextlib import ExitStack
 import pytest
 
 from dqlite_dbapi import AuthenticationError, Client, Error, NodeInfo, Role, Timeout
-from dqlite_dbapi.network import dialing, names
+from dqlite_dbapi.network import dialing, dns_cache
 from dqlite_dbapi.protocol.health import HALTED, WEIGHT_BITS, Mark
 from dqlite_node.cluster import member_list
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.process import waiting_room
-from dqlite_node.process.lending import Lending
-from dqlite_node.process.waiting_room import WaitingRoom
+from dqlite_node.process import stub_server
+from dqlite_node.process.stub_files import Lending
+from dqlite_node.process.stub_server import WaitingRoom
 from dqlite_node.settings import Settings
 
 OLD, NEW = "o" * 32, "n" * 32
@@ -98,7 +98,7 @@ def test_a_frozen_peer_holds_up_no_other_call(peer, listing, opened, eventually)
 
 def test_a_host_name_that_has_moved_is_followed(peer, listing, monkeypatch):
     """Even while the old machine answers: Raft would connect to the new one."""
-    monkeypatch.setattr(names, "GRACE", 60)
+    monkeypatch.setattr(dns_cache, "GRACE", 60)
     port, resolve, host = peer.address.rpartition(":")[2], socket.getaddrinfo, ["127.0.0.1"]
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, *a, **k: resolve(host[0], *a, **k))
     address = f"moving.test:{port}"
@@ -124,7 +124,7 @@ def test_a_waiting_room_does_not_answer_for_the_running_member(make_node, listin
 
 
 def test_the_files_of_a_damaged_member_are_read_on_one_connection(listing, tmp_path, monkeypatch):
-    monkeypatch.setattr(waiting_room, "PATIENCE", 60)
+    monkeypatch.setattr(stub_server, "PATIENCE", 60)
     address = f"@lending-{uuid.uuid4()}"
     client = listing(address).client(60)
     (tmp_path / "open-1").write_bytes(b"entry")

@@ -17,7 +17,7 @@ from dqlite_dbapi.protocol.login import pack
 from dqlite_dbapi.tls import login_context
 from dqlite_dbapi.wire.constants import Response
 from dqlite_node import LocalCluster
-from dqlite_node.data.secured import is_secured
+from dqlite_node.data.directory.secured_flag import is_secured
 from tests.support.logins import NEW, OLD, replace_secrets
 
 pytestmark = pytest.mark.slow

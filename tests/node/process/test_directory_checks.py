@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from dqlite_dbapi import OperationalError, connect
-from dqlite_dbapi.util.layout import member_folder
+from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.cli import doctor
-from dqlite_node.data.base import Base
-from dqlite_node.data.log import closed_segments
-from dqlite_node.data.secured import mark_secured
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.directory.secured_flag import mark_secured
+from dqlite_node.data.log.segments import closed_segments
 from tests.support.directories import content_of, sql_in
 
 pytestmark = pytest.mark.slow

@@ -16,10 +16,10 @@ ROUNDS = 5  #: comparisons of the copies, during which each other job runs too
 #: Each member gets a journal, with a line for each thing that it should not do, and for each round.
 _RECORDER = """
 import os, sys
-from dqlite_node.cluster import verifier
-from dqlite_node.process import member, peer_watch, role_thread, scrubber
+from dqlite_node.cluster.replica import verifier
+from dqlite_node.process import member, peer_profiles, role_thread, scrubber
 verifier.FIRST_INTERVAL = verifier.INTERVAL = 0.3
-member.LOOK = peer_watch.INTERVAL = role_thread.FOLLOWER_TICK = 0.5
+member.LOOK = peer_profiles.INTERVAL = role_thread.FOLLOWER_TICK = 0.5
 scrubber.FIRST_REST = scrubber.SHORTEST_REST = 0.5
 journal = os.open(os.path.join({!r}, "journal-%d" % os.getpid()), os.O_WRONLY | os.O_CREAT)
 def record(event, values):

@@ -19,7 +19,7 @@ from dqlite_node import (
     NodeStartError,
 )
 from dqlite_node.control.restarts import RestartPolicy
-from dqlite_node.data.directory import (
+from dqlite_node.data.directory.contents import (
     MAX_RESERVED,
     MIB,
     MIN_RESERVED,

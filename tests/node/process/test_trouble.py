@@ -15,7 +15,7 @@ from dqlite_dbapi.cli.status import DEGRADED, HEALTHY, table_lines
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
 from dqlite_node.cli import doctor
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.process.peer_watch import PeerWatch
+from dqlite_node.process.peer_profiles import PeerWatch
 from dqlite_node.settings import Settings
 from tests.support.status_site import served, until
 

@@ -7,9 +7,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from dqlite_dbapi import OperationalError
-from dqlite_node.data.base import Base
-from dqlite_node.data.directory import MIB
-from dqlite_node.data.log import closed_segments
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.directory.contents import MIB
+from dqlite_node.data.log.segments import closed_segments
 from tests.faults.matrix.faults.base import Fault
 from tests.faults.matrix.rig import PATIENCE, Host
 from tests.support.disks import FAILURES, Disks, fail, repair

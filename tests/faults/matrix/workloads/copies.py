@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from dqlite_dbapi import Error, parse_options
-from dqlite_dbapi.near import CopyReader
+from dqlite_dbapi.replica_reads import CopyReader
 from tests.faults.matrix.checkers import Findings
 from tests.faults.matrix.workloads.base import Workload
 from tests.faults.matrix.workloads.clients import Client, Target

@@ -1,0 +1,66 @@
+"""Reads that may be stale, on the nearest member's own copy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from time import monotonic
+
+from dqlite_dbapi.core.rows import Parameters, RowBuffer
+from dqlite_dbapi.embedded_member import store_of
+from dqlite_dbapi.errors import Error
+from dqlite_dbapi.network.async_io import AsyncIO
+from dqlite_dbapi.network.async_tasks import close_if_forgotten
+from dqlite_dbapi.options import Options
+from dqlite_dbapi.protocol.replica_reads import CopySession, Wish
+from dqlite_dbapi.sql import Statement, bind
+from dqlite_dbapi.sql.statement import lookup
+from dqlite_dbapi.types import PARSE_DECLTYPES, Adapters
+
+
+class AsyncCopyReader:
+    """Runs SELECTs on copies of one database; not safe for use by two tasks or threads at once."""
+
+    def __init__(self, options: Options, address: str = "") -> None:
+        """`address`: the only member to ask, if it is not the nearest."""
+        self._io = AsyncIO(options)
+        self._near = CopySession(store_of(options), options.database, monotonic, address)
+        self._is_typed = bool(options.detect_types & PARSE_DECLTYPES)
+        close_if_forgotten(self)
+
+    @property
+    def address(self) -> str:
+        """The member that answers; "" before the first read and after it was lost."""
+        return self._near.address
+
+    async def read(
+        self, statement: Statement, values: Sequence[object], wish: Wish, deadline: float
+    ) -> RowBuffer | None:
+        """Return the rows of a SELECT; None if it has to run at the leader.
+
+        `deadline`: in monotonic time. Errors of the statement are those of the driver.
+        """
+        select = self._near.select(statement, values, wish, deadline, is_typed=self._is_typed)
+        try:
+            found = await self._io.run(select)
+        except BaseException as error:
+            if not isinstance(error, Error) or error.is_disconnect:
+                self._io.close()  # a response may still arrive
+            raise
+        return found and RowBuffer(found.names, found.rows, found.more, found.head)
+
+    async def query(
+        self, sql: str, parameters: Parameters, staleness: float, timeout: float
+    ) -> RowBuffer | None:
+        """As `read`, for a program without a connection; `staleness` and `timeout` in seconds."""
+        statement = lookup(sql)
+        values = Adapters().adapt_all(bind(statement, parameters))
+        return await self.read(statement, values, Wish(staleness), monotonic() + timeout)
+
+    def cancel(self) -> None:
+        """End the read that is waited for with `Interrupted`."""
+        self._io.cancel()
+
+    def close(self) -> None:
+        """Close the socket; may be called again, and from any thread."""
+        self.cancel()
+        self._io.close()

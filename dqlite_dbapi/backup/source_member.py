@@ -1,0 +1,196 @@
+"""Chooses the member that a dump or a restore reads, and says what may be wrong with its copy."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from dqlite_dbapi.errors import (
+    COPY_TOO_OLD,
+    Error,
+    NotLeader,
+    NotSupportedError,
+    OperationalError,
+    Timeout,
+)
+from dqlite_dbapi.protocol import membership, profile
+from dqlite_dbapi.protocol.effects import Aside, Flow, Open, Race, Sleep
+from dqlite_dbapi.protocol.fan_out import FanOut
+from dqlite_dbapi.protocol.identity import OTHER_CLUSTER, are_strangers, greet, greet_member
+from dqlite_dbapi.protocol.leader.search import WIDTH
+from dqlite_dbapi.protocol.member_view import MemberView
+from dqlite_dbapi.protocol.profile import CopyState, Profile, Trust, trust
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.util.times import show_moment
+from dqlite_dbapi.wire.constants import Request, Role
+from dqlite_dbapi.wire.requests import encode
+
+ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the source is chosen
+#: The leader itself gives copies up to this size in bytes: that takes it about a millisecond.
+_SMALL = 1 << 20
+_PAUSE = 0.02  #: seconds between two looks at a member that catches up
+_DIFFERENCES = {
+    CopyState.UNCONFIRMED: "has not been compared with all other copies yet",
+    CopyState.DISPUTED: "differs from another member's, and no majority decides",
+    CopyState.DIFFERS: "differs from that of a majority of the voters",
+}
+
+
+def can_replace_leader(follower: Profile, leader: Profile) -> bool:
+    """Whether a follower's copy is as good a source as the leader's, or a better one."""
+    if trust(leader) >= Trust.SUSPECT:  # an unconfirmed copy may have been taken from the leader
+        return trust(follower) in (Trust.CONFIRMED, Trust.DISPUTED)
+    return trust(follower) is Trust.CONFIRMED and trust(leader) is not Trust.DISPUTED
+
+
+def best_first(profiles: Mapping[str, Profile], leader: str) -> list[str]:
+    """Return the addresses: followers that can replace the leader, the leader, then the others."""
+
+    def rank(address: str) -> tuple[bool, bool, Trust]:
+        own, is_follower = profiles[address], address != leader
+        is_first = is_follower and leader in profiles and can_replace_leader(own, profiles[leader])
+        return not is_first, is_follower, trust(own)
+
+    return sorted(profiles, key=rank)
+
+
+def difference_warning(state: CopyState, source: str) -> str:
+    """Return the warning for data from a member or directory in this state; "" if it needs none."""
+    if state not in _DIFFERENCES:
+        return ""
+    return (
+        f"the copy at {source} {_DIFFERENCES[state]}, so the result may be wrong:"
+        " see `dqlite-py cluster verify`"
+    )
+
+
+def lag_warning(session: Session, reason: str) -> Flow[str]:
+    """Return the warning for a member that may be behind, with the times if it knows them."""
+    text = f"{reason}: the copy from {session.address} may lack the newest writes"
+    with suppress(NotSupportedError):  # another program hosts it
+        found, now = (yield from membership.inspect(session)), time.time()
+        text += f"; it ends with entry {found.entries}"
+        if found.age is not None:
+            text += f", is complete until {show_moment(now - found.age)}"
+            text += f", and was made at {show_moment(now)}"
+    return text
+
+
+@dataclass(frozen=True)
+class Sources:
+    """Asks the members about their copies of `database`; a question may take `timeout` seconds."""
+
+    view: MemberView
+    database: str
+    clock: Callable[[], float]
+    timeout: float
+
+    def follower(self, leader: Session) -> Flow[Session | None]:
+        """Return a follower with all that the leader has applied; None to read the leader."""
+        until = self.clock() + self.timeout
+        while True:
+            try:
+                entries, size = yield from membership.applied(leader, self.database)
+                break
+            except NotSupportedError:  # another program hosts it
+                return None
+            except OperationalError as error:
+                if error.code != COPY_TOO_OLD:
+                    raise
+                if self.clock() >= until:
+                    return None
+            yield Sleep(_PAUSE)
+        leaders = yield from profile.read(leader)
+        if size <= _SMALL and trust(leaders) is Trust.CONFIRMED:
+            return None
+
+        def compete(address: str) -> Flow[Session]:
+            session = yield from self._greet_peer(leader, address)
+            if not can_replace_leader((yield from profile.read(session)), leaders):
+                raise OperationalError("the leader has the better copy", address=address)
+            yield from self.catch_up(session, entries)
+            return session
+
+        racing = tuple(
+            partial(compete, member.address)
+            for member in leader.members
+            if member.role != Role.SPARE and member.address != leader.leader
+        )
+        found = (yield Race(racing, WIDTH)) if racing else None
+        return found.value if found else None
+
+    def _greet_peer(self, session: Session, address: str) -> Flow[Session]:
+        """Greet a member that the one of `session` has listed."""
+        return greet_member(address, session.members, self.view.seeds, self.clock, self.timeout)
+
+    def catch_up(self, session: Session, entries: int) -> Flow[None]:
+        """Wait until a member has applied so many `entries` of the log; else raise `Timeout`."""
+        until = self.clock() + self.timeout
+        while not (yield from membership.has_applied(session, entries)):
+            if self.clock() >= until:
+                reason = f"the member has not caught up with the leader's entry {entries}"
+                raise Timeout(reason, address=session.address)
+            yield Sleep(_PAUSE)
+
+    def check_lag(self, session: Session) -> Flow[str]:
+        """Let a member catch up with its leader; return a warning if it does not, else ""."""
+
+        def leaders_entries() -> Flow[int]:
+            leader = yield from self._greet_peer(session, session.leader)
+            return (yield from membership.inspect(leader)).entries
+
+        if not session.leader:
+            return (yield from lag_warning(session, "the member knows no leader"))
+        try:
+            if not (yield from membership.is_leader(session)):
+                yield from self.catch_up(session, (yield Aside(leaders_entries())))
+        except NotSupportedError:  # another program hosts one of them
+            pass
+        except Error as error:
+            if not session.is_connected or session.is_unfinished:
+                raise
+            is_behind = error.address == session.address
+            reason = error.message if is_behind else "the member's leader does not answer"
+            return (yield from lag_warning(session, reason))
+        return ""
+
+    def read_index(self, leader: str) -> Flow[int | None]:
+        """Let a majority confirm the leader, and return its last entry; None if it cannot ask."""
+        session = Session(leader, self.clock, self.timeout)
+        yield Open(leader, self.timeout)
+        yield from session.open(self.database, lists=False)
+        if not session.has_read_index:
+            return None
+        yield from session.query(encode(Request.LINEARIZABLE_QUERY, 0, "SELECT 1", ()))
+        return (yield from membership.inspect(session)).entries
+
+    def newest_first(self, errors: dict[str, Error]) -> Flow[list[str]]:
+        """Return the members that answer, by how much they have applied.
+
+        It also asks those that other members list. `errors` gets those that do not answer.
+        """
+        ranks: dict[str, tuple[int, Trust]] = {}
+        # For each address, the list by which it is known. Another cluster may use it by now.
+        known = dict.fromkeys(self.view.candidates(), self.view.members)
+
+        def ask(session: Session) -> Flow[tuple[int, Profile]]:
+            if are_strangers(known[session.address], session.members):
+                raise NotLeader(OTHER_CLUSTER, address=session.address)
+            entries = 0
+            with suppress(NotSupportedError):  # another program hosts it
+                entries = (yield from membership.inspect(session)).entries
+            return entries, (yield from profile.read(session))
+
+        connect = partial(greet, clock=self.clock, patience=self.timeout)
+        while new := [each for each in known if each not in errors and each not in ranks]:
+            members = FanOut(new, connect, membership.leader, self.clock)
+            answers = yield from members.run(members.ask(ask, lambda _: False))
+            errors.update(members.errors)
+            for address, (entries, found) in answers.items():
+                ranks[address] = -entries, trust(found)
+                for member in found.members:
+                    known.setdefault(member.address, found.members)
+        return sorted(ranks, key=ranks.__getitem__)

@@ -1,0 +1,1 @@
+"""Runs `executemany` and scripts in few round trips."""

@@ -1,0 +1,312 @@
+"""Follows a COMMIT or an autocommit write whose answer is late or lost.
+
+Such a request has a number, and its commit leaves a receipt with that number at all members. If the
+connection breaks, the driver asks the leader for the receipt. It concludes nothing itself: whatever
+the leader does not prove stays `CommitUnknown`. The manual has the invariants ("Exactly once").
+
+The same question tells whether an operator has terminated a session, whose work is not repeated.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING, TypeVar
+
+from dqlite_dbapi.core.leader_session import LONGEST_CALL, LeaderSession
+from dqlite_dbapi.core.stall_detection import Listener, RequestProgress
+from dqlite_dbapi.core.transaction import TransactionState, is_silent
+from dqlite_dbapi.errors import (
+    AMBIGUOUS_CODES,
+    STATEMENT_ENDED,
+    TOO_MANY_CONNECTIONS,
+    ConnectionLost,
+    Error,
+    Interrupted,
+    ResultLost,
+    commit_unknown,
+    terminated,
+)
+from dqlite_dbapi.options import Options
+from dqlite_dbapi.protocol import receipts
+from dqlite_dbapi.protocol.backoff import delays, draw
+from dqlite_dbapi.protocol.effects import Check, Flow, Limit, Sleep, timed_out
+from dqlite_dbapi.protocol.leader.search import FIRST_ATTEMPT
+from dqlite_dbapi.protocol.receipts import Exchange, Outcome, Status
+from dqlite_dbapi.protocol.session import Session
+from dqlite_dbapi.sql import Kind, Statement
+
+if TYPE_CHECKING:
+    from dqlite_dbapi.core.statement_hooks import Supervisor
+
+T = TypeVar("T")
+#: Statements whose time only the size of the data decides, such as CREATE INDEX.
+_LONG = frozenset({Kind.SCHEMA, Kind.VACUUM})
+#: Seconds after which the next write also renews the enrolment. To prove "not applied", a member
+#: must remember all commits since then.
+_RENEWAL_AGE = 5.0
+#: Seconds after which a commit is not sent until the enrolment has been renewed.
+_MAX_ENROLMENT_AGE = 60.0
+#: Seconds to search for an outcome if the call has no time limit.
+MAX_SEARCH = 60.0
+#: Seconds to connect, only to ask why a transaction was lost. A leader that has terminated it needs
+#: no election; without any leader, the program's error is this much later.
+_REASON_TIMEOUT = 3.0
+_OPENS = (Kind.BEGIN, Kind.SAVEPOINT)
+_CHECK = Check()
+_WRITE = Kind.WRITE
+_LEADER_IS_FULL = (
+    "the connection broke, and nothing was applied; the leader has too many connections to be"
+    " asked whether an operator has closed it"
+)
+_CANCELLED = "the call was cancelled"
+
+
+class OutcomeTracker(LeaderSession):
+    """The part of the executor that waits for a slow write, and finds the outcome of a lost one."""
+
+    def __init__(self, options: Options) -> None:
+        super().__init__(options)
+        self.supervisor: Supervisor | None = None  # of a run of migrations
+        #: Statements that may take any time while they run, unless the program has set `timeout`.
+        self.long_kinds = _LONG
+        self.on_progress: Listener | None = None  #: hears once a second how far a large COMMIT is
+        self._sent: Statement | None = None  # whose answer is awaited, unless it is a plain read
+        self._progress: RequestProgress | None = None  # of that one, once it was slow
+        self._started = 0.0  # monotonic time from which its `timeout` counts
+        self._unapplied: Error | None = None  # its error, if it is proven not to be applied
+
+    # -- sending
+
+    @property
+    def _wants_receipts(self) -> bool:
+        """Whether to ask for a lost outcome, as `core.retry` does with a token and no locks."""
+        if self.options.failover == "outcome":
+            return True
+        transaction = self.transaction
+        return bool(transaction.token and transaction.outcome_deadline) and not self.locks
+
+    def _prepare_commit(self, started: float) -> Flow[None]:
+        """Make sure that the session is alive and enrolled, while a failure is still harmless."""
+        yield _CHECK
+        session = self.session
+        is_old = started > session.enrolled + _MAX_ENROLMENT_AGE
+        if is_old and self._wants_receipts and session.has_receipts:
+            yield from session.enrol()
+            if self.is_cancelled:  # during ENROL, so the member had no statement to end
+                raise Interrupted(_CANCELLED, code=STATEMENT_ENDED, address=session.address)
+
+    def _sending(self, statement: Statement, started: float) -> None:
+        """Record that a call which began at `started` sends `statement`, which is no plain read."""
+        transaction = self.transaction
+        transaction.sending(statement)
+        self._sent, self._progress, self._started = statement, None, started
+        if statement.kind is _WRITE:
+            self.written_in = self.session
+        if transaction.may_have_written or statement.kind in _OPENS:
+            self._enrol_if_due(started)
+
+    def _enrol_if_due(self, now: float) -> None:
+        """Have the next request take an ENROL along, unless the enrolment is recent."""
+        session = self.session
+        if now > session.enrolled + _RENEWAL_AGE:
+            is_needed = self._wants_receipts or not self.transaction.is_committing
+            session.enrols = is_needed and session.has_receipts
+
+    def exchange_commit(self, exchange: Exchange[T], session: Session, message: bytes) -> Flow[T]:
+        """Run `exchange` for a request that commits. A lost answer is taken from the receipt.
+
+        The caller must pass any error but `_unapplied` through `transaction.outcome`.
+        """
+        self.transaction.is_committing = True  # an adapter may have run a statement meanwhile
+        if not (session.enrolment and self._wants_receipts):
+            return (yield from exchange(session, message))
+        try:
+            return (yield from exchange(session, session.numbered(message)))
+        except Error as error:
+            if not (is_silent(error) or error.code in AMBIGUOUS_CODES):
+                raise
+            leader, answer = yield from self._lost_answer(session, error)
+        result = receipts.read_answer(exchange, message, answer, leader.address)
+        if not self._has_own_state:  # else the next statement reports that loss
+            self._use(leader)
+        return result
+
+    @property
+    def _has_own_state(self) -> bool:
+        """Whether the session has something that a new one would lack."""
+        return bool(self.locks) or self.has_own_schema
+
+    # -- while the member is silent
+
+    @property
+    def _is_long(self) -> bool:
+        """Whether the statement that was sent has no time limit while it runs."""
+        statement = self._sent
+        return (
+            not (statement is None or self.is_timeout_given) and statement.kind in self.long_kinds
+        )
+
+    def look_at_progress(self, is_overdue: bool) -> Flow[float] | None:
+        """Return a flow, for another socket, that tells for how many more seconds to wait.
+
+        None if there is nothing to ask. Runners call this once a second, and when the time for the
+        answer `is_overdue`.
+        """
+        if self._sent is None or not self.session.runs_statement:
+            return None
+        give_up = self.attempts(math.inf).deadline
+        if not (self._is_long or self.transaction.is_committing) or give_up <= time.monotonic():
+            return None
+        progress = self._progress or RequestProgress(self.session, counts_running=self._is_long)
+        self._progress = progress
+        listener = self.on_progress if self.supervisor is None else self.supervisor.on_progress
+        if is_overdue or progress.has_moved or listener is not None:
+            return progress.look(self._timeout, give_up, listener)
+        return None
+
+    def can_repeat(self) -> bool:
+        """Whether the running call loses nothing with its connection, and would go on."""
+        transaction = self.transaction
+        has_receipt = self.session.enrolment and self._wants_receipts
+        stays_unknown = transaction.is_committing and not has_receipt
+        is_open = transaction.is_open or self.stream.is_open
+        return not (is_open or stays_unknown or self._has_own_state)
+
+    def interrupted(self, *, anywhere: bool) -> bool:
+        """Clean up after an exception. True if the caller must close the socket."""
+        self._sent = None
+        if self.transaction.is_committing and not self.session.is_connected:  # in the search
+            self.transaction.lost()
+        return super().interrupted(anywhere=anywhere)
+
+    # -- after the loss of work that was not being committed
+
+    def _reconnect(self, deadline: float, *, may_be_terminated: bool) -> Flow[None]:
+        """Do as `connect`, but raise an error if an operator has ended the work to be repeated.
+
+        The question also closes the old session, which may still have the write lock.
+        """
+        lost = self.session
+        if may_be_terminated and lost.enrolment:
+            leader, outcome = yield from self._ask_leaders(lost, lost.serial + 1, deadline)
+            if outcome.status == Status.TERMINATED:
+                self.transaction.is_terminated = self.transaction.state is TransactionState.LOST
+                raise self._telling(terminated(lost.address))
+            if not self._has_own_state:  # else `connect` reports that loss
+                self._use(leader)
+                return
+        yield from self.connect(deadline)
+
+    def check_lost_transaction(self) -> Flow[None]:
+        """Raise an error if the transaction turns out to be lost because of an operator."""
+        transaction = self.transaction
+        if self.locks:  # the question stays open until the program has released them
+            return
+        is_due, transaction.may_be_terminated = transaction.may_be_terminated, False
+        if is_due and (yield from self._was_terminated()):
+            transaction.is_terminated = True
+            raise self._telling(terminated(self.session.address))
+
+    def _was_terminated(self) -> Flow[bool]:
+        """Ask whether an operator has ended the broken session; False if no leader can tell."""
+        lost, now = self.session, time.monotonic()
+        if self.locks or not lost.enrolment:  # `LockLost` is urgent, and never retryable
+            return False
+        deadline = min(now + min(self._timeout, MAX_SEARCH), self.give_up)
+        if self.transaction.deadline is not None:
+            deadline = min(deadline, max(self.transaction.deadline, now + FIRST_ATTEMPT))
+        try:
+            leader = yield from self._open_session(min(deadline, now + _REASON_TIMEOUT))
+            # No request has had this number, so the answer is about the session alone.
+            _, outcome = yield from self._ask_leaders(lost, lost.serial + 1, deadline, leader)
+        except Interrupted:
+            raise
+        except Error as error:
+            if error.code != TOO_MANY_CONNECTIONS or error.address != lost.address:
+                return False
+            # It has not crashed, and clients pile up just when operators terminate.
+            unexplained = ConnectionLost(_LEADER_IS_FULL, address=lost.address, hint=error.hint)
+            unexplained.is_retryable = False
+            raise self._telling(unexplained) from error
+        return outcome.status == Status.TERMINATED
+
+    # -- after the loss of a commit
+
+    def _lost_answer(self, lost: Session, error: Error) -> Flow[tuple[Session, bytes]]:
+        """Return a session with the leader, and the answer that was lost with `error`."""
+        # The connection has no session during the search, so `cancel` ends that at once.
+        lost.drop()
+        try:
+            leader, (status, answer) = yield from self._find_outcome(lost)
+        except Interrupted:
+            raise Interrupted(_CANCELLED, address=lost.address) from error
+        except Error as failure:  # raised as it is, it would mean "not applied"
+            reason = f"{error.message}, and asking for the outcome failed: {failure.message}"
+            raise commit_unknown(reason, error) from failure
+        if answer:
+            return leader, answer
+        if status in (Status.NOT_APPLIED, Status.TERMINATED):
+            self._unapplied = self._not_applied(status, error)
+            raise self._unapplied from error
+        if status == Status.ANSWER_TOO_LARGE:
+            raise ResultLost(
+                "the write was applied, but its result was lost with the connection, and was too"
+                " large for the members to keep",
+                address=lost.address,
+                hint="do not repeat the write; read the rows with a SELECT",
+            ) from error
+        why = (
+            "has no record of that time"
+            if leader.has_receipts
+            else "runs an older version or another program, which cannot tell"
+        )
+        raise commit_unknown(f"{error.message}, and the leader {leader.address} {why}", error)
+
+    def _not_applied(self, status: int, cause: Error) -> Error:
+        """Return the error for a request that was not applied; if retryable, it may run again."""
+        address = cause.address
+        if self.is_cancelled:
+            return Interrupted(_CANCELLED, address=address)
+        if status == Status.TERMINATED:
+            return terminated(address, ConnectionLost if self.transaction.is_open else Interrupted)
+        # Without a code, `Losses` counts it: the write itself may be what fails each member.
+        code = cause.code if cause.is_disconnect else None
+        return ConnectionLost(f"{cause.message}; nothing was applied", code=code, address=address)
+
+    def _search_deadline(self) -> float:
+        """Return the monotonic time at which the search for an outcome ends."""
+        now, progress, supervisor = time.monotonic(), self._progress, self.supervisor
+        has_own_limit = supervisor is not None and supervisor.statement_timeout is not None
+        if self._is_long or has_own_limit or (progress is not None and progress.has_moved):
+            self._started = now  # the time for which it has run does not count
+        deadline = self.attempts(self._started).deadline
+        if self.transaction.outcome_deadline is not None:
+            deadline = min(deadline, self.transaction.outcome_deadline())
+        return deadline if deadline < now + LONGEST_CALL else now + MAX_SEARCH
+
+    def _find_outcome(self, lost: Session) -> Flow[tuple[Session, Outcome]]:
+        """Return a session with the leader, and what became of the last commit of `lost`."""
+        return self._ask_leaders(lost, lost.serial, self._search_deadline())
+
+    def _ask_leaders(
+        self, lost: Session, serial: int, deadline: float, leader: Session | None = None
+    ) -> Flow[tuple[Session, Outcome]]:
+        """Ask one leader after the other, until one has a final answer or `deadline` has come."""
+        pauses = delays(0.005, 0.1, draw)
+        while time.monotonic() < deadline:
+            if self.is_cancelled:
+                raise Interrupted(_CANCELLED, address=lost.address)
+            try:
+                leader = leader or (yield from self._open_session(deadline))
+                yield Limit(max(deadline - time.monotonic(), 0.001))
+                outcome = yield from receipts.ask(leader, lost, serial)
+                if outcome.status != Status.PENDING:
+                    yield Limit(self._timeout)
+                    return leader, outcome
+            except Error as error:
+                if not error.is_retryable or time.monotonic() >= deadline:
+                    raise
+                leader = None
+            yield Sleep(max(min(next(pauses), deadline - time.monotonic()), 0))
+        raise timed_out("no leader could tell within the time limit", lost.address)

@@ -1,0 +1,1 @@
+"""Helpers of the build backend: they fetch, verify and compile the pinned C libraries."""

@@ -1,0 +1,218 @@
+"""Compiles libdqlite and the libraries that members need, and keeps the results.
+
+native_build.py links them. `python -m buildlib.libraries` begins the work, and needs no packages.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import shlex
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+from buildlib.pins import DQLITE, PINS, SQLITE
+from buildlib.sources import ENGINES, Source, find_source, wants_pinned
+from buildlib.toolchain import (
+    HELP,
+    BuildError,
+    check_tools,
+    compiler,
+    compiler_pool,
+    is_sanitized,
+    preprocess,
+    processors,
+    reported,
+    run,
+    say,
+    target_machine,
+)
+
+ADDITIONS = Path("native/libdqlite")
+
+#: Debian's hardening, without debugging data.
+FLAGS = (
+    *("-O2", "-g0", "-fPIC", "-pthread", "-fno-strict-aliasing", "-fvisibility=hidden"),
+    *("-fstack-protector-strong", "-fstack-clash-protection"),
+    *("-U_FORTIFY_SOURCE", "-D_FORTIFY_SOURCE=2", "-D_GNU_SOURCE"),
+)
+MACHINE_FLAGS = {"x86_64": ["-fcf-protection"], "aarch64": ["-mbranch-protection=standard"]}
+
+
+class Engine(NamedTuple):
+    """The sources to compile, libdqlite's first, and the folder that `DQLITE_ENGINE` names."""
+
+    sources: list[Source]
+    prebuilt: Path | None = None
+
+    @property
+    def include_dirs(self) -> list[str]:
+        """Where a file that includes libdqlite's own headers finds all that it needs."""
+        dqlite, *others = self.sources
+        prebuilt = [self.prebuilt / "usr/include"] if self.prebuilt else []
+        return list(map(str, [*dqlite.includes, *(each.includes[0] for each in others), *prebuilt]))
+
+    @property
+    def archives(self) -> list[Path]:
+        """The user's own static libraries."""
+        return sorted(self.prebuilt.glob("usr/lib/*/*.a")) if self.prebuilt else []
+
+    @property
+    def own_dqlite(self) -> list[Path]:
+        """The user's libdqlite.a, if there is one. The source then only gives headers."""
+        return [each for each in self.archives if each.stem == "libdqlite"][:1]
+
+    @property
+    def untested(self) -> str:
+        """Names the sources that are not the pinned ones, and so need the trial; "" for none."""
+        if self.own_dqlite:
+            return ""
+        return ", ".join(each.difference for each in self.sources if not each.is_pinned)
+
+
+class Compiled(NamedTuple):
+    """What to give to the linker: the files of libdqlite, and the arguments for all the rest."""
+
+    dqlite: list[Path]
+    others: list[str]
+
+
+class _Job(NamedTuple):
+    library: str
+    command: list[str]
+    source: Path
+    target: Path
+
+
+def find_engine() -> Engine:
+    """Return what is to be linked in; BuildError says what to do if a part is missing."""
+    if named := os.environ.get("DQLITE_ENGINE"):
+        if wants_pinned():
+            raise BuildError(
+                f"DQLITE_ENGINE={named} is not the pinned sources, and DQLITE_PINNED=1"
+            )
+        if not any(Path(named).glob("usr/lib/*/*.a")):
+            raise BuildError(f"DQLITE_ENGINE={named} has no static libraries in usr/lib/*/")
+        return Engine([find_source(DQLITE)], Path(named))
+    with ThreadPoolExecutor(len(PINS)) as pool:
+        return Engine(list(pool.map(find_source, PINS)))
+
+
+def prepare() -> None:
+    """Get all sources, and meanwhile compile the libraries that do not need SQLite's.
+
+    SQLite is the largest download, and one processor then generates its parser and headers.
+    """
+    with ThreadPoolExecutor(len(PINS)) as pool:
+        late = pool.map(find_source, (DQLITE, SQLITE))
+        early = pool.map(find_source, [pin for pin in PINS if pin not in (DQLITE, SQLITE)])
+        _compile_all([job for source in early for job in _jobs(source, source.includes)])
+        list(late)  # raises their errors
+
+
+def compile_engine(engine: Engine) -> Compiled:
+    """Compile what is not there yet: a file is compiled once per source, compiler and flags."""
+    first, *rest = engine.sources
+    dqlite = [] if engine.own_dqlite else _jobs(first, [ADDITIONS, *map(Path, engine.include_dirs)])
+    others = [job for source in rest for job in _jobs(source, source.includes)]
+    _compile_all([*dqlite, *others])
+    return Compiled(
+        engine.own_dqlite or [job.target for job in dqlite],
+        [
+            *(str(job.target) for job in others),
+            *_prebuilt_arguments(engine),
+            "-lm",
+            "-ldl",
+            "-lpthread",
+        ],
+    )
+
+
+def _prebuilt_arguments(engine: Engine) -> list[str]:
+    if not engine.prebuilt:
+        return []
+    archives = [str(each) for each in engine.archives if each.stem != "libdqlite"]
+    # GNU's linker of Debian 12 breaks Debian's SQLite by relaxing code; others lack the flag.
+    command = [*compiler(), "-Wl,--version"]
+    linker = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    return [
+        *("-O2", "-fPIC", "-fvisibility=hidden", str(ADDITIONS / "prebuilt.c")),
+        *("-Wl,--start-group", *archives, "-Wl,--end-group"),
+        *(["-Wl,--no-relax"] if linker.startswith("GNU ld") else []),
+    ]
+
+
+def _jobs(source: Source, includes: list[Path]) -> list[_Job]:
+    is_dqlite = source.pin is DQLITE
+    # Sanitizers are for our code and the libdqlite that it changes.
+    chosen = os.environ.get("CFLAGS", "") if is_dqlite or not is_sanitized() else ""
+    flags = [
+        *(*FLAGS, *MACHINE_FLAGS.get(target_machine(), []), *shlex.split(chosen)),
+        *(*source.pin.flags.split(), *(f"-I{each}" for each in includes)),
+        f"-ffile-prefix-map={source.folder}/=",
+        "-fno-lto",  # `--wrap` acts only between objects
+    ]
+    headers = ["stdio.h", *(["backtrace.h", "lz4.h", "sqlite3.h", "uv.h"] if is_dqlite else [])]
+    cache = Path(os.environ.get("DQLITE_BUILD_CACHE") or ENGINES / "objects")
+    folder = cache / f"{source.pin.name}-{_key(flags, headers)}"
+    command = [*compiler(), *flags]
+    names = sorted(
+        path.relative_to(source.folder).as_posix() for path in source.folder.rglob("*.c")
+    )
+    return [
+        _Job(
+            source.pin.name,
+            command,
+            source.folder / name,
+            folder / f"{name[:-2].replace('/', '-')}.o",
+        )
+        for name in names
+        if re.fullmatch(source.pin.compiled, name)
+    ]
+
+
+def _key(flags: list[str], headers: list[str]) -> str:
+    """Each Python has its own name for the compiler, and conda's names a linker with -B.
+
+    So macros stand for the compiler: they tell its version and target, and the headers' versions.
+    """
+    macros = sorted(preprocess(headers, *flags, "-dM").splitlines())
+    options = sorted({word for word in compiler() if word.startswith("-")} - {*flags, "-B"})
+    return hashlib.sha256(repr([options, flags, macros]).encode()).hexdigest()[:16]
+
+
+def _compile_all(jobs: list[_Job]) -> None:
+    """The largest files come first, so that all processors are busy until the end."""
+    jobs = [job for job in jobs if not job.target.exists()]
+    if not jobs:
+        return
+    jobs = sorted(jobs, key=lambda job: -job.source.stat().st_size)
+    sizes = [job.source.stat().st_size for job in jobs]
+    names = ", ".join(sorted({job.library for job in jobs}))
+    say(f"compiling {len(jobs)} files of {names}, {processors()} at a time; this is done once")
+    done = shown = 0
+    for size, _ in zip(sizes, compiler_pool().map(_compile, jobs), strict=True):
+        done += size
+        if (fifths := 5 * done // max(sum(sizes), 1)) > shown:
+            shown = fifths
+            say(f"compiling {names}: {20 * fifths} %")
+
+
+def _compile(job: _Job) -> None:
+    job.target.parent.mkdir(parents=True, exist_ok=True)
+    draft = job.target.with_suffix(f".{os.urandom(4).hex()}.o")  # another build may be running
+    try:
+        run(*job.command, "-c", job.source, "-o", draft)
+    except BuildError as error:
+        raise BuildError(f"{job.source} does not compile ({HELP}):\n{error}") from None
+    draft.replace(job.target)
+
+
+if __name__ == "__main__":
+    with reported():
+        check_tools()
+        if not os.environ.get("DQLITE_ENGINE"):  # that folder has these libraries
+            prepare()

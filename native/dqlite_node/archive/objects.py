@@ -1,0 +1,383 @@
+"""The objects of an archive: their names, and how each is stored and read.
+
+docs/explanation/archive.md says why it is so.
+
+| name | content |
+|---|---|
+| `cluster.secured` | nothing; a member with a secret or a certificate has written the archive |
+| `generation/N` | where the generation begins |
+| `N/term/TERM-STAMP` | the cluster that has written it in this term, and what precedes it |
+| `N/owner` | a member of the cluster to which an operator has assigned the generation |
+| `N/claim` | only 0.3.0 uses it |
+| `N/log/FIRST` | a part of the log, from entry FIRST on; the next one begins where it ends |
+| `N/landmarks/FIRST` | the large changes in that part |
+| `N/clock/STAMP` | a jump of the clock before the transaction with this stamp |
+| `N/checksums/ENTRY` | the checksum of each database at this entry, as the voters had it |
+| `N/data/INDEX-ATTEMPT/PLACE-NUMBER` | a piece of a database's file |
+| `N/base/INDEX` | which pieces there are, and from when on they can be used |
+| `branch-N/` | the same for another cluster, with `since` and `closed*`: see `branches.py` |
+
+Earlier releases fail at an unknown value in `generation/N` or in a base, but never read the kinds
+that they do not know.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import asdict, dataclass
+from os import PathLike
+from pathlib import PurePosixPath
+from typing import Any, NamedTuple
+
+from dqlite_node.archive.store import FolderStore, open_store
+from dqlite_node.data.history.clock_jumps import Jump
+from dqlite_node.data.log.packed_segment import Landmark, Part, Seal
+from dqlite_node.errors import ArchiveError, FileDamaged
+
+AHEAD = 16  #: contents that are fetched at the same time, if they are small
+MAX_AHEAD = 1 << 24  #: bytes of them
+NEAR = 1000  #: entries before one in which its part is looked for first
+FARTHER = 8
+MAIN = "branch-0"  #: the name of an archive without its branches
+SECURED = "cluster.secured"
+_GENERATION = re.compile("[0-9]{6}")
+_NAME = re.compile(
+    r"generation/\d{6}|\d{6}/(?:(?:log|landmarks|checksums)/\d{16}|clock/\d{20}|term/\d{16}-\d{20}"
+    r"|base/\d{16}(?:-[0-9a-f]{8})?|data/[^/]+/\d+-\d{6,}|owner|claim)",
+    re.ASCII,
+)
+
+
+class Start(NamedTuple):
+    """Where a generation begins: at entry `first`, after a transaction with its index and time.
+
+    `at`: the time, in microseconds since 1970, from which on it counts. The generations before it
+    know what was until then, also if both have it, as after a cluster was restored.
+    """
+
+    first: int
+    at: int
+    transaction: int
+    transaction_at: int
+
+
+class Place(NamedTuple):
+    """How far the archive is: the generation, the next entry, and what the generation has."""
+
+    generation: int
+    start: Start
+    next: int
+    bytes: int = 0
+    parts: int = 0
+    branch: str = MAIN
+
+    @property
+    def key(self) -> tuple[str, int]:
+        """What tells its generation from those of all branches."""
+        return self.branch, self.generation
+
+
+class Cluster(NamedTuple):
+    """Tells clusters apart: by the ids of their `members`, and by their `founder`.
+
+    That is the id of the first member after a restore or a recovery; 0 if none is known.
+    """
+
+    members: tuple[int, ...]
+    founder: int
+
+    @property
+    def ids(self) -> tuple[int, ...]:
+        """The ids of the members and of the founder."""
+        return tuple(sorted({*self.members, self.founder} - {0}))
+
+    @property
+    def representative(self) -> int:
+        """The id by which an assignment names it."""
+        return self.founder or max(self.members, default=0)
+
+    def is_among(self, ids: tuple[int, ...]) -> bool:
+        """Whether some ids name it. The founder counts first: others may be numbered by hand."""
+        if self.founder:
+            return self.founder in ids
+        return self.members == ids or not set(self.members).isdisjoint(ids)
+
+    def is_same(self, earlier: Cluster) -> bool:
+        """Whether this is what has become of the `earlier` one, without a restore or a recovery."""
+        if self.founder:
+            return self.founder == earlier.founder
+        return self == earlier or not set(self.members).isdisjoint(earlier.members)
+
+
+class Previous(NamedTuple):
+    """What precedes a generation, as the leader that has begun it knew.
+
+    `end`: the last stamp of the generation before. `is_same_log`: the leader's log had that
+    transaction. `gap`: the stamp after which transactions are in neither generation; 0 if none are.
+    """
+
+    end: int = 0
+    is_same_log: bool = False
+    gap: int = 0
+
+
+class Term(NamedTuple):
+    """The leader of Raft's term `number` has written the generation that begins at `start`.
+
+    `addresses`: of its cluster's members. `home`: its host and directory, by which people tell
+    copies apart. Earlier releases may record neither.
+    """
+
+    number: int
+    cluster: Cluster
+    start: Start
+    previous: Previous
+    addresses: tuple[str, ...] = ()
+    home: str = ""
+
+    @classmethod
+    def of(cls, values: list[Any]) -> Term:
+        """Rebuild it from its JSON; later releases may add values."""
+        number, (members, founder), start, previous, *rest = values
+        cluster, addresses = Cluster(tuple(members), founder), tuple(rest[0] if rest else ())
+        return cls(number, cluster, Start(*start), Previous(*previous), addresses, *rest[1:2])
+
+
+class Checksums(NamedTuple):
+    """The checksum of each of the `databases` at an `entry`.
+
+    They are stored after the parts, which reached up to the entry `stored` then.
+    """
+
+    entry: int
+    stored: int
+    databases: dict[str, int]
+
+    @classmethod
+    def of(cls, content: bytes) -> Checksums:
+        """Read the content of the object; later releases may add values."""
+        return cls(*json.loads(content)[:3])
+
+
+@dataclass(frozen=True)
+class StoredBase:
+    """A copy of the databases' files, which has everything up to entry `index`.
+
+    It can be used from the time `at` on, since some pages are as they were then. `transaction` and
+    `transaction_at` are those of the last transaction up to `index`. `folder` has the pieces, and
+    `pieces` their number for each database. `bytes` and `parts`: what the generation had before.
+    """
+
+    folder: str
+    index: int
+    at: int
+    transaction: int
+    transaction_at: int
+    databases: list[str]
+    pieces: list[int]
+    bytes: int
+    parts: int
+
+
+class Contents:
+    """The objects of one archive. Methods raise ArchiveError if the store fails."""
+
+    def __init__(
+        self,
+        location: str,
+        key_file: str | PathLike[str] | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        """`location`: a folder, or a bucket such as `s3://bucket/folder`; see `open_store`."""
+        self.location = location
+        self.key_file, self._timeout = key_file, timeout
+        self.seal = Seal(key_file)
+        self.store = open_store(location, timeout)
+        self._branches: dict[str, Contents] = {}
+
+    def location_of(self, branch: str) -> str:
+        """Return what names one of its branches on a command line."""
+        return f"{self.location.rstrip('/')}/{branch}"
+
+    def branch(self, name: str) -> Contents:
+        """Open one of its branches."""
+        if name != MAIN and name not in self._branches:
+            self._branches[name] = Contents(self.location_of(name), self.key_file, self._timeout)
+        return self._branches.get(name, self)
+
+    def put(self, name: str, *content: bytes | memoryview) -> int:
+        """Store a content, in pieces; return the bytes that it takes, 0 if the name exists."""
+        stored = self.seal.close(name, content)
+        return len(stored) if self.store.create(name, stored) else 0
+
+    def find(self, name: str) -> bytes | None:
+        """Return a content, or None if there is none; FileDamaged if it fails its checksum."""
+        stored = self.store.read(name)
+        return None if stored is None else self.seal.open(name, stored)
+
+    def get(self, name: str) -> bytes:
+        """Return a content; FileDamaged if it is missing, or fails its checksum."""
+        content = self.find(name)
+        if content is None:
+            raise self.missing(name)
+        return content
+
+    def missing(self, name: str, consequence: str = "") -> FileDamaged:
+        """Return the error for an object that should be there."""
+        text = f"{name} is missing in the archive {self.location}"
+        return FileDamaged(f"{text}, which {consequence}" if consequence else text)
+
+    def names(self, prefix: str, after: str = "", most: int | None = None) -> list[str]:
+        """Do the same as `Store.names`, but leave out names that are not of the archive's form."""
+        found: list[str] = []
+        while True:
+            listed = self.store.names(prefix, after, most)
+            found += filter(_NAME.fullmatch, listed)
+            if most is None or len(listed) < most or len(found) >= most:
+                return found[:most]
+            after = listed[-1]
+
+    def generations(self) -> list[int]:
+        """Return the numbers of the generations, in order.
+
+        `generation/N` is the oldest object, and so the first that a lifecycle rule deletes.
+        """
+        found = set(map(index_of, self.names("generation/")))
+        for each in filter(_GENERATION.fullmatch, self.store.folders()):
+            rest = (self.names(f"{each}/{kind}/", "", 1) for kind in ("log", "base", "checksums"))
+            if int(each) not in found and any(rest):
+                found.add(int(each))
+        return sorted(found)
+
+    def part_names(self, generation: int, index: int, most: int | None = None) -> list[str]:
+        """Return the names of the part that has entry `index`, or would have it, and all later.
+
+        `most`: no more than so many.
+        """
+        prefix, back = f"{generation:06}/log/", NEAR
+        while True:
+            limit = None if most is None else back + most
+            names = self.names(prefix, part_name(generation, max(index - back, 0)), limit)
+            earlier = sum(index_of(name) <= index for name in names)
+            if earlier or back >= index:
+                return names[max(earlier - 1, 0) :][:most]
+            back *= FARTHER
+
+    def is_begun(self, generation: int) -> bool:
+        """Whether a generation exists, also if the store does not list it yet."""
+        return self.store.read(f"generation/{generation:06}") is not None
+
+    def is_secured(self) -> bool:
+        """Whether the archive has data of a secured cluster; 0.2.0 does not record that."""
+        return self.store.read(SECURED) is not None
+
+    def mark_secured(self) -> None:
+        """Record that a member which is restored from it must not be open to everybody."""
+        if not self.is_secured():
+            self.store.create(SECURED, b"")
+
+    def owner(self, generation: int) -> int:
+        """Return the member to whose cluster a generation was assigned; 0 if there is none."""
+        return self.number(owner_name(generation))
+
+    def number(self, name: str, if_damaged: int = 0) -> int:
+        """Return the number in an object; 0 if it is missing."""
+        try:
+            return int(self.find(name) or 0)
+        except FileDamaged:
+            return if_damaged
+
+    def put_owner(self, generation: int, member_id: int) -> None:
+        """Assign a generation to a member's cluster, in place of an earlier choice."""
+        self.put_number(owner_name(generation), member_id, like=f"{generation - 1:06}")
+
+    def put_number(self, name: str, number: int, like: str) -> None:
+        """Store or replace a number. In a folder, root gives it to the user who owns `like`."""
+        if not self._put_json(name, number):
+            self.store.remove([name])
+            if not self._put_json(name, number):
+                raise ArchiveError(f"{name} in the archive {self.location} cannot be replaced")
+        if isinstance(self.store, FolderStore):
+            self.store.keep_user(name, like)
+
+    def begin(self, generation: int, start: Start) -> bool:
+        """Begin a generation; False if somebody else has."""
+        return bool(self._put_json(f"generation/{generation:06}", start))
+
+    def put_term(self, generation: int, term: Term) -> None:
+        """Record who writes a generation; for a new one, before `begin`."""
+        self._put_json(f"{generation:06}/term/{term.number:016}-{term.start.at:020}", term)
+
+    def put_base(self, generation: int, base: StoredBase) -> None:
+        """Make a base known, whose pieces are all there."""
+        name = f"{generation:06}/base/{base.index:016}"
+        if not self._put_json(name, asdict(base)):  # the one with this name may be damaged
+            self._put_json(f"{name}-{secrets.token_hex(4)}", asdict(base))
+
+    def put_jumps(self, generation: int, jumps: Iterable[Jump]) -> None:
+        """Store jumps of the clock, before the part in which they are."""
+        for each in jumps:
+            self._put_json(f"{generation:06}/clock/{each.at:020}", each)
+
+    def put_landmarks(self, generation: int, first: int, landmarks: Iterable[Landmark]) -> None:
+        """Store the landmarks of the part that begins with entry `first`."""
+        rows = [(*each[:3], int(each.kind)) for each in landmarks]
+        if rows:
+            self._put_json(f"{generation:06}/landmarks/{first:016}", rows)
+
+    def put_checksums(self, generation: int, checksums: Checksums) -> None:
+        """Store the checksums at an entry, after all transactions up to it."""
+        self._put_json(f"{generation:06}/checksums/{checksums.entry:016}", checksums)
+
+    def _put_json(self, name: str, values: object) -> int:
+        return self.put(name, json.dumps(values).encode())
+
+
+def part_name(generation: int, first: int) -> str:
+    """Return the name of the part that begins with entry `first`."""
+    return f"{generation:06}/log/{first:016}"
+
+
+def owner_name(generation: int) -> str:
+    """Return the name of the object that assigns a generation to a cluster."""
+    return f"{generation:06}/owner"
+
+
+def index_of(name: str) -> int:
+    """Return the number at the end of a name."""
+    return int(PurePosixPath(name).name)
+
+
+def decode_part(name: str, content: bytes) -> Part:
+    """Read the content of a part; FileDamaged if it belongs under another name."""
+    part = Part.decode(content)
+    if part.first != index_of(name):
+        raise FileDamaged(f"{name} is damaged: it has the entries from {part.first} on")
+    return part
+
+
+def ahead(fetch: Callable[[str], bytes], names: Iterable[str]) -> Iterator[bytes]:
+    """Call `fetch` for each name, and for the next ones meanwhile; give the results in order.
+
+    The size of each result tells how many are fetched at the same time from then on.
+    """
+    pending: deque[Future[bytes]] = deque()
+    count = 1
+    pool = ThreadPoolExecutor(AHEAD)
+    try:
+        for name in names:
+            pending.append(pool.submit(fetch, name))
+            while len(pending) > count:
+                content = pending.popleft().result()
+                count = min(MAX_AHEAD // (len(content) + 1), AHEAD)
+                yield content
+        while pending:
+            yield pending.popleft().result()
+    finally:
+        # The garbage collector may run this in any thread, where a join can deadlock.
+        pool.shutdown(wait=False, cancel_futures=True)

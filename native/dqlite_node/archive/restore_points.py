@@ -1,0 +1,51 @@
+"""Names the moments of a history, also where a jump of the clock has made times ambiguous."""
+
+from __future__ import annotations
+
+import time
+
+from dqlite_dbapi.util.times import show_moment
+from dqlite_node.data.history.clock_jumps import Ambiguous, Timeline
+from dqlite_node.errors import ArchiveError
+
+PREFIX = "stamp:"
+NEWEST = 2**58  #: later than every stamp, but not than the time that `--at now` stands for
+_UNITS = (("days", 86400), ("h", 3600), ("min", 60))
+
+
+class Stamp(int):
+    """In place of a time: the state after the transactions with this stamp or an earlier one.
+
+    Stamps follow the order of the transactions, whatever the clock did.
+    """
+
+    def __str__(self) -> str:
+        return f"{PREFIX}{int(self)}"
+
+
+def now() -> int:
+    """Return the time by this machine's clock, in microseconds since 1970."""
+    return round(time.time() * 1e6)
+
+
+def show_stamp(timeline: Timeline, stamp: int) -> str:
+    """Return what `restore --at` needs for a stamp: its time, unless that is ambiguous."""
+    moment = timeline.name(stamp, now())
+    return str(Stamp(stamp)) if moment is None else show_moment(moment / 1e6)
+
+
+def duration(microseconds: int) -> str:
+    """Return a length of time in round figures, without its sign."""
+    seconds = abs(microseconds) / 1e6
+    unit, size = next((each for each in _UNITS if seconds >= 1.5 * each[1]), ("s", 1))
+    return f"{seconds / size:.0f} {unit}"
+
+
+def ambiguous(doubt: Ambiguous) -> ArchiveError:
+    """Return the error for a time that may mean several states."""
+    choices = " or ".join(f"--at {Stamp(max(each, 0))}" for each in doubt.stamps)
+    return ArchiveError(
+        "cannot know which transactions came before this time: the leader's clock jumped"
+        f" {'ahead' if doubt.step > 0 else 'back'} by {duration(doubt.step)} near it",
+        hint=f"try {choices}; `dqlite-py history` shows the jump, and the times of large changes",
+    )

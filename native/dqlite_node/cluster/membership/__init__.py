@@ -1,0 +1,1 @@
+"""Cluster membership: bootstrap, joining, roles, handover, and fencing of replaced clusters."""

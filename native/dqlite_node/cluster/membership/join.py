@@ -1,0 +1,253 @@
+"""How a member gets into a cluster: by being in it already, by founding it, or by joining it.
+
+A directory with libdqlite's data belongs to a member, which goes on. Without data the member waits
+under a new id, and libdqlite does not run (`process.waiting_room`). It joins as soon as a listed
+member has a leader. It founds a cluster only when every listed address says that it waits, too, and
+with the same list: silence never means that there is no cluster.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+from dqlite_dbapi import Error, NodeInfo, Role
+from dqlite_dbapi.protocol.health import HALTED, WAITING, WEIGHT_BITS, Mark
+from dqlite_dbapi.protocol.identity import are_strangers
+from dqlite_dbapi.util.data_directory import member_folder
+from dqlite_dbapi.util.escaping import get_logger, shell_words
+from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.data.directory.contents import (
+    BOOTSTRAP_IDS,
+    STAGING_HINT,
+    Identity,
+    check_has_identity,
+    has_data,
+    is_joining,
+    read_cluster,
+    read_identity,
+)
+from dqlite_node.data.directory.state_files import INFO_FILE
+from dqlite_node.errors import ClusterJoinError, NodeStartError
+from dqlite_node.settings import Settings
+
+ANSWER_TIMEOUT = 1.0  #: seconds that another listed member has to answer
+LEADER_TIMEOUT = 5.0  #: seconds to find the leader in one attempt to join
+
+_log = get_logger("dqlite_node")
+
+
+def choose_identity(settings: Settings) -> tuple[Identity, bool]:
+    """Return the identity to start under, and whether the member has still to enter a cluster.
+
+    NodeStartError if the directory belongs to another member, or has data but no identity.
+    """
+    directory = member_folder(settings.data_dir)
+    identity = read_identity(directory)
+    if identity is not None:
+        _check_identity(settings, identity)
+    if has_data(directory):
+        if identity is not None:
+            return identity, is_joining(directory)
+        if settings.node_id is None:
+            check_has_identity(directory)
+    wanted = settings.node_id
+    if wanted is not None and not settings.others:
+        # Numbered by hand: libdqlite founds a cluster under a bootstrap id, and under any other it
+        # waits until the member is added.
+        role = Role.VOTER if wanted in BOOTSTRAP_IDS else Role.SPARE
+        return Identity(wanted, settings.address, role), False
+    if wanted is None or wanted in BOOTSTRAP_IDS:
+        wanted = settings.fresh_id
+    return Identity(wanted, settings.address, Role.SPARE), True
+
+
+def _check_identity(settings: Settings, identity: Identity) -> None:
+    wanted = settings.node_id
+    if wanted not in (None, identity.id) and not (settings.cluster and wanted in BOOTSTRAP_IDS):
+        raise NodeStartError(
+            f"data directory {settings.data_dir} belongs to member {identity.id}, not {wanted}"
+            f" (see its {INFO_FILE})",
+            address=settings.address,
+            hint="omit node_id (--node-id), or use another data directory",
+        )
+    if settings.address not in ("", identity.address):
+        raise NodeStartError(
+            f"data directory {settings.data_dir} belongs to member {identity.id} at"
+            f" {identity.address}, not at {settings.address} (see its {INFO_FILE})",
+            address=settings.address,
+            hint=f"if the machine has a new address, {_how_to_move(settings, identity)}. If not,"
+            f" start it at its old address. {STAGING_HINT}",
+        )
+
+
+def _how_to_move(settings: Settings, identity: Identity) -> str:
+    directory = member_folder(settings.data_dir).resolve()
+    if has_data(directory) and all(each.id in (0, identity.id) for each in read_cluster(directory)):
+        words = shell_words("--address", settings.address, directory)
+        return f"`python -m dqlite_node recover {words}` keeps the data of this only member"
+    return (
+        f"remove {identity.address} from the cluster (dqlite-py cluster remove), move the data"
+        " directory away and start again; without a quorum, use `python -m dqlite_node recover`"
+    )
+
+
+def waiting_mark(settings: Settings) -> int:
+    """Return what a waiting member shows as its weight: its list, and whether it may found."""
+    listed = ",".join(sorted({each.lower() for each in (settings.address, *settings.cluster)}))
+    digest = hashlib.sha256(listed.encode()).digest()
+    mark = {None: Mark.WILLING, False: Mark.UNWILLING, True: Mark.FOUNDER}[settings.bootstrap]
+    return mark << WEIGHT_BITS | int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
+
+
+def may_found_now(settings: Settings, known: MemberList) -> bool:
+    """Ask the other listed members whether this one founds the cluster.
+
+    False if they have a cluster, which has to be joined. ClusterJoinError if neither is certain, or
+    if they have several; it says for whom the member waits.
+    """
+    if not settings.others:
+        return True
+    with ThreadPoolExecutor(len(settings.others)) as pool:
+        answers = list(pool.map(lambda each: _ask(known, each), settings.others))
+    lists = [answer for answer in answers if isinstance(answer, list)]
+    if lists:
+        _check_is_one_cluster(settings, lists)
+        return False
+    for address, answer in zip(settings.others, answers, strict=True):
+        _check_not_refused(settings, known, address, answer)
+    return bool(settings.bootstrap) or _is_first(settings, answers)
+
+
+def _check_not_refused(settings: Settings, known: MemberList, address: str, answer: object) -> None:
+    """Raise ClusterJoinError if a member runs at `address` that this one may not ask."""
+    if isinstance(answer, Error) and known.is_refused(address, answer):
+        raise ClusterJoinError(
+            f"waiting for {address}, which is running, but cannot be asked ({answer.message})",
+            address=settings.address,
+            hint="check the address, and give all members the same secret or certificate authority",
+        )
+
+
+def _check_is_one_cluster(settings: Settings, lists: list[list[NodeInfo]]) -> None:
+    """Raise ClusterJoinError if two clusters serve: the member could join the wrong one.
+
+    A list without a leader may be that of a lost member, which must not keep others from joining.
+    """
+    serving = [members for members in lists if any(member.is_leader for member in members)]
+    for members in serving[1:]:
+        if are_strangers(serving[0], members):
+            first, second = (
+                ", ".join(member.address for member in each) for each in (serving[0], members)
+            )
+            raise ClusterJoinError(
+                f"the given addresses belong to two clusters: one has {first}, the other {second}",
+                address=settings.address,
+                hint="give the members of one cluster only (--cluster)",
+            )
+
+
+def _ask(known: MemberList, address: str) -> list[NodeInfo] | int | Error:
+    """Return the members if the asked one knows a cluster, else its mark, or why it is silent."""
+    try:
+        client = known.client(ANSWER_TIMEOUT)
+        return client.cluster(address) or client.describe(address).weight
+    except Error as error:
+        return error
+
+
+def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -> bool:
+    """Whether this member's address is the smallest of those that may found the cluster."""
+    own = waiting_mark(settings)
+    may_found = [] if settings.bootstrap is False else [settings.address]
+    missing = []
+    for address, answer in zip(settings.others, answers, strict=True):
+        if isinstance(answer, Error):
+            missing.append(f"{address} ({answer.message})")
+        elif isinstance(answer, list):
+            continue
+        elif answer == HALTED:
+            missing.append(f"{address} (it has data, and does not serve: its log says why)")
+        elif answer >> WEIGHT_BITS not in WAITING:
+            missing.append(f"{address} (it is running, but not in a cluster)")
+        elif (answer ^ own) % (1 << WEIGHT_BITS):
+            missing.append(f"{address} (it was started with another list of members)")
+        elif answer >> WEIGHT_BITS == Mark.FOUNDER:  # it does not wait for this member
+            raise ClusterJoinError(
+                f"waiting for {address} to bootstrap the cluster (bootstrap=True)",
+                address=settings.address,
+            )
+        elif answer >> WEIGHT_BITS == Mark.WILLING:
+            may_found.append(address)
+    if missing:
+        problem = f"waiting for the other members of the new cluster: {'; '.join(missing)}"
+        if not settings.is_listed:
+            problem += f"; {settings.address}, this member's address, is not in its own list"
+    elif not may_found:
+        problem = "no member may bootstrap the cluster: all have bootstrap=False (--no-bootstrap)"
+    elif (first := min(may_found, key=str.lower)) != settings.address:
+        problem = f"waiting for {first} to bootstrap the cluster"
+    else:
+        return True
+    raise ClusterJoinError(
+        problem,
+        address=settings.address,
+        hint="to bootstrap a cluster without the others, use bootstrap=True (--bootstrap)",
+    )
+
+
+def join(
+    settings: Settings,
+    known: MemberList,
+    node_id: int,
+    run: Callable[[list[NodeInfo]], None],
+    *,
+    is_blank: bool,
+) -> None:
+    """Add the member to the cluster; `run` starts libdqlite once that is safe.
+
+    `run` gets the cluster's members.
+
+    `is_blank`: the member's log is empty. If the cluster lists a member at this address, that one's
+    directory was lost. It is removed before libdqlite runs: with an empty log and the vote of the
+    lost member, this one could vote acknowledged rows away.
+
+    Raises NoLeader, other errors of the client, ClusterJoinError if id or address are taken.
+    """
+    client = known.client(LEADER_TIMEOUT, settings.others)
+    members = client.cluster()
+    _check_id_is_free(settings, node_id, members)
+    for member in members:
+        if member.address == settings.address and (is_blank or member.id != node_id):
+            if is_blank:
+                _check_address_is_free(settings, known, member)
+            _log.warning(
+                "member %d at %s has lost its data: removing it, and joining as a new member",
+                *member[:2],
+            )
+            client.remove(member.id)
+    run(members)
+    client.add(node_id, settings.address, settings.join_role)
+
+
+def _check_id_is_free(settings: Settings, node_id: int, members: list[NodeInfo]) -> None:
+    for member in members:
+        if member.id == node_id and member.address != settings.address:
+            raise ClusterJoinError(
+                f"member id {node_id} is already used by {member.address}",
+                address=settings.address,
+                hint="omit node_id (--node-id)",
+            )
+
+
+def _check_address_is_free(settings: Settings, known: MemberList, member: NodeInfo) -> None:
+    """Raise ClusterJoinError if another process than this one answers at the member's address."""
+    answer = _ask(known, settings.address)
+    _check_not_refused(settings, known, settings.address, answer)
+    if not isinstance(answer, Error) and answer != waiting_mark(settings):
+        raise ClusterJoinError(
+            f"another process is running at {settings.address} as member {member.id}",
+            address=settings.address,
+            hint="give each member its own address",
+        )

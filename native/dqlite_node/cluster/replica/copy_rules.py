@@ -1,0 +1,146 @@
+"""The rules for the members' copies, which all jobs of a member ask.
+
+`protocol.profile.trust` ranks a copy, and `protocol.verification.judge` counts the votes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dqlite_dbapi import Profile, Verification
+from dqlite_dbapi.backup.source_member import can_replace_leader
+from dqlite_dbapi.protocol.profile import Trust, trust
+from dqlite_dbapi.protocol.verification import UNSUPPORTED, is_majority, name_databases
+from dqlite_node.data.copy_status import Finding
+from dqlite_node.data.resync_request import Replacement
+
+MAX_OUTVOTED = 20  #: databases that a finding names; with more, the member has no say in any
+_SPARE = (
+    "its copy differed from others before it became a spare, and spares are not compared: make"
+    " it a standby to have it compared again"
+)
+_STILL = "its copy was found to differ, and is not served"
+
+
+def conclude(found: Verification, address: str, voters: set[str], before: Finding) -> Finding:
+    """Return what a comparison means for the member at `address`; `before` if it shows nothing."""
+    if address not in found.compared:
+        return before
+    if found.undecided or address in found.differing:
+        return _conclude_difference(found, address, voters, before)
+    has_all_voters = voters.isdisjoint(found.skipped)
+    others = {*found.compared} - {address, *found.differing}
+    if before.is_withheld and not (is_majority(others, voters) or (others and has_all_voters)):
+        trouble = f"{_STILL}; too few other members can be compared with it: start all voters"
+        return before._replace(trouble=trouble, replacement=None)
+    if not found.skipped:
+        return Finding()
+    # The voter that differed may be the one that is away, and the one that agrees only a new copy.
+    is_open = before.is_undecided and not has_all_voters
+    is_confirmed = is_majority(found.compared, voters) and not is_open
+    return Finding(abstains=before.abstains) if is_confirmed else before
+
+
+def _conclude_difference(
+    found: Verification, address: str, voters: set[str], before: Finding
+) -> Finding:
+    own = found.differing.get(address, ())
+    reason = f"its copy differs from a majority of the voters in {name_databases(own)}"
+    sources = tuple(each for each in found.compared if each not in found.differing)
+    groups = (group for each in found.undecided.values() for group in each if address in group)
+    # Without a source all members would withhold their copies, and a backup would be impossible.
+    is_withheld = before.is_withheld or bool(own and sources) or any(map(voters.isdisjoint, groups))
+    outvoted = tuple(sorted({*own, *before.outvoted_in}))
+    finding = Finding(
+        is_withheld=is_withheld,
+        abstains=before.abstains or len(outvoted) > MAX_OUTVOTED,
+        outvoted_in=outvoted[:MAX_OUTVOTED],
+        is_suspect=before.is_suspect,
+    )
+    if found.undecided:  # a new copy would be a second vote for whatever its source has there
+        trouble = f"{_STILL}; " * is_withheld + found.describe_undecided()
+    elif not sources:
+        trouble = (
+            f"{reason}, but every member's copy differs in some database, so nothing is replaced:"
+            " compare their rows, stop all members, and run `python -m dqlite_node recover` on the"
+            " directory to keep"
+        )
+    else:
+        return finding._replace(trouble=reason, replacement=Replacement(reason, sources))
+    return finding._replace(trouble=trouble, is_undecided=True)
+
+
+def conclude_as_spare(voters: set[str], before: Finding) -> Finding:
+    """Return the finding of a spare, which is not compared, and may have lost its role over it."""
+    if before.replacement or not before.trouble:
+        return before
+    if before.outvoted_in and not before.is_undecided:
+        return before._replace(replacement=Replacement(before.trouble, tuple(sorted(voters))))
+    return before._replace(trouble=_SPARE)
+
+
+def was_compared(found: Verification, address: str, voters: set[str]) -> bool:
+    """Whether the member's copy was compared with enough others to show a difference."""
+    if address not in found.compared:
+        return False
+    has_all_voters = voters.isdisjoint(found.skipped) and len(found.compared) > 1
+    return not found.skipped or has_all_voters or is_majority(found.compared, voters)
+
+
+def ends_wait(found: Verification, address: str, voters: set[str]) -> bool:
+    """Whether a member that has started would learn no more from the members that were skipped."""
+    missing = {each for each, reason in found.skipped.items() if reason != UNSUPPORTED}
+    if address not in found.compared:
+        return False
+    is_decided = is_majority(found.compared, voters) and not found.undecided
+    return is_decided or voters.isdisjoint(missing)
+
+
+def has_quorum_answered(found: Verification, voters: set[str]) -> bool:
+    """Whether most voters were compared, or have said that they cannot be.
+
+    A leader has a running quorum. So if this is false, members are slow, and a retry may succeed.
+    """
+    unable = {each for each, reason in found.skipped.items() if reason == UNSUPPORTED}
+    return 2 * len(voters & {*found.compared, *found.damaged, *unable}) > len(voters)
+
+
+def is_suspect(
+    found: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
+) -> bool:
+    """Whether a member whose dispute began with its start should let another voter lead.
+
+    Disks lose writes in power cuts. That is no proof, so it never makes a member replace its copy.
+    """
+    others = voters.intersection(found.compared) - {address}
+    is_alone = any((address,) in groups for groups in found.undecided.values())
+    return is_alone and any(may_lead(profile(each)) for each in others)
+
+
+def may_lead(peer: Profile) -> bool:
+    """Whether nothing is known against a member's copy that should keep it from leading."""
+    return trust(peer) <= Trust.DISPUTED
+
+
+def gains_say(
+    found: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
+) -> bool:
+    """Whether a second-hand copy agrees with a majority of confirmed ones, whoever is away."""
+    agreeing = {*found.compared} - {*found.differing}
+    if found.undecided or address not in agreeing:
+        return False
+    others = (agreeing & voters) - {address}
+    return is_majority((a for a in others if trust(profile(a)) is Trust.CONFIRMED), voters)
+
+
+def is_source(peer: Profile, address: str, leader: Profile | None = None) -> bool:
+    """Whether the data of the member at `address` may be taken without proof that it is right."""
+    # Without a leader a disputed copy will do, since the member that copies may have to elect one.
+    if peer.leader in ("", address):
+        return trust(peer) is not Trust.DIFFERS
+    return trust(peer) <= Trust.UNCONFIRMED or bool(leader and can_replace_leader(peer, leader))
+
+
+def finding_of_copy(source: Profile, *, is_verified: bool) -> Finding:
+    """Return what is known about a new copy. `is_verified`: its source has just won a vote."""
+    return Finding(abstains=not is_verified or trust(source) is not Trust.CONFIRMED)

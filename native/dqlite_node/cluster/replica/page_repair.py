@@ -1,0 +1,305 @@
+"""Knows what is damaged in a member's base, and writes good pages from the others over it.
+
+The base is only a result of the log. Log, term and vote stay as they are, so the member forgets
+nothing that it has promised, and needs no leader: one member that has the page is enough, even if
+that one has other damage.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import chain, groupby, islice
+from pathlib import Path
+
+from dqlite_dbapi import Client, Error, NotSupportedError, Profile
+from dqlite_dbapi.protocol.login import is_refusal
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.binding.libdqlite import page_sums
+from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.cluster.replica.copy_rules import is_source
+from dqlite_node.cluster.replica.page_copy import PageCopy, Pages
+from dqlite_node.data.base.database_file import DatabaseFile
+from dqlite_node.data.base.reader import SUM
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.checkpoint.page_check import (
+    Damage,
+    StoredDatabase,
+    compare_at_start,
+    compare_doubted,
+    note_doubt,
+)
+from dqlite_node.data.history.store import History
+from dqlite_node.data.log.reader import LocalFiles
+from dqlite_node.data.log.snapshots import newest_snapshot
+from dqlite_node.errors import NodeError, NodeStartError
+from dqlite_node.settings import Settings
+
+AT_ONCE = 4096  #: pages that are asked for, and held in memory
+TIMEOUT = 5.0  #: seconds for each answer of another member
+PATIENCE = 10.0  #: seconds for an error of the disk to pass, before it counts as damage
+PAUSE = 0.5  #: seconds between two attempts, at least
+IDLE = 4  #: a pause is so many times as long as the attempt before it
+_NO_SUM = b"\xff" * SUM  #: see `_fit`
+
+_log = get_logger("dqlite_node")
+
+
+class Healer:
+    """For one member. Hold the lock of its `BaseKeeper` during each call, once that runs.
+
+    `trouble` says what is damaged and why it is not mended yet, or is "". `needs_copy`: the last
+    attempt has shown that single pages do not help.
+    """
+
+    def __init__(
+        self, settings: Settings, members: MemberList, abstain: Callable[[], None] = lambda: None
+    ) -> None:
+        """`abstain` is called before the member takes pages that its own files do not confirm."""
+        self._abstain = abstain
+        self.trouble = ""
+        self.needs_copy = False
+        self._settings = settings
+        self._members = members
+        self._directory = Path(settings.data_dir)
+        self._base = Base(self._directory, history=History.of(settings))
+        self._known: dict[str, Damage] = {}  # by database
+        self._obstacle = ""  # why the last attempt has failed
+        self._since = self._next_attempt = 0.0  # monotonic
+
+    @property
+    def damage(self) -> Damage | None:
+        """The first damage that is known."""
+        return next(iter(self._known.values()), None)
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the cluster has no other member."""
+        return not self._others()
+
+    def examine(self, *, is_alone: bool = False) -> None:
+        """Compare the files before libdqlite runs; NodeStartError if nobody can mend the damage."""
+        is_alone = is_alone or self.is_alone
+        self._known.clear()
+        # The start itself names what else is wrong with the directory.
+        with suppress(NodeError, OSError):
+            mark = self._base.mark
+            snapshot, _ = newest_snapshot(self._directory) or (0, None)
+            if max(mark.begun, snapshot) > mark.index and any(compare_at_start(self._base)):
+                with self._base.shown():  # writes those pages again that a crash may have torn
+                    pass
+            found = compare_at_start(self._base)
+            if is_alone:  # one fault decides, and the start may be repeated every few seconds
+                found = islice(chain(filter(None, [compare_doubted(self._base)]), found), 1)
+            for name, parts in groupby(found, lambda each: each.file.name):
+                self._keep(name, Damage.of(parts))
+            self._publish()
+        if is_alone and (damage := self.damage):
+            raise NodeStartError(
+                f"member did not start (data directory {self._directory}): {damage}",
+                address=self._settings.address,
+                hint=damage.hint,
+            )
+
+    def confirm(self, database: str, pages: Iterable[int]) -> bool:
+        """Compare pages that seem damaged while the base stands still; whether one is damaged."""
+        mark = self._base.mark
+        if mark.begun > mark.index:  # a step has failed, and will be repeated
+            return False
+        file, known = StoredDatabase.at(self._base, database), self._known.get(database)
+        damage = file.compare_again(pages) if file else None
+        if damage is None:
+            return False
+        if known is not None:
+            damage = replace(known, pages=array("I", sorted({*known.pages, *damage.pages})))
+        self._keep(database, damage)
+        self._publish()
+        return True
+
+    def mend(self) -> None:
+        """Try to mend all that is known, unless the last attempt was just now."""
+        begun, mark = time.monotonic(), self._base.mark
+        if begun < self._next_attempt or mark.begun > mark.index:
+            return
+        self.needs_copy = False
+        try:
+            for name, known in list(self._known.items()):
+                # The disk may work again, or the base may have written over the pages.
+                damage = self._compare_again(name, known.pages)
+                if damage and damage.is_unreadable and begun < self._since + PATIENCE:
+                    self._obstacle = "it is waiting to see whether the error is temporary"
+                elif damage and not self.is_alone:
+                    self._keep(name, self._mend(damage))
+        except OSError as error:
+            self._obstacle, self.needs_copy = f"it cannot write them: {error}", True
+        finally:
+            now = time.monotonic()
+            self._next_attempt = now + max(PAUSE, IDLE * (now - begun)) if self._known else 0.0
+            self._publish()
+
+    def lost_file(self) -> Damage | None:
+        """Return the damage of a database that lacks one of its two files."""
+        for name, damage in self._known.items():
+            file = StoredDatabase.at(self._base, name)
+            if file is not None and not file.exists:
+                return damage
+        return None
+
+    def has_only_other_programs(self) -> bool:
+        """Whether members answer, but none of them gives its files."""
+        has_refused, refusals = False, list[str]()
+        for client, address, _ in self._sources(refusals):
+            try:
+                client.files(address)
+            except Error as error:
+                has_refused = isinstance(error, NotSupportedError)
+                if has_refused:
+                    continue
+            return False
+        return has_refused and not refusals
+
+    def _compare_again(self, database: str, pages: Iterable[int]) -> Damage | None:
+        file = StoredDatabase.at(self._base, database)
+        damage = file.compare_again(pages) if file else None
+        self._keep(database, damage)
+        return damage
+
+    def _keep(self, database: str, damage: Damage | None) -> None:
+        if damage is None:
+            self._known.pop(database, None)
+            return
+        if database not in self._known:
+            self._since = time.monotonic()
+            _log.error("member %s has damaged pages: %s", self._settings.address, damage)
+        self._known[database] = damage
+
+    def _publish(self) -> None:
+        damage = self.damage
+        note_doubt(self._base, damage)
+        if damage is None:
+            self.trouble, self._obstacle, self.needs_copy = "", "", False
+        elif self._obstacle or self.is_alone:
+            obstacle = self._obstacle or "there is no other member"
+            self.trouble = f"it has damaged pages: {damage}; {obstacle}; {damage.hint}"
+        else:
+            self.trouble = f"it has damaged pages: {damage}; it asks the other members for them"
+
+    def _mend(self, damage: Damage) -> Damage | None:
+        """Mend one database, and return what is left."""
+        file, pages = damage.file, damage.pages
+        if 1 in pages[:1] and not self._replace(file, [1]):
+            return damage
+        count = file.page_count()  # which only an intact first page tells
+        if _fit(file, count) or 1 in pages[:1]:
+            found = Damage.of(file.compare_all())
+            pages = found.pages if found else pages[:0]
+        for start in range(0, len(pages), AT_ONCE):
+            if not self._replace(file, pages[start : start + AT_ONCE]):
+                break
+        left = file.compare_again(pages)
+        if left is None:
+            text = "member %s has repaired %s (database %s) with pages of the other members"
+            _log.warning(text, self._settings.address, file.path, file.name)
+        return left
+
+    def _replace(self, file: StoredDatabase, numbers: Sequence[int]) -> bool:
+        """Write as many of these pages as the others have; whether all are good now."""
+        pages = self._fetch(file, numbers)
+        if pages:
+            with DatabaseFile(file.path) as target:
+                for number, page in sorted(pages.items()):
+                    target.write(number, page)
+        if len(pages) < len(numbers):
+            return False
+        left = file.compare_again(numbers)
+        if left is not None and not set(left.pages).isdisjoint(numbers):
+            self._obstacle, self.needs_copy = "the disk does not keep what is written there", True
+            return False
+        return True
+
+    def _fetch(self, file: StoredDatabase, numbers: Sequence[int]) -> Pages:
+        """Get pages, if possible such as equal the member's own page or fit its own checksum."""
+        pages: Pages = {}
+        unproven: Pages = {}
+        own = {number: file.read_both(number, 1) for number in numbers}
+        unprovable = {at for at, (_, stored) in own.items() if stored in (b"", _NO_SUM)}
+        has_answer, refusals = False, list[str]()
+        self._obstacle = "no other member answers"
+        missing = numbers
+        for client, address, peer in self._sources(refusals):
+            copy = PageCopy(client, address, LocalFiles(self._directory))
+            try:
+                found = copy.fetch(file.name, missing, self._base.mark.index)
+            except NotSupportedError:
+                self._obstacle = (
+                    f"another program hosts {address}, and does not support copying pages"
+                )
+                continue
+            except Error as error:
+                self._obstacle = f"{address}: {error.message}"
+                continue
+            for number, page in found.items():
+                if page == own[number][0] or page_sums(page) == own[number][1]:
+                    pages[number] = page
+                elif is_source(peer, address):
+                    unproven.setdefault(number, page)
+            has_answer = True
+            if not (missing := sorted({*numbers} - {*pages} - (unprovable & {*unproven}))):
+                break
+        if unproven.keys() - pages.keys():
+            self._abstain()
+        pages = unproven | pages
+        if len(pages) == len(numbers):
+            self._obstacle = ""
+        elif has_answer:
+            self._obstacle, self.needs_copy = "the members that answer do not have them", True
+        elif refusals:
+            self._obstacle = "; ".join(refusals)
+        return pages
+
+    def _others(self) -> list[str]:
+        """Return the addresses of the other members, those with the newest files first."""
+        listed = sorted(self._members.members, key=lambda each: each.role)
+        return [each.address for each in listed if each.address != self._settings.address]
+
+    def _sources(self, refusals: list[str]) -> Iterator[tuple[Client, str, Profile]]:
+        """Yield the other members that answer and belong to this cluster; add to `refusals`."""
+        members = self._members
+        for address in self._others():
+            client = members.client(TIMEOUT)
+            try:
+                peer = client.profile(address)
+            except Error as error:
+                if is_refusal(error):
+                    refusals.append(f"{address}: {error.message}")
+                continue
+            # One that is damaged itself tells its id, but no members.
+            if peer.members:
+                is_ours = not members.is_other_cluster(peer.members)
+            else:
+                is_ours = members.has(peer.id, address)
+            if is_ours and not peer.halt:
+                client.reads_withheld = peer.is_withheld
+                yield client, address, peer
+
+
+def _fit(file: StoredDatabase, count: int) -> bool:
+    """Give both files the size of `count` pages; whether one had another.
+
+    New checksums are such that a hole does not pass for a page of zeros.
+    """
+    missing = count * SUM - (file.sums_path.stat().st_size if file.sums_path.exists() else 0)
+    if not missing and file.is_whole(count):
+        return False
+    if missing > 0:
+        with file.sums_path.open("ab") as sums:
+            sums.write(b"\xff" * missing)
+            sums.flush()
+            os.fsync(sums.fileno())
+    with DatabaseFile(file.path) as target:
+        target.resize(count)
+    return True

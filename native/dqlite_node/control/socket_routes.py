@@ -1,0 +1,38 @@
+"""Lets the driver's connections take the same way to a private member as the channel."""
+
+from __future__ import annotations
+
+import os
+import socket
+from weakref import WeakKeyDictionary
+
+from dqlite_dbapi.network.dialing import SocketFile, socket_files
+from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.util.data_directory import member_folder
+from dqlite_node.channel import CHANNEL_SOCKET, SQL_SOCKET, Facts, Message
+from dqlite_node.errors import NodeStartError
+
+#: By address: the channels, each with the identity of its member's lock file.
+_channels: dict[str, WeakKeyDictionary[socket.socket, object]] = {}
+
+
+def add(channel: socket.socket, directory: str, state: Message) -> None:
+    """Note the way to the member that has reported `state`; NodeStartError if it is ambiguous.
+
+    A directory and its copy have the same address if two containers have them at the same path.
+    """
+    address = Facts(*state["facts"]).address
+    is_by_file = os.fsdecode(channel.getpeername()).endswith(CHANNEL_SOCKET)
+    known = _channels.setdefault(address, WeakKeyDictionary())
+    has_copy = any(it.fileno() >= 0 and lock != state["lock"] for it, lock in list(known.items()))
+    if has_copy and (is_by_file or address in socket_files):
+        raise NodeStartError(
+            f"this process already uses a copy of {directory}, whose member has the same address",
+            hint="use one process for each, or mount them at different paths in their containers",
+        )
+    known[channel] = state["lock"]
+    if is_by_file:
+        path = member_folder(directory).resolve() / SQL_SOCKET
+        socket_files[address] = SocketFile(str(path), Peer.of(channel).uid)
+    else:
+        socket_files.pop(address, None)

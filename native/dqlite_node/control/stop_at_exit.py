@@ -1,0 +1,143 @@
+"""Stops a shared member before its last program has exited.
+
+After that, a shell may copy the directory, and the end of a container kills all its processes.
+
+`atexit` would be too early: other exit handlers and destructors may still commit. So the object
+that does it hangs on `sys`, the last module that Python clears. By then no other thread runs, and
+the names of this module are gone. So is `logging`: the members' last warnings go to standard error.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+import posix
+import sys
+from contextlib import suppress
+from logging import WARNING, Logger
+from threading import TIMEOUT_MAX
+
+from dqlite_node import channel
+from dqlite_node.pinned_directory import PINNED
+
+TIMEOUT = 30.0  #: seconds for each member, after its hand-over
+
+
+class _Channel:
+    """The channel to a shared member. It keeps all that it needs in attributes."""
+
+    def __init__(self, descriptor: int, order: channel.Message) -> None:
+        self._descriptor, self._pid = descriptor, os.getpid()
+        # Forked processes inherit this pipe with the channel, so it tells whether any is left.
+        self._pipe = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, *self._pipe)}
+        self._order = channel.encode(order)
+        self._timeout = min(order["seconds"] + TIMEOUT, TIMEOUT_MAX)
+        self._chunk, self._flags = channel.CHUNK, _socket.MSG_NOSIGNAL
+        # Functions in C, which gevent and eventlet do not replace.
+        self._getpid, self._fstat, self._dup = posix.getpid, posix.fstat, posix.dup
+        self._read, self._close, self._socket = posix.read, posix.close, _socket.socket
+
+    def _is_open(self) -> bool:
+        """A daemon may have closed all descriptors, and opened others. Raises OSError."""
+        return all(self._fstat(each).st_ino == inode for each, inode in self._inodes.items())
+
+    def close_pipe(self) -> None:
+        with suppress(OSError):
+            for each in self._pipe if self._is_open() else ():
+                os.close(each)
+
+    def stop(self) -> None:
+        """Leave, and wait for the end of the channel: at once if the member has other users.
+
+        Raises BlockingIOError, and does nothing, if a forked process still has the channel.
+        """
+        if self._pid != self._getpid() or not self._is_open():
+            return
+        self._close(self._pipe[1])
+        self._read(self._pipe[0], 1)
+        connection = self._socket(fileno=self._dup(self._descriptor))
+        try:
+            connection.settimeout(self._timeout)
+            connection.sendall(self._order, self._flags)
+            while connection.recv(self._chunk):
+                pass
+        finally:
+            connection.close()
+
+
+class UnreadLog:
+    """A member's log from the byte `offset` on. Its warnings are printed at exit, until `close`."""
+
+    def __init__(self, descriptor: int, offset: int, logger: Logger) -> None:
+        self.descriptor, self.offset, self._logger = descriptor, offset, logger
+        self.member = self.folder = ""  #: as messages name them
+        self.level = WARNING  #: the lowest that is printed
+        self._pid, self._pinned = os.getpid(), PINNED
+        self._getpid, self._fstat = posix.getpid, posix.fstat
+        self._pread, self._write = posix.pread, posix.write
+        with suppress(OSError):
+            self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, 2)}
+            if sys.__stderr__:  # else any file may have got its descriptor
+                _logs.add(self)
+
+    def close(self) -> None:
+        """Close the descriptor."""
+        _logs.discard(self)
+        os.close(self.descriptor)
+
+    def parse(self, line: bytes) -> tuple[int, str]:
+        """Return the level of a line, 0 if it has none, and its text."""
+        whole = line.decode(errors="replace").rstrip().replace(self._pinned, self.folder)
+        mark, _, text = whole.partition(">")
+        has_level = mark.startswith("<") and mark[1:].isdecimal()
+        return (int(mark[1:]), text) if has_level else (0, whole)
+
+    def with_name(self, text: str) -> str:
+        """Return a text so that it names the member."""
+        return text if text.startswith((self.member, "member @")) else f"{self.member}: {text}"
+
+    def print_warnings(self) -> None:
+        """Write to standard error, unless this is a fork, or has other files open. OSError."""
+        is_same = all(self._fstat(each).st_ino == inode for each, inode in self._inodes.items())
+        if not is_same or self._pid != self._getpid():
+            return
+        size = self._fstat(self.descriptor).st_size
+        rest = self._pread(self.descriptor, size, self.offset if self.offset <= size else 0)
+        for level, text in map(self.parse, rest.splitlines()):
+            if level >= self.level and not self._logger.disabled:
+                self._write(2, f"{self.with_name(text)}\n".encode(errors="replace"))
+
+
+class _ExitStop:
+    def __init__(self) -> None:
+        self.channels: dict[object, _Channel] = {}
+        self.logs: set[UnreadLog] = set()
+
+    def __del__(self) -> None:
+        for each in self.channels.values():
+            try:
+                each.stop()
+            except OSError:  # the member has ended, or does so when the channel is closed
+                continue
+        for log in self.logs:
+            try:
+                log.print_warnings()
+            except OSError:  # standard error is closed
+                continue
+
+
+_channels = vars(sys).setdefault("_dqlite_exit_stop", _ExitStop()).channels
+_logs = vars(sys)["_dqlite_exit_stop"].logs
+
+
+def stop_at_exit(connection: _socket.socket, order: channel.Message) -> None:
+    """Leave the member of this channel when the program exits, and wait if it stops."""
+    with suppress(OSError):  # no descriptor is free: the member ends a moment later
+        _channels[connection] = _Channel(connection.fileno(), order)
+
+
+def forget(connection: _socket.socket) -> None:
+    """Undo `stop_at_exit`, if it was called. Call this before the socket is closed."""
+    if found := _channels.pop(connection, None):
+        found.close_pipe()

@@ -1,0 +1,61 @@
+"""The file `base/mark`: which entries of the log the base has, and which databases."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from dqlite_dbapi.backup.checkpoint_file import decode_mark, encode_mark
+from dqlite_dbapi.options import FREE_PLACE
+from dqlite_node.data.base.page_changes import Changes
+
+
+@dataclass(frozen=True)
+class Mark:
+    """The state of a base.
+
+    `index` and `term` are those of the last entry in it, `begun` is the last of which it may have
+    parts. `changed` is the entry with the list of members, which is `configuration` in libdqlite's
+    format, as hexadecimal digits. `databases`: names; the files have their places in this list.
+    `transaction` is the entry of the last transaction, and `at` its time, or a later one if it has
+    none: see `Transaction`.
+    """
+
+    index: int = 0
+    term: int = 0
+    begun: int = 0
+    changed: int = 0
+    configuration: str = ""
+    databases: tuple[str, ...] = ()
+    transaction: int = 0
+    at: int = 0
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> Mark:
+        """Rebuild it from `asdict`."""
+        return cls(**{**values, "databases": tuple(values["databases"])})
+
+    @classmethod
+    def from_json(cls, content: bytes) -> Mark:
+        """Read the content of the file; ValueError if it is damaged."""
+        return cls.of(decode_mark(content))
+
+    @property
+    def places(self) -> dict[str, int]:
+        """The place of each database that exists."""
+        return {name: place for place, name in enumerate(self.databases) if name != FREE_PLACE}
+
+    def up_to(self, begun: int) -> Mark:
+        """Return the mark of files that may have parts of the entries up to `begun`."""
+        return replace(self, begun=max(begun, self.begun))
+
+    def at_end_of(self, changes: Changes) -> Mark:
+        """Return the mark with the last entry of `changes`, and with the members at that entry."""
+        changed, configuration = changes.configuration or (self.changed, self.configuration)
+        last = replace(self, index=changes.index, term=changes.term)
+        return replace(last, changed=changed, configuration=configuration)
+
+    def to_json(self) -> bytes:
+        """Return the content of the file."""
+        return encode_mark(asdict(self))

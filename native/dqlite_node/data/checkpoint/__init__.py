@@ -1,0 +1,1 @@
+"""Checkpoints: writing committed log entries to the database files, and checking those files."""

@@ -1,0 +1,225 @@
+"""Compares the files of the base with the checksums of their pages.
+
+A result counts only while the base takes no step and its mark has none begun: a page and its
+checksum are written one after the other.
+"""
+
+from __future__ import annotations
+
+import errno
+import mmap
+import os
+import re
+from array import array
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import groupby
+from pathlib import Path
+
+from dqlite_dbapi.util.durable import clear_flag, write_file
+from dqlite_dbapi.wire.log import PAGE, listed_pages
+from dqlite_node.binding.libdqlite import page_sums
+from dqlite_node.data.base.reader import SUM, wrong_pages
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.directory.contents import damage_hint
+from dqlite_node.data.directory.file_errors import unreadable_hint
+
+STRETCH = 256  #: pages that are compared at a time
+AT_EACH_START = (48 << 20) // PAGE  #: pages that a start compares, beside each first one
+#: A file in the base that names a damaged page. While it exists, a start compares all pages.
+DOUBTED = "doubted"
+#: Errors that concern a file's content. Others, such as a lack of descriptors, are raised.
+_BAD_SECTORS = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
+_NAMED = re.compile(r"/base/(\d+)\b"), re.compile(r"\bpage ([1-9]\d{0,8})\b")
+
+
+@dataclass
+class Damage:
+    """What is wrong with one database: `pages` in ascending order, none if a file is too long.
+
+    `problem` describes the first fault. `is_unreadable`: the disk has reported an error.
+    """
+
+    file: StoredDatabase
+    problem: str
+    is_unreadable: bool = False
+    pages: array[int] = field(default_factory=lambda: array("I"))
+
+    @classmethod
+    def of(cls, parts: Iterable[Damage | None]) -> Damage | None:
+        """Join what was found in several stretches of one database, given in their order."""
+        whole = None
+        for part in filter(None, parts):
+            whole = whole or cls(part.file, part.problem)
+            whole.is_unreadable |= part.is_unreadable
+            whole.pages += part.pages
+        return whole
+
+    @property
+    def hint(self) -> str:
+        """What to do if no other member can help."""
+        directory = self.file.path.parent.parent
+        return unreadable_hint(directory) if self.is_unreadable else damage_hint(directory)
+
+    def __str__(self) -> str:
+        more = len(self.pages) - 1
+        return f"{self.problem} (and {more:,} more pages)" if more > 0 else self.problem
+
+
+class StoredDatabase:
+    """Reads one database of the base. Methods raise OSError for errors that are not damage."""
+
+    def __init__(self, path: Path, name: str, *, bypasses_cache: bool = True) -> None:
+        """`bypasses_cache`: read what the disk has, and leave the system's cache as it is."""
+        self.path = path
+        self.name = name
+        self.sums_path = path.with_name(f"{path.name}.sums")
+        self._flags = os.O_DIRECT if bypasses_cache else 0
+        self._unreadable = ""  # the last error of the disk
+
+    @classmethod
+    def at(cls, base: Base, name: str) -> StoredDatabase | None:
+        """Return the database of this name, None if the base no longer has it."""
+        place = base.mark.places.get(name)
+        return None if place is None else cls(base.folder / str(place), name)
+
+    @property
+    def exists(self) -> bool:
+        """Whether both files are there."""
+        return self.path.exists() and self.sums_path.exists()
+
+    def is_whole(self, count: int) -> bool:
+        """Whether both files have the size for so many pages."""
+        return self._sizes() == (count * PAGE, count * SUM)
+
+    def page_count(self) -> int:
+        """Return the number of pages; a guess from the files' sizes if the first is damaged."""
+        page, stored = self.read_both(1, 1)
+        listed = listed_pages(page) if page_sums(page) == stored else 0
+        pages, sums = self._sizes()
+        return listed or max(-(-pages // PAGE), -(-sums // SUM), 1)
+
+    def compare(self, first: int, count: int = STRETCH) -> Damage | None:
+        """Compare some pages, as far as the database has them; with the first, also the sizes."""
+        self._unreadable = ""
+        total = self.page_count()
+        pages = array("I", self._wrong(first, min(count, total + 1 - first)))
+        is_whole = self.is_whole(total)
+        if not pages and (is_whole or first > 1):
+            return None
+        how = (
+            f"page {pages[0]} does not match its checksum"
+            if is_whole
+            else "their sizes do not match"
+        )
+        problem = f"{self.path} (database {self.name}) or {self.sums_path} is damaged: {how}"
+        return Damage(self, self._unreadable or problem, bool(self._unreadable), pages)
+
+    def compare_all(self) -> Iterator[Damage]:
+        """Yield what is wrong, stretch by stretch."""
+        return filter(None, map(self.compare, range(1, self.page_count() + 1, STRETCH)))
+
+    def compare_again(self, pages: Iterable[int]) -> Damage | None:
+        """Compare the sizes, and the stretches that have some pages, given in ascending order."""
+        firsts = (number - (number - 1) % STRETCH for number in (1, *pages))
+        return Damage.of(self.compare(first) for first, _ in groupby(firsts))
+
+    def _wrong(self, first: int, count: int) -> list[int]:
+        """Return the numbers of the pages that are missing, unreadable or changed."""
+        if count <= 0:
+            return []
+        pages, stored = self.read_both(first, count)
+        if self._unreadable and count > 1:  # the disk does not say which of them it cannot read
+            return [each for at in range(first, first + count) for each in self._wrong(at, 1)]
+        return wrong_pages(pages, stored, range(first, first + count))
+
+    def _sizes(self) -> tuple[int, int]:
+        return _size(self.path), _size(self.sums_path)
+
+    def read_both(self, first: int, count: int) -> tuple[bytes, bytes]:
+        """Return some pages and their stored checksums, as far as they can be read."""
+        pages = self._read(self.path, (first - 1) * PAGE, count * PAGE, self._flags)
+        return pages, self._read(self.sums_path, (first - 1) * SUM, count * SUM, 0)
+
+    def _read(self, path: Path, offset: int, size: int, flags: int) -> bytes:
+        """Return a part of a file; nothing if it is missing or has bad sectors there."""
+        try:
+            return _read(path, offset, size, flags)
+        except FileNotFoundError:
+            return b""
+        except OSError as error:
+            if error.errno == errno.EINVAL and flags:  # the file system always uses its cache
+                self._flags = 0
+                return self._read(path, offset, size, 0)
+            if error.errno not in _BAD_SECTORS:
+                raise
+            self._unreadable = f"{path} cannot be read: {error.strerror}"
+            return b""
+
+
+def _read(path: Path, offset: int, size: int, flags: int) -> bytes:
+    file = os.open(path, os.O_RDONLY | os.O_CLOEXEC | flags)
+    try:
+        if not flags:
+            return os.pread(file, size, offset)
+        with mmap.mmap(-1, size) as aligned:  # as O_DIRECT needs it
+            return aligned[: os.preadv(file, [aligned], offset)]
+    finally:
+        os.close(file)
+
+
+def _size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+def compare_at_start(base: Base) -> Iterator[Damage]:
+    """Yield damage: of all pages if the base is doubted, else of as many as take little time.
+
+    A database with a fault is compared whole.
+    """
+    is_doubted = read_doubt(base) is not None
+    left = AT_EACH_START
+    for name, place in base.mark.places.items():
+        path = base.folder / str(place)
+        if not is_doubted:
+            file = StoredDatabase(path, name, bypasses_cache=False)
+            count = max(min(left, _size(path) // PAGE), 1)
+            left -= count
+            firsts = range(1, count + 1, STRETCH)
+            if not any(file.compare(at, min(STRETCH, count + 1 - at)) for at in firsts):
+                continue
+        yield from StoredDatabase(path, name).compare_all()
+
+
+def compare_doubted(base: Base) -> Damage | None:
+    """Compare the one page that the file DOUBTED names, if any."""
+    place, page = (each.findall(read_doubt(base) or "") for each in _NAMED)
+    for name, at in base.mark.places.items():
+        if page and place[-1:] == [str(at)]:
+            return StoredDatabase(base.folder / str(at), name).compare(int(page[0]), 1)
+    return None
+
+
+def read_doubt(base: Base) -> str | None:
+    """Return why the base is doubted; None if it is not."""
+    try:
+        return (base.folder / DOUBTED).read_text(errors="replace")
+    except FileNotFoundError:
+        return None
+
+
+def note_doubt(base: Base, damage: Damage | None) -> None:
+    """Name a damaged page to the next start, and to those who copy it; None: all is well."""
+    path = base.folder / DOUBTED
+    with suppress(OSError):  # a full disk; the damage is found again when the page is read
+        if damage is not None:
+            what = f"page {damage.pages[0]}" if damage.pages else "the size"
+            text = f"{what} of database {damage.file.name!r} is damaged in {damage.file.path}"
+            if text != read_doubt(base):
+                write_file(path, text.encode(errors="replace"))
+        elif path.exists():
+            clear_flag(path)

@@ -1,0 +1,72 @@
+"""The file `base/finding`: what comparisons with other members have shown about this copy.
+
+It outlasts a restart, and goes away with the base that it speaks of.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import NamedTuple
+
+from dqlite_dbapi.protocol.profile import CopyState, Profile
+from dqlite_dbapi.util.durable import clear_flag, write_file
+from dqlite_node.data.resync_request import Replacement
+
+_FILE = "base/finding"
+_FLAGS = ("is_withheld", "is_undecided", "abstains", "is_suspect")
+_ADDED = {"outvoted_in": (), "is_suspect": False}  #: not in files of 0.2.0
+
+
+class Finding(NamedTuple):
+    """What a member knows about its own copy.
+
+    `trouble`: a sentence, or "" if no copy is known to differ from it. `is_withheld`: nobody must
+    read or copy it, and the member must not lead. `replacement`: it has to be replaced.
+    `is_undecided`: copies differ, and no majority agrees. `abstains`: the data was taken from
+    another member, so its agreement with that one proves nothing. `outvoted_in`: the databases in
+    which a majority has outvoted it. `is_suspect`: in a dispute, it should not lead.
+    `cluster.copy_rules` decides all of these.
+    """
+
+    trouble: str = ""
+    is_withheld: bool = False
+    replacement: Replacement | None = None
+    is_undecided: bool = False
+    abstains: bool = False
+    outvoted_in: tuple[str, ...] = ()
+    is_suspect: bool = False
+
+    @property
+    def profile(self) -> Profile:
+        """The flags that a member with this finding reports, by which its copy is ranked."""
+        return Profile(**{name: getattr(self, name) for name in _FLAGS})
+
+    @property
+    def state(self) -> CopyState:
+        """The state of the copy."""
+        return self.profile.copy_state
+
+
+def read_finding(directory: Path) -> Finding:
+    """Return the stored finding, without `replacement`, which only a new comparison may ask for."""
+    try:
+        found = _ADDED | json.loads((directory / _FILE).read_bytes())
+        flags = {name: bool(found[name]) for name in _FLAGS}
+        outvoted = tuple(map(str, found["outvoted_in"]))
+        return Finding(str(found["trouble"]), replacement=None, outvoted_in=outvoted, **flags)
+    except FileNotFoundError:
+        return Finding()
+    except (OSError, ValueError, TypeError, KeyError):
+        return Finding(f"{directory / _FILE} cannot be read", abstains=True)
+
+
+def write_finding(directory: Path, finding: Finding) -> None:
+    """Write the file, or remove it if `finding` is empty; that is on disk when this returns."""
+    path = directory / _FILE
+    if finding != Finding():
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        fields = {name: getattr(finding, name) for name in ("trouble", "outvoted_in", *_FLAGS)}
+        write_file(path, json.dumps(fields).encode())
+    elif path.exists():
+        clear_flag(path)

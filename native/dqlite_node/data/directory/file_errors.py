@@ -1,0 +1,47 @@
+"""Errors for files of a data directory that are damaged or cannot be read; each names its file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from dqlite_node.data.directory.contents import damage_hint
+from dqlite_node.data.directory.state_files import BASE
+from dqlite_node.errors import NodeStartError
+
+SHORTAGE_HINT = (
+    "the data may be intact: repair the disk or raise this machine's limits, and start again"
+)
+LIMITS_HINT = "the data may be intact: raise the limits of the process, and start again"
+
+
+def unreadable_hint(directory: Path | str) -> str:
+    """Say what to do after an error of the disk."""
+    return (
+        f"{SHORTAGE_HINT}. If a file stays unreadable and other members have the data, move"
+        f" {directory} away: the member joins as a new one. A sole member needs a backup"
+    )
+
+
+def damaged(path: Path, how: str) -> NodeStartError:
+    """Return the error for a data directory, a file in it, or one in its folder `base`."""
+    directory = path.parent if path.is_file() else path
+    directory = directory.parent if directory.name == BASE else directory
+    return NodeStartError(f"{path} is damaged: {how}", hint=damage_hint(directory))
+
+
+@contextmanager
+def reading(path: Path) -> Iterator[None]:
+    """Let an OSError in the block name the file; those of `read` do not."""
+    try:
+        yield
+    except OSError as error:
+        error.filename = error.filename or str(path)
+        raise
+
+
+def read_whole(path: Path) -> bytes:
+    """Return the content of a file; an OSError names it."""
+    with reading(path):
+        return path.read_bytes()

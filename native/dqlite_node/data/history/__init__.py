@@ -1,0 +1,1 @@
+"""The local history for point-in-time restores: undo pages, log segments and retention."""

@@ -1,0 +1,118 @@
+"""Removes what a kill or a power cut has left in a log, before libdqlite misreads or refuses it.
+
+No entry goes that the member has acknowledged: what cannot be such a leftover is damage.
+"""
+
+from __future__ import annotations
+
+import os
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from dqlite_dbapi import Role
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.data.directory.contents import read_cluster, read_identity
+from dqlite_node.data.directory.file_errors import damaged, read_whole
+from dqlite_node.data.log.segments import closed_segments, intact, open_segments
+from dqlite_node.data.log.snapshots import newest_snapshot
+from dqlite_node.data.log.torn_write import may_be_torn
+
+_VERSION = (1).to_bytes(8, "little")  #: the first bytes of a segment
+
+_log = get_logger("dqlite_node")
+
+
+class _Torn(NamedTuple):
+    """An open segment that has something else than zeros after its `size` intact bytes."""
+
+    path: Path
+    size: int
+
+    def error(self) -> Exception:
+        return damaged(self.path, f"it has no intact entry after byte {self.size}")
+
+    def is_damaged(self) -> bool:
+        """Whether no interrupted write explains it."""
+        own, members = read_identity(self.path.parent), read_cluster(self.path.parent)
+        voters = [each.id for each in members if each.role == Role.VOTER]
+        is_sole_voter = own is not None and voters == [own.id]
+        start = max(self.size, len(_VERSION))
+        return not may_be_torn(read_whole(self.path), start, is_sole_voter=is_sole_voter)
+
+
+def repair_log(
+    directory: Path, saved: int, acknowledged: int, *, drops_damage: bool = False
+) -> None:
+    """Make the segments one log; sync the directory afterwards. NodeStartError for damage.
+
+    `saved`: the last entry that the databases' files have. `acknowledged`: one that is known to
+    have been on the disk, or 0. `drops_damage`: also cut off an end that no power cut explains.
+    """
+    _drop_twins(directory, saved)
+    saved = max(saved, (newest_snapshot(directory) or (0,))[0])
+    closed = closed_segments(directory)
+    if closed and closed[0].first > 1 and not saved:
+        raise damaged(directory, "the file base/mark is missing, or the beginning of its log")
+    last = saved
+    for segment in closed:
+        if segment.first > last + 1:
+            raise _lost(directory, last + 1, segment.first - 1)
+        last = max(last, segment.last)
+    count, torn = _read_open_segments(directory)
+    if count:
+        last = (closed[-1].last if closed else saved) + count
+    needed = max(saved, acknowledged)
+    if 0 < last < needed:
+        raise torn.error() if torn else _lost(directory, last + 1, needed)
+    if torn:
+        if not drops_damage and torn.is_damaged():
+            raise torn.error()
+        _log.warning("%s ends in an unfinished write, dropped from byte %d", torn.path, torn.size)
+        os.truncate(torn.path, torn.size)
+    if closed and closed[-1].last < saved and not count:
+        for segment in closed:  # as libdqlite does when a leader has sent it a snapshot
+            segment.path.unlink()
+
+
+def _lost(directory: Path, first: int, last: int) -> Exception:
+    names = ", ".join([f"{first:016}-*", *(each.name for each in open_segments(directory))])
+    return damaged(directory, f"no file of its log has the entries {first} to {last}; see {names}")
+
+
+def _drop_twins(directory: Path, saved: int) -> None:
+    """Keep one of two segments with the same first entry.
+
+    To take entries back, libdqlite writes the shorter one, and then removes the longer one and
+    those after it. Until then the member has not answered its new leader, so both ways are right:
+    it has the old log as far as that is left, or it has cut it.
+    """
+    closed = closed_segments(directory)
+    firsts = {each.first for each in closed}
+    for shorter, longer in pairwise(closed):
+        if shorter.first != longer.first:
+            continue
+        if longer.last + 1 in firsts and shorter.last + 1 not in firsts:
+            shorter.path.unlink(missing_ok=True)
+            continue
+        if saved > shorter.last:  # an earlier version has gone on with both
+            _log.error(
+                "%s has entries that were never committed, and the databases may have them: stop"
+                " the member, move its directory away, and start it again to copy those of others",
+                longer.path,
+            )
+        longer.path.unlink()
+
+
+def _read_open_segments(directory: Path) -> tuple[int, _Torn | None]:
+    """Return the number of their entries, and where a write seems not to have ended."""
+    entries, torn = 0, None
+    for path in open_segments(directory):
+        content = read_whole(path)
+        size, count = intact(content)
+        if count and torn:  # the next write begins when the last one has ended
+            raise torn.error()
+        entries += count
+        if not torn and (content[size:] if count else content.removeprefix(_VERSION)).strip(b"\0"):
+            torn = _Torn(path, size if count else 0)
+    return entries, torn

@@ -1,0 +1,65 @@
+"""Gives the only member of a cluster another address; a start finishes a move that was killed."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import chain
+from pathlib import Path
+
+from dqlite_dbapi.util.durable import clear_flag, set_flag
+from dqlite_dbapi.wire.log import CHANGE, read_entries
+from dqlite_node.binding.libdqlite import checksum
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.directory.contents import Identity, has_data, is_joining
+from dqlite_node.data.directory.file_errors import read_whole
+from dqlite_node.data.directory.state_files import MOVING_FILE
+from dqlite_node.data.history.store import History
+from dqlite_node.data.lineage import (
+    MOVED,
+    Origin,
+    Source,
+    cluster_ids,
+    last_tick,
+    read_origin,
+    read_successor,
+)
+from dqlite_node.data.log.reader import LocalFiles
+from dqlite_node.data.log.segments import closed_segments, member_ids, open_segments, read_segment
+from dqlite_node.data.offline.recovery import make_alone
+from dqlite_node.settings import Settings
+
+
+def is_alone(directory: Path, identity: Identity) -> bool:
+    """Whether the member is the only one of its cluster, by its log; NodeStartError if damaged.
+
+    The list in `cluster.yaml` may lack a member that has just joined.
+    """
+    if not has_data(directory) or is_joining(directory) or read_successor(directory, identity.id):
+        return False
+    mark = Base(directory).mark
+    closed = (read_segment(each) for each in closed_segments(directory) if each.last > mark.index)
+    opened = (read_entries(read_whole(each), 0, checksum) for each in open_segments(directory))
+    members = bytes.fromhex(mark.configuration)
+    for entry in chain.from_iterable(chain(closed, opened)):
+        if entry.kind == CHANGE:
+            members = bytes(entry.content)
+    return member_ids(members) == [identity.id]
+
+
+def is_moving(directory: Path) -> bool:
+    """Whether a move was interrupted."""
+    return (directory / MOVING_FILE).exists()
+
+
+def move(settings: Settings, new: Identity) -> None:
+    """Let the only member go on under another identity; NodeError if libdqlite refuses."""
+    directory = Path(settings.data_dir)
+    set_flag(directory / MOVING_FILE)
+    # A recovered or restored cluster still has to stop the members of the one that it replaces.
+    origin = read_origin(directory, None)
+    origin = origin or replace(Origin.begin(MOVED, 0, [], []), is_pending=False)
+    # Its archive knows it by the old id.
+    source = Source(cluster_ids(directory), last_tick(LocalFiles(directory)).at)
+    origin = replace(origin, founder=new.id if origin.founder else 0).with_sources(source)
+    make_alone(directory, new, 1, origin, History.of(settings))
+    clear_flag(directory / MOVING_FILE)

@@ -1,0 +1,164 @@
+"""Replaces a member's data by the copy of another member's, while libdqlite does not run.
+
+The copy is complete, and on disk, in the folder `next` before anything of the old data is removed.
+What follows is repeated at each start until it is done.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from itertools import chain
+from pathlib import Path
+
+from dqlite_dbapi.util.durable import clear_flag, sync, sync_tree, write_file
+from dqlite_dbapi.wire.log import Entry, read_entries
+from dqlite_node.binding.libdqlite import checksum
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.directory.contents import link_aside, log_files
+from dqlite_node.data.directory.file_errors import damaged, read_whole
+from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign, remove_own
+from dqlite_node.data.directory.state_files import (
+    BASE,
+    HISTORY,
+    METADATA_FILES,
+    NEXT,
+    OLD_DATA_FILE,
+)
+from dqlite_node.data.log.repair import repair_log
+from dqlite_node.data.log.segments import (
+    METADATA,
+    Metadata,
+    closed_segments,
+    intact,
+    open_segments,
+    read_metadata,
+    read_segment,
+    write_segment,
+)
+from dqlite_node.errors import NodeStartError
+
+
+def exchange(
+    directory: Path,
+    copy: Path,
+    committed: int,
+    *,
+    is_damaged: bool = False,
+    keeps_old: bool = False,
+) -> bool:
+    """Let a copied folder take the place of a member's data; False if the member has more.
+
+    `committed`: the last entry that the copied member knew to be committed.
+    Others may count on each entry that this member has: without them it must not go on.
+    `is_damaged`: its data is of no use, so one that has more adds its later entries to the copy.
+    `keeps_old`: the old data is put aside, not deleted.
+    """
+    saved = _saved(directory)
+    if is_damaged:  # libdqlite has not read this log yet
+        repair_log(directory, saved, 0)
+    reached = min(committed, Base(copy).last_entry)
+    has_more = Base(directory).last_entry_after(saved) > reached
+    if has_more and not (is_damaged and _keep_later_entries(directory, copy, reached)):
+        return False
+    for path in open_segments(copy):  # nothing tells which entries these have
+        path.unlink()
+    (copy / OLD_DATA_FILE).touch()
+    sync_tree(copy)
+    check_not_foreign(directory / NEXT)
+    if keeps_old:
+        link_aside(directory)
+    copy.rename(directory / NEXT)
+    finish_exchange(directory)
+    return True
+
+
+def _saved(directory: Path) -> int:
+    """Return the last entry in a base; if its mark is damaged, the last one before its log."""
+    try:
+        return Base(directory).mark.index
+    except NodeStartError:
+        if not (closed := closed_segments(directory)):
+            raise
+        return closed[0].first - 1
+
+
+def _keep_later_entries(directory: Path, copy: Path, reached: int) -> bool:
+    """Let the copy's log go on with the member's, if that is needed; False if they do not meet.
+
+    `reached`: the last entry of the copy that is known to be committed. Up to there the copy's log
+    counts: the member's own may be damaged, or have other entries under the same numbers.
+    """
+    saved = _saved(directory)
+    if reached > saved and _term(directory, reached) != _term(copy, reached):
+        return True  # what follows an entry that another leader has replaced is never committed
+    closed = closed_segments(directory)
+    if (closed[0].first if closed else saved + 1) > reached + 1:
+        return False
+    for segment in (each for each in closed_segments(copy) if each.last > reached):
+        committed = [each for each in read_segment(segment) if each.index <= reached]
+        segment.path.unlink()
+        write_segment(copy, committed)
+    for entries in _segments(directory, reached + 1):
+        write_segment(copy, [each for each in entries if each.index > reached])
+    Base(copy).note_committed(max(reached, saved))
+    return True
+
+
+def _segments(directory: Path, index: int) -> Iterator[Iterator[Entry]]:
+    """Yield the entries of each closed segment that reaches `index`, and of the open ones."""
+    closed = closed_segments(directory)
+    yield from (read_segment(each) for each in closed if each.last >= index)
+    first = (closed[-1].last if closed else Base(directory).mark.index) + 1
+    for content in map(read_whole, open_segments(directory)):
+        yield read_entries(content, first, checksum)
+        first += intact(content)[1]
+
+
+def _term(directory: Path, index: int) -> int:
+    """Return the term of an entry that the log has, or that is the last one in the base."""
+    if _saved(directory) == index:
+        return Base(directory).mark.term
+    for entry in chain.from_iterable(_segments(directory, index)):
+        if entry.index == index:
+            return entry.term
+    raise damaged(directory, f"no file of its log has the entry {index}")
+
+
+def is_unfinished(directory: Path) -> bool:
+    """Whether an exchange was interrupted."""
+    return (directory / NEXT).exists() and not is_foreign(directory / NEXT)
+
+
+def finish_exchange(directory: Path) -> None:
+    """Do what is left of an exchange, if there was one."""
+    if not is_unfinished(directory):
+        return
+    new = directory / NEXT
+    if (new / OLD_DATA_FILE).exists():
+        sync(directory)  # for the name `next`, also if the member was killed after the renaming
+        segments = closed_segments(new)
+        terms = [entry.term for segment in segments[-1:] for entry in read_segment(segment)]
+        _raise_term(directory, max([Base(new).mark.term, *terms]))
+        for name in (BASE, HISTORY):
+            remove_own(directory / name)
+        for path in log_files(directory):
+            path.unlink()
+        sync(directory)
+        clear_flag(new / OLD_DATA_FILE)
+    for path in new.iterdir():
+        if path.is_dir():  # a member that runs on after an error has begun another one
+            shutil.rmtree(directory / path.name, ignore_errors=True)
+        path.rename(directory / path.name)
+    sync(directory)
+    new.rmdir()
+    sync(directory)
+
+
+def _raise_term(directory: Path, term: int) -> None:
+    """Let the member be in `term` at least. It cannot have voted there if that is new to it."""
+    known = read_metadata(directory).values()
+    _, version, own, _ = max(known, key=lambda each: each.version, default=Metadata())
+    if own < term:
+        # libdqlite writes the versions to the two files in turn, beginning with the first.
+        write_file(directory / METADATA_FILES[version % 2], METADATA.pack(1, version + 1, term, 0))

@@ -1,0 +1,93 @@
+"""The account that a member runs under: root starts a shared one as the owner of its directory."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from dqlite_node.data.directory.state_files import INFO_FILE
+from dqlite_node.data.offline.recovery import keep_owner
+from dqlite_node.settings import Settings
+
+
+class Account(NamedTuple):
+    """`owner`: the user id that may use the member, besides root."""
+
+    owner: int
+    directory: Path
+
+    @property
+    def keeps_root(self) -> bool:
+        """Whether this process has more rights than the owner."""
+        return self.owner != os.geteuid()
+
+    def give_files(self) -> None:
+        """Give the member's files, which root has written, to the owner of the directory."""
+        with suppress(OSError):  # a file was removed meanwhile, or the file system has no owners
+            if self.keeps_root and self.owner == self.directory.stat().st_uid:
+                keep_owner(self.directory)
+
+
+@contextmanager
+def run_as_owner(settings: Settings, *, is_shared: bool) -> Iterator[Account]:
+    """Give up root's rights for those of the directory's owner, who can then use all new files.
+
+    If the owner may not read what the member needs, such as root's own Python, the process keeps
+    its rights, and gives the files away at the end.
+    """
+    directory = Path(settings.data_dir)
+    found = _owner(directory) if is_shared and not os.geteuid() else None
+    account = Account(found.st_uid if found else os.geteuid(), directory)
+    if found:
+        account.give_files()
+        with suppress(PermissionError):  # a container without that capability
+            _become(found.st_uid, found.st_gid, _needed(settings))
+    try:
+        yield account
+    finally:
+        account.give_files()
+
+
+def _owner(directory: Path) -> os.stat_result | None:
+    """Return the status of the member's file, or else of the directory, unless root owns it."""
+    for path in (directory / INFO_FILE, directory):
+        with suppress(OSError):
+            if (found := path.stat()).st_uid:
+                return found
+    return None
+
+
+def _needed(settings: Settings) -> list[tuple[str, int]]:
+    """Return the files and folders that the member uses, with the modes of `os.access`."""
+    tls, archive = settings.tls, os.fspath(settings.archive or "")
+    read = [sys.executable, os.__file__, __file__, settings.archive_key, settings.secret_file]
+    read += settings.extensions
+    read += [*((tls.ca, tls.cert, tls.key) if tls else ()), *(settings.functions and sys.path)]
+    written = [settings.data_dir, archive if os.path.exists(archive) else os.path.dirname(archive)]
+    wanted = [*((each, os.R_OK) for each in read), *((each, os.W_OK) for each in written)]
+    return [(os.fspath(path), mode) for path, mode in wanted if path and os.path.exists(path)]
+
+
+def _become(uid: int, gid: int, needed: list[tuple[str, int]]) -> None:
+    """Change to this account for good, if it can use what is `needed`."""
+    own_groups, own_gid = os.getgroups(), os.getgid()
+    try:
+        entry = pwd.getpwuid(uid)
+        gid, groups = entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
+    except KeyError:  # a number without a name, as in containers
+        groups = [gid]
+    os.setgroups(groups)
+    os.setresgid(gid, gid, own_gid)
+    os.setresuid(uid, uid, 0)
+    if all(os.access(path, mode) for path, mode in needed):
+        os.setresgid(gid, gid, gid)
+        os.setresuid(uid, uid, uid)
+    else:
+        os.setresuid(0, 0, 0)
+        os.setresgid(own_gid, own_gid, own_gid)
+        os.setgroups(own_groups)

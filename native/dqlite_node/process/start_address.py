@@ -1,0 +1,107 @@
+"""Decides at which address a member starts: a private one without any, a new one if it is alone."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+from dataclasses import replace
+from pathlib import Path
+
+from dqlite_dbapi.util.durable import clear_flag
+from dqlite_dbapi.util.escaping import get_logger
+from dqlite_node.addresses import PRIVATE, bind_problem, numeric_address
+from dqlite_node.data.directory.contents import Identity, has_data, read_identity, write_identity
+from dqlite_node.data.directory.state_files import FIRST_VOTERS_FILE
+from dqlite_node.data.offline.change_address import is_alone, is_moving, move
+from dqlite_node.errors import NodeError, NodeStartError
+from dqlite_node.settings import Settings
+
+PRIVATE_LOG = 4 << 20  #: bytes, by default: a private member has no followers to keep it for
+
+_log = get_logger("dqlite_node")
+
+
+def settle_address(settings: Settings, owner: int, last_address: str) -> Settings:
+    """Return the settings with an address, and let the directory's only member take it.
+
+    `owner`: the user id that may connect to a private member. `last_address`: under which the
+    starter has used this very directory, perhaps through another container. Raises NodeError.
+    """
+    directory = Path(settings.data_dir)
+    identity = read_identity(directory)
+    is_private = not settings.address
+    was_private = identity is None or identity.address.startswith(PRIVATE)
+    if is_private and identity and not was_private and not _may_move(directory, identity):
+        raise NodeStartError(
+            f"data directory {directory} belongs to the member {identity.address}, which is not"
+            " running",
+            hint=f"give address={identity.address}, and the other options that it runs with. To"
+            " use a copy without its cluster, run `dqlite-py restore DIRECTORY NEW --at now"
+            " --private`",
+        )
+    if is_private:
+        address = _private_address(directory, owner, identity, last_address)
+        kept_log = settings.kept_log or PRIVATE_LOG
+        settings = replace(settings, address=address, bind_address=address, kept_log=kept_log)
+    if identity is None or (identity.address == settings.address and not is_moving(directory)):
+        return settings
+    if (settings.roles is None and not was_private) or settings.node_id not in (
+        None,
+        identity.id,
+        1,
+    ):
+        return settings  # a `Node` keeps its address, and `choose_identity` says so
+    if not has_data(directory) and was_private:  # its first start was killed
+        write_identity(directory, replace(identity, address=settings.address))
+    elif _may_move(directory, identity):
+        _move(settings, identity)
+    return settings
+
+
+def _may_move(directory: Path, identity: Identity) -> bool:
+    return is_moving(directory) or is_alone(directory, identity)
+
+
+def _private_address(directory: Path, owner: int, identity: Identity | None, last: str) -> str:
+    """Return an abstract socket. Its name tells native/member/server/peers.c who may connect.
+
+    A copy of the directory gets another name, or clients could reach the wrong one.
+    """
+    place = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:8]
+    prefix = f"{PRIVATE}{owner}-{place}-"
+    stored = identity.address if identity else ""
+    is_own = stored.startswith(f"{PRIVATE}{owner}-" if stored == last else prefix)
+    if is_own and not bind_problem(stored):
+        return stored
+    return prefix + secrets.token_hex(6)
+
+
+def _move(settings: Settings, identity: Identity) -> None:
+    try:  # a mistake in the address must not change the directory
+        if problem := bind_problem(numeric_address(settings.bind_address)):
+            raise problem
+    except NodeError as error:
+        raise NodeStartError(
+            f"member did not start (data directory {settings.data_dir}): {error.message}",
+            address=settings.address,
+            hint=error.hint,
+        ) from error
+    # A new id, since ids tell clusters apart: the directory may be a copy. One that turns private
+    # keeps it, since only an archive would see it, and a `node_id` may ask for it again.
+    turns_private = settings.address.startswith(PRIVATE) and not identity.address.startswith(
+        PRIVATE
+    )
+    is_kept = settings.node_id == identity.id or (turns_private and not settings.archive)
+    new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
+    clear_flag(Path(settings.data_dir, FIRST_VOTERS_FILE))  # it waited under its old address
+    move(settings, replace(new, address=settings.address))
+    if turns_private:
+        _log.warning(
+            "the only member of its cluster was at %s, and is now private: until it is started with"
+            " its former options, it opens no port, and has no archive unless one is given",
+            identity.address,
+        )
+    _log.info(
+        "member %s has kept its data from its old address %s", settings.address, identity.address
+    )

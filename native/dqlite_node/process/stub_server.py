@@ -1,0 +1,212 @@
+"""Answers in place of libdqlite while a member waits for its cluster.
+
+With an empty log, a member must not vote, as it would under the id of one that lost its disk. So
+libdqlite does not run yet, and this tells those who ask that the member knows no cluster, and what
+it waits for (`cluster.join.waiting_mark`). It also answers for a member that must not serve its
+data, and says why (`cluster.succession`), and gives the files of one that is damaged (`lending`).
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+import threading
+from collections.abc import Callable
+from contextlib import closing, suppress
+from socketserver import BaseRequestHandler, TCPServer, ThreadingMixIn
+from typing import Any
+
+from dqlite_dbapi import Error, OperationalError
+from dqlite_dbapi.errors import NOT_LEADER
+from dqlite_dbapi.network.sockets import Peer
+from dqlite_dbapi.options import split_address
+from dqlite_dbapi.protocol.membership import FILES, PART, PROFILE
+from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
+from dqlite_dbapi.wire.frames import Frame, FrameBuffer
+from dqlite_dbapi.wire.requests import HEADER
+from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
+from dqlite_node.addresses import PRIVATE, bind_error
+from dqlite_node.errors import NodeError
+from dqlite_node.gate.blocking_connection import Blocking
+from dqlite_node.gate.rights import UNRESTRICTED, Right, failure, redacted
+from dqlite_node.process.stub_files import Lending
+
+PATIENCE = 5.0  #: seconds that a client may be silent
+CHUNK = 4096
+_TEXT, _BLOB, _NULL = 3, 4, 5  # the codes of the types
+_FAILED = 1  # SQLITE_ERROR
+_WAITS = "this member is waiting for its cluster"
+POLL = 0.01  #: seconds until `stop` is noticed, at most
+
+
+class _Talk(BaseRequestHandler):
+    """One connection."""
+
+    server: _Server
+
+    def handle(self) -> None:
+        """Answer a peer that has not come through a gate."""
+        _talk(self.server, self.request, UNRESTRICTED.all_rights)
+
+
+def _talk(server: _Server, peer: socket.socket | Blocking, rights: Right) -> None:
+    """Answer until the client is done, is silent, or wants more than an answer."""
+    requests = FrameBuffer(CHUNK)
+    is_new = True
+    with closing(peer), suppress(OSError, Error):
+        peer.settimeout(PATIENCE)
+        while data := peer.recv(CHUNK):
+            requests.feed(data[WORD:] if is_new else data)
+            is_new = False
+            while (request := requests.next_frame()) is not None:
+                if request.kind not in list(Request):  # another member's, for Raft
+                    return
+                peer.sendall(server.answer(request, rights))
+
+
+def _message(kind: Response, body: bytes) -> bytes:
+    return HEADER.pack(len(body) // WORD, kind, 0, 0) + body
+
+
+def _one_value(value: str | bytes | None) -> bytes:
+    """Return a result with one column and one row."""
+    if isinstance(value, str):
+        code, encoded = _TEXT, encode_text(value)
+    else:
+        code, encoded = (_NULL, bytes(WORD)) if value is None else (_BLOB, encode_blob(value))
+    count, kind, end = (struct.pack("<Q", each) for each in (1, code, ROWS_DONE))
+    return _message(Response.ROWS, count + encode_text("") + kind + encoded + end)
+
+
+def _lend(lending: Lending, body: bytes) -> bytes | None:
+    """Return the response to a READ that asks for files; None for another one."""
+    _, at = decode_text(body, 2 * WORD)  # the database
+    sql, at = decode_text(body, at)
+    try:
+        if sql == FILES:
+            return _one_value(lending.files())
+        if sql == PART:
+            name, at = decode_text(body, at + WORD)  # behind the types of the two values
+            return _one_value(lending.part(name, decode_u64(body, at)[0]))
+    except OperationalError as error:
+        return failure(error.code or _FAILED, error.message)
+    except OSError as error:
+        return failure(_FAILED, f"the member cannot read its files: {error}")
+    return None
+
+
+class _Server(ThreadingMixIn, TCPServer):
+    allow_reuse_address = True
+    daemon_threads = True
+    block_on_close = False
+    request_queue_size = 128
+
+    def __init__(
+        self,
+        address: tuple[str, int] | str,
+        mark: int,
+        failure_domain: int,
+        profile: Callable[[], Profile],
+        lending: Lending | None,
+    ) -> None:
+        self._profile = profile
+        self._lending = lending
+        known = {
+            Request.LEADER: (Response.SERVER, bytes(2 * WORD)),
+            Request.CLUSTER: (Response.SERVERS, bytes(WORD)),
+            Request.DESCRIBE: (Response.METADATA, struct.pack("<QQ", failure_domain, mark)),
+        }
+        self._answers = {int(request): _message(*answer) for request, answer in known.items()}
+        if isinstance(address, str):
+            self.address_family = socket.AF_UNIX
+        elif ":" in address[0]:
+            self.address_family = socket.AF_INET6
+        super().__init__(address, _Talk, bind_and_activate=False)  # type: ignore[arg-type]
+        try:
+            self.server_bind()
+        except BaseException:
+            self.server_close()
+            raise
+
+    def verify_request(self, request: Any, _address: Any) -> bool:
+        """Keep others away from an abstract socket, which has no permissions, as libdqlite does.
+
+        That of a private member is for its account, and that behind a gate for this process.
+        """
+        if self.address_family != socket.AF_UNIX:
+            return True
+        peer = Peer.of(request)
+        is_private = self.socket.getsockname()[1:].startswith(PRIVATE[1:].encode())
+        return peer.uid in (0, os.geteuid()) if is_private else peer.pid == os.getpid()
+
+    def answer(self, request: Frame, rights: Right) -> bytes:
+        """Return the response to a request; after a refusal clients go on to another member.
+
+        That one also tells them which right they lack.
+        """
+        if Right.READ not in rights:
+            return failure(NOT_LEADER, _WAITS)
+        if request.kind in self._answers:
+            return self._answers[request.kind]
+        profile = self._profile() if Right.ALL_DATABASES in rights else redacted(self._profile())
+        if request.kind == Request.READ and PROFILE.encode() in bytes(request.body):
+            return _one_value(profile.to_json())
+        lending = self._lending if request.kind == Request.READ and Right.BACKUP in rights else None
+        if lending and (lent := _lend(lending, bytes(request.body))):
+            return lent
+        return failure(NOT_LEADER, profile.halt.get("reason", _WAITS))
+
+
+class WaitingRoom:
+    """Has those methods of `binding.libdqlite.Handle` that bind an address, start and stop."""
+
+    def __init__(
+        self,
+        mark: int,
+        failure_domain: int,
+        profile: Callable[[], Profile] = Profile,
+        lending: Lending | None = None,
+        *,
+        is_damaged: bool = False,
+    ) -> None:
+        """`mark` and `failure_domain` are the answer to DESCRIBE. `profile` gives the member's."""
+        self._facts = (mark, failure_domain, profile, lending)
+        self.is_damaged = is_damaged  #: the member waits for good pages, or for a new copy
+        self._server: _Server | None = None
+        self.bind_address = ""
+
+    def bind(self, address: str) -> None:
+        """Reserve a numeric address, or an abstract one (`@`: with a free name); NodeError."""
+        try:
+            is_abstract = address.startswith("@")
+            place = address[1:] and f"\0{address[1:]}" if is_abstract else split_address(address)
+            self._server = _Server(place, *self._facts)
+        except OSError as error:
+            raise bind_error(address, error) from error
+        name = self._server.socket.getsockname()
+        self.bind_address = f"@{name[1:].decode()}" if address == "@" else address
+
+    def start(self) -> None:
+        """Listen, and answer in threads; NodeError if another process listens there."""
+        assert self._server is not None  # noqa: S101 - `bind` came first
+        try:
+            self._server.server_activate()
+        except OSError as error:
+            raise NodeError(f"cannot listen at the port: {error.strerror}") from error
+        threading.Thread(target=self._server.serve_forever, args=[POLL], daemon=True).start()
+
+    def serve(self, peer: Blocking, rights: Right) -> None:
+        """Answer a peer that the gate has let in, in a thread."""
+        threading.Thread(target=_talk, args=[self._server, peer, rights], daemon=True).start()
+
+    def stop(self) -> None:
+        """Accept no more connections."""
+        if self._server is not None:
+            self._server.shutdown()
+
+    def close(self) -> None:
+        """Free the address; after `stop`."""
+        if self._server is not None:
+            self._server.server_close()

@@ -1,0 +1,1 @@
+"""Checks that warn of schemas which SQLite treats differently than their authors expect."""

@@ -1,0 +1,76 @@
+"""Warns of what only a member can tell: foreign keys that are off, and defaults that cannot run."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+from sqlalchemy.engine import Dialect
+
+from dqlite_dbapi import DatabaseError
+from dqlite_dbapi.core.foreign_keys import HAS_FOREIGN_KEYS
+from dqlite_dbapi.sql import single_tokens
+from dqlite_dbapi.sql.ddl import Column, Definition, parse_column
+
+from ..warn import warn_once
+
+_HAS_KEYS = f"SELECT foreign_keys, {HAS_FOREIGN_KEYS} FROM pragma_foreign_keys"  # noqa: S608
+
+
+def check_foreign_keys(dialect: Dialect, driver: Any) -> bool:
+    """Warn if the database has foreign keys that are off. Return whether that may yet happen.
+
+    Many programs switch them on in an event, but only for a connection of `sqlite3`.
+    """
+    is_on, has_some = read_row(driver, _HAS_KEYS)
+    if has_some and not is_on:
+        message = (
+            "foreign keys are off, and the database has some: add foreign_keys=true to the URL"
+            " to enforce them, or foreign_keys=false to say that they stay off"
+        )
+        warn_once(dialect, message, topic="foreign_keys")
+    return not (is_on or has_some)
+
+
+def check_defaults(dialect: Dialect, driver: Any, statement: str) -> None:
+    """Warn if DDL has made a default with an unknown function, which fails only at INSERT."""
+    columns = _new_columns(statement) if "DEFAULT" in statement.upper() else []
+    for column, clause in ((each, clause) for each in columns for clause in each.find("DEFAULT")):
+        expression = clause.text_from(1)
+        if not (expression.startswith("(") and "(" in expression[1:]):
+            continue
+        try:
+            read_row(driver, f"SELECT {expression} LIMIT 0")
+        except DatabaseError as error:
+            if error.is_disconnect:
+                raise
+            warn_once(
+                dialect,
+                f"the default {expression} of column {column.name} will fail at each INSERT that"
+                f" needs it ({error}): write it with SQLite's functions, or compute it in Python"
+                " with default=",
+            )
+
+
+def _new_columns(statement: str) -> list[Column]:
+    """The columns that a CREATE TABLE or an ALTER TABLE defines; none for other statements."""
+    tokens = [token for token in single_tokens(statement) if not token.depth]
+    words = [token.upper for token in tokens]
+    if words[0] == "ALTER" and "ADD" in words:
+        at = words.index("ADD") + 1
+        return [parse_column(statement[tokens[at + (words[at] == "COLUMN")].start :])]
+    if (
+        words[0] == "CREATE"
+        and "TABLE" in words[:3]
+        and words[1] != "VIRTUAL"
+        and "AS" not in words
+    ):
+        return Definition.parse("", statement).columns
+    return []
+
+
+def read_row(driver: Any, sql: str) -> Any:
+    """Run a SELECT of the dialect's own at the leader, without a lock, and return its first row."""
+    with driver.executor.reading_alone(), closing(driver.cursor()) as cursor:
+        cursor.execute(sql, (), consistency="leader")
+        return cursor.fetchone()

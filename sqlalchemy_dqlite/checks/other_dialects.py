@@ -1,0 +1,96 @@
+"""Warns of what a schema object asks of other databases, and SQLite does not do."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import JSON, Column, Float, Integer, LargeBinary, Numeric, Sequence, String, Table
+from sqlalchemy.engine import Dialect
+
+from .. import internals
+from ..warn import warn_once
+
+_OWN = ("dqlite", "sqlite")
+#: Options that change which rows a table accepts or keeps, each with what to write instead.
+_REMEDIES = {
+    "where": "the index covers all rows. Add dqlite_where with the same condition",
+    "nulls_not_distinct": "NULLs count as distinct. Use a unique index on coalesce(column, '')",
+    "not_valid": "existing rows are checked too. Correct them first",
+    "inherits": "the table gets no columns from its parent. List them all",
+    "on_commit": "the rows stay after a commit. Delete them yourself",
+    "partition_by": "the table is not partitioned. Use one table, with an index on the key",
+}
+#: How MySQL stores a table. Libraries set these in models that their users cannot change.
+_STORAGE = ("engine", "charset", "default_charset", "row_format")
+_SIZED_TYPES = (Integer, Float, Numeric, String, JSON, LargeBinary)
+_TYPE_SETTINGS = ("collation", "none_as_null", "asdecimal", "scale", "create_constraint")
+_GENERAL_REMEDY = "SQLite has no such option. Remove it, unless another database needs it"
+
+
+def warn_of_options(dialect: Dialect, item: Any, *, in_revision: bool = False) -> None:
+    """Warn of other dialects' keywords on a table, column, index or constraint.
+
+    A keyword that changes the rules gets a warning for each object, any other one for each engine.
+    MySQL's storage gets one only `in_revision`. Code for SQLite gets only the first kind.
+    """
+    given = {key: value for key, value in item.dialect_kwargs.items() if _is_set(value)}
+    for key in given:
+        prefix, _, option = key.partition("_")
+        if prefix in _OWN or any(f"{own}_{option}" in dict(item.dialect_kwargs) for own in _OWN):
+            continue
+        is_expected = dialect.name == "sqlite" and option not in _REMEDIES
+        if is_expected or (option in _STORAGE and not in_revision):
+            continue
+        message = f"{key} of {_label(item)} has no effect: {_REMEDIES.get(option, _GENERAL_REMEDY)}"
+        warn_once(dialect, message, key=None if option in _REMEDIES else key)
+
+
+def warn_of_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) -> None:
+    """Warn of a `Sequence` or `Identity`, unless SQLite numbers the column in the same way."""
+    found: Any = column.default if isinstance(column.default, Sequence) else column.identity
+    if found is None or getattr(found, "optional", False):
+        return
+    if not is_automatic or {found.start, found.increment} - {None, 1}:
+        warn_once(
+            dialect,
+            f"the {type(found).__name__} of {_label(column)} has no effect: SQLite numbers only an"
+            " integer primary key, from 1 in steps of 1. Assign other numbers yourself",
+        )
+
+
+def warn_of_variant(dialect: Dialect, kind: Any, column: object = None) -> None:
+    """Warn of a variant for SQLite that the dialect passes over, if that makes a difference."""
+    variants = internals.variants_of(kind)
+    unused = None if dialect.name in variants else variants.get("sqlite")
+    if unused is None or _is_alike(dialect, kind, unused):
+        return
+    call = f'with_variant({unused!r}, "sqlite")'
+    place = f" of column {column}" if isinstance(column, Column) else ""
+    message = (
+        f"{call}{place} has no effect with dqlite://. Use sqlite+dqlite:// for code that was"
+        ' written for SQLite, or add "dqlite" to the names'
+    )
+    warn_once(dialect, message, key=call + place, covers=call)
+
+
+def _is_alike(dialect: Dialect, *kinds: Any) -> bool:
+    """Whether these types are SQLAlchemy's, work here, and differ only in an ignored size."""
+    settings = {tuple(getattr(kind, name, None) for name in _TYPE_SETTINGS) for kind in kinds}
+    return (
+        len(settings) == 1
+        and any(all(isinstance(kind, base) for kind in kinds) for base in _SIZED_TYPES)
+        and all(kind.__module__.startswith("sqlalchemy.") for kind in kinds)
+        and hasattr(dialect.type_compiler_instance, f"visit_{kinds[0].__visit_name__}")
+    )
+
+
+def _is_set(value: Any) -> bool:
+    """Whether an option says anything; autogenerate writes `postgresql_include=[]` and the like."""
+    return bool(value) if isinstance(value, bool | str | list | tuple | dict) else value is not None
+
+
+def _label(item: Any) -> str:
+    if isinstance(item, Table):
+        return f"table {item.name}"
+    name = item.name if isinstance(item.name, str) else None
+    return f"{type(item).__name__} {name or '(' + ', '.join(item.columns.keys()) + ')'}"

@@ -1,0 +1,216 @@
+"""The SQL that follows the rows of one parent table through a transaction.
+
+Temporary triggers fill three temporary tables, so a rollback to a savepoint also undoes the log:
+
+- `freed`: each parent row that has left its key (`k0`, ...), with its values (`v0`, ...), the
+  numbers of the foreign keys that this concerns (`fks`), the key that it has now (`n0`, ...; NULL
+  once it is deleted), and whether it is back.
+- `assigned`: each child row that got another key or a freed one, with its first key in the revision
+  (`k0`, ...) and the last row of `freed` at that time. Earlier rows of `freed` do not concern it.
+- `conflicts`: the parent rows that the current row may replace. REPLACE fires no DELETE trigger.
+"""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import ROWID_NAMES
+
+from .affected_tables import ForeignKey, Schema
+from .parent_table import Parent
+
+PREFIX = "dqlite_parents_"
+
+
+class ParentLog:
+    """The log of one parent table, for all foreign keys that refer to the same columns of it."""
+
+    def __init__(self, number: int, parent: Parent) -> None:
+        self.original = self.parent = parent  #: when the log began; now
+        self.columns: dict[str, str] = {}  #: the present names of its columns, by the original ones
+        self.keys: dict[ForeignKey, int] = {}  #: their numbers, `fk`
+        self.identities: list[tuple[str, ...]] | None = None  #: each identifies a parent row
+        self.name = name = f"{PREFIX}{number}_"
+        self.freed, self._assigned = f"{name}freed", f"{name}assigned"
+        self._k, self._n = ([f"{letter}{n}" for n in range(len(parent.key))] for letter in "kn")
+        self._v = {column: f"v{n}" for n, column in enumerate(parent.columns)}
+        self._row = ", ".join([*self._k, *self._v.values()])
+        self._free = f"INSERT INTO {self.freed} ({self._row}, fks) SELECT"
+        self._now = f"(SELECT coalesce(max(rowid), 0) FROM {self.freed})"
+
+    def tables(self) -> Iterator[str]:
+        """Yield the statements that create the tables, unless they exist."""
+        k, n, freed = ", ".join(self._k), ", ".join(self._n), self.freed
+        typed = map(" ".join, zip(self._k, self.original.key_types, strict=True))
+        table, index = "CREATE TEMP TABLE IF NOT EXISTS", "CREATE INDEX IF NOT EXISTS temp."
+        yield f"{table} {freed} ({', '.join([*typed, *self._v.values()])}, fks, {n}, is_back)"
+        yield f"{table} {self._assigned} (fk, child, revision, since, {k})"
+        yield f"{table} {self.name}conflicts ({self._row})"
+        yield f"{index}{self.name}k ON {freed} ({k})"
+        yield f"{index}{self.name}n ON {freed} ({n}) WHERE n0 NOTNULL"
+        yield f"{index}{self.name}child ON {self._assigned} (fk, child)"
+
+    def free_all(self, keys: list[ForeignKey], revision: int) -> Iterator[str]:
+        """Yield the statements that log all parents as deleted."""
+        table = quoted(self.original.table)
+        yield f"{self._free} {self._values('p')}, {self._fks(keys)} FROM main.{table} AS p"
+        # The children that this revision has given new keys are meant for the table that follows.
+        yield f"UPDATE {self._assigned} SET since = {self._now} WHERE revision = {revision}"
+
+    def on_parent(
+        self, schema: Schema, keys: list[ForeignKey], deferring: Iterable[str], *, replaces: bool
+    ) -> Iterator[str]:
+        """Yield the parent's triggers. Without `keys`, they only follow the rows in `freed`."""
+        parent, freed, conflicts = self.parent, self.freed, f"{self.name}conflicts"
+        k, n, table = self._k, self._n, f"main.{quoted(parent.table)}"
+        old, new, stored = (_of(row, parent.key) for row in ("+old", "+new", "p"))
+        # Without an action, SQLite itself lets another parent take a deferred key.
+        deletes = self._fks(key for key in keys if key.acts_on_delete or key.child not in deferring)
+        updates = self._fks(key for key in keys if key.acts_on_update or key.child not in deferring)
+        move = f"UPDATE {freed} SET ({', '.join(n)}) ="
+        forget = f"{move} ({', '.join(['NULL'] * len(n))}) WHERE n0 NOTNULL AND"
+        back = f"UPDATE {freed} SET is_back = 1 WHERE {_equal(k, new)} AND"
+        delete = [f"{forget} {_equal(n, old)}"]
+        insert = [f"{back} {self._is_same(freed, 'new', is_inserted=True)}"]
+        update = [
+            f"{move} ({', '.join(new)}) WHERE {_equal(n, old)}",
+            f"{back} ({_equal(n, new)} OR {self._is_same(freed, 'new')})",
+        ]
+        event, matters = _update_of(schema, parent.table, parent.key), self._is_freed(new)
+        if keys:
+            delete.append(f"{self._free} {self._values('old')}, {deletes}")
+            moved = f"{self._values('old')}, {updates}, {', '.join(new)}, NULL"
+            update.append(f"INSERT INTO {freed} SELECT {moved} WHERE NOT {_equal(old, new, 'IS')}")
+        if keys and replaces:
+            clear, select = f"DELETE FROM {conflicts}", f"SELECT {self._values('p')} FROM {table} p"
+            # A statement for each, since an OR with collations uses no index.
+            finds = [f"INSERT INTO {conflicts} {select} WHERE {each}" for each in parent.conflicts]
+            itself = f"{clear} WHERE {_equal(k, old, 'IS')}"
+            yield _trigger("BEFORE INSERT", parent.table, [clear, *finds])
+            yield _trigger("BEFORE UPDATE", parent.table, [clear, *finds, itself])
+            is_gone = f"NOT EXISTS ({select} WHERE {_equal(stored, _of(conflicts, k))})"
+            # Without an action, SQLite too hands the children over to a row with the same key.
+            acting = self._fks(key for key in keys if key.acts_on_delete)
+            replaced = f"FROM {conflicts} WHERE {is_gone} OR {_equal(k, new)}"
+            insert[:0] = update[:0] = [
+                f"{forget} ({', '.join(n)}) IN (SELECT {', '.join(k)} {replaced})",
+                f"{self._free} *, CASE WHEN {is_gone} THEN {deletes} ELSE {acting} END {replaced}",
+            ]
+            event, matters = "AFTER UPDATE", f"{matters} OR EXISTS (SELECT 1 FROM {conflicts})"
+        yield _trigger("AFTER DELETE", parent.table, delete)
+        yield _trigger("AFTER INSERT", parent.table, insert, matters)
+        yield _trigger(event, parent.table, update)
+
+    def on_child(self, schema: Schema, fk: int, key: ForeignKey, revision: int) -> Iterator[str]:
+        """Yield the triggers of a child table."""
+        assigned, old, new = self._assigned, _of("old", key.columns), _of("+new", key.columns)
+        old_id, new_id = (_row_id(schema, key.child, row) for row in ("old", "new"))
+        was, its = (f"WHERE fk = {fk} AND child = {each}" for each in (old_id, new_id))
+        has_moved, find = f"NOT {_equal(old, new, 'IS')}", f"SELECT 1 FROM {assigned} {its}"
+        insert = [
+            f"DELETE FROM {assigned} {its}",
+            f"INSERT INTO {assigned} (fk, child, since) VALUES ({fk}, {new_id}, {self._now})",
+        ]
+        first = f"INSERT INTO {assigned} SELECT {fk}, {new_id}, {revision}, 0, {', '.join(old)}"
+        update = [
+            f"DELETE FROM {assigned} {its} AND child <> {old_id}",
+            f"UPDATE {assigned} SET child = {new_id} {was}",
+            f"{first} WHERE {has_moved} AND NOT EXISTS ({find} AND revision = {revision})",
+            f"UPDATE {assigned} SET since = {self._now} {its} AND {has_moved}",
+        ]
+        matters = f"{self._is_freed(new)} OR EXISTS ({find})"
+        event = _update_of(schema, key.child, key.columns + schema.primary[key.child])
+        yield _trigger("AFTER INSERT", key.child, insert, matters)
+        yield _trigger(event, key.child, update, f"{old[0]} NOTNULL OR {matters}")
+
+    def orphan_query(self, key: ForeignKey) -> str:
+        """Return the query for a child whose key was freed, and has no parent now."""
+        values, stored, freed = [], _of("p", key.parent_columns), _of("f", self._k)
+        for column, declared in zip(_of("c", key.columns), self.original.key_types, strict=True):
+            kind, collate, name = declared.rpartition(" COLLATE ")
+            # An integer key's affinity applies without the `+`, which rules out the child's index.
+            values.append(f"{'' if 'INT' in kind.upper() else '+'}{column}{collate}{name}")
+        return (
+            f"SELECT 1 FROM main.{quoted(key.child)} AS c WHERE ({', '.join(values)}) IN"
+            f" (SELECT {', '.join(freed)} FROM {self.freed} AS f WHERE NOT EXISTS (SELECT 1"
+            f" FROM main.{quoted(key.parent)} p WHERE {_equal(stored, _of('+f', self._k))}))"
+            " LIMIT 1"
+        )
+
+    def query(self, schema: Schema, fk: int, key: ForeignKey) -> str:
+        """Return the query for each key whose children have another parent, and their number."""
+        freed, k, child = self.freed, self._k, _row_id(schema, key.child, "c")
+        stored, reused = _of("p", key.parent_columns), _of("r", k)
+        is_meant = "a.since >= r.last"
+        if not key.acts_on_update or key.child == key.parent:  # a child may move before its parent
+            has_followed = _equal(_of("f", k + self._n), _of("+a", k) + reused)
+            is_meant += f" OR EXISTS (SELECT 1 FROM {freed} AS f WHERE {has_followed})"
+        return (
+            f"WITH {PREFIX}reused (last, {', '.join(k)}) AS"
+            f" (SELECT max(f.rowid), {', '.join(stored)} FROM {freed} AS f"
+            f" CROSS JOIN main.{quoted(key.parent)} AS p ON {_equal(stored, _of('+f', k))}"
+            f" WHERE f.is_back ISNULL AND instr(f.fks, ' {fk} ')"
+            f" AND NOT coalesce({self._is_same('f', 'p')}, 0) GROUP BY {', '.join(stored)})"
+            f" SELECT {_as_text(reused)}, count(*) FROM main.{quoted(key.child)} AS c"
+            f" CROSS JOIN {PREFIX}reused AS r ON {_equal(reused, _of('+c', key.columns))}"
+            f" WHERE NOT EXISTS (SELECT 1 FROM {self._assigned} AS a WHERE a.fk = {fk}"
+            f" AND a.child = {child} AND ({is_meant})) GROUP BY {', '.join(reused)}"
+            f" LIMIT (SELECT count(*) FROM {PREFIX}reused)"  # with 0, no child is read
+        )
+
+    def _values(self, row: str) -> str:
+        return ", ".join(_of(row, self.original.key + self.original.columns))
+
+    def _fks(self, keys: Iterable[ForeignKey]) -> str:
+        return f"' {' '.join(str(self.keys[key]) for key in keys)} '"
+
+    def _is_freed(self, values: list[str]) -> str:
+        return f"EXISTS (SELECT 1 FROM {self.freed} WHERE {_equal(self._k, values)})"
+
+    def _is_same(self, freed: str, row: str, *, is_inserted: bool = False) -> str:
+        """Return the condition that `row` is the parent whose deletion `freed` has recorded."""
+
+        def agree(columns: Iterable[str], operator: str) -> str:
+            present = _of(row, (self.columns[name] for name in columns))
+            return _equal(present, _of(freed, (self._v[name] for name in columns)), operator)
+
+        ways = [
+            agree(each, "=") for each in self.identities or () if not each - self.columns.keys()
+        ]
+        stable = [name for name in self.columns if name not in self.original.volatile]
+        if self.columns:
+            ways.append(agree(stable or self.columns, "IS"))
+        is_natural = self.original.texts >= set(self.original.key) and not self.identities
+        if is_inserted and (is_natural or not self.original.columns):
+            ways = ["1"]
+        return f"{freed}.n0 ISNULL AND ({' OR '.join(ways) or 0})"
+
+
+def _trigger(event: str, table: str, body: list[str], when: str = "1") -> str:
+    return f"{event} ON main.{quoted(table)} WHEN {when} BEGIN {'; '.join(body)}; END"
+
+
+def _update_of(schema: Schema, table: str, columns: tuple[str, ...]) -> str:
+    if set(columns) & set(schema.computed[table]):  # which no statement assigns
+        return "AFTER UPDATE"
+    return f"AFTER UPDATE OF {', '.join(map(quoted, (*columns, *ROWID_NAMES)))}"
+
+
+def _row_id(schema: Schema, table: str, row: str) -> str:
+    has_rowid = table not in schema.without_rowid
+    return f"+{row}._rowid_" if has_rowid else _as_text(_of(row, schema.primary[table]))
+
+
+def _of(row: str, columns: Iterable[str]) -> list[str]:
+    """Qualify columns. A `+` before `row` removes their affinity, so the other side's applies."""
+    return [f"{row}.{quoted(name)}" for name in columns]
+
+
+def _equal(left: list[str], right: list[str], operator: str = "=") -> str:
+    return f"({' AND '.join(f'{a} {operator} {b}' for a, b in zip(left, right, strict=True))})"
+
+
+def _as_text(values: list[str]) -> str:
+    return " || ', ' || ".join(f"quote({value})" for value in values)

@@ -1,0 +1,164 @@
+"""What Alembic's own rebuild does besides the operations of a batch. Revisions rely on it."""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import sqlalchemy as sa
+from alembic.util import CommandError
+from sqlalchemy.engine import Connection, Dialect
+
+from dqlite_dbapi.errors import OperationalError
+from dqlite_dbapi.sql import quoted, single_tokens
+from dqlite_dbapi.sql.ddl import Column, Definition
+from dqlite_dbapi.sql.identifiers import fold, unquoted
+
+from . import compile_definitions
+from .apply_operations import Change
+from .catalog import Catalog
+from .column_resolution import Operation
+from .log import log
+from .strict_mode import SWITCH, is_strict
+
+
+def is_stray_index(name: object) -> bool:
+    """Whether an index exists only on SQLite, so that a revision may drop it in vain.
+
+    There, a rebuild that adds a `Column(index=True)` also indexes it for the temporary table.
+    """
+    return str(name).startswith("ix__alembic_tmp_")
+
+
+def default_values(
+    dialect: Dialect, connection: Connection | None, change: Change
+) -> dict[Column, str]:
+    """Return the SQL of the value that existing rows get from each new `Column(default=...)`.
+
+    As in Alembic, a function is called once for all rows.
+    """
+    values = {}
+    for column, item in change.new_columns.items():
+        default: Any = item.default
+        if default is None or default.is_sequence or column.find("AS"):
+            continue
+        if default.is_clause_element:
+            sql = f"({_text(dialect, default.arg)})"
+        elif connection is not None:
+            # The member writes the literal, so that it is what an INSERT would have stored.
+            value = sa.literal(connection.scalar(default), item.type)
+            sql = str(connection.scalar(sa.select(sa.func.quote(value, type_=sa.Text))))
+        elif default.is_scalar:
+            sql = _text(dialect, sa.literal(default.arg, item.type))
+        else:
+            raise CommandError(
+                f"cannot fill {change.table.name}.{column.name} with --sql: its default is a"
+                " function. Run this revision without --sql, or pass a value as default"
+            )
+        stored = [_bare(clause.text_from(1)) for clause in column.find("DEFAULT")]
+        if column in change.table.columns and [_bare(sql)] != (stored or [["NULL"]]):
+            values[column] = sql
+    return values
+
+
+def _text(dialect: Dialect, expression: Any) -> str:
+    element = expression.self_group()
+    return str(element.compile(dialect=dialect, compile_kwargs={"literal_binds": True}))
+
+
+def _bare(sql: str) -> list[str]:
+    """A value without parentheses, and a number without quotes: SQLAlchemy writes `DEFAULT '0'`."""
+    tokens = [token for token in single_tokens(sql) if token.text not in ("(", ")")]
+    return [unquoted(token) if unquoted(token).isdecimal() else token.text for token in tokens]
+
+
+def remove_added_again(
+    dialect: Dialect,
+    catalog: Catalog,
+    table: Definition,
+    stored: Definition | None,
+    operations: Sequence[Operation],
+) -> None:
+    """Remove from `table` the columns that the batch adds, unless that would lose values.
+
+    Alembic's `add_column` replaces a column of that name. So `copy_from` may be today's model.
+    """
+    seen = set()
+    for operation in operations:
+        name = operation.column_name or ""
+        column = table.column(name)
+        is_first = fold(name) not in seen
+        seen.add(fold(name))
+        if operation.method != "add_column" or column is None or not is_first:
+            continue
+        is_stored = stored is not None and stored.column(name) is not None
+        may_exist = operation.options.get("if_not_exists")
+        if is_stored and may_exist:
+            continue
+        if is_stored and _has_values(catalog, table.name, name):
+            loss = f"add_column() replaces {table.name}.{name}, which loses its values"
+            if is_strict(dialect):
+                error = OperationalError(f"duplicate column name: {name}", hint=f"{loss}. {SWITCH}")
+                raise sa.exc.OperationalError(f"ALTER TABLE {table.name}", None, error)
+            log.warning("%s", loss)
+        table.columns.remove(column)
+
+
+def drop_unnamed_checks(change: Change, reflect_args: Sequence[Any]) -> None:
+    """Drop the stored CHECKs without a name, as Alembic does, unless `reflect_args` states some."""
+    if any(isinstance(each, sa.CheckConstraint) for each in reflect_args):
+        return
+    for check, column in list(change.table.clauses("CHECK")):
+        if check.name is None and check not in change.added and column not in change.new_columns:
+            change.table.exchange(check)
+            log.warning("%s loses %s, as on SQLite", change.table.name, check.text)
+
+
+def warn_of_unused_defaults(catalog: Catalog, change: Change) -> None:
+    """Log each new column whose `server_default` the batch removes before any row has got it."""
+    table = change.table
+    for column, item in change.new_columns.items():
+        is_meant = isinstance(item.server_default, sa.DefaultClause) and item.default is None
+        is_unused = is_meant and column in table.columns and not column.find("DEFAULT")
+        if is_unused and catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} LIMIT 1"):
+            log.warning(
+                "%s.%s is NULL in the existing rows, as on SQLite: to fill it, remove its"
+                " server_default in a later batch",
+                table.name,
+                column.name,
+            )
+
+
+def warn_of_omitted_columns(catalog: Catalog, copy: Definition, stored: Definition) -> None:
+    """Log each column that loses its values because `copy_from` does not list it."""
+    for column in stored.columns:
+        is_lost = copy.column(column.name) is None and not column.find("AS")
+        if is_lost and _has_values(catalog, stored.name, column.name):
+            message = "%s.%s is dropped with its values, since copy_from lacks it"
+            log.warning(message, stored.name, column.name)
+
+
+def _has_values(catalog: Catalog, table: str, column: str) -> bool:
+    query = f"SELECT 1 FROM {catalog.qualified(table)} WHERE {quoted(column)} NOTNULL LIMIT 1"
+    return bool(catalog.rows(query))
+
+
+def declare_key_as_integer(dialect: Dialect, catalog: Catalog, change: Change) -> None:
+    """Turn an `INT` primary key into an `INTEGER` one, for which SQLite assigns the values.
+
+    The keys then are the rowids. So this needs whole numbers, and no full-text table that refers
+    to the present rowids.
+    """
+    table = change.table
+    key = table.column(table.primary_key[0]) if len(table.primary_key) == 1 else None
+    if key is None or key.source is None or table.rowid_column or catalog.connection is None:
+        return
+    is_integer = type(compile_definitions.reflected_type(dialect, key.type)) is sa.INTEGER
+    if not is_integer or "WITHOUT ROWID" in table.option_set:
+        return
+    other = f"typeof({quoted(key.source)}) NOT IN ('integer', 'null')"
+    if catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {other} LIMIT 1"):
+        return
+    if not catalog.virtual_tables_on(table.name):
+        key.type = "INTEGER"

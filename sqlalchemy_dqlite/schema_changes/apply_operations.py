@@ -1,0 +1,418 @@
+"""Applies the operations of a batch to the definition of a table. No statement is sent here."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import sqlalchemy as sa
+from alembic.util import CommandError
+from sqlalchemy.engine import Dialect
+from sqlalchemy.types import TypeEngine, to_instance
+
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
+from dqlite_dbapi.sql.identifiers import fold, items, normalized, parentheses, unquoted, with_names
+
+from .. import internals
+from . import compile_definitions, known_keywords, replaced_constraints
+from .column_resolution import Columns, Operation, Slot
+from .constraint_names import default_names, postgresql_names, remember
+from .conversion.convert import Conversions
+from .log import log
+from .strict_mode import follows_sqlite, refuse
+
+if TYPE_CHECKING:
+    from alembic.operations.batch import BatchOperationsImpl
+
+_CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
+
+
+class Change:
+    """What a batch makes of a table: `table` is its new definition, with the final names.
+
+    `options` has the arguments of `batch_alter_table`, if Alembic would rebuild the table.
+    `conventional` has a second name for some named constraints: see `apply_convention`.
+    `stored` is the definition in the database, which arguments such as `copy_from` may contradict.
+
+    Raises `ValueError` for an unknown constraint, as Alembic does, and `CommandError` if a column
+    is dropped that another part of the table needs.
+    """
+
+    def __init__(
+        self,
+        dialect: Dialect,
+        table: Definition,
+        indexes: Sequence[Index],
+        operations: Sequence[Operation],
+        options: BatchOperationsImpl | None,
+        conventional: Mapping[str, str],
+        stored: Definition | None,
+    ) -> None:
+        self._dialect = dialect
+        self._options = options
+        #: Whether Alembic would reflect the table, and so lose each CHECK without a name.
+        self._loses_checks = options is not None and options.copy_from is None
+        #: Whether, as on SQLite, what `copy_from` lacks or cannot keep goes with a dropped column.
+        self._follows_copy = follows_sqlite(dialect) and bool(options) and not self._loses_checks
+        self._operations = operations
+        self.columns = Columns(table.name, [column.name for column in table.columns], operations)
+        self._indexes = {fold(index.name): index for index in indexes}
+        #: Each with whether it may be missing, or may exist already.
+        self.dropped_indexes: list[tuple[str, bool]] = []
+        self.new_indexes: list[tuple[Index, bool]] = []
+        self.conversions = Conversions(dialect, stored)
+        self.new_columns: dict[Column, sa.Column[Any]] = {}
+        self.added: list[Clause] = []
+        self._new_key: list[Column] = []
+        self._order: list[tuple[Column, Column]] = []
+
+        # A column that is to be dropped gives up its name at once, since another one may take it.
+        again = {fold(s.key) for s in self.columns.final if s.is_new and s.name == s.key}
+        self._names = {
+            slot: f"{slot.key} (dropped {number})" if slot.is_dropped else slot.name
+            for number, slot in enumerate(self.columns.slots)
+        }
+        old = [slot for slot in self.columns.slots if not slot.is_new]
+        self._replaced = {
+            fold(self._names[slot]): slot.key
+            for slot in old
+            if slot.is_dropped and fold(slot.key) in again
+        }
+        self.table = table.renamed({fold(slot.key): self._names[slot] for slot in old})
+        self._columns = dict(zip(old, self.table.columns, strict=True))
+        pairs = list(zip(table.clauses(), (now for now, _ in self.table.clauses()), strict=True))
+        self._aliases = {now: default_names(table, *before) for before, now in pairs}
+        other_names = postgresql_names(table)
+        self._other_names = {
+            now: [name for name in (other_names.get(old), conventional.get(old.name or "")) if name]
+            for (old, _), now in pairs
+        }
+        for operation, slot in zip(operations, self.columns.subjects, strict=True):
+            if slot is not None:
+                getattr(self, f"_{operation.method}")(slot, operation.args[1], operation.options)
+            elif operation.column_name is None and operation.method not in known_keywords.COMMENTS:
+                getattr(self, f"_{operation.method}")(operation.args[0], operation.options)
+        self._finish()
+
+    @property
+    def renames(self) -> tuple[dict[str, str], dict[str, str]]:
+        """The columns to rename before and after all else, each as folded old name and new name.
+
+        A column that takes the name of a dropped one has a temporary name in between.
+        """
+        slots = [slot for slot in self.columns.slots if not slot.is_new]
+        taken = {fold(slot.key) for slot in slots if slot.is_dropped}
+        early, late = {}, {}
+        for number, slot in enumerate(slots):
+            if not slot.is_dropped and slot.name != slot.key:
+                early[fold(slot.key)] = slot.name
+                if fold(slot.name) in taken:
+                    early[fold(slot.key)] = f"_dqlite_new_{number}"
+                    late[f"_dqlite_new_{number}"] = slot.name
+        return early, late
+
+    def target(self) -> Definition:
+        """Return the new definition, with the names and sources between the two `renames`."""
+        early, late = self.renames
+        table = self.table.renamed({fold(final): name for name, final in late.items()})
+        for column in table.columns:
+            if column.source is not None:
+                column.source = early.get(fold(column.source), column.source)
+        return table
+
+    # -- columns
+
+    def _add_column(self, slot: Slot, item: sa.Column[Any], options: dict[str, Any]) -> None:
+        # Alembic's rebuild compiles a column as part of CREATE TABLE.
+        make = compile_definitions.column if self._options else compile_definitions.added_column
+        column = self._columns[slot] = make(self._dialect, item)
+        self.new_columns[column] = item
+        if self._names[slot] != column.name:
+            column.head = quoted(self._names[slot])
+        names, table = self.columns.outdated_names, self.table.name
+        column.clauses = [clause.renamed(names, table) for clause in column.clauses]
+        self._place(column, options.get("insert_before"), options.get("insert_after"))
+        if item.primary_key and options.get("inline_primary_key"):
+            column.put("PRIMARY", [Clause("PRIMARY KEY")])
+        elif item.primary_key and not slot.is_dropped:
+            self._new_key.append(column)
+        # Alembic sends no operation for a key that it expects in the column's definition.
+        keys = [key.constraint for key in item.foreign_keys]
+        if options.get("inline_references") and len(keys) == 1:
+            self._add_constraint(keys[0], {})
+
+    def _place(self, column: Column, before: str | None, after: str | None) -> None:
+        columns = self.table.columns
+        at = len(columns)
+        if after is not None:
+            self._order.append((self._known(after), column))
+            at = columns.index(self._known(after)) + 1
+            while at < len(columns) and columns[at].source is None:
+                at += 1
+        if before is not None:
+            self._order.append((column, self._known(before)))
+            at = columns.index(self._known(before))
+        columns.insert(at, column)
+
+    def _known(self, name: str) -> Column:
+        slot = self.columns.find(name)
+        dropped = (column for each, column in self._columns.items() if each.key == name)
+        column = self._columns.get(slot) if slot else next(dropped, None)
+        if column is None:
+            raise CommandError(f"cannot order the columns of {self.table.name}: it has no {name}")
+        return column
+
+    def reorder(self, orders: Sequence[Sequence[str]]) -> None:
+        """Order the columns as Alembic's `partial_reordering` does."""
+        pairs = list(self._order)
+        for order in orders:
+            listed = [self._known(name) for name in order]
+            pairs += [(listed[n - 1], listed[n]) for n in range(1, len(listed))]
+        columns = self.table.columns
+        self.table.columns = internals.sort_topologically(pairs, columns)
+
+    def _drop_column(self, slot: Slot, item: Any, options: dict[str, Any]) -> None:
+        """Wait for the end of the batch: a later operation may drop a constraint of the column."""
+
+    def _alter_column(self, slot: Slot, name: str, options: dict[str, Any]) -> None:
+        column = self._columns[slot]
+        if options.get("type_") is not None:
+            self._set_type(column, to_instance(options["type_"]), options)
+        elif options.get("dqlite_using") is not None:
+            self.conversions.add(column, None, column.type, options)
+        nullable = options.get("nullable")
+        if nullable:
+            column.put("NOT NULL", [])
+        elif nullable is not None and not column.find("NOT NULL"):
+            column.put("NOT NULL", [Clause("NOT NULL")])
+        default = options.get("server_default", False)
+        if isinstance(default, sa.Computed):
+            copy = sa.Computed(default.sqltext, default.persisted)
+            column.put(
+                "AS", compile_definitions.attributes(self._dialect, sa.Integer, copy).find("AS")
+            )
+        elif default is not False:
+            value = default.arg if isinstance(default, sa.DefaultClause) else default
+            kinds = options.get("type_"), options.get("existing_type")
+            column.put("DEFAULT", compile_definitions.default(self._dialect, value, column, kinds))
+
+    def _set_type(self, column: Column, kind: TypeEngine[Any], options: dict[str, Any]) -> None:
+        # The dialect declares an automatic key as INTEGER, whatever its size. For SQLAlchemy, a
+        # key that refers to another table is automatic only on request.
+        keys = [replaced_constraints.used_by(*found) for found in self.table.clauses("FOREIGN")]
+        is_automatic = column is self.table.rowid_column and (
+            options.get("autoincrement") is True
+            or (
+                options.get("autoincrement") is not False
+                and not any(fold(column.name) in key for key in keys)
+            )
+        )
+        wanted = compile_definitions.attributes(self._dialect, kind, primary_key=is_automatic)
+        if wanted.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
+            column.put("COLLATE", wanted.find("COLLATE"))
+        is_changed = normalized(wanted.type) != normalized(column.type)
+        self._drop_checks_of_type(column, kind, options.get("existing_type"), is_changed)
+        self.conversions.add(column, kind, wanted.type, options)
+        if is_changed:
+            column.type = wanted.type
+
+    def _drop_checks_of_type(
+        self, column: Column, kind: TypeEngine[Any], existing: Any, is_changed: bool
+    ) -> None:
+        """Drop `CHECK (column IN (...))` without a name, as a Boolean or an Enum has made it."""
+        copy = self._options.copy_from if self._options else None
+        stated = [] if copy is None else [c.type for c in copy.columns if c.name == column.source]
+        is_enum = any(isinstance(each, sa.Enum) for each in (kind, to_instance(existing), *stated))
+        was_boolean = isinstance(
+            compile_definitions.reflected_type(self._dialect, column.type), sa.Boolean
+        )
+        for check, longest in replaced_constraints.lists_of_values(self.table, column):
+            # All that a database knows of an Enum: its column is as long as its longest value.
+            was_enum = copy is None and normalized(column.type) == normalized(f"VARCHAR({longest})")
+            if check not in self.added and (is_enum or was_enum or (is_changed and was_boolean)):
+                self.table.exchange(check)
+                if not getattr(kind, "create_constraint", False):
+                    log.warning("%s is dropped with the column's former type", check.text)
+
+    # -- constraints
+
+    def _add_constraint(self, item: Any, options: dict[str, Any]) -> None:
+        clause = compile_definitions.constraint(self._dialect, item)
+        if clause is not None and not self._is_of_skipped_column(item):
+            self.add(clause, is_about_keys=internals.is_type_bound(item))
+
+    def _is_of_skipped_column(self, item: Any) -> bool:
+        """Whether a constraint or index comes with a column that `if_not_exists` has left out."""
+        return any(
+            operation.method == "add_column"
+            and slot is None
+            and operation.args[1].table is item.table
+            for operation, slot in zip(self._operations, self.columns.subjects, strict=True)
+        )
+
+    def add(self, clause: Clause, *, is_about_keys: bool = False) -> Clause:
+        """Add a constraint of the table. It replaces an older one of its name.
+
+        Lists of columns use the names from before the batch. A CHECK uses the final ones, unless
+        `is_about_keys`.
+        """
+        is_text = clause.kind == "CHECK" and not is_about_keys
+        names = self.columns.outdated_names if is_text else self.columns.final_names
+        clause = clause.renamed(names, self.table.name)
+        self.table.add(clause, beside=self.added)
+        self.added.append(clause)
+        return clause
+
+    def _drop_constraint(self, item: Any, options: dict[str, Any]) -> None:
+        if internals.is_type_bound(item):  # of a column's former type; the table may not have it
+            self._drop_like(compile_definitions.constraint(self._dialect, item))
+            return
+        if not item.name:
+            raise ValueError("Constraint must have a name")
+        name = fold(item.name)
+        clauses = [clause for clause, _ in self.table.clauses()]
+        found = [clause for clause in clauses if fold(clause.name or "") == name]
+        for names in (self._aliases, self._other_names):
+            found = found or [c for c in clauses if name in map(fold, names.get(c, ()))]
+        if not found and not options.get("if_exists"):
+            raise ValueError(f"No such constraint: '{item.name}'; {self._list(clauses)}")
+        drops = [each.args[0].name for each in self._operations if each.method == "drop_constraint"]
+        if len({clause.meaning for clause in found if clause.name is None}) > drops.count(
+            item.name
+        ):
+            raise ValueError(f"'{item.name}' may mean several constraints; {self._list(found)}")
+        for clause in found[:1] if drops.count(item.name) > 1 else found:
+            self.table.exchange(clause)
+
+    def _list(self, clauses: Sequence[Clause]) -> str:
+        names = [name for c in clauses for name in self._aliases.get(c) or [c.name or ""] if name]
+        return f"those of {self.table.name} are called: {', '.join(dict.fromkeys(names)) or 'none'}"
+
+    def _drop_like(self, model: Clause | None) -> None:
+        if model is None:
+            return
+        model = model.renamed(self.columns.final_names, self.table.name)
+        for clause, _ in list(self.table.clauses("CHECK")):
+            is_namesake = model.name is not None and fold(clause.name or "") == fold(model.name)
+            if is_namesake or (clause.name is None and clause.meaning == model.meaning):
+                self.table.exchange(clause)
+
+    def remember_default_names(self) -> None:
+        """Let later revisions drop the keys by their present default names, also after a rename."""
+        for clause, _ in list(self.table.clauses("FOREIGN", "UNIQUE")):
+            for name in self._aliases.get(clause, [])[:1]:
+                remember(self.table, clause, name)
+
+    # -- indexes
+
+    def _create_index(self, item: sa.Index, options: dict[str, Any]) -> None:
+        if not self._is_of_skipped_column(item):
+            self.add_index(
+                compile_definitions.index(self._dialect, item), bool(options.get("if_not_exists"))
+            )
+
+    def add_index(self, index: Index, may_exist: bool) -> None:
+        """Create an index. A list of plain columns uses the names from before the batch."""
+        if not index.has_expression:
+            index = Index(index.name, with_names(index.sql, index.listed, self.columns.final_names))
+        self.new_indexes.append((index.renamed(self.columns.outdated_names), may_exist))
+
+    def _drop_index(self, item: sa.Index, options: dict[str, Any]) -> None:
+        name = str(item.name)
+        others = [pair for pair in self.new_indexes if fold(pair[0].name) != fold(name)]
+        # Alembic's rebuild drops the old index, even if the new one is created first.
+        if len(others) < len(self.new_indexes) and not (
+            self._options and fold(name) in self._indexes
+        ):
+            self.new_indexes = others
+        else:
+            self._indexes.pop(fold(name), None)
+            self.dropped_indexes.append((name, bool(options.get("if_exists"))))
+
+    # -- what goes with a column
+
+    def _finish(self) -> None:
+        dropped = [slot for slot in self._columns if slot.is_dropped]
+        gone = {fold(self._names[slot]): slot.key for slot in dropped}
+        for name, key in self._replaced.items():
+            self._pass_on(self.table.column(name), self.table.column(key))
+        self.table.columns = [c for c in self.table.columns if fold(c.name) not in gone]
+        if not self.table.columns:
+            raise CommandError(f"cannot drop all columns of {self.table.name}; drop the table")
+        for clause, column in list(self.table.clauses(*_CONSTRAINTS, "AS")):
+            used = {fold(name) for name in columns_of(clause, column)}
+            if clause.kind == "FOREIGN" and fold(clause.parent[0]) == fold(self.table.name):
+                used |= {fold(unquoted(token)) for token in clause.parent[1]}
+            if used & gone.keys():
+                self._adapt(clause, column, used, gone)
+        keys = {fold(slot.key): slot.key for slot in dropped if not slot.is_new}
+        for key in self._replaced.values():
+            del keys[fold(key)]
+        for index in self._indexes.values():
+            used = {fold(unquoted(token)) for token in index.references}
+            if used & keys.keys():
+                may_go = index.has_expression or self._follows_copy
+                self._give_up(f"index {index.name}", used, keys, may_go)
+                self.dropped_indexes.append((index.name, False))
+        if self._new_key and not self.table.primary_key:
+            listed = ", ".join(column.head for column in self._new_key)
+            self.table.constraints.append(Clause(f"PRIMARY KEY ({listed})", "\n\t"))
+        self._remove_restated()
+
+    @staticmethod
+    def _pass_on(old: Column | None, new: Column | None) -> None:
+        """Give the constraints within a dropped column to the one that is added in its place."""
+        if old is not None and new is not None:
+            new.clauses += [c for c in old.clauses if c.kind in ("UNIQUE", "FOREIGN", "CHECK")]
+
+    def _remove_restated(self) -> None:
+        """Do this last: a later operation may drop the old constraint by its default name."""
+        for clause in [clause for clause in self.added if clause in self.table.constraints]:
+            replaced_constraints.remove_keys(self.table, clause, self.added)
+            if clause.kind == "CHECK" and self._loses_checks:
+                is_same = replaced_constraints.used_by(clause).__eq__
+                replaced_constraints.remove_checks(self.table, is_same, self.added, clause.text)
+                replaced_constraints.remove_widened(self.table, clause, self.added)
+
+    def _adapt(
+        self, clause: Clause, column: Column | None, used: set[str], gone: dict[str, str]
+    ) -> None:
+        """Change or remove a clause that uses a dropped column."""
+        is_lost = self._loses_checks and clause.kind == "CHECK" and clause.name is None
+        if clause.kind == "PRIMARY":
+            self.table.exchange(clause, *_key_without(clause, gone))
+        elif used & gone.keys() <= self._replaced.keys() and not is_lost:  # it passes on
+            self.table.exchange(clause, clause.renamed(self._replaced, self.table.name))
+        elif clause.kind == "AS" and column is not None:
+            raise CommandError(
+                f"cannot drop {self.table.name}.{gone[min(used & gone.keys())]}: computed column"
+                f" {column.name} uses it. Drop that first"
+            )
+        else:
+            if clause.kind == "CHECK":
+                label = f"CHECK constraint {clause.name}" if clause.name else "a CHECK constraint"
+                self._give_up(label, used, gone, clause.name is None or self._follows_copy)
+            self.table.exchange(clause)
+
+    def _give_up(self, what: str, used: set[str], gone: dict[str, str], may_go: bool) -> None:
+        """Refuse or log the loss of something that is also about columns that stay."""
+        if used <= gone.keys():
+            return
+        column = f"{self.table.name}.{gone[min(used & gone.keys())]}"
+        if not may_go:
+            refuse(self._dialect, f"cannot drop {column}: {what} uses it", "Drop that first")
+        log.warning("%s is dropped with %s", what, column)
+
+
+def _key_without(key: Clause, gone: dict[str, str]) -> list[Clause]:
+    """The primary key without some columns; nothing if none is left."""
+    listed = items(next(parentheses(key.body)))
+    kept = [
+        key.text[item[0].start : item[-1].end]
+        for item, name in zip(listed, key.references, strict=True)
+        if fold(unquoted(name)) not in gone
+    ]
+    text = key.text[: listed[0][0].start] + ", ".join(kept) + key.text[listed[-1][-1].end :]
+    return [replace(key, text=text)] if kept else []

@@ -1,0 +1,111 @@
+"""Turns SQLAlchemy's columns, constraints and tables into parts of a definition."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import sqlalchemy as sa
+from alembic.ddl.base import AddColumn
+from alembic.ddl.impl import DefaultImpl
+from alembic.util import CommandError
+from sqlalchemy.engine import Dialect
+from sqlalchemy.exc import CompileError, InvalidRequestError, NoReferenceError
+from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable
+from sqlalchemy.types import TypeEngine
+
+from dqlite_dbapi.sql import single_tokens
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, parse_column
+from dqlite_dbapi.sql.identifiers import replaced
+
+from .. import internals
+
+
+def column(dialect: Dialect, item: sa.Column[Any]) -> Column:
+    """Compile a column that belongs to a table."""
+    return parse_column(str(CreateColumn(item).compile(dialect=dialect)))
+
+
+def added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
+    """Compile a column as Alembic's ADD COLUMN does, which `@compiles(AddColumn)` may change."""
+    sql = str(AddColumn(item.table.name, item).compile(dialect=dialect))
+    tokens = single_tokens(sql)
+    words = [token.upper for token in tokens]
+    if (
+        words[:2] != ["ALTER", "TABLE"]
+        or "ADD" not in words
+        or ";" in (t.text for t in tokens[:-1])
+    ):
+        raise CommandError(
+            f"cannot add {item.table.name}.{item.name}: @compiles(AddColumn) must return one"
+            f" ALTER TABLE ... ADD COLUMN, not {sql!r}. Run other statements with op.execute()"
+        )
+    at = words.index("ADD") + 1
+    return parse_column(sql[tokens[at + (words[at] == "COLUMN")].start :].rstrip("; \n"))
+
+
+def default(dialect: Dialect, value: Any, stored: Column, kinds: Sequence[Any]) -> list[Clause]:
+    """Compile a server default, for the first of `kinds` that SQLite has, or the stored type."""
+    for kind in (*kinds, reflected_type(dialect, stored.type)):
+        try:
+            attributes(dialect, kind)
+        except CompileError:
+            continue
+        return attributes(dialect, kind, server_default=value).find("DEFAULT")
+    return attributes(dialect, sa.Integer, server_default=value).find("DEFAULT")
+
+
+def attributes(dialect: Dialect, kind: Any, *more: Any, **options: Any) -> Column:
+    """Compile a column with the arguments of `sqlalchemy.Column`, for its type or a clause."""
+    item = sa.Column("c", kind, *more, **options)
+    sa.Table("t", sa.MetaData(), item)
+    return column(dialect, item)
+
+
+def constraint(dialect: Dialect, item: Any) -> Clause | None:
+    """Compile a constraint. None if SQLite has no use for it, as for a key to another schema."""
+    compiler: Any = dialect.ddl_compiler(dialect, None)  # type: ignore[arg-type]
+    if not internals.is_created(item, compiler):
+        return None
+    try:
+        text = compiler.process(item)
+    except InvalidRequestError:
+        if not internals.is_type_bound(item):
+            raise
+        # The naming convention needs a name, and the Boolean or Enum has none.
+        item.name = None
+        text = compiler.process(item)
+    return Clause(text, "\n\t") if text else None
+
+
+def index(dialect: Dialect, item: sa.Index) -> Index:
+    """Compile an index as SQLite stores it, without the name of its schema."""
+    sql = str(CreateIndex(item).compile(dialect=dialect))
+    tokens = single_tokens(sql)
+    at = next(n for n, token in enumerate(tokens) if token.upper == "INDEX") + 1
+    if tokens[at + 1].text == ".":
+        sql = replaced(sql, [(tokens[at].start, tokens[at + 1].end, "")])
+    return Index(str(item.name), sql)
+
+
+def table(
+    impl: DefaultImpl, item: sa.Table, more: Sequence[Any] = ()
+) -> tuple[Definition, list[Index]]:
+    """Compile a table, with `more` columns and constraints; also the indexes among those."""
+    # Alembic's copy has stand-ins for the parents of the table's keys, but not for those in `more`.
+    copy = internals.copied_table(impl, item, more)
+    for key in copy.foreign_keys:
+        try:
+            _ = key.column
+        except NoReferenceError:
+            *schema, parent, name = key.target_fullname.split(".")
+            stand_in = sa.Table(parent, copy.metadata, schema=".".join(schema) or None)
+            stand_in.append_column(sa.Column(name, sa.Integer))
+    definition = Definition.parse(item.name, str(CreateTable(copy).compile(dialect=impl.dialect)))
+    copy.name = item.name
+    return definition, [index(impl.dialect, each) for each in copy.indexes]
+
+
+def reflected_type(dialect: Any, declared: str) -> TypeEngine[Any]:
+    """Return the type that SQLAlchemy reflects for a declared one, without its arguments."""
+    return internals.resolve_type(dialect, declared.partition("(")[0].strip().upper())

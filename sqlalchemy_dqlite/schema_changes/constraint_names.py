@@ -1,0 +1,140 @@
+"""Names for constraints that have none: a migration can only drop a constraint by its name."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from itertools import count
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy.exc import InvalidRequestError
+
+from dqlite_dbapi.sql import quoted
+from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
+from dqlite_dbapi.sql.identifiers import unquoted
+
+_PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq", "CHECK": "ck", "PRIMARY": "pk"}
+_SUFFIXES = {"FOREIGN": "fkey", "UNIQUE": "key", "CHECK": "check", "PRIMARY": "pkey"}
+_MAX_POSTGRESQL_NAME = 63  # bytes
+_REMEMBERED = re.compile(r"/\* ((?:fk|uq)_.*?) \*/", re.DOTALL)
+
+
+def default_name(kind: str, table: str, columns: Iterable[str], parent: str | None = None) -> str:
+    """Return the name for a constraint that has none; autogenerate gives it to keys.
+
+    `parent` tells apart several foreign keys of the same columns.
+    """
+    return "_".join((_PREFIXES[kind], table, *columns, *([parent] if parent else ())))
+
+
+def default_names(table: Definition, clause: Clause, column: Column | None) -> list[str]:
+    """Return the names under which a constraint without one can be dropped, the usual one first."""
+    if clause.name is not None or clause.kind not in _PREFIXES:
+        return []
+    return [*_REMEMBERED.findall(clause.lead), *_present_names(table, clause, column)]
+
+
+def _present_names(table: Definition, clause: Clause, column: Column | None) -> list[str]:
+    parents = [None, clause.parent[0]] if clause.kind == "FOREIGN" else [None]
+    names = _listed(table, clause, column)
+    return [default_name(clause.kind, table.name, names, parent) for parent in parents]
+
+
+def _listed(table: Definition, clause: Clause, column: Column | None) -> list[str]:
+    """The columns that go into the name of a constraint."""
+    columns = [] if clause.kind == "PRIMARY" else map(table.column, columns_of(clause, column))
+    return list(dict.fromkeys(each.name for each in columns if each is not None))
+
+
+def postgresql_names(table: Definition) -> dict[Clause, str]:
+    """Return the name that PostgreSQL would have given to each constraint without one."""
+    taken = {clause.name for clause, _ in table.clauses()}
+    names = {}
+    for clause, column in table.clauses(*_SUFFIXES):
+        if clause.name is None:
+            listed = _listed(table, clause, column)
+            middle = "" if clause.kind == "CHECK" and len(listed) > 1 else "_".join(listed)
+            suffixes = (f"{_SUFFIXES[clause.kind]}{number or ''}" for number in count())
+            choices = (_shortened(table.name, middle, suffix) for suffix in suffixes)
+            names[clause] = next(name for name in choices if name not in taken)
+            taken.add(names[clause])
+    return names
+
+
+def _shortened(table: str, columns: str, suffix: str) -> str:
+    """Join the parts of a name. PostgreSQL shortens the longer one until the whole fits."""
+    first, second = table.encode(), columns.encode()
+    while len(first) + len(second) + len(suffix) + 1 + bool(columns) > _MAX_POSTGRESQL_NAME:
+        first, second = (first[:-1], second) if len(first) > len(second) else (first, second[:-1])
+    parts = first.decode(errors="ignore"), second.decode(errors="ignore"), suffix
+    return "_".join(filter(None, parts))
+
+
+def remember(table: Definition, clause: Clause, name: str) -> None:
+    """Put the default name of a key into a comment, where it outlasts a rename.
+
+    The key stays unnamed, so reflection and naming conventions treat it as they do on SQLite.
+    """
+    if "*/" not in name and name not in _REMEMBERED.findall(clause.lead):
+        table.exchange(clause, replace(clause, lead=f"{clause.lead or ' '}/* {name} */ "))
+
+
+def apply_convention(
+    table: Definition, convention: Mapping[Any, Any], key_of: Callable[[str], list[str]]
+) -> dict[str, str]:
+    """Name the constraints that have no name. `key_of` returns the primary key of a table.
+
+    Earlier releases stored default names unasked. For each of those, return the name that the
+    convention would have given instead.
+    """
+    stored = {}
+    for clause, column in list(table.clauses(*_PREFIXES)):
+        if clause.name is None or clause.name in _present_names(table, clause, column):
+            name = _conventional_name(table, clause, column, convention, key_of)
+            if name is not None and clause.name is not None:
+                stored[clause.name] = name
+            elif name is not None:
+                _give_name(table, clause, column, name)
+    return stored
+
+
+def _give_name(table: Definition, clause: Clause, column: Column | None, name: str) -> None:
+    """Name a constraint. A primary key moves to the table, where SQLAlchemy looks for its name."""
+    if column is not None and clause.meaning == ("primary", "key"):
+        table.exchange(clause)
+        table.constraints.append(Clause(f"PRIMARY KEY ({quoted(column.name)})", "\n\t").named(name))
+    else:
+        table.exchange(clause, clause.named(name))
+
+
+def _conventional_name(
+    table: Definition,
+    clause: Clause,
+    column: Column | None,
+    convention: Mapping[Any, Any],
+    key_of: Callable[[str], list[str]],
+) -> str | None:
+    """Let SQLAlchemy name a stand-in, so that all tokens and functions of conventions work."""
+    metadata = sa.MetaData(naming_convention=convention)
+    found = [table.column(name) for name in columns_of(clause, column)]
+    names = [each.name for each in found if each is not None]
+    stand_in = sa.Table(table.name, metadata, *(sa.Column(c.name) for c in table.columns))
+    item: sa.Constraint
+    if clause.kind == "FOREIGN":
+        parent, listed = clause.parent
+        referred = [unquoted(token) for token in listed] or key_of(parent)
+        if len(referred) != len(names):
+            return None
+        other = sa.Table(parent, sa.MetaData(), *map(sa.Column, dict.fromkeys(referred)))
+        item = sa.ForeignKeyConstraint(names, [other.c[name] for name in referred])
+    elif clause.kind == "CHECK":
+        item = sa.CheckConstraint("1")
+    else:
+        item = (sa.UniqueConstraint if clause.kind == "UNIQUE" else sa.PrimaryKeyConstraint)(*names)
+    try:
+        stand_in.append_constraint(item)
+    except InvalidRequestError:  # the convention is only for constraints that have a name
+        return None
+    return str(item.name) if isinstance(item.name, str) else None

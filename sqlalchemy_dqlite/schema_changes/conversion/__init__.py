@@ -1,0 +1,1 @@
+"""Converts the stored values of a column when a migration changes its type."""

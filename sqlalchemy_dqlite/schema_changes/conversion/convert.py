@@ -1,0 +1,334 @@
+"""Converts the values of columns whose type changes, and refuses a value that would not survive."""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import sqlalchemy as sa
+from alembic.util import CommandError
+from sqlalchemy.engine import Dialect
+from sqlalchemy.types import TypeEngine, to_instance
+
+from dqlite_dbapi.sql import quoted, single_tokens
+from dqlite_dbapi.sql.ddl import ROWID_NAMES, Clause, Column, Definition
+from dqlite_dbapi.sql.identifiers import (
+    fold,
+    is_double_quoted,
+    literal,
+    normalized,
+    replaced,
+    unquoted,
+)
+
+from ...server_defaults import translated
+from .. import compile_definitions
+from ..catalog import Catalog
+from ..log import log
+from ..strict_mode import follows_sqlite, is_strict, refuse
+from . import sql
+from .rules import ColumnType, Kind, by_affinity, forced, lossless_copy, rule
+from .unreadable_values import warn_of_default, warn_of_values
+
+_REMEDY = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
+_UTC_REMEDY = "For times with an offset, add timezone=utc to the URL, which converts them"
+_UUID_LENGTH = 36  # with hyphens
+_TYPE = (
+    r'(?:\w+ \. )?(?:\w+|"[^"]+")(?: varying| precision)?(?: \([\d, ]+\))?(?: with\w* time zone)?'
+)
+#: A `postgresql_using` that only casts the column `?`, with a space between its tokens.
+_CAST = re.compile(rf"(?:cast |\( )*(?:\S+ \. )?\?(?: \)| (?:::|as) {_TYPE}| at time zone 'utc')*")
+#: The kinds of which PostgreSQL's `to_json()` makes the same document as our conversion.
+_LIKE_JSON = (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.JSON)
+
+
+class _Step(NamedTuple):
+    """One change of a column's type; `rule` is an expression of `conversion_sql`."""
+
+    before: ColumnType | None
+    after: ColumnType
+    rule: str
+    using: str | None = None
+    postgresql_using: str | None = None
+
+
+class Conversions:
+    """The changes of type in one batch. `stored` is the table as the database has it, if known."""
+
+    def __init__(self, dialect: Dialect, stored: Definition | None) -> None:
+        self._dialect = dialect
+        self._stored = stored
+        self._steps: dict[Column, list[_Step]] = {}
+        self._types: dict[Column, tuple[TypeEngine[Any], ColumnType]] = {}
+
+    def add(
+        self, column: Column, kind: TypeEngine[Any] | None, declared: str, options: dict[str, Any]
+    ) -> None:
+        """Note that `column` is about to get the type `declared`, by `alter_column`'s `options`."""
+        dialect, using = self._dialect, options.get("dqlite_using")
+        has_values = column.source is not None and not column.find("AS")
+        if using is not None and (not has_values or column in self._steps):
+            raise CommandError(
+                f"dqlite_using cannot convert {column.name}: the column is computed, or this batch"
+                " has added or converted it. Use a batch of its own"
+            )
+        before = self._type_of_values(column, options.get("existing_type"))
+        after = self._declared(declared) if kind is None else ColumnType.of(dialect, declared, kind)
+        if kind is not None:
+            self._types[column] = kind, after
+        if after.kind is not before.kind:
+            _convert_default(column, after.stores)
+        foreign = options.get("postgresql_using")
+        to_utc = getattr(dialect, "timezone", None) == "utc"
+        if using is not None:
+            found = rule(None, after, to_utc=to_utc)
+            step = _Step(None, after, found or "v", using=_expression(dialect, using))
+        elif normalized(declared) == normalized(before.declared) and after.kind is not Kind.UUID:
+            step = _Step(before, after, "v")
+        else:
+            step = _Step(before, after, rule(before, after, to_utc=to_utc) or "v")
+        if (
+            using is None
+            and foreign is not None
+            and not _is_cast(str(foreign), column, before, after)
+        ):
+            step = _Step(before, after, step.rule, postgresql_using=str(foreign))
+        if has_values and (step.rule != "v" or step.using or step.postgresql_using):
+            self._steps.setdefault(column, []).append(step)
+
+    def _type_of_values(self, column: Column, existing_type: Any) -> ColumnType:
+        """The type that the values have now; `copy_from` may state the new one already."""
+        stored = None
+        if self._stored is not None and column.source is not None and column not in self._types:
+            stored = self._stored.column(column.source)
+        declared = (stored or column).type
+        existing = ColumnType.of(self._dialect, declared, to_instance(existing_type))
+        # The table does not tell a UUID from a text.
+        return existing if existing.kind is Kind.UUID else self._declared(declared)
+
+    def _declared(self, name: str) -> ColumnType:
+        return ColumnType.of(
+            self._dialect, name, compile_definitions.reflected_type(self._dialect, name)
+        )
+
+    def converts(self, column: Column) -> bool:
+        """Whether the values of a column have to be copied, even if its declaration stays."""
+        return column in self._steps
+
+    def values(
+        self,
+        catalog: Catalog,
+        old: Definition,
+        table: Definition,
+        new: Mapping[Column, Column],
+        renames: Mapping[str, str],
+    ) -> dict[str, str]:
+        """Return the SQL of the value for each converted column; it selects from the table `old`.
+
+        `new` maps the columns that `add` got to those of the new `table`, and `renames` has the
+        columns of `old` that have just got another name. Raises `CommandError` if a value does not
+        survive. In an offline script, the SQL fails instead.
+        """
+        values = {}
+        for added, column in new.items():
+            source = old.column(column.source) if column.source is not None else None
+            if source is None or column.find("AS"):
+                continue
+            value = f"+{quoted(old.name)}.{quoted(source.name)}"
+            steps = self._steps.get(added) or self._implied(source, column)
+            for step in steps:
+                if step.using is not None:
+                    value = _in_row(step.using, old, renames)
+                check = _Check(self._dialect, catalog, old.name, added.name, step, value)
+                value = check.converted()
+                if step is steps[-1] and column is table.rowid_column:
+                    check.warn_of_new_keys()
+            if steps:
+                values[column.name] = value
+        return values
+
+    def warn_of_leftovers(self, catalog: Catalog, table: Definition) -> None:
+        """Log values and defaults that the new types cannot read, once `table` has been changed."""
+        for column in table.columns:
+            if column in self._types:
+                given, after = self._types[column]
+                warn_of_values(catalog, table.name, column, given, after)
+                warn_of_default(catalog, table.name, column, after)
+
+    def _implied(self, source: Column, column: Column) -> list[_Step]:
+        """The step for a type that only an argument of the batch, such as `copy_from`, changes."""
+        found = by_affinity(source.type, column.type)
+        after = ColumnType(column.type, sa.types.NullType(), Kind.OTHER)
+        return [] if found is None else [_Step(None, after, found)]
+
+
+class _Check:
+    """Tries a step on each row of a table, where `value` is the SQL of what it converts."""
+
+    def __init__(
+        self, dialect: Dialect, catalog: Catalog, table: str, column: str, step: _Step, value: str
+    ) -> None:
+        self._dialect = dialect
+        self._catalog = catalog
+        self._table = catalog.qualified(table)
+        self._place = f"{table}.{column}"
+        self._step = step
+        self._value = value
+        self._kinds = step.before.kind if step.before else None, step.after.kind
+        if self._kinds[0] is Kind.JSON and self._kinds[1] not in (
+            Kind.JSON, Kind.TEXT, Kind.BINARY, Kind.OTHER,
+        ):  # fmt: skip
+            self._value = sql.given(sql.JSON_SCALAR, v=value)
+
+    def converted(self) -> str:
+        """Return the SQL of the new value, or raise `CommandError`."""
+        step = self._step
+        if step.postgresql_using is not None:
+            self._refuse_postgresql_using()
+        subject = "dqlite_using gives" if step.using else "it has"
+        failure = f"cannot convert {self._place} to {step.after.declared}: {subject} the value "
+        converted, unfit = step.rule, self._first(f"v IS NOT NULL AND {step.rule} IS NULL")
+        lost = unfit
+        if follows_sqlite(self._dialect) and (copied := lossless_copy(step.before, step.after)):
+            converted = f"coalesce({converted}, {copied})"  # the revision may mend them next
+            lost = unfit and self._first(f"v IS NOT NULL AND {converted} IS NULL")
+        if found := lost or self._invalid_utf8():
+            remedy = f"{_REMEDY}. {_UTC_REMEDY}" if step.rule == sql.DATETIME else _REMEDY
+            refuse(self._dialect, f"{failure}{found}, which would not survive", remedy)
+        elif unfit:
+            message = "%s keeps values that do not fit %s, such as %s; update them"
+            log.warning(message, self._place, step.after.declared, unfit)
+        self._warn()
+        # Only a trigger can RAISE, but the error of a bad JSON path quotes that path.
+        fail = f"json_extract('0', {literal(failure)} || quote(v))"
+        rest = fail if is_strict(self._dialect) else forced(step.after)
+        return sql.given(
+            f"CASE WHEN v IS NOT NULL THEN coalesce({converted}, {rest}) END", v=self._value
+        )
+
+    def _select(self, condition: str, result: str) -> str:
+        each = sql.given(f"CASE WHEN {condition} THEN {result} END", v=self._value)
+        return f"SELECT v FROM (SELECT {each} AS v FROM {self._table}) WHERE v IS NOT NULL"
+
+    def _first(self, condition: str) -> str | None:
+        """Show a value `v` of which `condition` is true, if there is one."""
+        for (found,) in self._catalog.rows(f"{self._select(condition, sql.SHOWN)} LIMIT 1"):
+            return sql.shown(found)
+        return None
+
+    def _invalid_utf8(self) -> str | None:
+        """Show a BLOB that is to become text, but that Python could not read then."""
+        connection = self._catalog.connection
+        if connection is None or self._step.after.kind not in (Kind.TEXT, Kind.JSON):
+            return None
+        if self._kinds[0] in (Kind.UUID, self._step.after.kind):
+            return None
+        query = self._select("typeof(v) = 'blob' AND CAST(v AS TEXT) GLOB '*[^ -~]*'", "v")
+        with connection.exec_driver_sql(query) as blobs:
+            for (blob,) in blobs:
+                try:
+                    blob.decode()
+                except UnicodeDecodeError:
+                    return sql.shown(f"X'{blob[: sql.MAX_SHOWN].hex().upper()}'".encode())
+        return None
+
+    def _refuse_postgresql_using(self) -> None:
+        """Raise unless the revision is for SQLite, or the table is empty as in an installation."""
+        problem = f"postgresql_using={self._step.postgresql_using!r} has no effect on dqlite"
+        remedy = "Add dqlite_using, with the same conversion in SQLite's SQL"
+        if follows_sqlite(self._dialect):
+            if self._catalog.connection is None or self._first("1"):
+                log.warning("%s: %s, as on SQLite", self._place, problem)
+            return
+        found = self._first("v IS NOT NULL") or self._first("1")
+        if found is not None or self._catalog.connection is None:
+            example = "" if found is None else f", which has the value {found}"
+            refuse(self._dialect, f"cannot convert {self._place}{example}: {problem}", remedy)
+            return
+        log.warning("%s: %s, so this fails if the table has rows. %s", self._place, problem, remedy)
+
+    def _warn(self) -> None:
+        """Log what the new type is meant to do, with a value."""
+        stores = self._step.after.stores
+        if self._kinds == (Kind.UUID, Kind.TEXT):
+            has_room = (getattr(stores, "length", None) or _UUID_LENGTH) >= _UUID_LENGTH
+            if has_room and (found := self._first("length(v) = 32")) is not None:
+                log.warning(
+                    "%s keeps UUIDs such as %s without hyphens. If the program looks them up"
+                    " with hyphens, add those with dqlite_using or an UPDATE",
+                    self._place,
+                    found,
+                )
+
+    def warn_of_new_keys(self) -> None:
+        """Log that SQLite makes up a key where an INTEGER PRIMARY KEY gets NULL."""
+        if self._first("v IS NULL") is not None:
+            log.warning("%s gets a new number in each row where it would be NULL", self._place)
+
+
+def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) -> bool:
+    """Whether a `postgresql_using` only casts the column, which is what happens here anyway."""
+    tokens = single_tokens(using.replace("::", " ; "))
+    words = [fold(token.text).replace(";", "::") for token in tokens]
+    names = fold(column.name), fold(column.source or "")
+    for at, token in enumerate(tokens):
+        if fold(unquoted(token)) in names and token.kind != "string":
+            words[at] = "?"
+            break
+    text = " ".join(words)
+    if after.kind not in (Kind.TEXT, Kind.BINARY, Kind.OTHER, before.kind):  # '' is refused
+        text = text.replace("nullif ( ? , '' )", "?")
+    if before.kind in _LIKE_JSON and after.kind is Kind.JSON:
+        text = re.sub(r"\bto_jsonb? \( \? \)", "?", text)
+    if (before.kind, after.kind) == (Kind.INTEGER, Kind.BOOLEAN):  # only 0 and 1 are converted
+        text = re.sub(r"\? (?:(?:< ?>|! ?=|>) 0|= 1)(?= \)|$)", "?", text)
+    return _CAST.fullmatch(text) is not None
+
+
+def _expression(dialect: Dialect, using: object) -> str:
+    """Return `dqlite_using` as one expression, in which a misspelled name is not taken for text."""
+    if isinstance(using, sa.ClauseElement):
+        using = str(using.compile(dialect=dialect, compile_kwargs={"literal_binds": True}))
+    tokens = single_tokens(using) if isinstance(using, str) else []
+    signs = [token.text for token in tokens]
+    is_list = any(token.text == "," and token.depth == 0 for token in tokens)
+    if (
+        not isinstance(using, str)
+        or not tokens
+        or ";" in signs
+        or is_list
+        or signs.count("(") != signs.count(")")
+    ):
+        raise CommandError(
+            f'dqlite_using must be one SQL expression, such as "price * 100", not {using!r}'
+        )
+    names = [
+        (token.start, token.end, "`" + unquoted(token).replace("`", "``") + "`")
+        for token in tokens
+        if is_double_quoted(token)
+    ]
+    return replaced(using[: tokens[-1].end], names)
+
+
+def _in_row(using: str, table: Definition, renames: Mapping[str, str]) -> str:
+    """Return `using` for each row of the table; it may also call a column by its old name.
+
+    The subquery makes SQLite evaluate it anew for each row, and GROUP BY refuses aggregates.
+    """
+    rowids = () if "WITHOUT ROWID" in table.option_set else ROWID_NAMES
+    names = {fold(name): name for name in (*rowids, *(column.name for column in table.columns))}
+    name = quoted(table.name)
+    row = ", ".join(
+        f"{name}.{quoted(now)} AS {quoted(as_)}" for as_, now in {**names, **renames}.items()
+    )
+    return f"(SELECT ({using}) FROM (SELECT {row}) AS {name} GROUP BY 1)"
+
+
+def _convert_default(column: Column, kind: TypeEngine[Any]) -> None:
+    """Give the default the new type's form; a Boolean would read 'false' as True."""
+    for clause in column.find("DEFAULT"):
+        before = clause.text_from(1)
+        if (after := translated(before, kind)) != before:
+            column.put("DEFAULT", [Clause(f"DEFAULT {after}")])

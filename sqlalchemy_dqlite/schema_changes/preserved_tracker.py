@@ -1,0 +1,263 @@
+"""Keeps what batches preserve, and Alembic's rebuild loses, from changing rows unnoticed.
+
+A revision for SQLite counts on its triggers being gone after a batch: it fills a column, and then
+creates them again. With the dialects named `sqlite`, they are suspended until the run ends, but
+only inside its transactions, so that they keep firing for other clients.
+
+Otherwise they fire, and the revision is told so when it restores one.
+"""
+
+# ruff: noqa: S608 - names are quoted
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from itertools import product
+from typing import Any
+
+from sqlalchemy.engine import Dialect
+
+from dqlite_dbapi.core.statement_hooks import PROCEED, Steps
+from dqlite_dbapi.errors import IntegrityError, OperationalError
+from dqlite_dbapi.sql import Kind, Statement, quoted
+from dqlite_dbapi.sql.identifiers import fold, names_in
+
+from . import triggers
+from .log import log
+from .recreated_objects import Creation, creation, namesake, replacing
+from .statement_effects import direct_effects
+from .strict_mode import SWITCH, follows_sqlite, is_strict, refuse
+
+_TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' ORDER BY rowid"
+_VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage = 0"
+
+
+class BatchTracker:
+    """Follows the batches and writes of one migration. All names in it are folded.
+
+    `run` returns the rows of a statement on the migration's connection; `run_steps` runs steps.
+    """
+
+    def __init__(
+        self,
+        run: Callable[[str], list[Any]],
+        run_steps: Callable[[Steps[None]], None],
+        dialect: Dialect,
+    ) -> None:
+        self._run_steps = run_steps
+        self.run = run
+        self.dialect = dialect
+        self.changed_tables: set[str] = set()  #: by an operation, in a batch or not
+        #: The triggers that would be gone on SQLite, by name.
+        self.kept: dict[str, Creation] = {}
+        self.paused: set[str] = set()  #: the triggers that were suspended since `finish`
+        self.has_suspended = False  #: whether `suspend` is in effect in the open transaction
+        self.is_shared = False  #: whether commits leave it in effect, for a second connection
+        self._rebuilt: set[str] = set()  # the tables that Alembic would have rebuilt
+        self._copied: set[str] = set()  # those of them with `copy_from`
+        self._writes: dict[str, set[str]] = defaultdict(set)  # by table, their words and names
+        self._revisions_writes: dict[str, set[str]] = defaultdict(set)  # of the current revision
+        self._replaced: set[str] = set()  # the triggers that an equal one has replaced
+        self._fired: dict[object, Creation] = {}  # by meaning: kept, fired, and dropped IF EXISTS
+        self._added: list[Creation] = []  # the new triggers that replace none
+        self.is_own = False  #: whether statements are ours, and not the revision's
+
+    def begin_revision(self) -> None:
+        """Forget what a run of the next revision alone would not know."""
+        self._revisions_writes.clear()
+        self._fired.clear()
+        if not follows_sqlite(self.dialect):
+            self.kept.clear()
+
+    @contextmanager
+    def batch(self, table: str, options: Any) -> Iterator[None]:
+        """Enclose the statements that change a table.
+
+        `options` has the arguments of `batch_alter_table` if Alembic would rebuild it, else None.
+        """
+        table, rebuilds = fold(table), options is not None
+        self.changed_tables.add(table)
+        if rebuilds:
+            self._rebuilt.add(table)
+            if options.copy_from is not None:
+                self._copied.add(table)
+            if all(fold(each.table) != table for each in self.kept.values()):
+                self._writes.pop(table, None)  # these fire the triggers on SQLite too
+                self._revisions_writes.pop(table, None)
+        if self.paused:  # a renamed column has to reach the UPDATE OF of a suspended trigger too
+            self._run_steps(self.resume(table))
+        self.is_own = True
+        try:
+            yield
+        finally:
+            self.is_own = self.has_suspended = self.is_shared = False
+        if rebuilds:
+            found = _parsed(self.run(_TRIGGERS))
+            self.kept |= {fold(each.name): each for each in found if fold(each.table) == table}
+
+    def suspend(self) -> Steps[None]:
+        """Suspend the kept triggers, but none that keeps a full-text table in step."""
+        if self.has_suspended or self.is_own or not (self.kept and follows_sqlite(self.dialect)):
+            return
+        virtual = {fold(name) for (name,) in (yield _VIRTUAL)}
+        for each in _parsed((yield _TRIGGERS)):
+            if fold(each.name) in self.kept and not virtual & direct_effects(each.sql).tables:
+                yield from self._redefine(each, triggers.suspended(triggers.resumed(each.sql)))
+        self.has_suspended = True
+
+    @property
+    def needs_sharing(self) -> bool:
+        """Whether a second connection would fire triggers that are gone on SQLite."""
+        return bool(self.kept) and follows_sqlite(self.dialect) and not self.is_shared
+
+    def share(self) -> Steps[None]:
+        """Let the commits of this revision store the triggers as suspended."""
+        yield from self.suspend()
+        self.is_shared = True
+        if names := [each.name for each in self.kept.values() if triggers.is_suspended(each.sql)]:
+            log.warning(
+                "a batch loses these triggers on SQLite, so they now fire for no connection: %s."
+                " If this run is killed, they stay suspended until a run succeeds",
+                ", ".join(names),
+            )
+
+    def resume(self, table: str | None = None) -> Steps[None]:
+        """Let the suspended triggers fire again, also those of an earlier run that was killed."""
+        self.has_suspended = self.is_shared = False
+        for each in _parsed((yield _TRIGGERS)):
+            if triggers.is_suspended(each.sql) and table in (None, fold(each.table)):
+                yield from self._redefine(each, triggers.resumed(each.sql))
+
+    def finish(self) -> None:
+        """Resume the triggers, and warn of those that have missed writes or are now doubled."""
+        self._run_steps(self.resume())
+        for name, each in self.kept.items():
+            if name in self.paused and triggers.may_fire(each.sql, self._writes[fold(each.table)]):
+                log.warning(
+                    "trigger %s has not fired for the migration's writes to %s, since a batch"
+                    " loses it on SQLite. It fires again from now on",
+                    each.name,
+                    each.table,
+                )
+        self.paused = set()
+        added, self._added = self._added, []
+        for new, old in product(added, self.kept.values()):
+            is_alike = triggers.verb(new.sql) == triggers.verb(old.sql)
+            if is_alike and fold(new.table) == fold(old.table) and fold(new.name) not in self.kept:
+                message = "trigger %s, which a batch loses on SQLite, fires beside the new %s"
+                log.warning(message, old.name, new.name)
+
+    def execute(self, statement: Statement) -> Steps[None]:
+        """Run a statement of the program that may change rows or tables."""
+        new = creation(statement.text)
+        if new is not None:
+            yield from self._create(new)
+            return
+        if statement.verb == "DROP" and not self.is_own:
+            names = names_in(statement.text) - {"drop", "if", "exists", "main"}
+            for name, kept in list(self.kept.items()):
+                if names in ({"trigger", name}, {"table", fold(kept.table)}):
+                    del self.kept[name]
+                    has_fired = triggers.may_fire(kept.sql, self._writes[fold(kept.table)])
+                    if has_fired and "exists" in names_in(statement.text):
+                        self._fired[kept.meaning] = kept
+            if any(names == {"trigger", name} for name in self._replaced):
+                return
+        if statement.verb == "ALTER" and not self.is_own:
+            yield from self._alter()
+            return
+        is_write = statement.kind is Kind.WRITE and not self.is_own
+        tables = direct_effects(statement.text).tables if is_write else set()
+        try:
+            yield PROCEED
+        except IntegrityError as error:
+            is_kept = self._rebuilt & tables or (self._rebuilt and self.is_own)
+            if is_kept and follows_sqlite(self.dialect) and error.message.startswith("CHECK"):
+                error.hint = f"if this CHECK has no name, a batch loses it on SQLite. {SWITCH}"
+            raise
+        for table, writes in product(tables, (self._writes, self._revisions_writes)):
+            writes[table] |= names_in(statement.text)
+
+    def _alter(self) -> Steps[None]:
+        """Run an ALTER TABLE, without the suspended triggers that SQLite objects to."""
+        while True:
+            try:
+                yield PROCEED
+            except OperationalError as error:
+                for each in self.kept.values():
+                    head = f"error in trigger {each.name}"
+                    is_named = error.message.startswith((f"{head}: ", f"{head} after "))
+                    if is_named and triggers.is_suspended(each.sql):
+                        yield self.give_up(each.name, error.message)
+                        break
+                else:
+                    raise
+            else:
+                return
+
+    def give_up(self, name: str, reason: str) -> str:
+        """Log that a kept trigger is broken, and return the statement that drops it."""
+        message = "trigger %s no longer works (%s), and is dropped as on SQLite: %s"
+        log.warning(message, name, reason, triggers.resumed(self.kept.pop(fold(name)).sql))
+        return f"DROP TRIGGER main.{quoted(name)}"
+
+    def _create(self, new: Creation) -> Steps[None]:
+        old = yield from namesake(new)
+        if new.kind == "trigger" and not self.is_own:
+            old = old or (yield from self._twin(new))
+            kept = self.kept.pop(fold((old or new).name), None)
+            if fired := self._fired.pop(new.meaning, None):
+                yield from self._require_not_fired(fired)
+            elif former := old or kept:  # IF NOT EXISTS leaves an equal one in place
+                yield from self._require_not_fired(former)
+                self._replaced.add(fold(former.name))
+            elif follows_sqlite(self.dialect):
+                self._added.append(new)
+            self._replaced.discard(fold(new.name))
+        if old is not None and old.is_unique and not new.is_unique and is_strict(self.dialect):
+            lost_in = self._rebuilt if old.is_always_lost else self._copied
+            if fold(new.table) not in lost_in:
+                hint = f"it is UNIQUE, and the new one is not: drop it first. {SWITCH}"
+                raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
+        yield from replacing(old, new)
+        if old is not None and old.meaning != new.meaning and not triggers.is_suspended(old.sql):
+            log.warning("the new %s %s replaces this one: %s", new.kind, new.name, old.sql)
+        elif old is not None:
+            log.info("the new %s %s replaces the former one", new.kind, new.name)
+
+    def _twin(self, new: Creation) -> Steps[Creation | None]:
+        """Return the kept trigger that `new` restores under another name."""
+        for old in _parsed((yield _TRIGGERS)):
+            if old.meaning == new.meaning and fold(old.name) != fold(new.name):
+                if fold(old.name) in self.kept or triggers.is_suspended(old.sql):
+                    return old
+                log.warning("trigger %s equals %s, so both fire: drop one", new.name, old.name)
+        return None
+
+    def _require_not_fired(self, old: Creation) -> Steps[None]:
+        """Refuse a trigger that may have changed its table in this revision; warn of any other."""
+        table = fold(old.table)
+        if not triggers.may_fire(old.sql, self._writes[table]):
+            return
+        problem = (
+            f"the revision creates trigger {old.name} again, but batches keep triggers on dqlite,"
+            f" so it was in force for the migration's writes to {old.table}"
+        )
+        remedy = "Drop the trigger before these writes"
+        is_recent = triggers.may_fire(old.sql, self._revisions_writes[table])
+        if not is_recent or table not in direct_effects(old.sql).tables:
+            log.warning("%s. %s, if it must not fire for them", problem, remedy)
+        elif (yield f"SELECT 1 FROM {quoted(old.table)} LIMIT 1"):
+            refuse(self.dialect, problem, remedy)
+
+    def _redefine(self, old: Creation, sql: str) -> Steps[None]:
+        new = self.kept[fold(old.name)] = replace(old, sql=sql)
+        self.paused.add(fold(old.name))
+        if new != old:
+            yield from replacing(old, new, sql)
+
+
+def _parsed(rows: list[Any]) -> list[Creation]:
+    return [found for (sql,) in rows if (found := creation(sql)) is not None]

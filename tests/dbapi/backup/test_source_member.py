@@ -1,0 +1,192 @@
+"""Dumps and restores take the best copy, and warn about one that lags or differs."""
+
+from __future__ import annotations
+
+import pytest
+
+from dqlite_dbapi import Client, OperationalError, Role
+from dqlite_dbapi.backup.source_member import best_first, can_replace_leader
+from dqlite_dbapi.options import parse
+from dqlite_dbapi.protocol import profile
+from dqlite_dbapi.protocol.profile import CopyState, Profile
+from dqlite_node import LocalCluster
+from dqlite_node.cluster.member_list import MemberList
+from dqlite_node.cluster.replica.base_copy import BaseCopy
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.directory.contents import read_identity
+from dqlite_node.settings import Settings
+from tests.support.forgery import (
+    OPTIONS,
+    PAYMENT,
+    RIGHT,
+    WRONG,
+    dumped_payment,
+    execute,
+    fill,
+    forge,
+    restart_forged,
+    restored_payment,
+)
+from tests.support.launchers import running_first, with_constants
+from tests.support.leaders import wait_for_tokens, wait_until_level
+from tests.support.pools import wait_until
+
+pytestmark = pytest.mark.slow
+
+#: Members compare no copies while a file exists.
+HOLD_COMPARISON = """
+import os
+from dqlite_node.cluster.replica.verifier import Verifier
+Verifier._step = lambda self, real=Verifier._step: 0.05 if os.path.exists({!r}) else real(self)
+"""
+
+
+CONFIRMED, UNCHECKED = Profile(), Profile(is_unchecked=True)
+DISPUTED, OUTVOTED = Profile(is_undecided=True), Profile(is_withheld=True)
+SUSPECT = Profile(is_undecided=True, is_suspect=True)
+
+
+@pytest.mark.parametrize(
+    ("follower", "leader", "expected"),
+    [
+        (CONFIRMED, CONFIRMED, True),
+        (CONFIRMED, UNCHECKED, True),
+        (CONFIRMED, SUSPECT, True),
+        (CONFIRMED, OUTVOTED, True),
+        (CONFIRMED, DISPUTED, False),
+        (DISPUTED, SUSPECT, True),
+        (DISPUTED, OUTVOTED, True),
+        (DISPUTED, UNCHECKED, False),
+        (DISPUTED, DISPUTED, False),
+        (DISPUTED, CONFIRMED, False),
+        (SUSPECT, SUSPECT, False),
+        (UNCHECKED, SUSPECT, False),
+        (OUTVOTED, SUSPECT, False),
+    ],
+)
+def test_which_follower_is_as_good_a_source_as_the_leader(follower, leader, expected):
+    assert can_replace_leader(follower, leader) == expected
+
+
+@pytest.mark.parametrize(("leader", "order"), [("", "cudso"), ("d", "dcuso"), ("s", "cdsuo")])
+def test_the_order_of_the_sources(leader, order):
+    profiles = {"o": OUTVOTED, "s": SUSPECT, "d": DISPUTED, "u": UNCHECKED, "c": CONFIRMED}
+    assert "".join(best_first(profiles, leader)) == order
+    assert SUSPECT.copy_state is CopyState.DISPUTED
+
+
+def test_copies_that_differ(caplog, tmp_path):
+    with LocalCluster(3, network_latency_ms=200, **OPTIONS) as cluster:
+        fill(cluster.addresses, cluster.members)
+        at = cluster.leader_index()
+        leader, forged, away = (cluster.members[(at + each) % 3] for each in range(3))
+        forged.kill()
+        forge(forged.data_dir, RIGHT, WRONG)
+        # The forged member misses this, so it cannot win an election.
+        execute(cluster.addresses, "CREATE TABLE later (a)")
+        away.kill()
+        forged.start()
+        options = parse(cluster.addresses, "app")
+        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+
+        wait_until(lambda: all("differ" in each.trouble for each in (leader, forged)), 60)
+        caplog.clear()
+        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+        assert caplog.text.count(f"the copy at {leader.address} differs") == 2
+        assert dumped_payment(options, address=forged.address) == WRONG
+        assert f"the copy at {forged.address} differs" in caplog.text
+        forged.kill()
+        assert restored_payment(str(forged.data_dir), tmp_path) == WRONG
+        assert f"the copy at {forged.data_dir} differs" in caplog.text
+
+
+def test_a_suspect_that_leads_is_not_the_source(tmp_path):
+    """It can win an election, and lead until it has handed over. Here it never does."""
+    launcher = with_constants({"cluster.replica.verifier.MAX_REFUSAL": 0})
+    with (
+        LocalCluster(2, launcher=launcher, **OPTIONS) as cluster,
+        Client(cluster.addresses, timeout=60) as client,
+    ):
+        fill(cluster.addresses, cluster.members)
+        forged = cluster.members[1]
+        restart_forged(forged)
+        wait_until(lambda: client.profile(forged.address).is_suspect, 60)
+        if client.leader() != forged.address:
+            client.transfer(forged.id)
+        options = parse(cluster.addresses, "app")
+        assert (dumped_payment(options), restored_payment(options, tmp_path)) == (RIGHT, RIGHT)
+        settings = Settings("127.0.0.1:1", "", str(tmp_path), None, 1)
+        copy = BaseCopy(settings, MemberList(settings), print)
+        assert copy.fetch(client.cluster())
+        assert RIGHT in (copy.folder / f"base/{Base(copy.folder).mark.places['app']}").read_bytes()
+
+
+@pytest.mark.parametrize("way", ["dump", "restore"])
+def test_a_backup_waits_for_the_comparison_after_a_start(way, monkeypatch, tmp_path):
+    """After a power cut, the member with the wrong copy can win the election."""
+    hold, answers = tmp_path / "hold", []
+
+    def read_and_count(session, real=profile.read):
+        answers.append((yield from real(session)))
+        if len(answers) > 5:  # more than it takes to choose a source
+            hold.unlink(missing_ok=True)
+        return answers[-1]
+
+    launcher = running_first(HOLD_COMPARISON.format(str(hold)))
+    with LocalCluster(3, launcher=launcher, network_latency_ms=200, **OPTIONS) as cluster:
+        fill(cluster.addresses, cluster.members)
+        for member in cluster.members:
+            member.kill()
+        forged = cluster.members[0]
+        forge(forged.data_dir, RIGHT, WRONG)
+        hold.touch()
+        for member in cluster.members:
+            member.start()
+        with Client(cluster.addresses, timeout=60) as client:
+            if client.leader() != forged.address:
+                client.transfer(forged.id)
+        monkeypatch.setattr(profile, "read", read_and_count)
+        options = parse(cluster.addresses, "app", timeout=120)
+        found = dumped_payment(options) if way == "dump" else restored_payment(options, tmp_path)
+        assert found == RIGHT
+
+
+def test_a_spare_that_was_a_voter(caplog, tmp_path):
+    with LocalCluster(3, network_latency_ms=100) as cluster, Client(cluster.addresses) as client:
+        wait_for_tokens(cluster.addresses)
+        at = cluster.leader_index()
+        leader, voter, spare = (cluster.members[(at + each) % 3] for each in range(3))
+        execute(cluster.addresses, PAYMENT)
+        wait_until_level(cluster.addresses)
+        client.assign(spare.id, Role.SPARE)
+        execute(cluster.addresses, "UPDATE payment SET what = 'paid'")
+        options = parse(spare.address, "app")
+        assert dumped_payment(options, address=voter.address) == b"paid"
+        assert "may lack" not in caplog.text
+        assert dumped_payment(options, address=spare.address, timeout=2) == RIGHT
+        assert f"from {spare.address} may lack the newest writes" in caplog.text
+        wait_until(lambda: read_identity(spare.data_dir).role == Role.SPARE, 30)
+        assert restored_payment(str(spare.data_dir), tmp_path) == RIGHT
+        assert "belongs to a spare" in caplog.text
+        assert "before the requested time" in caplog.text
+        leader.kill()
+        assert dumped_payment(options, timeout=2) == b"paid"
+        assert f"no leader: the copy from {voter.address} may lack" in caplog.text
+        assert "is complete until" in caplog.text
+
+
+def test_a_linearizable_copy_needs_a_majority(patient_cluster, database):
+    cluster = patient_cluster
+    execute(cluster.addresses, PAYMENT, database=database)
+    options = parse(cluster.addresses, database, consistency="linearizable")
+    for address in (*cluster.addresses, None):
+        assert dumped_payment(options, address=address) == RIGHT
+    leader = cluster.leader_index()
+    try:
+        for follower in {0, 1, 2} - {leader}:
+            cluster.pause(follower)
+        for address in (None, cluster.addresses[leader]):
+            with pytest.raises(OperationalError, match="needs a quorum"):
+                dumped_payment(options, address=address, timeout=0.5)
+    finally:
+        cluster.heal(60)

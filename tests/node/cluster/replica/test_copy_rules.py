@@ -1,0 +1,139 @@
+"""What a member concludes from a comparison, and what follows from the state of a copy."""
+
+from __future__ import annotations
+
+import pytest
+
+from dqlite_dbapi import Profile, Verification
+from dqlite_dbapi.protocol.profile import CopyState
+from dqlite_dbapi.protocol.verification import UNSUPPORTED, judge
+from dqlite_node.cluster.replica.copy_rules import (
+    conclude,
+    ends_wait,
+    finding_of_copy,
+    gains_say,
+    is_source,
+    is_suspect,
+)
+from dqlite_node.data.copy_status import Finding, read_finding, write_finding
+from dqlite_node.data.resync_request import Replacement
+
+EARLIER = Finding("the copies differ")
+
+
+def test_a_member_copies_only_those_that_are_right_in_all_databases():
+    found = Verification(1, tuple("abcs"), differing={"a": ("x",), "b": ("y",), "s": ("x",)})
+    assert conclude(found, "a", {*"abc"}, Finding()).replacement.sources == ("c",)
+    assert conclude(found, "c", {*"abc"}, EARLIER) == Finding()
+
+
+def test_nothing_is_replaced_if_each_member_differs_somewhere():
+    found = Verification(1, tuple("abc"), differing={"a": ("x",), "b": ("y",), "c": ("z",)})
+    finding = conclude(found, "a", {*"abc"}, Finding())
+    assert (finding.is_withheld, finding.replacement) == (False, None)
+    assert "nothing is replaced" in finding.trouble
+
+
+def test_nothing_is_replaced_while_another_database_is_undecided():
+    groups = {"y": (("a",), ("b",), ("c",))}
+    found = Verification(1, tuple("abc"), differing={"a": ("x",)}, undecided=groups)
+    assert conclude(found, "a", {*"abc"}, Finding())[1:3] == (True, None)
+    assert conclude(found, "b", {*"abc"}, Finding())[1:3] == (False, None)
+
+
+@pytest.mark.parametrize(
+    ("compared", "skipped", "expected"),
+    [("a", "bc", EARLIER), ("bc", "a", EARLIER), ("ab", "c", Finding()), ("abc", "", Finding())],
+)
+def test_a_difference_is_not_forgotten_because_a_member_is_silent(compared, skipped, expected):
+    found = Verification(1, tuple(compared), dict.fromkeys(skipped, "it is down"))
+    assert conclude(found, "a", {*"abc"}, EARLIER) == expected
+
+
+@pytest.mark.parametrize(("skipped", "abstains"), [("c", True), ("", False)])
+def test_a_member_abstains_until_all_copies_are_equal(skipped, abstains):
+    compared = tuple(sorted({*"abc"} - {*skipped}))
+    found = Verification(1, compared, dict.fromkeys(skipped, "it is down"))
+    assert conclude(found, "a", {*"abc"}, Finding(abstains=True)).abstains is abstains
+
+
+def test_a_finding_is_stored_without_its_replacement(tmp_path):
+    write_finding(tmp_path, Finding("it differs", True, Replacement("it differs", ("b",))))
+    assert read_finding(tmp_path) == Finding("it differs", True)
+    (tmp_path / "base/finding").write_text("{")
+    assert "cannot be read" in read_finding(tmp_path).trouble
+    write_finding(tmp_path, Finding())
+    assert list((tmp_path / "base").iterdir()) == []
+
+
+def test_a_difference_that_no_majority_decides_lasts_while_a_voter_is_away():
+    before = Finding("the copies differ", is_undecided=True, abstains=True)
+    without_voter = Verification(1, tuple("ab"), {"c": "it is down"})
+    assert conclude(without_voter, "a", {*"abc"}, before) == before
+    without_standby = Verification(1, tuple("abc"), {"s": "it runs an older version"})
+    assert conclude(without_standby, "a", {*"abc"}, before) == Finding(abstains=True)
+
+
+def compared(**copies):
+    """The voters are a, b and c; those without a copy are down."""
+    checksums = {address: {"app": each} for address, each in copies.items()}
+    return judge(1, checksums, "abc", dict.fromkeys({*"abc"} - {*copies}, "it is down"))
+
+
+@pytest.mark.parametrize(
+    "later", [compared(a="y", b="x"), compared(a="y", b="y"), Verification(1, ("a",))]
+)
+def test_only_the_other_voters_can_clear_an_outvoted_copy(later, tmp_path):
+    write_finding(tmp_path, conclude(compared(a="y", b="x", c="x"), "a", {*"abc"}, Finding()))
+    finding = conclude(later, "a", {*"abc"}, read_finding(tmp_path))
+    assert (finding.state, finding.outvoted_in) == (CopyState.DIFFERS, ("app",))
+    assert finding.replacement is None
+    assert conclude(compared(a="x", b="x", c="x"), "a", {*"abc"}, finding) == Finding()
+
+
+@pytest.mark.parametrize(
+    ("own", "has_say"),
+    [
+        (Profile(abstains=True), False),
+        (Profile(outvoted_in=("app",)), False),
+        (Profile(outvoted_in=("other",)), True),
+    ],
+)
+def test_an_unconfirmed_or_outvoted_copy_outvotes_no_other(own, has_say):
+    checksums = {"a": {"app": "y"}, "b": {"app": "y"}, "c": {"app": "x"}}
+    found = judge(1, checksums, "abc", {}, lambda at, name: at != "a" or own.has_say(name))
+    assert ("c" in found.differing, "app" in found.undecided) == (has_say, not has_say)
+
+
+def test_a_new_copy_is_confirmed_only_if_its_source_has_just_won_a_vote():
+    assert finding_of_copy(Profile(), is_verified=True).state is CopyState.CONFIRMED
+    assert finding_of_copy(Profile(), is_verified=False).state is CopyState.UNCONFIRMED
+    assert finding_of_copy(Profile(abstains=True), is_verified=True).state is CopyState.UNCONFIRMED
+
+
+def test_in_a_dispute_only_the_leader_is_a_source():
+    assert [is_source(Profile("a", is_undecided=True), each) for each in "ab"] == [True, False]
+    assert not is_source(Profile("a", is_withheld=True), "a")
+
+
+def test_a_started_member_waits_only_for_a_voter_that_can_decide():
+    assert ends_wait(compared(a="x", b="x"), "a", {*"abc"})
+    assert not ends_wait(compared(a="y", b="x"), "a", {*"abc"})
+    assert not ends_wait(compared(b="x", c="x"), "a", {*"abc"})
+    assert ends_wait(Verification(1, ("a",), dict.fromkeys("bc", UNSUPPORTED)), "a", {*"abc"})
+    assert ends_wait(Verification(1, ("a",), {"s": "it is down"}), "a", {"a"})
+
+
+def test_a_started_member_is_suspect_only_if_it_is_alone_and_another_voter_may_lead():
+    dispute = compared(a="y", b="x")
+    assert is_suspect(dispute, "a", {*"abc"}, lambda _: Profile())
+    assert not is_suspect(dispute, "a", {*"abc"}, lambda _: Profile(is_suspect=True))
+    assert not is_suspect(dispute, "a", {"a"}, lambda _: Profile())
+    assert not is_suspect(compared(a="y", b="x", s="y"), "a", {*"abc"}, lambda _: Profile())
+
+
+def test_only_confirmed_copies_give_a_new_one_a_say_while_a_standby_is_away():
+    found = Verification(1, tuple("abc"), {"s": "it is down"})
+    assert gains_say(found, "a", {*"abc"}, lambda _: Profile())
+    assert not gains_say(found, "a", {*"abc"}, lambda at: Profile(abstains=at == "b"))
+    assert not gains_say(compared(a="y", b="x", c="x"), "a", {*"abc"}, lambda _: Profile())

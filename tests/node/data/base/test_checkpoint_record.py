@@ -1,0 +1,58 @@
+"""The checksum of `base/mark`, which earlier releases neither write nor notice."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+
+import pytest
+
+from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.reader import read_mark
+from dqlite_node.data.checkpoint.apply import Base
+from dqlite_node.data.log.reader import LocalFiles
+from dqlite_node.errors import FileDamaged
+
+MARK = Mark(17, 3, 19, 2, "01ab", ("app", "b\udcffcher"), 16, 1_700_000_000_000_000)
+
+
+def is_refused(content):
+    try:
+        Mark.from_json(content)
+    except ValueError:
+        return True
+    return False
+
+
+def test_each_flipped_bit_and_each_cut_is_noticed():
+    content = MARK.to_json()
+    assert Mark.from_json(content) == MARK
+    flipped = [
+        content[:at] + bytes([byte ^ 1 << bit]) + content[at + 1 :]
+        for at, byte in enumerate(content)
+        for bit in range(8)
+    ]
+    cut = [content[:at] for at in range(len(content))]
+    assert [each for each in (*flipped, *cut) if not is_refused(each)] == []
+
+
+def test_earlier_releases_read_it():
+    values = json.loads(MARK.to_json())
+    assert Mark(**{**values, "databases": tuple(values["databases"])}) == MARK
+
+
+def test_the_mark_of_an_earlier_release_gets_its_checksum_at_the_start(tmp_path):
+    path = tmp_path / "base" / "mark"
+    path.parent.mkdir()
+    path.write_text(json.dumps(asdict(Mark(5, 1, 5, databases=("app",)))))
+    mark = Base(tmp_path).mark
+    with Base(tmp_path).shown():
+        assert path.read_bytes() == mark.to_json()
+
+
+def test_a_lost_mark_is_not_that_of_an_empty_base(tmp_path):
+    assert read_mark(LocalFiles(tmp_path)) == Mark()
+    (tmp_path / "base").mkdir()
+    (tmp_path / "base" / "0").touch()
+    with pytest.raises(FileDamaged, match="base/mark is damaged: it is missing"):
+        read_mark(LocalFiles(tmp_path))

@@ -1,0 +1,63 @@
+from __future__ import annotations
+
+import struct
+
+import pytest
+
+from dqlite_node.data.directory.contents import Identity, write_identity
+from dqlite_node.data.offline.bootstrap import found, undo_founding
+from tests.support.syncs import syncs
+
+pytestmark = pytest.mark.slow
+
+FIRST_TERM = struct.pack("<4Q", 1, 1, 1, 0)
+
+
+def test_a_founder_that_could_not_write_once_keeps_its_data(machines, eventually):
+    """For a moment the founder's directory has a folder in the place of a file."""
+    two = machines(2)
+    number = min((0, 1), key=two.addresses.__getitem__)
+    founder, other = two.node(number), two.node(1 - number)
+    founder.start()
+    obstacle = two.folders[number] / "info.yaml"
+    obstacle.unlink()
+    obstacle.mkdir()
+    other.start()
+    eventually(lambda: "IsADirectoryError" in founder.trouble)
+    obstacle.rmdir()
+    founder.wait_ready(20)
+    before = founder.id
+    founder.stop()
+    founder.start()
+    assert founder.id == before
+
+
+def test_the_flag_is_on_disk_before_the_data_and_goes_last(tmp_path, monkeypatch):
+    (tmp_path / "join").touch()
+    with syncs(monkeypatch) as synced:
+        found(Identity(7, "127.0.0.1:1", 0), tmp_path)
+    assert {"join", "founding"} in synced.names
+    flags = [names & {"join", "founding"} for names in synced.names]
+    assert flags[-2:] == [{"founding"}, set()]
+
+
+def test_a_kill_between_the_first_term_and_the_first_entry(make_node):
+    """libdqlite itself founds the cluster of a member with id 1; it never had a leader then."""
+    member = make_node(node_id=1)
+    member.data_dir.mkdir()
+    write_identity(member.data_dir, Identity(1, member.address, 0))
+    (member.data_dir / "metadata1").write_bytes(FIRST_TERM)
+    with member:
+        member.open_db("library")
+        assert member.query("SELECT 1 AS one") == [{"one": 1}]
+
+
+@pytest.mark.parametrize(("node_id", "folders"), [(2, []), (1, ["base"])])
+def test_a_term_that_no_founding_has_left_stays(tmp_path, node_id, folders):
+    """The member may have voted in it, or has lost its log."""
+    write_identity(tmp_path, Identity(node_id, "127.0.0.1:1", 0))
+    (tmp_path / "metadata1").write_bytes(FIRST_TERM)
+    for name in folders:
+        (tmp_path / name).mkdir()
+    undo_founding(tmp_path)
+    assert (tmp_path / "metadata1").read_bytes() == FIRST_TERM
