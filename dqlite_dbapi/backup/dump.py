@@ -29,9 +29,10 @@ from dqlite_dbapi.protocol.member_view import MemberView
 from dqlite_dbapi.protocol.replica_reads import no_member_error
 from dqlite_dbapi.protocol.session import Session, SessionState
 from dqlite_dbapi.wire import responses
-from dqlite_dbapi.wire.constants import Request, Response
+from dqlite_dbapi.wire.constants import WORD, Request, Response
+from dqlite_dbapi.wire.frames import decode_header
 from dqlite_dbapi.wire.log import listed_pages
-from dqlite_dbapi.wire.requests import HEADER, encode
+from dqlite_dbapi.wire.requests import encode
 from dqlite_dbapi.wire.values import U64
 
 _FILES = 2
@@ -238,9 +239,8 @@ class _Download:
         session.to(SessionState.BUSY)
         self._held = yield encode(Request.DUMP, self._fetch.database)
         self._received = len(self._held)
-        words, kind, _, _ = HEADER.unpack((yield from self._exactly(HEADER.size)))
-        size = words << 3
-        self._total = size + HEADER.size
+        kind, size = decode_header((yield from self._exactly(WORD)))
+        self._total = size + WORD
         self._tell()
         if kind == Response.FAILURE and size <= _LONGEST_FAILURE:
             failure = responses.decode_failure((yield from self._exactly(size)))

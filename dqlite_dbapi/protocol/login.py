@@ -28,7 +28,8 @@ from dqlite_dbapi.util.escaping import printable, shortened
 from dqlite_dbapi.util.forks import once
 from dqlite_dbapi.util.redaction import HIDDEN
 from dqlite_dbapi.wire.constants import WORD, Request, Response
-from dqlite_dbapi.wire.requests import HEADER, encode
+from dqlite_dbapi.wire.frames import decode_header
+from dqlite_dbapi.wire.requests import encode
 from dqlite_dbapi.wire.responses import decode_failure
 
 MECHANISM = "SCRAM-SHA-256-PLUS"
@@ -59,11 +60,10 @@ def unpack(data: bytes) -> str | None:
 def _body(data: bytes, expected: int) -> bytes | None:
     if len(data) < WORD:
         return None
-    words, kind, _, _ = HEADER.unpack_from(data)
-    size = WORD + words * WORD
-    if kind != expected or not len(data) <= size <= LONGEST:
+    kind, size = decode_header(data)
+    if kind != expected or not len(data) <= WORD + size <= LONGEST:
         raise ValueError("the response is not a login message")
-    return data[WORD:] if len(data) == size else None
+    return data[WORD:] if len(data) == WORD + size else None
 
 
 def binding(certificate: bytes) -> tuple[str, bytes]:
@@ -158,7 +158,7 @@ def is_refusal(error: Error) -> bool:
 
 def _answer(data: bytes, user: str, address: str, hint: str) -> str | None:
     """Do as `unpack`, and raise a FAILURE. Whatever code that has, it only ends this login."""
-    if len(data) < WORD or HEADER.unpack_from(data)[1] != Response.FAILURE:
+    if len(data) < WORD or decode_header(data)[0] != Response.FAILURE:
         return unpack(data)
     if (body := _body(data, Response.FAILURE)) is None:
         return None

@@ -72,6 +72,12 @@ class LongBlob:
         return self._memory.getvalue()
 
 
+def decode_header(data: bytes) -> tuple[int, int]:
+    """Return the type of the message that `data` starts with, and its body's size in bytes."""
+    words, kind, _, _ = HEADER.unpack_from(data)
+    return kind, words << 3
+
+
 def _describe(data: bytes, size: int) -> str:
     """Say what is wrong with a message; other kinds of servers answer with a line of text."""
     line = data[:80].partition(b"\n")[0].decode("latin-1").strip()

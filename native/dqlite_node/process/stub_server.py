@@ -25,7 +25,7 @@ from dqlite_dbapi.protocol.membership import FILES, PART, PROFILE
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.wire.constants import ROWS_DONE, WORD, Request, Response
 from dqlite_dbapi.wire.frames import Frame, FrameBuffer
-from dqlite_dbapi.wire.requests import HEADER
+from dqlite_dbapi.wire.requests import frame
 from dqlite_dbapi.wire.values import decode_text, decode_u64, encode_blob, encode_text
 from dqlite_node.addresses import PRIVATE, bind_error
 from dqlite_node.errors import NodeError
@@ -66,10 +66,6 @@ def _talk(server: _Server, peer: socket.socket | Blocking, rights: Right) -> Non
                 peer.sendall(server.answer(request, rights))
 
 
-def _message(kind: Response, body: bytes) -> bytes:
-    return HEADER.pack(len(body) // WORD, kind, 0, 0) + body
-
-
 def _one_value(value: str | bytes | None) -> bytes:
     """Return a result with one column and one row."""
     if isinstance(value, str):
@@ -77,7 +73,7 @@ def _one_value(value: str | bytes | None) -> bytes:
     else:
         code, encoded = (_NULL, bytes(WORD)) if value is None else (_BLOB, encode_blob(value))
     count, kind, end = (struct.pack("<Q", each) for each in (1, code, ROWS_DONE))
-    return _message(Response.ROWS, count + encode_text("") + kind + encoded + end)
+    return frame(Response.ROWS, count + encode_text("") + kind + encoded + end)
 
 
 def _lend(lending: Lending, body: bytes) -> bytes | None:
@@ -118,7 +114,7 @@ class _Server(ThreadingMixIn, TCPServer):
             Request.CLUSTER: (Response.SERVERS, bytes(WORD)),
             Request.DESCRIBE: (Response.METADATA, struct.pack("<QQ", failure_domain, mark)),
         }
-        self._answers = {int(request): _message(*answer) for request, answer in known.items()}
+        self._answers = {int(request): frame(*answer) for request, answer in known.items()}
         if isinstance(address, str):
             self.address_family = socket.AF_UNIX
         elif ":" in address[0]:
