@@ -125,6 +125,9 @@ oldest: ready-test-core ## the main tests on the oldest Python, with each depend
 windows: ready-test-core ## the main tests of clients with a Python for Windows, under Wine, against members on Linux
 	@sh .ci/windows.sh $(or $(ARGS),$(call files_with,windows) -m 'windows and not linux')
 
+test-client: ## tests of the client that need no member, for macOS and Windows
+	@sh .ci/client.sh $(ARGS)
+
 browser: docs ready-browser ## the status page and the documentation in a headless Chromium, which is installed if need be
 	@$(run) -m pytest tests/browser $(ARGS)
 

@@ -160,6 +160,14 @@ make_venv() {
     fi
 }
 
+if [ "$extra" != environment ] && [ "$(uname -s)" != Linux ]; then
+    say "this target needs Linux, since members run only there. On $(uname -s), you can:"
+    say '    pip install ".[alembic]"            # install the client'
+    say '    docker compose up --build --wait    # start a member at dqlite://127.0.0.1:9001'
+    say '    make test-client                    # run tests that need no member'
+    say 'see "macOS and Windows" in docs/how-to/install.md'
+    exit 1
+fi
 case $extra in
 browser | outages | network | valgrind | containers)
     install_packages

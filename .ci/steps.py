@@ -21,7 +21,7 @@ MANUAL = (*README, "docs/*", "*.md")
 SUITES = ("tests/suites/*",)
 BROWSER = ("tests/browser/*",)
 CONTAINERS = ("tests/containers/*", ".ci/docker.sh")
-WINDOWS = ("tests/windows/*", ".ci/windows.sh")
+WINDOWS = ("tests/windows/*", ".ci/windows.sh", ".ci/client.sh")
 WHEEL = (".ci/wheel*", ".ci/aio.c", ".ci/licences.py")
 INSTALLS = (".ci/installs.py",)
 SANITIZE = (".ci/sanitize.sh", ".ci/races.py")
@@ -159,6 +159,7 @@ def _short_steps(seed: int) -> list[Step]:
         _make(FAULTY_BUILDS[seed % len(FAULTY_BUILDS)], MATRIX, name="faulty-build"),
         _make("compatibility-all", RELEASES + MANUAL),
         _make("windows", TESTS + WINDOWS),
+        _make("test-client DQLITE_NATIVE=off", OTHER_TESTS + WINDOWS),
         _make("containers", CONTAINERS + MANUAL),
         _make("installs", INSTALLS + README),
         _make("wheel", WHEEL + README),

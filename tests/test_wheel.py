@@ -130,7 +130,7 @@ def test_an_sdist_carries_the_sources_of_all_libraries(sources):
 
 @pytest.mark.release
 def test_without_tools_make_names_the_command_of_each_package_manager(tmp_path):
-    for name in ("id", "xargs", "echo"):
+    for name in ("id", "uname", "xargs", "echo"):
         (tmp_path / name).symlink_to(shutil.which(name))
     done = subprocess.run(
         ["/bin/sh", ".ci/bootstrap.sh", "demo"],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import subprocess
@@ -24,6 +25,21 @@ def test_make_accepts_the_commands_of_a_page(page: str) -> None:
         subprocess.run(["make", "--dry-run", *each], cwd=ROOT, check=True, capture_output=True)
     paths = re.findall(r"(?:tests|\.ci)/[\w/.]+", " ".join(lines))
     assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+@pytest.mark.parametrize("target", ["demo", "test"])
+def test_on_a_mac_make_says_what_works_there(target: str, tmp_path: Path) -> None:
+    (tmp_path / "uname").write_text("#!/bin/sh\necho Darwin\n")
+    (tmp_path / "uname").chmod(0o755)
+    command = ["make", target, f"VENV={tmp_path}/venv"]
+    variables = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    done = subprocess.run(
+        command, cwd=ROOT, env=variables, capture_output=True, text=True, check=False
+    )
+    assert done.returncode
+    for advice in ("needs Linux", "pip install", "docker compose up", "make test-client"):
+        assert advice in done.stderr
+    assert not (tmp_path / "venv").exists()
 
 
 def test_help_opens_with_at_most_ten_targets() -> None:

@@ -161,3 +161,24 @@ def test_one_command_changes_a_pin(sources, pin, debian_has, monkeypatch, versio
     monkeypatch.setattr("sys.argv", ["pin.py", "zip", *version])
     runpy.run_path(str(ROOT / ".ci/pin.py"), run_name="__main__")
     assert table.read_text() == f'version="1.1",\n    digest="{newer.digest}",'
+
+
+def test_a_new_pin_of_libdqlite_shows_changes_to_replaced_code(sources, pin, monkeypatch, capsys):
+    def code(value, *names):
+        functions = (f"int *{name}(int a,\n\tint b)\n{{\n\treturn {value};\n}}\n" for name in names)
+        return "int *same(int a, int b);\n" + "".join(functions)
+
+    old = pack(MAKERS, code=code(1, "edited", "not_same", "same", "gone"))
+    pack(Path("makers/zip-1.1.tgz"), "1.1", code(2, "not_same", "edited") + code(1, "same"))
+    pin = pin._replace(digest=sources.read(pin, old).digest)
+    wrappers = b"REPLACED(edited);\nREPLACED(gone);\nREPLACED(malloc);\nREPLACED(same);\n"
+    files = {"member/engine.h": wrappers, "buildlib/pins.py": b""}
+    sources.Release("", files).write(Path("native"))
+    monkeypatch.setenv("DQLITE_SOURCE", "")
+    monkeypatch.setattr("buildlib.pins.DQLITE", pin)
+    monkeypatch.setattr("buildlib.pins.PINS", [pin])
+    monkeypatch.setattr("sys.argv", ["pin.py", "zip", "1.1"])
+    runpy.run_path(str(ROOT / ".ci/pin.py"), run_name="__main__")
+    printed = capsys.readouterr().out
+    assert "-\treturn 1;\n+\treturn 2;\n" in printed
+    assert "wraps or replaces: edited, gone.\n" in printed
