@@ -7,7 +7,7 @@ from pathlib import Path
 sys.path.insert(0, "native")
 from buildlib.pins import PINS
 from buildlib.sources import find_source
-from buildlib.toolchain import BuildError, reported
+from buildlib.toolchain import BuildError, exit_on_error
 
 #: libdqlite's licence refers to these texts. The first place is Debian's, the second Arch's.
 GNU = {
@@ -32,5 +32,5 @@ def main(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with reported():
+    with exit_on_error():
         main(Path(sys.argv[1]))

@@ -16,13 +16,13 @@ from pathlib import Path
 sys.path.insert(0, "native")
 from buildlib.pins import DQLITE, PINS, Pin
 from buildlib.sources import (
-    debians_release,
+    debian_release,
     find_source,
     first_release,
-    local_places,
-    remote_places,
+    local_origins,
+    remote_origins,
 )
-from buildlib.toolchain import BuildError, reported
+from buildlib.toolchain import BuildError, exit_on_error
 from buildlib.unpack import Release, read
 
 TABLE = Path("native/buildlib/pins.py")
@@ -34,7 +34,7 @@ WHOLE_FILES = ("src/vfs.c", "src/lib/serialize.h", "src/message.h", "src/request
 def find(pin: Pin, version: str) -> Release:
     """Return that version from the first place that has it; BuildError if none has."""
     wanted = pin._replace(version=version, digest="")
-    release, problems = first_release(wanted, [*local_places(wanted), *remote_places(wanted)])
+    release, problems = first_release(wanted, [*local_origins(wanted), *remote_origins(wanted)])
     if release is None:
         raise BuildError(f"no place has {pin.name} {version}: {'; '.join(problems)}")
     return release
@@ -72,7 +72,7 @@ def main() -> None:
     parser.add_argument("version", nargs="?")
     given = parser.parse_args()
     pin = pins[given.name]
-    release = find(pin, given.version) if given.version else debians_release(pin)
+    release = find(pin, given.version) if given.version else debian_release(pin)
     if release.digest == pin.digest:
         print(f"{pin.name} {pin.version} is pinned already")
         return
@@ -86,5 +86,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    with reported():
+    with exit_on_error():
         main()

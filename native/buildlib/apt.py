@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from buildlib.toolchain import BuildError, run, say
+from buildlib.toolchain import BuildError, log, run
 
 SUITES = ("unstable", "testing", "stable")
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 #: As root, apt would download as another user, who cannot write to our folders.
 _OPTIONS = ("-qq", "-oAcquire::Retries=2", "-oAPT::Sandbox::User=root")
-#: Or apt would first read the lists of all packages, which takes a second where it has no cache.
+#: Keeps apt from reading all package lists, which takes a second without a cache.
 _WITHOUT_LISTS = (
     *("-oDir::State::lists=/nonexistent", "-oDir::State::status=/dev/null"),
     *("-oDir::Cache::pkgcache=", "-oDir::Cache::srcpkgcache="),
@@ -27,17 +27,19 @@ _WITHOUT_LISTS = (
 
 
 def mirror() -> str:
-    """Return the address of this system's own packages, not a vendor's; BuildError for none."""
+    """Return the URL of the distribution's mirror, not a third party's; BuildError for none."""
     if shutil.which("apt-get"):
-        own = {*SUITES, "sid"}
+        suites = {*SUITES, "sid"}
         with suppress(OSError):
             system = platform.freedesktop_os_release()
-            own |= {value for name, value in system.items() if name.endswith("_CODENAME")}
-        ask = ("--no-release-info", "--format=$(RELEASE) $(REPO_URI)", "Component: main")
-        listed = map(str.split, run("apt-get", "indextargets", *_WITHOUT_LISTS, *ask).splitlines())
-        found = [address for suite, address in listed if suite in own]
-        if found:  # vendors use the names of Debian's suites too
-            return min(found, key=lambda address: not address.endswith(("/debian/", "/ubuntu/")))
+            suites |= {value for name, value in system.items() if name.endswith("_CODENAME")}
+        query = ("--no-release-info", "--format=$(RELEASE) $(REPO_URI)", "Component: main")
+        listed = map(
+            str.split, run("apt-get", "indextargets", *_WITHOUT_LISTS, *query).splitlines()
+        )
+        mirrors = [address for suite, address in listed if suite in suites]
+        if mirrors:  # vendors use the names of Debian's suites too
+            return min(mirrors, key=lambda address: not address.endswith(("/debian/", "/ubuntu/")))
     raise BuildError("this system has no apt with a mirror")
 
 
@@ -55,7 +57,7 @@ def signed_sources(package: str) -> Iterator[Path]:
     """
     address, problems = mirror(), []
     for suite in SUITES:
-        say(f"looking for {package} in Debian {suite}")
+        log(f"looking for {package} in Debian {suite}")
         with tempfile.TemporaryDirectory() as folder:
             try:
                 archive = _download_signed(package, f"{address} {suite}", Path(folder))
@@ -70,15 +72,15 @@ def signed_sources(package: str) -> Iterator[Path]:
 def _download_signed(package: str, suite: str, folder: Path) -> Path:
     (folder / "lists/partial").mkdir(parents=True)
     (folder / "sources.list").write_text(f"deb-src [signed-by={KEYRING}] {suite} main\n")
-    own = (
+    options = (
         *(f"-oDir::Etc::sourcelist={folder}/sources.list", "-oDir::Etc::sourceparts=/dev/null"),
         *(f"-oDir::State::lists={folder}/lists", "-oDir::State::status=/dev/null"),
         *(f"-oDir::Cache={folder}", "-oDebug::NoLocking=1", "-oAPT::Update::Error-Mode=any"),
     )
-    _apt("apt-get", *own, "update")
+    _apt("apt-get", *options, "update")
     _apt(
         "apt-get",
-        *own,
+        *options,
         "source",
         "--only-source",
         "--tar-only",

@@ -1,6 +1,6 @@
-"""Compiles libdqlite and the libraries that members need, and keeps the results.
+"""Compiles libdqlite and the other C libraries, and caches the object files.
 
-native_build.py links them. `python -m buildlib.libraries` begins the work, and needs no packages.
+native_build.py links them. `python -m buildlib.libraries` starts early, without any packages.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from pathlib import Path
 from typing import NamedTuple
 
 from buildlib.pins import DQLITE, PINS, SQLITE
-from buildlib.sources import ENGINES, Source, find_source, wants_pinned
+from buildlib.sources import ENGINES, Source, find_source, requires_pinned
 from buildlib.toolchain import (
     HELP,
     BuildError,
     check_tools,
     compiler,
     compiler_pool,
+    cpu_count,
+    exit_on_error,
     is_sanitized,
+    log,
     preprocess,
-    processors,
-    reported,
     run,
-    say,
     target_machine,
 )
 
@@ -50,7 +50,7 @@ class Engine(NamedTuple):
 
     @property
     def include_dirs(self) -> list[str]:
-        """Where a file that includes libdqlite's own headers finds all that it needs."""
+        """The include path for files that use libdqlite's internal headers."""
         dqlite, *others = self.sources
         prebuilt = [self.prebuilt / "usr/include"] if self.prebuilt else []
         return list(map(str, [*dqlite.includes, *(each.includes[0] for each in others), *prebuilt]))
@@ -67,14 +67,14 @@ class Engine(NamedTuple):
 
     @property
     def untested(self) -> str:
-        """Names the sources that are not the pinned ones, and so need the trial; "" for none."""
+        """Describes the unpinned sources, which need the smoke test; empty if there are none."""
         if self.own_dqlite:
             return ""
         return ", ".join(each.difference for each in self.sources if not each.is_pinned)
 
 
 class Compiled(NamedTuple):
-    """What to give to the linker: the files of libdqlite, and the arguments for all the rest."""
+    """Linker inputs: libdqlite's files, and the arguments for the other libraries."""
 
     dqlite: list[Path]
     others: list[str]
@@ -88,15 +88,15 @@ class _Job(NamedTuple):
 
 
 def find_engine() -> Engine:
-    """Return what is to be linked in; BuildError says what to do if a part is missing."""
-    if named := os.environ.get("DQLITE_ENGINE"):
-        if wants_pinned():
+    """Return the libraries to link; BuildError says what to do if one is missing."""
+    if value := os.environ.get("DQLITE_ENGINE"):
+        if requires_pinned():
             raise BuildError(
-                f"DQLITE_ENGINE={named} is not the pinned sources, and DQLITE_PINNED=1"
+                f"DQLITE_ENGINE={value} is not the pinned sources, and DQLITE_PINNED=1"
             )
-        if not any(Path(named).glob("usr/lib/*/*.a")):
-            raise BuildError(f"DQLITE_ENGINE={named} has no static libraries in usr/lib/*/")
-        return Engine([find_source(DQLITE)], Path(named))
+        if not any(Path(value).glob("usr/lib/*/*.a")):
+            raise BuildError(f"DQLITE_ENGINE={value} has no static libraries in usr/lib/*/")
+        return Engine([find_source(DQLITE)], Path(value))
     with ThreadPoolExecutor(len(PINS)) as pool:
         return Engine(list(pool.map(find_source, PINS)))
 
@@ -114,7 +114,7 @@ def prepare() -> None:
 
 
 def compile_engine(engine: Engine) -> Compiled:
-    """Compile what is not there yet: a file is compiled once per source, compiler and flags."""
+    """Compile the files that are not yet cached for this source, compiler and flags."""
     first, *rest = engine.sources
     dqlite = [] if engine.own_dqlite else _jobs(first, [ADDITIONS, *map(Path, engine.include_dirs)])
     others = [job for source in rest for job in _jobs(source, source.includes)]
@@ -148,16 +148,16 @@ def _prebuilt_arguments(engine: Engine) -> list[str]:
 def _jobs(source: Source, includes: list[Path]) -> list[_Job]:
     is_dqlite = source.pin is DQLITE
     # Sanitizers are for our code and the libdqlite that it changes.
-    chosen = os.environ.get("CFLAGS", "") if is_dqlite or not is_sanitized() else ""
+    cflags = os.environ.get("CFLAGS", "") if is_dqlite or not is_sanitized() else ""
     flags = [
-        *(*FLAGS, *MACHINE_FLAGS.get(target_machine(), []), *shlex.split(chosen)),
+        *(*FLAGS, *MACHINE_FLAGS.get(target_machine(), []), *shlex.split(cflags)),
         *(*source.pin.flags.split(), *(f"-I{each}" for each in includes)),
         f"-ffile-prefix-map={source.folder}/=",
         "-fno-lto",  # `--wrap` acts only between objects
     ]
     headers = ["stdio.h", *(["backtrace.h", "lz4.h", "sqlite3.h", "uv.h"] if is_dqlite else [])]
     cache = Path(os.environ.get("DQLITE_BUILD_CACHE") or ENGINES / "objects")
-    folder = cache / f"{source.pin.name}-{_key(flags, headers)}"
+    folder = cache / f"{source.pin.name}-{_cache_key(flags, headers)}"
     command = [*compiler(), *flags]
     names = sorted(
         path.relative_to(source.folder).as_posix() for path in source.folder.rglob("*.c")
@@ -174,10 +174,10 @@ def _jobs(source: Source, includes: list[Path]) -> list[_Job]:
     ]
 
 
-def _key(flags: list[str], headers: list[str]) -> str:
-    """Each Python has its own name for the compiler, and conda's names a linker with -B.
+def _cache_key(flags: list[str], headers: list[str]) -> str:
+    """Hash the flags and the macros, which identify the compiler, its target and the headers.
 
-    So macros stand for the compiler: they tell its version and target, and the headers' versions.
+    The compiler's command would not do: it differs between Pythons, and conda's adds -B.
     """
     macros = sorted(preprocess(headers, *flags, "-dM").splitlines())
     options = sorted({word for word in compiler() if word.startswith("-")} - {*flags, "-B"})
@@ -185,34 +185,34 @@ def _key(flags: list[str], headers: list[str]) -> str:
 
 
 def _compile_all(jobs: list[_Job]) -> None:
-    """The largest files come first, so that all processors are busy until the end."""
+    """Compile missing objects, largest first, so that all CPUs stay busy until the end."""
     jobs = [job for job in jobs if not job.target.exists()]
     if not jobs:
         return
     jobs = sorted(jobs, key=lambda job: -job.source.stat().st_size)
     sizes = [job.source.stat().st_size for job in jobs]
     names = ", ".join(sorted({job.library for job in jobs}))
-    say(f"compiling {len(jobs)} files of {names}, {processors()} at a time; this is done once")
+    log(f"compiling {len(jobs)} files of {names}, {cpu_count()} at a time; this is done once")
     done = shown = 0
     for size, _ in zip(sizes, compiler_pool().map(_compile, jobs), strict=True):
         done += size
         if (fifths := 5 * done // max(sum(sizes), 1)) > shown:
             shown = fifths
-            say(f"compiling {names}: {20 * fifths} %")
+            log(f"compiling {names}: {20 * fifths} %")
 
 
 def _compile(job: _Job) -> None:
     job.target.parent.mkdir(parents=True, exist_ok=True)
-    draft = job.target.with_suffix(f".{os.urandom(4).hex()}.o")  # another build may be running
+    temporary = job.target.with_suffix(f".{os.urandom(4).hex()}.o")  # another build may be running
     try:
-        run(*job.command, "-c", job.source, "-o", draft)
+        run(*job.command, "-c", job.source, "-o", temporary)
     except BuildError as error:
         raise BuildError(f"{job.source} does not compile ({HELP}):\n{error}") from None
-    draft.replace(job.target)
+    temporary.replace(job.target)
 
 
 if __name__ == "__main__":
-    with reported():
+    with exit_on_error():
         check_tools()
         if not os.environ.get("DQLITE_ENGINE"):  # that folder has these libraries
             prepare()

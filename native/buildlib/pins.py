@@ -1,7 +1,7 @@
-"""What is built into `dqlite_node`: one version of each library, and the places that have it.
+"""The C libraries in `dqlite_node`: their pinned versions, download URLs and build flags.
 
 A digest covers the files that the build uses, not an archive. So any archive of that release will
-do, and no place has to be trusted. `make pin ARGS=NAME` changes a version and its digest.
+do, and no server has to be trusted. `make pin ARGS=NAME` changes a version and its digest.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ class Pin(NamedTuple):
     digest: str
     oldest: str  #: the oldest version that may be used instead
     debian: str  #: its archive in the pool of Debian's source packages
-    makers: tuple[str, ...]  #: addresses of its archive
+    urls: tuple[str, ...]
     version_file: str
     used: str  #: a regular expression for the files that the build needs
     compiled: str  #: the same for those that it compiles
@@ -33,7 +33,7 @@ DQLITE = Pin(
     digest="3a14c9cbf1cf7cbdb62a7392acbc90838508547318d2f78fe56f09ec3d7879b4",
     oldest="1.18.6",
     debian="d/dqlite/dqlite_{}.orig.tar.gz",
-    makers=("https://github.com/canonical/dqlite/archive/refs/tags/v{0}.tar.gz",),
+    urls=("https://github.com/canonical/dqlite/archive/refs/tags/v{0}.tar.gz",),
     version_file="include/dqlite.h",
     used=r"LICENSE|(src|include)(/\w[\w.-]*)+\.[ch]",
     compiled=r"src/.*\.c",
@@ -58,7 +58,7 @@ SQLITE = Pin(
     digest="7883b31397ebf269fbbeb9a04019611f56e8784f3f830601cc9320c959b4a9ce",
     oldest="3.53.0",
     debian="s/sqlite3/sqlite3_{}.orig.tar.xz",
-    makers=(
+    urls=(
         "https://github.com/sqlite/sqlite/archive/refs/tags/version-{0}.tar.gz",
         "https://sqlite.org/src/tarball/version-{0}/sqlite.tar.gz",
     ),
@@ -80,7 +80,7 @@ UV = Pin(
     digest="c377cb4986114db78b3e34dcb0a63828634862444b373ccb1198f0c98a3f07f2",
     oldest="1.50.0",
     debian="libu/libuv1/libuv1_{}.orig.tar.gz",
-    makers=(
+    urls=(
         "https://github.com/libuv/libuv/archive/refs/tags/v{0}.tar.gz",
         "https://dist.libuv.org/dist/v{0}/libuv-v{0}.tar.gz",
     ),
@@ -100,7 +100,7 @@ LZ4 = Pin(
     digest="03d3215f8e4c942e185ecb31823179dca769287967af670d131100967610f0ca",
     oldest="1.10.0",
     debian="l/lz4/lz4_{}.orig.tar.gz",
-    makers=("https://github.com/lz4/lz4/releases/download/v{0}/lz4-{0}.tar.gz",),
+    urls=("https://github.com/lz4/lz4/releases/download/v{0}/lz4-{0}.tar.gz",),
     version_file="lz4.h",
     used=r"LICENSE|(lz4|lz4frame|lz4hc|xxhash)\.[ch]",
     compiled=r".*\.c",
@@ -114,7 +114,7 @@ PCRE2 = Pin(
     digest="6416bad1d8859ef591c892b850b79d9a1c047c93c28396a2f177098e8d45d279",
     oldest="10.46",
     debian="p/pcre2/pcre2_{}.orig.tar.gz",
-    makers=("https://github.com/PCRE2Project/pcre2/releases/download/pcre2-{0}/pcre2-{0}.tar.gz",),
+    urls=("https://github.com/PCRE2Project/pcre2/releases/download/pcre2-{0}/pcre2-{0}.tar.gz",),
     version_file="src/pcre2.h.generic",
     used=r"LICENCE\.md|src/(\w+\.h\.generic|pcre2_chartables\.c\.dist"
     r"|pcre2_(?!chartables|convert|dfa|dftables|fuzz|jit|printint|serialize|substitute)\w+\.[ch])",

@@ -1,4 +1,4 @@
-"""Checks what the build has made: each module must load, and untested sources must pass a trial."""
+"""Checks a build: each module must load, and unpinned sources must pass a smoke test."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ import sys
 import tempfile
 from pathlib import Path
 
-from buildlib.toolchain import HELP, BuildError, is_cross_build, is_sanitized, run, say
+from buildlib.toolchain import HELP, BuildError, is_cross_build, is_sanitized, log, run
 
 TRIAL = Path("native/trial")
-PACKAGES = ("dqlite_dbapi", "native/dqlite_node")  #: what the trial's members need
+PACKAGES = ("dqlite_dbapi", "native/dqlite_node")  #: what the smoke test imports
 
 
 def check_loads(module: Path) -> None:
-    """Raise BuildError if the system cannot load a C extension: linkers let missing names pass."""
+    """Raise BuildError if a C extension does not load. Linkers accept undefined symbols."""
     if is_cross_build() or is_sanitized():  # a sanitizer's library would have to be loaded first
         return
     program = "import ctypes, os, sys; ctypes.CDLL(sys.argv[1], os.RTLD_NOW)"
@@ -30,36 +30,36 @@ def check_loads(module: Path) -> None:
         ) from None
 
 
-def try_members(module: Path, untested: str) -> None:
-    """Run members with the C extension `module`, and let leaders fail; BuildError for a fault."""
+def run_smoke_test(module: Path, untested: str) -> None:
+    """Run a cluster with the C extension `module` through failovers; BuildError if it fails."""
     if is_cross_build():
-        raise refusal(untested, "this machine cannot run the trial for another processor")
-    say(f"trial of {untested}")
+        raise untested_error(untested, "this machine cannot run the trial for another processor")
+    log(f"trial of {untested}")
     with tempfile.TemporaryDirectory() as folder:
         for package in PACKAGES:
             target = Path(folder, Path(package).name)
             shutil.copytree(package, target, ignore=shutil.ignore_patterns("*.so", "__pycache__"))
         shutil.copy(module, Path(folder, "dqlite_node"))
-        places = os.pathsep.join([folder, *sys.path])  # pip has its own way to offer cffi
-        done = subprocess.run(
+        python_path = os.pathsep.join([folder, *sys.path])  # pip adds cffi to sys.path
+        process = subprocess.run(
             [sys.executable, TRIAL / "members.py"],
-            env={**os.environ, "PYTHONPATH": places},
+            env={**os.environ, "PYTHONPATH": python_path},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             check=False,
         )
-    print(done.stdout, end="", file=sys.stderr)
-    if done.returncode:
-        reason = done.stdout.strip().rpartition("\n")[2] or f"exit status {done.returncode}"
-        raise refusal(untested, f"members failed the trial ({reason})")
-    say(
+    print(process.stdout, end="", file=sys.stderr)
+    if process.returncode:
+        reason = process.stdout.strip().rpartition("\n")[2] or f"exit status {process.returncode}"
+        raise untested_error(untested, f"members failed the trial ({reason})")
+    log(
         f"WARNING: members are built with {untested}. They have passed a short trial, but not the"
         f" tests. Use one build for all members of a cluster ({HELP})"
     )
 
 
-def refusal(untested: str, reason: str) -> BuildError:
+def untested_error(untested: str, reason: str) -> BuildError:
     """Return the error for untested sources that cannot be used."""
     return BuildError(
         f"cannot build with {untested}: {reason}. Put the pinned sources into a folder, and name it"

@@ -1,4 +1,4 @@
-"""The compiler and other programs that the build runs, and how it reports.
+"""Runs the compiler and other programs for the build, and reports progress and errors.
 
 Only native_build.py imports setuptools, so `make` can compile before it has an environment.
 """
@@ -32,7 +32,7 @@ class BuildError(Exception):
 
 
 @contextmanager
-def reported() -> Iterator[None]:
+def exit_on_error() -> Iterator[None]:
     """End the program with the message of a BuildError, without a traceback."""
     try:
         yield
@@ -40,7 +40,7 @@ def reported() -> Iterator[None]:
         sys.exit(f"error: {error}")
 
 
-def say(text: str) -> None:
+def log(text: str) -> None:
     """Print progress or a warning."""
     sys.stderr.write(f"build: {text}\n")
 
@@ -48,20 +48,20 @@ def say(text: str) -> None:
 def run(*command: str | Path, **options: Any) -> str:
     """Return a program's output; BuildError with its messages if it fails."""
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+        result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
     except OSError as error:
         raise BuildError(f"cannot run {command[0]}: {error.strerror}") from None
-    if done.returncode:
-        raise BuildError(done.stderr.strip() or f"{command[0]}: exit status {done.returncode}")
-    return done.stdout
+    if result.returncode:
+        raise BuildError(result.stderr.strip() or f"{command[0]}: exit status {result.returncode}")
+    return result.stdout
 
 
 def compiler() -> list[str]:
     """Return `CC`, else the compiler that built this Python, else any that is installed."""
-    if named := os.environ.get("CC"):
-        return shlex.split(named)
-    known = map(shlex.split, (sysconfig.get_config_var("CC") or "cc", "cc", "gcc", "clang"))
-    return next((each for each in known if shutil.which(each[0])), ["cc"])
+    if value := os.environ.get("CC"):
+        return shlex.split(value)
+    candidates = map(shlex.split, (sysconfig.get_config_var("CC") or "cc", "cc", "gcc", "clang"))
+    return next((each for each in candidates if shutil.which(each[0])), ["cc"])
 
 
 def preprocess(headers: list[str], *flags: str) -> str:
@@ -71,7 +71,7 @@ def preprocess(headers: list[str], *flags: str) -> str:
 
 
 def check_tools() -> None:
-    """Raise BuildError, with the commands that help, if the compiler or headers are missing."""
+    """Raise BuildError, with install commands, if the compiler or headers are missing."""
     headers = ["stdio.h", *(["linux/aio_abi.h"] if sys.platform == "linux" else [])]
     try:
         preprocess(headers)
@@ -87,19 +87,19 @@ def check_tools() -> None:
         ) from None
 
 
-def processors() -> int:
+def cpu_count() -> int:
     """Return how many compilers should run at a time."""
     return len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
 
 
 @cache
 def compiler_pool() -> ThreadPoolExecutor:
-    """Return the queue for all files to compile, ours and the libraries', one per processor."""
-    return ThreadPoolExecutor(processors())
+    """Return the thread pool that all compile jobs share, with one thread per CPU."""
+    return ThreadPoolExecutor(cpu_count())
 
 
 def target_machine() -> str:
-    """Return the processor that is built for; setuptools' way to name another one applies."""
+    """Return the target architecture, which `_PYTHON_HOST_PLATFORM` can override."""
     return sysconfig.get_platform().rpartition("-")[2]
 
 

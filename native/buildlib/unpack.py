@@ -17,7 +17,7 @@ _NUMBER = r"#define \w*(?:VERSION|PCRE2)_(?:MAJOR|MINOR|RELEASE|PATCH) +(\d+)"
 
 
 class Release(NamedTuple):
-    """The used files of one version of a library, by their paths."""
+    """One version of a library: the contents of the files that the build uses, by path."""
 
     version: str
     files: dict[str, bytes]
@@ -43,36 +43,36 @@ def read(pin: Pin, path: Path) -> Release:
     """
     wanted = re.compile(rf"/({pin.used})$")
     try:
-        found = dict(_of_folder(path, wanted) if path.is_dir() else _of_archive(path, wanted))
-    except Exception as error:  # each kind of compression has its own
+        data = dict(_read_folder(path, wanted) if path.is_dir() else _read_archive(path, wanted))
+    except Exception as error:  # each decompressor has its own exceptions
         reason = str(error).partition("\n")[0].rstrip(":")
         reason += "" if find_spec("_lzma") else "; this Python lacks lzma, for .xz"
         raise BuildError(f"not a folder or a whole tar archive ({reason})") from None
-    marks = [name for name in found if name.endswith(f"/{pin.version_file}")]
-    if not marks:
+    version_files = [name for name in data if name.endswith(f"/{pin.version_file}")]
+    if not version_files:
         raise BuildError(f"not the source of {pin.name}: it has no {pin.version_file}")
-    mark = min(marks, key=len)
-    text = found[mark].decode(errors="replace")
+    version_file = min(version_files, key=len)
+    text = data[version_file].decode(errors="replace")
     version = ".".join(re.findall(_NUMBER, text) or re.findall(r"\d+", text)[:3])
-    if _numbers(version) < _numbers(pin.oldest):
+    if _parse_version(version) < _parse_version(pin.oldest):
         raise BuildError(f"{pin.name} {version} is too old: members need {pin.oldest} or later")
-    root = mark.removesuffix(pin.version_file)
-    below = {name[len(root) :]: content for name, content in found.items() if name.startswith(root)}
-    return Release(version, {name: below[name] for name in below if re.fullmatch(pin.used, name)})
+    root = version_file.removesuffix(pin.version_file)
+    files = {name[len(root) :]: content for name, content in data.items() if name.startswith(root)}
+    return Release(version, {name: files[name] for name in files if re.fullmatch(pin.used, name)})
 
 
-def _numbers(version: str) -> list[int]:
+def _parse_version(version: str) -> list[int]:
     return [int(part) for part in re.findall(r"\d+", version)]
 
 
-def _of_folder(folder: Path, wanted: re.Pattern[str]) -> Iterator[tuple[str, bytes]]:
+def _read_folder(folder: Path, wanted: re.Pattern[str]) -> Iterator[tuple[str, bytes]]:
     for path in folder.rglob("*"):
         name = f"/{path.relative_to(folder).as_posix()}"
         if wanted.search(name) and path.is_file():
             yield name, path.read_bytes()
 
 
-def _of_archive(path: Path, wanted: re.Pattern[str]) -> Iterator[tuple[str, bytes]]:
+def _read_archive(path: Path, wanted: re.Pattern[str]) -> Iterator[tuple[str, bytes]]:
     with tarfile.open(path) as archive:
         for member in archive:
             name = f"/{member.name}"

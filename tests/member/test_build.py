@@ -42,7 +42,7 @@ def test_a_function_that_libdqlite_does_not_call_ends_the_build(tmp_path):
 def test_the_trial_of_untested_versions_accepts_the_tested_one_and_warns(capsys):
     from buildlib import smoke_test
 
-    smoke_test.try_members(Path(dqlite_node._ffi.__file__), "sqlite 9")
+    smoke_test.run_smoke_test(Path(dqlite_node._ffi.__file__), "sqlite 9")
     assert "WARNING: members are built with sqlite 9" in capsys.readouterr().err
 
 
@@ -60,7 +60,7 @@ def test_members_that_fail_the_trial_end_the_build(tmp_path):
     module = tmp_path / Path(dqlite_node._ffi.__file__).name
     module.write_text("no library")
     with pytest.raises(smoke_test.BuildError, match="sqlite 9: members failed the trial"):
-        smoke_test.try_members(module, "sqlite 9")
+        smoke_test.run_smoke_test(module, "sqlite 9")
 
 
 def test_a_module_that_cannot_be_loaded_ends_the_build(tmp_path):
