@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from dqlite_dbapi.backup import source_member
 from dqlite_dbapi.backup.base_files import FileDownload, PagedSink
 from dqlite_dbapi.backup.source_member import ASK_TIMEOUT, Sources, difference_warning, lag_warning
 from dqlite_dbapi.errors import (
@@ -162,7 +163,10 @@ class Fetch:
         """Return the leader; for a linearizable copy also its confirmed entry, or a warning."""
         search = LeaderSearch(self.view, membership.greet, self.clock, self.random)
         if not self.is_linearizable:
-            return (yield from self._serving_leader(search)), 0, ""
+            leader = yield from source_member.serving_leader(
+                lambda: search.find(self.clock() + self.left / 2, self.left), self.clock, self.left
+            )
+            return leader, 0, ""
         while True:
             try:
                 leader = yield from search.find(self.deadline, self.left)
@@ -174,15 +178,6 @@ class Fetch:
                 if self.clock() >= self.deadline or isinstance(error, NoLeader):
                     error.hint = "; ".join(filter(None, (error.hint, _NEEDS_QUORUM)))
                     raise
-            yield Sleep(_AGAIN)
-
-    def _serving_leader(self, search: LeaderSearch) -> Flow[Session]:
-        """Wait as clients do for a leader whose copy may be served; after half the time, any."""
-        until = self.clock() + self.left / 2
-        while True:
-            leader = yield from search.find(self.clock() + self.left / 2, self.left)
-            if self.clock() >= until or not (yield from profile.read(leader)).refuses_clients:
-                return leader
             yield Sleep(_AGAIN)
 
     def _newest(self) -> Flow[Origin]:

@@ -32,11 +32,24 @@ ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the 
 #: The leader itself gives copies up to this size in bytes: that takes it about a millisecond.
 _SMALL = 1 << 20
 _PAUSE = 0.02  #: seconds between two looks at a member that catches up
+_SERVING_INTERVAL = 0.2  #: seconds between polls of a leader that refuses clients
 _DIFFERENCES = {
     CopyState.UNCONFIRMED: "has not been compared with all other copies yet",
     CopyState.DISPUTED: "differs from another member's, and no majority decides",
     CopyState.DIFFERS: "differs from that of a majority of the voters",
 }
+
+
+def serving_leader(
+    find_leader: Callable[[], Flow[Session]], clock: Callable[[], float], timeout: float
+) -> Flow[Session]:
+    """Wait for a leader that serves clients; after half of `timeout`, accept any leader."""
+    deadline = clock() + timeout / 2
+    while True:
+        leader = yield from find_leader()
+        if clock() >= deadline or not (yield from profile.read(leader)).refuses_clients:
+            return leader
+        yield Sleep(_SERVING_INTERVAL)
 
 
 def can_replace_leader(follower: Profile, leader: Profile) -> bool:

@@ -11,11 +11,14 @@ from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
 from dqlite_dbapi import Client, Error, NodeInfo, NotSupportedError, Options, Role
+from dqlite_dbapi.backup import source_member
 from dqlite_dbapi.backup.snapshot import beside
 from dqlite_dbapi.backup.source_member import ASK_TIMEOUT, best_first, difference_warning
 from dqlite_dbapi.network.connection_cache import KeptConnections
 from dqlite_dbapi.options import MEMBERS_DATABASE, USERS_DATABASE
+from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.protocol.profile import Profile
+from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
@@ -47,7 +50,6 @@ _FIRST_TERM = 1
 _PRIVATE_ADDRESS = f"{PRIVATE}restored"  #: its first start chooses the real one
 _OWN = frozenset({MEMBERS_DATABASE, USERS_DATABASE})  #: restored only with a whole cluster
 _MAX_NAMED = 50  #: databases in a message
-_PAUSE = 0.2  #: seconds until a leader that refuses clients is asked again
 
 _log = get_logger("dqlite_node")
 
@@ -101,8 +103,8 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         is_member = "://" not in source and (has_log(folder) or (folder / INFO_FILE).exists())
         yield [_directory_history(folder) if is_member else Archive(source, key_file)]
         return
-    with closing(KeptConnections()) as kept, PeerClient(source, kept) as client:
-        _wait_for_serving_leader(client, source.timeout / 2)
+    with closing(KeptConnections()) as kept, closing(_RestoreClient(source, kept)) as client:
+        client.wait_for_serving_leader()
         members = [each for each in client.cluster() if each.role != Role.SPARE]
         members.sort(key=lambda each: each.is_leader)
         kept.keep_only(each.address for each in members)
@@ -124,11 +126,14 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         ]
 
 
-def _wait_for_serving_leader(client: Client, timeout: float) -> None:
-    """Wait as clients do for a leader whose copy may be served; after `timeout` seconds, go on."""
-    until = time.monotonic() + timeout
-    while client.profile(client.leader()).refuses_clients and time.monotonic() < until:
-        time.sleep(_PAUSE)
+class _RestoreClient(PeerClient):
+    def wait_for_serving_leader(self) -> None:
+        self._run(
+            source_member.serving_leader(self._connect, time.monotonic, self._options.timeout)
+        )
+
+    def _connect(self) -> Flow[Session]:
+        return (yield from self._greet((yield from self._leader()), self._options.timeout))
 
 
 def _is_secured(cluster: Options, access: str) -> bool:
