@@ -46,7 +46,7 @@ def check_address(address: str) -> str:
 
 
 def bind_error(numeric: str, error: OSError) -> NodeError:
-    """Return the error for an address that cannot be bound, with the remedy."""
+    """Return the error for an address that cannot be bound, with a hint."""
     hint = _BIND_HINTS.get(error.errno, "check the member's address and bind_address (--bind)")
     port = numeric.rpartition(":")[2]
     return NodeError(f"{numeric} cannot be bound: {error.strerror}", hint=hint.format(port=port))
@@ -54,17 +54,17 @@ def bind_error(numeric: str, error: OSError) -> NodeError:
 
 def bound_socket(numeric: str) -> socket.socket:
     """Return a socket that is bound to a numeric address, and does not listen yet; NodeError."""
-    place: str | tuple[str, int]
+    target: str | tuple[str, int]
     if numeric.startswith("@"):
-        family, place = socket.AF_UNIX, f"\0{numeric[1:]}"
+        family, target = socket.AF_UNIX, f"\0{numeric[1:]}"
     else:
         family = socket.AF_INET6 if numeric.startswith("[") else socket.AF_INET
-        place = split_address(numeric)
+        target = split_address(numeric)
     with ExitStack() as on_error:
         try:
             bound = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM))
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            bound.bind(place)
+            bound.bind(target)
         except OSError as error:
             raise bind_error(numeric, error) from error
         on_error.pop_all()
@@ -92,7 +92,7 @@ def check_advertised(address: str) -> str:
 
 
 def same(one: str, other: str) -> bool:
-    """Whether two addresses are written alike; host names have no upper and lower case."""
+    """Whether two addresses are equal; host names are case-insensitive."""
     return one.lower() == other.lower()
 
 
@@ -124,11 +124,11 @@ def numeric_address(address: str) -> str:
         return address
     host, port = split_address(check_address(address))
     try:
-        found = dns_cache.resolve(address)
+        targets = dns_cache.resolve(address)
     except Error as error:
         reason = error.message.removeprefix("cannot connect: ")
         raise NodeError(f"cannot resolve {host!r}: {reason}", address=address) from error
-    family, (number, *_) = min(found, key=lambda target: target.family != socket.AF_INET)
+    family, (number, *_) = min(targets, key=lambda target: target.family != socket.AF_INET)
     return f"[{number}]:{port}" if family == socket.AF_INET6 else f"{number}:{port}"
 
 
@@ -144,7 +144,7 @@ class Dialer:
         """
         self._timeout = timeout
         # Seconds for which the machine of another member may be silent.
-        self._silence = peer_timeout * keepalive.BETWEEN_MEMBERS
+        self._peer_timeout = peer_timeout * keepalive.BETWEEN_MEMBERS
         self._check = check
         self._lock = threading.Lock()
         self._failures: dict[str, BaseException] = {}
@@ -164,8 +164,8 @@ class Dialer:
             self._note_failure(address, error)
             return None
         with self._lock:
-            returned = self._failures.pop(address, None)
-        if returned is not None:
+            old_failure = self._failures.pop(address, None)
+        if old_failure is not None:
             _log.info("peer %s is reachable again", address)
         return descriptor
 
@@ -175,7 +175,7 @@ class Dialer:
     def _open(self, address: str) -> socket.socket:
         connection = dialing.connect(address, self._timeout)
         try:
-            keepalive.tune(connection, self._silence)
+            keepalive.tune(connection, self._peer_timeout)
         except BaseException:
             connection.close()
             raise

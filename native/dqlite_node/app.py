@@ -15,10 +15,10 @@ from dqlite_dbapi import Client, Connection, Health, NodeInfo, connect
 from dqlite_dbapi.embedded_member import leave_unused
 from dqlite_dbapi.util.data_directory import member_folder
 from dqlite_node.cluster.member_list import prefer_cluster
-from dqlite_node.compat import EarlierApp
+from dqlite_node.compat import AppCompat
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.server_workers import stop_unused
-from dqlite_node.credentials import SECRET_OPTIONS, unless_user
+from dqlite_node.credentials import SECRET_OPTIONS, merge_options
 from dqlite_node.data.directory.contents import read_cluster
 from dqlite_node.errors import ClusterJoinError, NodeNotRunningError, NodeStartError
 from dqlite_node.gate.tls import TLSFiles
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
 _Method = TypeVar("_Method", bound=Callable[..., None])
-#: `App._adopt` replaces this host. Without one, an engine would take options from `$DQLITE_URL`.
+#: A placeholder host. Without one, an engine would take options from `$DQLITE_URL`.
 _NO_HOST = "app.invalid"
-#: Those whose `url` was asked for, until they are closed: a text cannot keep an object.
+#: Keeps each App alive from a call of `url` until `close`, since a string holds no reference.
 _in_use_by_url: set[App] = set()
 
 
@@ -50,7 +50,7 @@ def _signature_of(body: Callable[..., None]) -> Callable[[_Method], _Method]:
     return decorate
 
 
-class App(EarlierApp):
+class App(AppCompat):
     """Runs a cluster member inside your application, and connects the application to the cluster.
 
     It bootstraps or joins the cluster, and manages the members' roles. When it is closed, it hands
@@ -84,7 +84,7 @@ class App(EarlierApp):
         cluster: Iterable[str] = (),
         **given: Any,
     ) -> None:
-        self._given_options = dict(given.pop("client_options", None) or {})
+        self._client_options = dict(given.pop("client_options", None) or {})
         seconds = given.get("handover_timeout")
         self._handover_timeout: float = _HANDOVER_TIMEOUT if seconds is None else seconds
         self._node = self._node_class(address or "", data_dir, cluster=cluster, **with_roles(given))
@@ -206,8 +206,8 @@ class App(EarlierApp):
 
     def connect(self, database: str, **options: Any) -> Connection[Any]:
         """Connect to the leader of this cluster; options as for `dqlite_dbapi.connect`."""
-        connection = connect(self._addresses(), database, **unless_user(self._options, options))
-        self._stay_for(connection.executor)  # which outlives a connection that holds a lock
+        connection = connect(self._addresses(), database, **merge_options(self._options, options))
+        self._keep_alive_for(connection.executor)  # which outlives a connection that holds a lock
         return connection
 
     def engine(self, database: str, **options: Any) -> Engine:
@@ -215,7 +215,7 @@ class App(EarlierApp):
         from sqlalchemy import create_engine
 
         engine = create_engine(f"dqlite+dbapi://{_NO_HOST}", **options)
-        self._adopt(engine, database, options.get("connect_args", {}))
+        self._bind_engine(engine, database, options.get("connect_args", {}))
         return engine
 
     def async_engine(self, database: str, **options: Any) -> AsyncEngine:
@@ -223,13 +223,13 @@ class App(EarlierApp):
         from sqlalchemy.ext.asyncio import create_async_engine
 
         engine = create_async_engine(f"dqlite+aio://{_NO_HOST}", **options)
-        self._adopt(engine.sync_engine, database, options.get("connect_args", {}))
+        self._bind_engine(engine.sync_engine, database, options.get("connect_args", {}))
         return engine
 
     def client(self, **options: Any) -> Client:
         """Make a cluster client for this cluster; options as for `Client`."""
-        client = Client(self._addresses(), **unless_user(self._options, options))
-        self._stay_for(client)
+        client = Client(self._addresses(), **merge_options(self._options, options))
+        self._keep_alive_for(client)
         return client
 
     def url(self, database: str) -> str:
@@ -265,7 +265,7 @@ class App(EarlierApp):
 
     @property
     def _options(self) -> dict[str, Any]:
-        return unless_user(self._node.client_options, self._given_options)
+        return merge_options(self._node.client_options, self._client_options)
 
     def _not_running(self) -> NodeNotRunningError:
         return NodeNotRunningError(
@@ -274,19 +274,19 @@ class App(EarlierApp):
             hint="call start() first, or use the App in a `with` block",
         )
 
-    def _stay_for(self, user: object) -> None:
-        """Keep this object, and with it the member, until `user` is freed."""
-        weakref.finalize(user, id, self).atexit = False
+    def _keep_alive_for(self, owner: object) -> None:
+        """Keep this object, and with it the member, until `owner` is freed."""
+        weakref.finalize(owner, id, self).atexit = False
 
-    def _adopt(self, engine: Engine, database: str, given: Mapping[str, Any]) -> None:
-        """Let an engine connect to this cluster; its listener keeps this object."""
+    def _bind_engine(self, engine: Engine, database: str, overrides: Mapping[str, Any]) -> None:
+        """Point an engine at this cluster. Its event listener keeps this object alive."""
         from sqlalchemy import event, make_url
 
         def aim(_dialect: object, _record: object, _args: object, keywords: dict[str, Any]) -> None:
             for name in SECRET_OPTIONS:  # of the engine's URL
                 keywords.pop(name, None)
             keywords |= {"target": self._addresses(), "database": database}
-            keywords |= unless_user(self._options, given)
+            keywords |= merge_options(self._options, overrides)
 
         event.listen(engine, "do_connect", aim)
         engine.url = make_url(self._url(engine.url.drivername, database))

@@ -1,18 +1,18 @@
-"""The channel between a member's process and each of its users, the processes that keep it running.
+"""The control channel between a member and the attached processes that keep it running.
 
-The user that starts the member has a socket pair with it. Others connect to an abstract socket,
+The process that starts the member has a socket pair with it. Others connect to an abstract socket,
 whose name follows from the directory's lock file; or from another container, to one of
 `process.socket_files`. Each side checks which account the other one runs under.
 
 Messages are lines of JSON. Releases talk to each other here, so add keys, and change none.
 
-    user:   {"options", "inherited", "returns", "is_shared", "is_url", "has_waited", "release"}
-    member: "accepted", to later users with the descriptor of its log; "refused"; or "ending"
+    caller: {"options", "inherited", "returns", "is_shared", "is_url", "has_waited", "release"}
+    member: "accepted", to later callers with the descriptor of its log; "refused"; or "ending"
     member: "state", at each change; it has `facts` once the member runs
-    user:   {"stop": what to give away first, "seconds", perhaps "reason"}, or the end of file
+    caller: {"stop": what to hand over first, "seconds", perhaps "reason"}, or the end of file
     member: "left" if it goes on running; else "stopped" or "failed", and it ends
 
-A process that sends "stop" as its first message is accepted only to leave: see `control.workers`.
+A process may also send "stop" as its first message, see `control.server_workers`.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from dqlite_node import errors
 #: An environment variable of a member's process and of its children: the member's folder.
 OWN_DIRECTORY = "_DQLITE_MEMBER_DIRECTORY"
 TOKEN_SIZE = 16  #: bytes in the lock file, so that nobody else can take the socket's name first
-PREDECESSOR = 5.0  #: seconds that a start waits for the users of the last member to go
+PREDECESSOR = 5.0  #: seconds to wait for processes to detach from the old member
 SERVING, JOINING, NO_SPACE, REPLACED = "serving", "joining", "no space", "replaced"
-#: What a member gives to others before it stops: leadership and role, leadership only, nothing.
+#: What a member hands over before it stops: leadership and role, leadership only, nothing.
 ALL, LEADERSHIP, NOTHING = "all", "leadership", "nothing"
 #: Reasons to leave without `close`: a program or a worker exits, or Python has freed an `App`.
 EXIT, WORKER_EXIT, FREED = "exit", "worker exit", "freed"
@@ -48,7 +48,7 @@ Message = dict[str, Any]
 
 
 class Facts(NamedTuple):
-    """What a member reports when it has started."""
+    """The id and the addresses that a member reports once it has started."""
 
     node_id: int
     address: str
@@ -57,26 +57,26 @@ class Facts(NamedTuple):
 
 def socket_name(lock: int) -> str:
     """Return where the member listens that has this lock file; a copy of the file gives another."""
-    found = os.fstat(lock)
-    return f"\0dqlite_node {found.st_dev}:{found.st_ino} {os.pread(lock, TOKEN_SIZE, 0).hex()}"
+    stat = os.fstat(lock)
+    return f"\0dqlite_node {stat.st_dev}:{stat.st_ino} {os.pread(lock, TOKEN_SIZE, 0).hex()}"
 
 
 def describe_lock(lock: int) -> Message:
     """Return the part of a member's state by which `is_replaced` knows its lock file."""
-    found = os.fstat(lock)
-    token = found.st_mtime_ns, socket_name(lock)
-    return {"lock": (found.st_dev, found.st_ino), "token": token}
+    stat = os.fstat(lock)
+    token = stat.st_mtime_ns, socket_name(lock)
+    return {"lock": (stat.st_dev, stat.st_ino), "token": token}
 
 
 def is_replaced(folder: str | os.PathLike[str], state: Message) -> bool:
     """Whether the lock file of the member with this state is gone, or was copied over."""
     path = os.path.join(folder, LOCK_FILE)
     try:
-        found = os.stat(path)
-        if [found.st_dev, found.st_ino] != list(state["lock"]):
+        stat = os.stat(path)
+        if [stat.st_dev, stat.st_ino] != list(state["lock"]):
             return True
-        written, name = state.get("token", (found.st_mtime_ns, ""))  # 0.2.0 has none
-        if written == found.st_mtime_ns:
+        written, name = state.get("token", (stat.st_mtime_ns, ""))  # 0.2.0 has none
+        if written == stat.st_mtime_ns:
             return False
         with open(path, "rb", buffering=0) as lock:
             return bool(socket_name(lock.fileno()) != name)
@@ -87,8 +87,8 @@ def is_replaced(folder: str | os.PathLike[str], state: Message) -> bool:
 def archive_id(options: Message) -> list[int] | None:
     """Return which folder this container has at the path of a member's archive, if it has one."""
     with suppress(OSError):
-        found = os.stat(options["archive"] or "")
-        return [found.st_dev, found.st_ino]
+        stat = os.stat(options["archive"] or "")
+        return [stat.st_dev, stat.st_ino]
     return None
 
 

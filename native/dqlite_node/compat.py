@@ -1,4 +1,4 @@
-"""What earlier releases offered. Programs that use it go on working."""
+"""Names and options of earlier releases, kept for backward compatibility."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dqlite_node.binding.libdqlite import engine_version
 from dqlite_node.errors import NodeError
 from dqlite_node.settings import NodeOptions
 
-#: What `features` told about libdqlite. Members have all of it now.
+#: What `features` reported about libdqlite. Members have all of it now.
 _FEATURES = (
     *("version_string", "set_snapshot_params_v2", "set_block_size", "enable_disk_mode"),
     *("set_target_voters", "set_target_standbys", "set_pool_thread_count", "set_auto_recovery"),
@@ -30,7 +30,7 @@ def check_options(options: dict[str, Any]) -> None:
         raise TypeError(f"Node has no option {', '.join(sorted(unknown))}")
 
 
-class EarlierNode:
+class NodeCompat:
     """Methods of `Node` under earlier names."""
 
     def wait_level(self, timeout: float = 60.0) -> None:
@@ -38,7 +38,7 @@ class EarlierNode:
         self.wait_caught_up(timeout)  # type: ignore[attr-defined]
 
 
-class EarlierApp:
+class AppCompat:
     """Attributes of `App` under earlier names."""
 
     @property

@@ -1,4 +1,4 @@
-"""A member's secret or certificate among its options, and how its own clients get them."""
+"""Finds a member's secret or certificate in its options, and passes them on to its own clients."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def with_secret(options: Mapping[str, Any], address: str | None) -> dict[str, An
 
 
 def client_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the driver's options for the member that has these, also after a way through JSON."""
+    """Return the driver options to connect to a member with these options, which may be JSON."""
     if not (tls := options.get("tls")):
         return _secret_in(options)
     from dqlite_node.gate.tls import TLSFiles
@@ -35,11 +35,11 @@ def client_options(options: Mapping[str, Any]) -> dict[str, Any]:
     return (TLSFiles(**tls) if isinstance(tls, Mapping) else tls).client_options
 
 
-def unless_user(own: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge options of the driver; a user or a secret in `given` replaces the member's secret."""
-    has_login = given.get("user") is not None or _secret_in(given)
-    kept = {name: value for name, value in own.items() if name not in SECRET_OPTIONS}
-    return {**(kept if has_login else own), **given}
+def merge_options(defaults: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge driver options; a user or a secret in `overrides` replaces the member's secret."""
+    has_login = overrides.get("user") is not None or _secret_in(overrides)
+    kept = {name: value for name, value in defaults.items() if name not in SECRET_OPTIONS}
+    return {**(kept if has_login else defaults), **overrides}
 
 
 def _secret_in(options: Mapping[str, Any]) -> dict[str, Any]:

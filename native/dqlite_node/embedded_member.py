@@ -20,7 +20,7 @@ from dqlite_node.option_field import declared
 
 
 class SharedMember(Supervisor):
-    """This process's use of the member of a directory; arguments and defaults as for `App`."""
+    """This process's handle on the member of a directory; arguments and defaults as for `App`."""
 
     _is_shared = _is_url = True
 
@@ -65,7 +65,7 @@ class SharedMember(Supervisor):
         if len(self.addresses) > 1 and self._wanted_options()["cluster"]:
             known = ""  # a new directory gets the data from the other members
         with self._lock:
-            is_used = self._user == os.getpid() and self.is_running
+            is_used = self._owner_pid == os.getpid() and self.is_running
             if is_used and self._has_lost_directory():
                 self._leave_old_directory()
             if not (is_used and self.is_running):

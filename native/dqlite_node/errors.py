@@ -46,7 +46,7 @@ class ArchiveError(Error):
 
 
 class LogCut(ArchiveError):
-    """The log no longer has what comes next."""
+    """The log has been compacted, and no longer contains the next entry."""
 
 
 class FileDamaged(ArchiveError):

@@ -1,7 +1,7 @@
 """Turns the keywords of `Node`, `App` and a URL with `dir` into options for the member's process.
 
 Only the options that were given are sent; `Settings` checks them and adds the defaults. The first
-connection with `dir` waits for the import of this module, so it must need little.
+connection with `dir` waits for the import of this module, so it must import little.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ class SupervisorOptions:
 def with_roles(keywords: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keywords of `App` as those of a `Node` that manages its cluster's roles."""
     rest = dict(keywords)
-    given = [name for name in _ROLE_KEYWORDS if name in rest]
-    roles = {name.removeprefix("adjust_"): rest.pop(name) for name in given}
+    names = [name for name in _ROLE_KEYWORDS if name in rest]
+    roles = {name.removeprefix("adjust_"): rest.pop(name) for name in names}
     return {**rest, "roles": roles}
 
 
@@ -64,9 +64,9 @@ def member_options(
     if isinstance(cluster, str):
         raise NodeError(f"cluster must be a list of addresses, not {cluster!r}")
     options = {
-        name: _plain(name, value)
+        name: _as_json(name, value)
         for name, value in with_secret(keywords, address).items()
-        # Members before 0.2.0 refuse the names of the secret. For `tls`, see `agreement._given`.
+        # Members before 0.2.0 refuse the names of the secret. For `tls`, see `option_conflicts`.
         if value is not None or name not in ("tls", *SECRET_OPTIONS)
     }
     return options | {
@@ -77,15 +77,15 @@ def member_options(
     }
 
 
-def _plain(name: str, value: Any) -> Any:
+def _as_json(name: str, value: Any) -> Any:
     if name in PATH_OPTIONS:
         return _absolute(value)
     if name in ("extensions", "functions") and not isinstance(value, str | None):
-        return [_located(each) if name == "extensions" else each for each in value]
+        return [_extension_path(each) if name == "extensions" else each for each in value]
     return asdict(value) if is_dataclass(value) and not isinstance(value, type) else value
 
 
-def _located(extension: str) -> str:
+def _extension_path(extension: str) -> str:
     """Return the absolute path; a bare name is left to the system's search for libraries."""
     name = os.fspath(extension)
     return os.path.abspath(name) if os.sep in name else name

@@ -16,7 +16,7 @@ MAX_SIZE = 2**62  #: bytes; help texts do not mention a maximum as large as this
 
 
 class Option(NamedTuple):
-    """What is declared about an option, apart from its name and type."""
+    """The declaration of an option: its default, help text and valid values."""
 
     default: Any
     help: str
@@ -57,12 +57,12 @@ class Option(NamedTuple):
         return None if is_enough and value <= self.maximum else f"must be {bounds}, not {value!r}"
 
     def _bounds(self, *, has_maximum: bool) -> str:
-        minimum = self._shown(self.minimum or 0)
+        minimum = self._format(self.minimum or 0)
         if has_maximum:
-            return f"from {minimum} to {self._shown(self.maximum)}"
+            return f"from {minimum} to {self._format(self.maximum)}"
         return f"above {minimum}" if self.excludes_minimum else f"at least {minimum}"
 
-    def _shown(self, number: float) -> str:
+    def _format(self, number: float) -> str:
         for unit, size in (("EiB", 2**60), ("MiB", 2**20), ("KiB", 2**10)):
             if self.metavar == "BYTES" and number >= size:
                 return f"{number / size:g} {unit}"
@@ -71,14 +71,14 @@ class Option(NamedTuple):
 
 def option(default: T, text: str, metavar: str | None = None, **details: Any) -> T:
     """Return the field for an option; `text` is its help, and `details` are those of `Option`."""
-    found = Option(default, text, metavar, **details)
-    return field(default=default, repr=not found.is_secret, metadata={"option": found})
+    spec = Option(default, text, metavar, **details)
+    return field(default=default, repr=not spec.is_secret, metadata={"option": spec})
 
 
 def declared(owner: Any) -> dict[str, Option]:
     """Return the options of a dataclass by the names of their fields; each has its `name`."""
-    found = {each.name: each.metadata["option"] for each in fields(owner) if each.metadata}
-    return {name: each._replace(name=each.name or name) for name, each in found.items()}
+    specs = {each.name: each.metadata["option"] for each in fields(owner) if each.metadata}
+    return {name: each._replace(name=each.name or name) for name, each in specs.items()}
 
 
 def check_values(options: object, address: str | None = None) -> None:

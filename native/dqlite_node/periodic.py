@@ -1,4 +1,4 @@
-"""Runs a background job of a member again and again, in a thread of its own."""
+"""Runs a background job of a member repeatedly, in its own thread."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class PeriodicTask:
     ) -> None:
         """`step`, or `on_error` if it has failed, returns the seconds until the next step.
 
-        `name`: of the thread. `log_prefix`: what stands before the reason in the log. `stopping`:
+        `name`: of the thread. `log_prefix`: precedes the reason in the log. `stopping`:
         no step begins once it is set; several tasks can share it.
         """
         self._step = step
@@ -97,7 +97,7 @@ class PeriodicTask:
 
     def _report(self, reason: str) -> None:
         now, last = time.monotonic(), self._logged
-        is_news = last is None or (reason != last[0] and now >= last[1] + LOG_INTERVAL)
-        if is_news and not self._stopping.is_set():  # stopping may be what has failed the step
+        is_new = last is None or (reason != last[0] and now >= last[1] + LOG_INTERVAL)
+        if is_new and not self._stopping.is_set():  # stopping may be what has failed the step
             self._logged = reason, now
             _log.log(self._log_level, "%s: %s", self._log_prefix, reason)

@@ -1,8 +1,8 @@
-"""Keeps a member with its directory when that is moved, and away from what takes its place.
+"""Keeps a member writing to its own directory, even if that is renamed or replaced.
 
-libdqlite and the member open files by their paths. A member notices a move only after a moment, in
-which it must not write into a backup that has got the old name. So it works through its working
-directory, which the kernel holds by its inode. Messages get the real path back.
+libdqlite and the member open files by path. It takes the member a short time to notice a rename,
+and meanwhile it must not write into a backup that now has the old name. So it uses its working
+directory, which the kernel holds by inode. Messages are rewritten to show the real path.
 """
 
 from __future__ import annotations

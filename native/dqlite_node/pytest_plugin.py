@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 #: Members elect a new leader after 0.9 to 1.8 s of silence. By default it is a quarter of that, and
 #: a busy machine, as of CI, is often silent for longer: tests would meet elections by chance.
-_PATIENT = {"network_latency_ms": 60}
+_SLOW_ELECTIONS = {"network_latency_ms": 60}
 
 
 @pytest.fixture(scope="session")
@@ -36,7 +36,7 @@ def dqlite_session_cluster(dqlite_options: dict[str, Any]) -> Iterator[LocalClus
     """
     from dqlite_node import LocalCluster
 
-    with LocalCluster(**{**_PATIENT, "n": 3, **dqlite_options}) as cluster:
+    with LocalCluster(**{**_SLOW_ELECTIONS, "n": 3, **dqlite_options}) as cluster:
         yield cluster
 
 
@@ -45,7 +45,7 @@ def dqlite_session_node(dqlite_options: dict[str, Any]) -> Iterator[LocalCluster
     """A cluster of one member for the session; tests use `dqlite_node`."""
     from dqlite_node import LocalCluster
 
-    with LocalCluster(**{**_PATIENT, **dqlite_options, "n": 1}) as cluster:
+    with LocalCluster(**{**_SLOW_ELECTIONS, **dqlite_options, "n": 1}) as cluster:
         yield cluster
 
 

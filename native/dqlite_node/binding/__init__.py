@@ -1,1 +1,1 @@
-"""libdqlite, and the Python functions that it calls."""
+"""The binding to libdqlite and our C code, and the Python functions that they call back."""

@@ -33,7 +33,7 @@ from dqlite_node.binding.libdqlite import (
     has_option,
 )
 
-#: Names for what programs register that many people use.
+#: Short names for the functions of popular libraries.
 SHORT_NAMES = {
     "django": "django.db.backends.sqlite3._functions:register",
     "peewee": f"{__name__}:register_peewee",
@@ -51,22 +51,22 @@ _OPTION = re.compile(r"\s*select\s+sqlite_compileoption_used\('(\w+)'\)", re.I)
 
 
 class Registry:
-    """What a program's `register(connection)` gets; it has these methods of a connection."""
+    """The stub connection that a program's `register(connection)` gets, to record functions."""
 
     def __init__(self, empty: sqlite3.Connection) -> None:
         """`empty`: a connection to a database without tables, for `execute`."""
-        self._found: dict[tuple[str, int], tuple[Function, Any]] = {}
+        self._functions: dict[tuple[str, int], tuple[Function, Any]] = {}
         self._empty = empty
 
     @property
     def functions(self) -> list[tuple[Function, Any]]:
         """What was registered: the description, and the function or class."""
-        return list(self._found.values())
+        return list(self._functions.values())
 
     def add(self, function: Function, call: Any) -> None:
         """Register a function; a later one replaces an earlier one with as many parameters."""
         number = function.parameters if function.kind != COLLATION else -2
-        self._found[function.name.lower(), number] = (function, call)
+        self._functions[function.name.lower(), number] = (function, call)
 
     def create_function(
         self, name: str, narg: int, func: Any, *, deterministic: bool = False
@@ -90,8 +90,8 @@ class Registry:
 
     def execute(self, sql: str) -> sqlite3.Cursor:
         """Answer what `register` asks about SQLite, such as which functions it has."""
-        found = _OPTION.match(sql)
-        return self._empty.execute(f"SELECT {int(has_option(found[1]))}" if found else sql)
+        match = _OPTION.match(sql)
+        return self._empty.execute(f"SELECT {int(has_option(match[1]))}" if match else sql)
 
 
 def register_peewee(connection: Registry) -> None:
@@ -111,28 +111,28 @@ def load(names: list[str]) -> list[tuple[Function, Any]]:
 
 def _load(registry: Registry, text: str) -> None:
     single, _, path = SHORT_NAMES.get(text, text).rpartition("=")
-    found = _imported(path)
+    target = _imported(path)
     name, slash, count = single.partition("/")
     if not single:
-        found(registry)
+        target(registry)
     elif not slash:
-        registry.create_collation(name, found)
+        registry.create_collation(name, target)
     else:
         kind = SCALAR
-        if isinstance(found, type) and hasattr(found, "step"):
-            kind = WINDOW if hasattr(found, "inverse") else AGGREGATE
+        if isinstance(target, type) and hasattr(target, "step"):
+            kind = WINDOW if hasattr(target, "inverse") else AGGREGATE
         number = count.removesuffix("/deterministic")
-        registry.add(Function(name, int(number), kind, number != count), found)
+        registry.add(Function(name, int(number), kind, number != count), target)
 
 
 def _imported(path: str) -> Any:
     module, colon, names = path.partition(":")
     if not colon:
         raise ValueError(f"{path!r} is not MODULE:NAME")
-    found = importlib.import_module(module)
+    target = importlib.import_module(module)
     for name in names.split("."):
-        found = getattr(found, name)
-    return found
+        target = getattr(target, name)
+    return target
 
 
 # --- requests -------------------------------------------------------------------------------------
@@ -196,7 +196,7 @@ class Worker:
                 return b""
             return self._error or encode(self._result(request))
         except Exception as error:  # it is the program's, whatever it is
-            text = f"{_PLACES[request]} raised exception: {type(error).__name__}: {error}".encode()
+            text = f"{_LABELS[request]} raised exception: {type(error).__name__}: {error}".encode()
             failure = _VALUE.pack(_ERROR, len(text)) + text
             if request in (STEP, INVERSE):
                 self._error = failure
@@ -217,7 +217,7 @@ class Worker:
 
 
 #: As `sqlite3` names them.
-_PLACES = {
+_LABELS = {
     CALL: "user-defined function",
     STEP: "user-defined aggregate's 'step' method",
     INVERSE: "user-defined aggregate's 'inverse' method",
@@ -315,11 +315,11 @@ def main() -> None:
     channel = socket.socket(fileno=int(sys.argv[1]))
     member = os.dup(1)
     os.dup2(2, 1)  # what the program's modules print is logged
-    found: list[tuple[Function, Any]] = []
+    functions: list[tuple[Function, Any]] = []
     answer: dict[str, object]
     try:
-        found = load(json.loads(sys.argv[2]))
-        answer = {"functions": [function for function, _ in found]}
+        functions = load(json.loads(sys.argv[2]))
+        answer = {"functions": [function for function, _ in functions]}
     except Exception as error:  # the program's modules may raise anything
         answer = {"error": f"{type(error).__name__}: {error}"}
     with open(member, "w", encoding="utf-8") as lines:
@@ -327,5 +327,5 @@ def main() -> None:
     if "error" in answer:
         sys.exit(1)
     gc.freeze()  # keeps memory shared with the processes
-    calls: list[Callable[..., Any]] = [call for _, call in found]
+    calls: list[Callable[..., Any]] = [call for _, call in functions]
     Workers(channel, calls).run()

@@ -15,7 +15,7 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding.libdqlite import Function
 from dqlite_node.errors import NodeError
 
-PAUSE = 1.0  #: seconds before the next start
+RESTART_DELAY = 1.0  #: seconds before the next start
 #: It imports this package by the member's module path, and the functions by that of the program.
 _SERVER = (
     "import sys; end = sys.argv.index(''); sys.path[:] = sys.argv[3:end];"
@@ -38,7 +38,7 @@ def start_functions(names: tuple[str, ...]) -> tuple[tuple[Function, ...], int]:
     ours, theirs = socket.socketpair()
     process, functions = _start(names, theirs)
     threading.Thread(
-        target=_keep, args=(process, functions, names, theirs), name="functions", daemon=True
+        target=_supervise, args=(process, functions, names, theirs), name="functions", daemon=True
     ).start()
     return functions, ours.detach()  # for as long as this process lives
 
@@ -69,7 +69,7 @@ def _start(
     return process, tuple(Function(*each) for each in answer["functions"])
 
 
-def _keep(
+def _supervise(
     process: subprocess.Popen[bytes],
     functions: tuple[Function, ...],
     names: tuple[str, ...],
@@ -79,13 +79,13 @@ def _keep(
     while True:
         status = process.wait()
         _log.error("the process of the SQL functions has ended (status %d)", status)
-        time.sleep(PAUSE)
+        time.sleep(RESTART_DELAY)
         try:
-            process, found = _start(names, channel)
+            process, reloaded = _start(names, channel)
         except (NodeError, OSError) as error:
             _log.error("%s", error)
             continue
-        if found != functions:
-            # Requests name functions by their place in the list.
+        if reloaded != functions:
+            # Requests name functions by their index in the list.
             _log.error("the SQL functions have changed: restart the member to use them")
             process.kill()

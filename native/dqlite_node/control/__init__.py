@@ -1,1 +1,1 @@
-"""What `Node` runs in the application's process."""
+"""The application's side of a member: starting, watching and stopping its process."""

@@ -1,4 +1,4 @@
-"""The lock under which the calls of a `Node` or an `App` run, one at a time."""
+"""The lock that serialises the calls of a `Node` or an `App`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import threading
 from collections.abc import Callable
 
 
-class _Hold:
+class _LockState:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.depth = 0
-        self.next: Callable[[], None] | None = None
+        self.postponed: Callable[[], None] | None = None
 
 
 class CallLock:
@@ -22,35 +22,35 @@ class CallLock:
     """
 
     def __init__(self) -> None:
-        self._holds: dict[int, _Hold] = {}
+        self._states: dict[int, _LockState] = {}
 
     @property
-    def _hold(self) -> _Hold:
+    def _state(self) -> _LockState:
         """A forked process has its own: another thread of its parent may have held the lock."""
-        return self._holds.get(os.getpid()) or self._holds.setdefault(os.getpid(), _Hold())
+        return self._states.get(os.getpid()) or self._states.setdefault(os.getpid(), _LockState())
 
     def postpone(self, call: Callable[[], None]) -> bool:
         """Return False, or, if this thread holds the lock, True: `call` then runs at its release.
 
         Waits for another thread that holds it.
         """
-        hold = self._hold
-        with hold.lock:
-            if hold.depth:
-                hold.next = call
-            return hold.depth > 0
+        state = self._state
+        with state.lock:
+            if state.depth:
+                state.postponed = call
+            return state.depth > 0
 
     def __enter__(self) -> None:
-        hold = self._hold
-        hold.lock.acquire()
-        hold.depth += 1
+        state = self._state
+        state.lock.acquire()
+        state.depth += 1
 
     def __exit__(self, *_: object) -> None:
-        hold = self._hold
-        hold.depth -= 1
+        state = self._state
+        state.depth -= 1
         call = None
-        if not hold.depth:
-            call, hold.next = hold.next, None
-        hold.lock.release()
+        if not state.depth:
+            call, state.postponed = state.postponed, None
+        state.lock.release()
         if call is not None:
             call()

@@ -1,4 +1,4 @@
-"""Passes what a member writes to its standard error on to this program's logging."""
+"""Forwards a member's standard error to this program's logging."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.control.stop_at_exit import UnreadLog
 
 LAST_LINES = 40  #: lines of standard error that a NodeCrashed holds
-LINE_LENGTH = 2000
+MAX_LINE_LENGTH = 2000
 
 _log = get_logger("dqlite_node")
 
 
 class MemberLog:
-    """One reader of the file that is a member's standard error; the member empties it at times."""
+    """Follows the file that is a member's standard error, which the member truncates at times."""
 
     def __init__(self, descriptor: int, directory: str, offset: int = 0) -> None:
         """Own `descriptor`, the log of the member in `directory`; begin at the byte `offset`."""
@@ -32,9 +32,9 @@ class MemberLog:
         unread.level = max(logging.WARNING, _log.getEffectiveLevel(), _log.manager.disable + 1)
         if os.fstat(unread.descriptor).st_size < unread.offset:
             unread.offset = 0
-        while chunk := os.pread(unread.descriptor, LINE_LENGTH, unread.offset):
+        while chunk := os.pread(unread.descriptor, MAX_LINE_LENGTH, unread.offset):
             line, end, _ = chunk.partition(b"\n")
-            if not (end or is_last or len(line) == LINE_LENGTH):
+            if not (end or is_last or len(line) == MAX_LINE_LENGTH):
                 break
             level, text = unread.parse(line)
             self.last_lines.append(text)

@@ -1,4 +1,4 @@
-"""A user's side of the `channel` to one process of a member, which it has started or found.
+"""A program's end of the control channel to a member's process, which it started or attached to.
 
 Only sockets, events and `time.sleep` wait here, so that gevent and eventlet can take them over.
 """
@@ -27,8 +27,8 @@ from dqlite_node.errors import NodeCrashed, NodeError, NodeStartError, NodeStopE
 if TYPE_CHECKING:
     from subprocess import Popen
 
-SIGNAL_LIMIT = 10.0  #: seconds for the kernel to freeze or end a process
-POLL = 0.002  #: seconds
+SIGNAL_TIMEOUT = 10.0  #: seconds for the kernel to freeze or end a process
+POLL_INTERVAL = 0.002  #: seconds
 _GONE, _FROZEN = frozenset("ZX"), frozenset("ZXTt")  #: states of threads in /proc
 _DESCRIPTOR_SIZE = 4
 
@@ -51,7 +51,7 @@ class MemberProcess:
     """One process of a member: call `open` once, and later `stop`, `kill` or `leave`.
 
     state: what the member has reported last, see `HostedMember`. options: those that it runs with.
-    answer: its last message to this user, such as "refused" or "stopped"; empty until then.
+    answer: its last message to this program, such as "refused" or "stopped"; empty until then.
     """
 
     def __init__(self, hello: Message, on_change: Callable[[MemberProcess], None]) -> None:
@@ -60,15 +60,15 @@ class MemberProcess:
         self.options: Message = {}
         self.answer: Message = {}
         self.pid = 0  #: stays 0 if the process is in another container
-        self.is_greeted = threading.Event()  #: it has said anything, or has ended
+        self.is_greeted = threading.Event()  #: it has sent a message, or has ended
         self.is_decided = threading.Event()  #: the member runs, or the channel has ended
         self.is_end_expected = False
         self._hello, self._on_change = hello, on_change
         self._directory: str = hello["options"]["data_dir"]
         self._child: Popen[bytes] | None = None
         self._member_log: MemberLog | None = None
-        self._given_log: int | None = None  # the descriptor that comes with "accepted"
-        self._user = os.getpid()
+        self._log_descriptor: int | None = None  # the descriptor that comes with "accepted"
+        self._owner_pid = os.getpid()
         self._has_left = False
         self._is_reaped, self._has_ended = threading.Event(), threading.Event()
 
@@ -95,22 +95,22 @@ class MemberProcess:
 
     @property
     def is_child(self) -> bool:
-        """Whether this user has started the process."""
+        """Whether this program has started the process."""
         return self._child is not None
 
     @property
     def is_inherited(self) -> bool:
-        """Whether this program was forked from the user; it gets no news then."""
-        return os.getpid() != self._user
+        """Whether this program is a fork of the one that attached; it gets no updates then."""
+        return os.getpid() != self._owner_pid
 
     @property
     def is_alive(self) -> bool:
-        """Whether the process exists, and still has this user; it may be paused."""
-        return not (self._has_ended.is_set() or (self.is_inherited and self._is(_GONE)))
+        """Whether the process exists, and this program is attached; it may be paused."""
+        return not (self._has_ended.is_set() or (self.is_inherited and self._is_in_state(_GONE)))
 
     @property
     def has_stopped(self) -> bool:
-        """Whether the member has stopped in order."""
+        """Whether the member has stopped cleanly."""
         return self.answer.get("event") == "stopped"
 
     @property
@@ -125,8 +125,8 @@ class MemberProcess:
 
     def open(self, launcher: Sequence[str]) -> None:
         """Greet the member that runs in the directory, or else a new process; NodeStartError."""
-        if (found := channel.connect(self._directory)) is not None:
-            self._socket, self.pid = found, Peer.of(found).pid
+        if (connection := channel.connect(self._directory)) is not None:
+            self._socket, self.pid = connection, Peer.of(connection).pid
         else:
             self._spawn(launcher)
         self._socket.setblocking(True)  # whatever `socket.setdefaulttimeout` says
@@ -136,17 +136,17 @@ class MemberProcess:
         threading.Thread(target=self._read, name=f"dqlite_node {self.pid}", daemon=True).start()
 
     def stop(
-        self, giving: str, handover_timeout: float | None, stop_timeout: float, reason: str = ""
+        self, handover: str, handover_timeout: float | None, stop_timeout: float, reason: str = ""
     ) -> None:
-        """Leave; without other users the member hands over and stops. NodeStopError if killed."""
+        """Detach; after the last program, the member stops. NodeStopError if it was killed."""
         if handover_timeout is None:
             handover_timeout = self.options["handover_timeout"]
         handover_timeout = max(0.0, handover_timeout)  # or it would use up `stop_timeout`
         self.is_end_expected = True
         self.send_signal(signal.SIGCONT)  # it may be paused
-        self._send({"stop": giving, "seconds": handover_timeout, "reason": reason})
+        self._send({"stop": handover, "seconds": handover_timeout, "reason": reason})
         if sys.is_finalizing():  # a destructor calls, and the thread that reads runs no more
-            if not self._hello["is_shared"]:  # else `exit_stop` waits for it
+            if not self._hello["is_shared"]:  # else `stop_at_exit` waits for it
                 self.leave()
             return
         if not self._await_end(min(stop_timeout + handover_timeout, threading.TIMEOUT_MAX)):
@@ -178,7 +178,7 @@ class MemberProcess:
             self._has_ended.wait()
 
     def send_signal(self, number: int) -> bool:
-        """Send a signal; False if the process is gone, or out of this user's reach."""
+        """Send a signal; False if the process is gone, or out of this program's reach."""
         if not self.pid or self._has_ended.is_set() or self._is_reaped.is_set():
             return False
         try:
@@ -199,10 +199,10 @@ class MemberProcess:
             return
         self.is_end_expected = True
         self.send_signal(signal.SIGCONT)  # it may be paused
-        self._send(self._stop_order(channel.FREED))
+        self._send(self._stop_message(channel.FREED))
 
     def leave(self) -> None:
-        """Close the channel without waiting: a member that has no other user then ends itself.
+        """Close the channel without waiting: the member ends unless others are attached.
 
         In a forked program this closes only its own copy.
         """
@@ -244,7 +244,7 @@ class MemberProcess:
         threading.Thread(target=self._reap, args=[child], daemon=True).start()
 
     def _reap(self, child: Popen[bytes]) -> None:
-        """Wait for the child, also after this user has left it to others."""
+        """Wait for the child, also after this program has left it to others."""
         child.wait()
         if not self.is_inherited:
             self._is_reaped.set()
@@ -266,23 +266,23 @@ class MemberProcess:
                     channel.CHUNK, space, socket.MSG_CMSG_CLOEXEC
                 )
                 if extra and extra[0][2]:
-                    self._given_log = int.from_bytes(extra[0][2], sys.byteorder)
+                    self._log_descriptor = int.from_bytes(extra[0][2], sys.byteorder)
                 messages, rest = channel.decode(rest + data)
                 try:
                     for message in messages:
-                        self._hear(message)
+                        self._handle(message)
                 except NodeStartError as error:
-                    self._hear({"event": "refused", **channel.describe(error)})
+                    self._handle({"event": "refused", **channel.describe(error)})
                     break
         if not self.is_inherited:
             self._finish()
 
-    def _hear(self, message: Message) -> None:
+    def _handle(self, message: Message) -> None:
         event = message["event"]
         if event == "accepted":
             self.options = message["options"]
-            if self._given_log is not None:
-                self._member_log = MemberLog(self._given_log, self._directory, message["log"])
+            if self._log_descriptor is not None:
+                self._member_log = MemberLog(self._log_descriptor, self._directory, message["log"])
             if message.get("remark"):
                 _log.log(message["level"], "%s", message["remark"])
             self._compare_archives(message.get("archive"))
@@ -295,7 +295,7 @@ class MemberProcess:
             self.state = message
             if has_started and self._hello["is_shared"]:
                 reason = channel.WORKER_EXIT if is_worker() else channel.EXIT
-                stop_at_exit.stop_at_exit(self._socket, self._stop_order(reason))
+                stop_at_exit.stop_at_exit(self._socket, self._stop_message(reason))
             self._on_change(self)
             if has_started:
                 self.is_decided.set()
@@ -304,9 +304,9 @@ class MemberProcess:
             self._has_left |= event in ("left", "refused", "ending")
         self.is_greeted.set()
 
-    def _compare_archives(self, members: list[int] | None) -> None:
-        """Any user may have to start the member again, so each needs the same folder."""
-        if members and members != channel.archive_id(self.options):
+    def _compare_archives(self, archive_id: list[int] | None) -> None:
+        """Any attached program may have to restart the member, so each needs the same folder."""
+        if archive_id and archive_id != channel.archive_id(self.options):
             _log.error(
                 "member %s runs in a container that has another folder at %s than this one, so"
                 " the archive lacks commits whenever the member runs in the wrong one: mount the"
@@ -315,9 +315,9 @@ class MemberProcess:
                 self.options["archive"],
             )
 
-    def _stop_order(self, reason: str) -> Message:
-        giving = channel.NOTHING if self.is_private else channel.ALL
-        return {"stop": giving, "seconds": self.options["handover_timeout"], "reason": reason}
+    def _stop_message(self, reason: str) -> Message:
+        handover = channel.NOTHING if self.is_private else channel.ALL
+        return {"stop": handover, "seconds": self.options["handover_timeout"], "reason": reason}
 
     def _finish(self) -> None:
         if self._child and not self._has_left:
@@ -343,11 +343,11 @@ class MemberProcess:
             _log.error("%s", self.end().message)
 
     def _wait_until(self, states: frozenset[str]) -> None:
-        deadline = time.monotonic() + SIGNAL_LIMIT
-        while not self._is(states) and time.monotonic() < deadline:
-            time.sleep(POLL)
+        deadline = time.monotonic() + SIGNAL_TIMEOUT
+        while not self._is_in_state(states) and time.monotonic() < deadline:
+            time.sleep(POLL_INTERVAL)
 
-    def _is(self, states: frozenset[str]) -> bool:
+    def _is_in_state(self, states: frozenset[str]) -> bool:
         """Whether each thread of the process is in one of these states; it may not be a child."""
         folder, threads = f"/proc/{self.pid}/task", []
         with suppress(OSError):

@@ -35,12 +35,12 @@ def stop_unused(directory: Path, handover_timeout: float) -> None:
         return
     name = channel.member_name(None, directory)
     seconds = max(0.0, handover_timeout)
-    order = {"stop": channel.ALL if seconds else channel.NOTHING, "seconds": seconds}
+    message = {"stop": channel.ALL if seconds else channel.NOTHING, "seconds": seconds}
     timeout = min(seconds + TIMEOUT, TIMEOUT_MAX)
     with connection, ExitStack() as stack, suppress(ConnectionError):  # it has just ended
         connection.settimeout(timeout)
         try:
-            connection.sendall(channel.encode(order), socket.MSG_NOSIGNAL)
+            connection.sendall(channel.encode(message), socket.MSG_NOSIGNAL)
             while connection.recv(1, socket.MSG_PEEK):  # eventlet does not wait in `recvmsg`
                 data, logs, *_ = socket.recv_fds(connection, channel.CHUNK, 1)
                 if logs:

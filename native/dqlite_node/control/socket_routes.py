@@ -1,4 +1,4 @@
-"""Lets the driver's connections take the same way to a private member as the channel."""
+"""Routes SQL connections to a private member like its channel: by abstract socket, or by file."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ _channels: dict[str, WeakKeyDictionary[socket.socket, object]] = {}
 
 
 def add(channel: socket.socket, directory: str, state: Message) -> None:
-    """Note the way to the member that has reported `state`; NodeStartError if it is ambiguous.
+    """Record the route to the member that has reported `state`; NodeStartError if it is ambiguous.
 
     A directory and its copy have the same address if two containers have them at the same path.
     """
     address = Facts(*state["facts"]).address
     is_by_file = os.fsdecode(channel.getpeername()).endswith(CHANNEL_SOCKET)
     known = _channels.setdefault(address, WeakKeyDictionary())
-    has_copy = any(it.fileno() >= 0 and lock != state["lock"] for it, lock in list(known.items()))
+    has_copy = any(old.fileno() >= 0 and lock != state["lock"] for old, lock in list(known.items()))
     if has_copy and (is_by_file or address in socket_files):
         raise NodeStartError(
             f"this process already uses a copy of {directory}, whose member has the same address",

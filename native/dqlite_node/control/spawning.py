@@ -1,4 +1,4 @@
-"""Starts the process of a member. Only the first user of a member has to import this."""
+"""Starts the process of a member. Programs that only attach do not import this."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.sock
         ours, theirs = socket.socketpair()
         with ours, theirs:
             connection = on_error.enter_context(
-                socket.socket(fileno=_beyond_streams(ours.fileno()))
+                socket.socket(fileno=_dup_above_stdio(ours.fileno()))
             )
-            given = _beyond_streams(theirs.fileno())
+            descriptor = _dup_above_stdio(theirs.fileno())
         try:
             process = subprocess.Popen(
                 [
@@ -46,7 +46,7 @@ def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.sock
                     interpreter(),
                     "-c",
                     _CHILD,
-                    str(given),
+                    str(descriptor),
                     *_member_path(),
                     "",
                     *map(os.path.abspath, sys.path),
@@ -54,11 +54,11 @@ def spawn(launcher: Sequence[str]) -> tuple[subprocess.Popen[bytes], socket.sock
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=log,
-                pass_fds=[given],
+                pass_fds=[descriptor],
                 start_new_session=True,  # so that Ctrl-C in a terminal does not reach it
             )
         finally:
-            os.close(given)
+            os.close(descriptor)
         on_error.pop_all()
     return process, connection, log
 
@@ -90,8 +90,8 @@ def interpreter() -> str:
     if is_python and (sys.prefix == sys.base_prefix or own.startswith(sys.prefix + os.sep)):
         return own
     name = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    places = (os.path.join(prefix, "bin", name) for prefix in (sys.prefix, sys.base_prefix))
-    return next(filter(None, map(shutil.which, (*places, own if is_python else name))), name)
+    candidates = (os.path.join(prefix, "bin", name) for prefix in (sys.prefix, sys.base_prefix))
+    return next(filter(None, map(shutil.which, (*candidates, own if is_python else name))), name)
 
 
 def _new_log() -> int:
@@ -102,11 +102,11 @@ def _new_log() -> int:
         file = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
     with file:
         fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
-        return _beyond_streams(file.fileno())
+        return _dup_above_stdio(file.fileno())
 
 
-def _beyond_streams(descriptor: int) -> int:
-    """Return a copy above 2.
+def _dup_above_stdio(descriptor: int) -> int:
+    """Duplicate a descriptor to a number above 2.
 
     A program without standard streams has 0 to 2 free, but the child gets its own streams there.
     """

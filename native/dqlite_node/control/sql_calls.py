@@ -1,4 +1,4 @@
-"""SQL through a member: the calls that `Node` inherits. They go to the present leader."""
+"""The SQL methods of `Node`. Statements go to the current leader."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class SqlCalls:
         self._sql_lock = threading.RLock()
         self._database: str | None = None
         self._connections: dict[str, Connection[Row]] = {}
-        self._copies: dict[str, CopyReader] = {}
+        self._replica_readers: dict[str, CopyReader] = {}
 
     @property
     def is_running(self) -> bool:
@@ -102,11 +102,11 @@ class SqlCalls:
         if consistency not in CONSISTENCIES:
             raise NodeError(f"consistency {consistency!r} is not one of {', '.join(CONSISTENCIES)}")
         with self._sql_lock:
-            own = self._read_own(sql, params, staleness) if consistency == "stale" else None
-            if own is not None:
-                return own
-            how = consistency if consistency == "linearizable" else "leader"
-            rows: list[Row] = self._execute(sql, params, consistency=how).fetchall()
+            local = self._read_replica(sql, params, staleness) if consistency == "stale" else None
+            if local is not None:
+                return local
+            mode = consistency if consistency == "linearizable" else "leader"
+            rows: list[Row] = self._execute(sql, params, consistency=mode).fetchall()
             return rows
 
     def begin(self) -> None:
@@ -131,8 +131,8 @@ class SqlCalls:
         """
         while self._connections:
             self._connections.popitem()[1].close()
-        while self._copies:
-            self._copies.popitem()[1].close()
+        while self._replica_readers:
+            self._replica_readers.popitem()[1].close()
 
     def _require_running(self) -> None:
         if not self.is_running:
@@ -144,9 +144,9 @@ class SqlCalls:
             raise NodeError("no database is open", hint="call open_db(name) first")
         return self._database
 
-    def _execute(self, sql: str, params: Parameters = None, **how: str) -> Any:
+    def _execute(self, sql: str, params: Parameters = None, **options: str) -> Any:
         try:
-            return self._connection().execute(sql, () if params is None else params, **how)
+            return self._connection().execute(sql, () if params is None else params, **options)
         except NoLeader as error:
             raise self._explain(error) from error
 
@@ -166,16 +166,16 @@ class SqlCalls:
             )
         return self._connections[name]
 
-    def _read_own(self, sql: str, params: Parameters, staleness: float) -> list[Row] | None:
+    def _read_replica(self, sql: str, params: Parameters, staleness: float) -> list[Row] | None:
         """Read this member's own copy; None if that may be too old."""
         name = self._name()
-        if name not in self._copies:
+        if name not in self._replica_readers:
             options = dqlite_dbapi.parse_options(self._addresses, name, **self.client_options)
-            self._copies[name] = CopyReader(options, self.address)
-        found = self._copies[name].query(sql, params or (), staleness, self._sql_timeout)
-        if found is None:
+            self._replica_readers[name] = CopyReader(options, self.address)
+        result = self._replica_readers[name].query(sql, params or (), staleness, self._sql_timeout)
+        if result is None:
             return None
-        return [dict(zip(found.names, row, strict=True)) for row in found.take_all()]
+        return [dict(zip(result.names, row, strict=True)) for row in result.take_all()]
 
     def _explain(self, error: NoLeader) -> NoLeader:
         """Return ClusterQuorumLostError if that is why there is no leader, else the same error."""

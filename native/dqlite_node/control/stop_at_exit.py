@@ -3,7 +3,7 @@
 After that, a shell may copy the directory, and the end of a container kills all its processes.
 
 `atexit` would be too early: other exit handlers and destructors may still commit. So the object
-that does it hangs on `sys`, the last module that Python clears. By then no other thread runs, and
+that does it is kept in `sys`, the last module that Python clears. By then no other thread runs, and
 the names of this module are gone. So is `logging`: the members' last warnings go to standard error.
 """
 
@@ -26,13 +26,13 @@ TIMEOUT = 30.0  #: seconds for each member, after its hand-over
 class _Channel:
     """The channel to a shared member. It keeps all that it needs in attributes."""
 
-    def __init__(self, descriptor: int, order: channel.Message) -> None:
+    def __init__(self, descriptor: int, message: channel.Message) -> None:
         self._descriptor, self._pid = descriptor, os.getpid()
         # Forked processes inherit this pipe with the channel, so it tells whether any is left.
         self._pipe = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self._inodes = {each: os.fstat(each).st_ino for each in (descriptor, *self._pipe)}
-        self._order = channel.encode(order)
-        self._timeout = min(order["seconds"] + TIMEOUT, TIMEOUT_MAX)
+        self._message = channel.encode(message)
+        self._timeout = min(message["seconds"] + TIMEOUT, TIMEOUT_MAX)
         self._chunk, self._flags = channel.CHUNK, _socket.MSG_NOSIGNAL
         # Functions in C, which gevent and eventlet do not replace.
         self._getpid, self._fstat, self._dup = posix.getpid, posix.fstat, posix.dup
@@ -48,7 +48,7 @@ class _Channel:
                 os.close(each)
 
     def stop(self) -> None:
-        """Leave, and wait for the end of the channel: at once if the member has other users.
+        """Detach, and wait until the channel closes: at once if other programs are attached.
 
         Raises BlockingIOError, and does nothing, if a forked process still has the channel.
         """
@@ -59,7 +59,7 @@ class _Channel:
         connection = self._socket(fileno=self._dup(self._descriptor))
         try:
             connection.settimeout(self._timeout)
-            connection.sendall(self._order, self._flags)
+            connection.sendall(self._message, self._flags)
             while connection.recv(self._chunk):
                 pass
         finally:
@@ -89,9 +89,9 @@ class UnreadLog:
     def parse(self, line: bytes) -> tuple[int, str]:
         """Return the level of a line, 0 if it has none, and its text."""
         whole = line.decode(errors="replace").rstrip().replace(self._pinned, self.folder)
-        mark, _, text = whole.partition(">")
-        has_level = mark.startswith("<") and mark[1:].isdecimal()
-        return (int(mark[1:]), text) if has_level else (0, whole)
+        prefix, _, text = whole.partition(">")
+        has_level = prefix.startswith("<") and prefix[1:].isdecimal()
+        return (int(prefix[1:]), text) if has_level else (0, whole)
 
     def with_name(self, text: str) -> str:
         """Return a text so that it names the member."""
@@ -127,17 +127,18 @@ class _ExitStop:
                 continue
 
 
+# A second import must not replace the object, since that would stop the members.
 _channels = vars(sys).setdefault("_dqlite_exit_stop", _ExitStop()).channels
 _logs = vars(sys)["_dqlite_exit_stop"].logs
 
 
-def stop_at_exit(connection: _socket.socket, order: channel.Message) -> None:
+def stop_at_exit(connection: _socket.socket, message: channel.Message) -> None:
     """Leave the member of this channel when the program exits, and wait if it stops."""
     with suppress(OSError):  # no descriptor is free: the member ends a moment later
-        _channels[connection] = _Channel(connection.fileno(), order)
+        _channels[connection] = _Channel(connection.fileno(), message)
 
 
 def forget(connection: _socket.socket) -> None:
     """Undo `stop_at_exit`, if it was called. Call this before the socket is closed."""
-    if found := _channels.pop(connection, None):
-        found.close_pipe()
+    if registered := _channels.pop(connection, None):
+        registered.close_pipe()

@@ -1,7 +1,7 @@
-"""Keeps a member running for one of its users: a `Node`, an `App`, the service, or a URL.
+"""Keeps a member running for a `Node`, an `App`, the service, or a URL with `dir`.
 
 The table TRANSITIONS says what each call does in each state. Each start has a new `MemberProcess`.
-A connection by URL waits for the import of this module, so it must need little.
+A connection by URL waits for the import of this module, so it must import little.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from dqlite_node.channel import ALL, JOINING, LEADERSHIP, NOTHING, Facts, Messag
 from dqlite_node.control.attach_or_start import start_or_attach
 from dqlite_node.control.call_lock import CallLock
 from dqlite_node.control.member_process import MemberProcess
-from dqlite_node.control.restarts import LONGEST_DELAY, RestartPolicy, restart_after_delays
+from dqlite_node.control.restarts import MAX_DELAY, RestartPolicy, restart_after_delays
 from dqlite_node.credentials import SECRET_VARIABLES, client_options
 from dqlite_node.errors import (
     ClusterJoinError,
@@ -49,11 +49,11 @@ class NodeState(Enum):
     RUNNING = "running"
     CRASHED = "crashed"
     DISK_ERROR = "disk error"
-    REJOINING = JOINING  #: it needs a new process, to join anew or to get other options
+    REJOINING = JOINING  #: it needs a new process, to join again or to get other options
     CLOSED = "closed"
 
 
-#: Without a process that was not ended by a call: it is started again.
+#: The process has ended by itself, and will be started again.
 DOWN = (NodeState.CRASHED, NodeState.DISK_ERROR, NodeState.REJOINING)
 
 #: (call, state) -> the state after it, or the error that it raises.
@@ -98,7 +98,7 @@ TRANSITIONS: dict[tuple[str, NodeState], NodeState | type[NodeError]] = {
 
 
 class KnownCluster:
-    """What a member's processes have told about it and its cluster; it outlives each of them."""
+    """The last reported state of a member and its cluster; it survives restarts of the member."""
 
     def __init__(self) -> None:
         self.address = ""
@@ -107,8 +107,8 @@ class KnownCluster:
         self.members: list[NodeInfo] = []  #: as last known; only with `Settings.roles`
         self.has_had_role = False  #: it had its role, a leader and the newest writes
 
-    def learn(self, process: MemberProcess) -> None:
-        """Take over the news of a process whose member has started."""
+    def update(self, process: MemberProcess) -> None:
+        """Record the latest state of a process whose member has started."""
         state = process.state
         if facts := process.facts:
             self.address, self.options, self.state = facts.address, process.options, state
@@ -118,7 +118,7 @@ class KnownCluster:
 
 
 def _on_change(known: KnownCluster, has_ended: threading.Event, process: MemberProcess) -> None:
-    known.learn(process)
+    known.update(process)
     if process.facts and not process.is_alive:
         has_ended.set()
 
@@ -145,7 +145,7 @@ class Supervisor:
         self._stop_timeout = stop_timeout
         self._launcher = tuple(launcher)
         self._lock = CallLock()
-        self._user = os.getpid()
+        self._owner_pid = os.getpid()
         self._state = NodeState.STOPPED
         self._process: MemberProcess | None = None
         self._crash: NodeCrashed | None = None
@@ -169,14 +169,14 @@ class Supervisor:
     @property
     def client_options(self) -> dict[str, Any]:
         """Options of the driver for connections to the member, as of its last start."""
-        found = client_options(self.known_cluster.options)
+        options = client_options(self.known_cluster.options)
         # Without `ssl`, the driver would offer the environment's secret to a member that has none.
-        return found or ({"ssl": False} if os.environ.keys() & SECRET_VARIABLES else {})
+        return options or ({"ssl": False} if os.environ.keys() & SECRET_VARIABLES else {})
 
     @property
     def is_running(self) -> bool:
         """Whether the member was started and its process lives; it may be paused, or waiting."""
-        return self._living() is not None
+        return self._live_process() is not None
 
     @property
     def status(self) -> str:
@@ -205,7 +205,7 @@ class Supervisor:
     @property
     def conflict(self) -> ClusterJoinError | None:
         """The error for a member that has data of its own, and is told to join another cluster."""
-        process = self._living()
+        process = self._live_process()
         if process is None or not (reason := process.state.get("conflict")):
             return None
         message = f"member {self._label} cannot join its cluster"
@@ -223,13 +223,13 @@ class Supervisor:
     @property
     def has_caught_up(self) -> bool:
         """Whether the member is running and has caught up with the leader's recent writes."""
-        process = self._living()
+        process = self._live_process()
         return process is not None and bool(process.state.get("has_caught_up"))
 
     @property
     def pid(self) -> int | None:
         """Id of the process that hosts the member; None if it is not running."""
-        process = self._living()
+        process = self._live_process()
         return process.pid if process is not None else None
 
     @property
@@ -308,17 +308,17 @@ class Supervisor:
             self._running_process().send_signal(signal.SIGHUP)
 
     def follow_fork(self) -> None:
-        """Become a user of a shared member, if this process was forked from one.
+        """Attach to a shared member, if this process is a fork of one that was attached.
 
         Until then the inherited channel keeps the member running. Servers such as uWSGI fork
-        without telling Python, so each use of the member has to look.
+        without telling Python, so each use of the member has to check.
         """
-        if self._user == os.getpid() or not self._is_shared:
+        if self._owner_pid == os.getpid() or not self._is_shared:
             return
         if not os.access(member_folder(self._data_dir), os.X_OK):  # it has given up root's rights
             return
         with self._lock:
-            if self._user == os.getpid():
+            if self._owner_pid == os.getpid():
                 return
             is_wanted = self._state is NodeState.RUNNING or self._state in DOWN
             inherited, self._process = self._process, None
@@ -329,7 +329,7 @@ class Supervisor:
                     self._restart_after(None, no_restart)
             if inherited is not None:
                 inherited.leave()
-            self._user = os.getpid()
+            self._owner_pid = os.getpid()
 
     def _wanted_options(self) -> Message:
         """Return the fields of `Settings`, as JSON has them; those of `App` may be left out."""
@@ -348,7 +348,7 @@ class Supervisor:
         process = self._process
         return process.facts if process is not None else None
 
-    def _living(self) -> MemberProcess | None:
+    def _live_process(self) -> MemberProcess | None:
         self.follow_fork()
         process = self._process
         return process if process is not None and process.is_alive else None
@@ -371,8 +371,8 @@ class Supervisor:
 
     def _leave_to_parent(self) -> None:
         """In a forked process, forget the member that the parent has started."""
-        if self._user != os.getpid():
-            self._user, self._no_restart = os.getpid(), threading.Event()
+        if self._owner_pid != os.getpid():
+            self._owner_pid, self._no_restart = os.getpid(), threading.Event()
             if self._process is not None:
                 self._process.leave()
                 self._forget_process()
@@ -397,7 +397,7 @@ class Supervisor:
         self._failure = error
 
     def _start(self, timeout: float | None, *, returns: bool = False) -> None:
-        is_forked = self._user != os.getpid()
+        is_forked = self._owner_pid != os.getpid()
         with self._transition("start") as before:
             self._start_process(timeout, inherits=is_forked or before in DOWN, returns=returns)
             self._crash = self._failure = None
@@ -405,7 +405,7 @@ class Supervisor:
     def _start_process(
         self, timeout: float | None, *, inherits: bool, returns: bool = False
     ) -> None:
-        """`inherits`: a user without an address keeps the options that the member has had.
+        """`inherits`: a caller without an address keeps the options that the member has had.
 
         `returns`: the member has run before, so it must not begin in an empty directory.
         """
@@ -435,7 +435,7 @@ class Supervisor:
             celery.worker_process_shutdown.connect(self._on_worker_exit, dispatch_uid=id(self))
 
     def _on_worker_exit(self, **_details: Any) -> None:
-        """Leave the member: Celery's pool calls `os._exit` next, which skips `exit_stop`."""
+        """Leave the member: Celery's pool calls `os._exit` next, which skips `stop_at_exit`."""
         with self._transition("close"):
             self._stop_process(ALL, reason=channel.WORKER_EXIT)
 
@@ -449,13 +449,13 @@ class Supervisor:
         return self._process
 
     def _stop_process(
-        self, giving: str, handover_timeout: float | None = None, reason: str = ""
+        self, handover: str, handover_timeout: float | None = None, reason: str = ""
     ) -> None:
         self._no_restart.set()
         self._before_stop()
         if self._process is not None:
             try:
-                self._process.stop(giving, handover_timeout, self._stop_timeout, reason)
+                self._process.stop(handover, handover_timeout, self._stop_timeout, reason)
             finally:
                 self._forget_process()
 
@@ -476,7 +476,7 @@ class Supervisor:
             now, after_crash = time.monotonic(), crash is not None
             delay = None if is_over else self._restart_policy.delay(now, after_crash=after_crash)
             self._is_lost = delay is None
-        if delay is not None and delay > LONGEST_DELAY:
+        if delay is not None and delay > MAX_DELAY:
             _log.error("member %s crashes too often: next start in %.0f s", self._label, delay)
         return delay
 

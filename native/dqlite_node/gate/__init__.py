@@ -1,1 +1,1 @@
-"""TLS in front of libdqlite: who may connect, and what may pass."""
+"""Authentication in front of libdqlite: TLS handshakes, logins, and the rights of peers."""

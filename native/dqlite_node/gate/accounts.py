@@ -1,4 +1,4 @@
-"""Who may log in at a member: the holders of its secrets, and the users of its cluster."""
+"""The accounts that can log in at a member: the members' secrets, and the cluster's users."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from dqlite_node.errors import NodeStartError
 from dqlite_node.gate.rights import UNRESTRICTED, Identity
 
 SALT_SIZE, KEYS_SIZE = 16, 64  #: bytes
-CURRENT = 2.0  #: seconds for which the users count as up to date after the leader has told them
+MAX_USERS_AGE = 2.0  #: seconds for which users that the leader has confirmed count as current
 _ROLES = {"reader": {"read_only": True}, "client": {}, "operator": {"operator": True}}
 
 _log = get_logger("dqlite_node")
 
 
 class Account(NamedTuple):
-    """What a login is checked with. `keys`: StoredKey and ServerKey of each valid password.
+    """The SCRAM verifiers of a user. `keys`: StoredKey and ServerKey of each valid password.
 
     `identity` is None, and there are no keys, for a name that no user has.
     """
@@ -88,7 +88,7 @@ class Accounts:
     @property
     def is_current(self) -> bool:
         """Whether the leader has confirmed the users a moment ago."""
-        return time.monotonic() < self._confirmed + CURRENT
+        return time.monotonic() < self._confirmed + MAX_USERS_AGE
 
     @property
     def knows_users(self) -> bool:
@@ -123,11 +123,11 @@ class Accounts:
     def find(self, name: str) -> Account:
         """Return the account of a name; that of an unknown one looks the same from outside."""
         decoy = hmac.digest(self.table.decoy.encode(), name.encode(), "sha256")[:SALT_SIZE]
-        return self._known(name) or Account(None, decoy)
+        return self._account(name) or Account(None, decoy)
 
-    def distrust(self, name: str, identity: Identity, keys: bytes) -> str:
+    def why_revoked(self, name: str, identity: Identity, keys: bytes) -> str:
         """Return why a peer that has logged in with `keys` could not do so again, or ""."""
-        account = self._known(name)
+        account = self._account(name)
         if account is None:
             return f"user {name} was removed"
         if keys not in account.keys:
@@ -136,30 +136,30 @@ class Accounts:
         is_covered = account.identity is not None and account.identity.covers(identity)
         return "" if is_covered else f"the rights of user {name} have changed"
 
-    def distrust_secret(self, secret: str) -> str:
+    def why_secret_revoked(self, secret: str) -> str:
         """Return why a connection that relies on this secret, or on OPEN, has to end, or ""."""
         if secret in self.secrets:
             return ""
         return "the member is no longer open" if secret == OPEN else "its secret is no longer valid"
 
-    def _known(self, name: str) -> Account | None:
+    def _account(self, name: str) -> Account | None:
         return self._members if name == MEMBER_USER else self._users.get(name)
 
     def _read_secrets(self) -> None:
-        found, ambiguous = self._source.parse(self.secrets)
-        for word in ambiguous.keys() - {*self._ambiguous, *found}:
+        secrets, ambiguous = self._source.parse(self.secrets)
+        for word in ambiguous.keys() - {*self._ambiguous, *secrets}:
             text = "member %s ignores a comment in line %d of its secret; %s"
             _log.warning(text, self._address, ambiguous[word], COMMENT_HINT)
         self._ambiguous = ambiguous
-        if found == self.secrets:
+        if secrets == self.secrets:
             return
-        if OPEN in found and self._has_certificate:
+        if OPEN in secrets and self._has_certificate:
             raise NodeStartError(
                 f"the secret has the line {OPEN}, which would let clients in without a certificate",
                 hint="remove that line: members with certificates can be given a secret directly",
             )
-        keys = tuple(derive(each, self._members.salt) for each in set(found) - {OPEN})
-        self._members, self.secrets = self._members._replace(keys=keys), found
+        keys = tuple(derive(each, self._members.salt) for each in set(secrets) - {OPEN})
+        self._members, self.secrets = self._members._replace(keys=keys), secrets
 
 
 def _accounts(rows: Iterable[Sequence[Any]]) -> Iterable[tuple[str, Account]]:

@@ -1,4 +1,4 @@
-"""A connection of the gate that a thread of Python serves, in the waiting room."""
+"""An authenticated connection with blocking calls, for the threads of the stub server."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from dqlite_dbapi.network.tunnel import Tunnel
 
 
 class Blocking:
-    """Has some methods of a socket, for the plain bytes. Any thread may call `cut`."""
+    """Behaves like a socket for the decrypted bytes. Any thread may call `abort`."""
 
-    problem = ""  #: as of `NativeConnection`; the waiting room reports none
+    problem = ""  #: as of `NativeConnection`; the stub server reports none
 
     def __init__(self, raw: socket.socket, tunnel: Tunnel | None, received: bytes = b"") -> None:
         self._raw, self._tunnel, self._received = raw, tunnel, received
@@ -44,7 +44,7 @@ class Blocking:
         with self._closing:
             self._raw.close()
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Make the thread that serves the connection close it."""
         with self._closing:
             shut(self._raw)

@@ -93,14 +93,14 @@ class EventLoop:
     def _drain(self, _mask: int) -> None:
         os.read(self._wake, 4096)
         while self._jobs:
-            self._guarded(self._jobs.popleft())
+            self._run_job(self._jobs.popleft())
 
     def _run(self) -> None:
         handlers, poll, timers = self._handlers, self._epoll.poll, self._timers
         self.call_later(TICK, self._tick)
         while not self._ended or self._jobs:
             while (left := timers[0][0] - time.monotonic()) <= 0:
-                self._guarded(heapq.heappop(timers)[2])
+                self._run_job(heapq.heappop(timers)[2])
             for descriptor, mask in poll(left):
                 handler = handlers.get(descriptor)
                 if handler is not None:
@@ -112,11 +112,11 @@ class EventLoop:
 
     def _tick(self) -> None:
         for action in self._ticks:
-            self._guarded(partial(action, time.monotonic()))
+            self._run_job(partial(action, time.monotonic()))
         self.call_later(TICK, self._tick)
 
     @staticmethod
-    def _guarded(job: Callable[[], None]) -> None:
+    def _run_job(job: Callable[[], None]) -> None:
         try:
             job()
         except Exception:

@@ -45,15 +45,15 @@ class Login:
 
     def check(self, proof: str) -> tuple[str, bytes] | None:
         """Return the member's own proof and the keys that fit; None if no password does."""
-        found, valid = None, self.account.keys
+        result, valid = None, self.account.keys
         for keys in (*valid, *(os.urandom(KEYS_SIZE) for _ in range(_PASSWORDS - len(valid)))):
             # A server of scramp knows one password, so each gets one with the same challenge.
             with suppress(*self._malformed):
                 server = self._server(lambda _, keys=keys: self._auth_info(keys))
                 server.get_server_first()
                 server.set_client_final(proof)
-                found = server.get_server_final(), keys
-        return found
+                result = server.get_server_final(), keys
+        return result
 
     def _auth_info(self, keys: bytes) -> tuple[bytes, bytes, bytes, int]:
         return self.account.salt, keys[:_HALF], keys[_HALF:], self.account.iterations

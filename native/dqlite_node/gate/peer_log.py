@@ -1,4 +1,4 @@
-"""The gate's lines in the log; peers can cause them as often as they like."""
+"""Rate-limited logging about peers, who could otherwise flood the log."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ class PeerLog:
         self._address = address
         self._logged: dict[tuple[str, str], float] = {}
 
-    def log(self, peer: str, what: str, level: int = logging.WARNING, quiet: float = QUIET) -> None:
-        """Log `what` about `peer`, unless that was done in the last `quiet` seconds."""
+    def log(self, peer: str, text: str, level: int = logging.WARNING, quiet: float = QUIET) -> None:
+        """Log `text` about `peer`, unless that was done in the last `quiet` seconds."""
         now = time.monotonic()
-        if now - self._logged.get((peer, what), -quiet) < quiet:
+        if now - self._logged.get((peer, text), -quiet) < quiet:
             return
         if len(self._logged) > MAX_LINES:
             self._logged.clear()
-        self._logged[peer, what] = now
-        _log.log(level, "member %s, peer %s: %s", self._address, peer, what)
+        self._logged[peer, text] = now
+        _log.log(level, "member %s, peer %s: %s", self._address, peer, text)

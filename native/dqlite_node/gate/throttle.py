@@ -11,9 +11,9 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-FREE = 10  #: failures that are answered at once
-STEP, LONGEST = 0.1, 1.0  #: seconds of delay: for each further failure, and at most
-MEMORY = 60.0  #: seconds without a failure after which the earlier ones are forgotten
+FREE_FAILURES = 10  #: failures that are answered at once
+DELAY_STEP, MAX_DELAY = 0.1, 1.0  #: seconds of delay: for each further failure, and at most
+RESET_AFTER = 60.0  #: seconds without a failure after which the earlier ones are forgotten
 MAX_WAITING = 64  #: attempts of one address and name that are delayed at a time
 MAX_KEYS = 4096
 
@@ -29,7 +29,7 @@ class Throttle:
 
     def delay(self, key: Key) -> float:
         """Return the seconds that the next attempt has to wait for its answer."""
-        return min(max(self._count(key) + 1 - FREE, 0) * STEP, LONGEST)
+        return min(max(self._count(key) + 1 - FREE_FAILURES, 0) * DELAY_STEP, MAX_DELAY)
 
     def is_full(self, key: Key) -> bool:
         """Whether so many attempts are waiting that the next one must not be checked."""
@@ -47,7 +47,7 @@ class Throttle:
                 del self._waiting[key]
 
     def note_failure(self, key: Key) -> None:
-        """Count a failure; the key that has failed longest ago makes room."""
+        """Count a failure; beyond `MAX_KEYS`, the oldest key is evicted."""
         self._failures[key] = self._count(key) + 1, time.monotonic()
         self._failures.move_to_end(key)
         if len(self._failures) > MAX_KEYS:
@@ -59,4 +59,4 @@ class Throttle:
 
     def _count(self, key: Key) -> int:
         count, last = self._failures.get(key, (0, 0.0))
-        return count if time.monotonic() < last + MEMORY else 0
+        return count if time.monotonic() < last + RESET_AFTER else 0

@@ -1,4 +1,4 @@
-"""A member's certificate: its files, what it allows, and new files without a restart.
+"""Loads and checks a member's certificate, and reloads it when its files change.
 
 A certificate has roles, as URIs such as `dqlite://role/member`; `rights.ROLES` says what
 each role may do. A member's certificate can also be limited to member ids: `dqlite://id/17`.
@@ -34,9 +34,9 @@ ID_URI = "dqlite://id/"
 MEMBER = "member"
 DAY = 86400.0
 WARN_DAYS = 14
-_MAKE = "make a valid certificate with python -m dqlite_node certs"
-_DATES = (9, 10)  #: OpenSSL's errors for certificates that are not yet valid, or have expired
-_STEPS = 8  #: more than a handshake in memory takes
+_HINT = "make a valid certificate with python -m dqlite_node certs"
+_DATE_ERRORS = (9, 10)  #: OpenSSL's errors for certificates that are not yet valid, or have expired
+_MAX_ROUNDS = 8  #: more than a handshake in memory takes
 _PEM = re.compile(rb"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----(.*?)-----END", re.DOTALL)
 _HASHED = "[0-9a-f]" * 8 + ".[0-9]*"  #: the files that OpenSSL reads in a folder of authorities
 
@@ -83,10 +83,10 @@ class TLSFiles:
         """Options for `dqlite_dbapi.connect` and `Client` with the same files."""
         names = {"server_name": "tls_server_name", "key_password": "tls_key_password"}
         kept = ("ca", "cert", "key", "key_password", "server_name")
-        given = {name: value for name, value in asdict(self).items() if name in kept}
+        values = {name: value for name, value in asdict(self).items() if name in kept}
         return {
             names.get(name, f"tls_{name}"): value
-            for name, value in given.items()
+            for name, value in values.items()
             if value is not None
         }
 
@@ -112,14 +112,14 @@ class TLSFiles:
 
     def authorities(self) -> dict[bytes, float]:
         """Return the keys of the authorities, and when each expires; their names may be equal."""
-        ca, found = Path(self.ca), []
+        ca, links = Path(self.ca), []
         for path in ca.glob(_HASHED) if ca.is_dir() else [ca]:
             with suppress(OSError, ValueError, IndexError):  # OpenSSL passes over it as well
-                found += [
+                links += [
                     Link.from_der(base64.b64decode(each))
                     for each in _PEM.findall(path.read_bytes())
                 ]
-        return dict(sorted(found))  # of one key's certificates, the last to expire counts
+        return dict(sorted(links))  # of one key's certificates, the last to expire counts
 
 
 class Certificate(NamedTuple):
@@ -147,7 +147,7 @@ class Certificate(NamedTuple):
         if not roles and default_role is not None:
             roles = {default_role}
         return cls(
-            frozenset(_plain(v) for kind, v in alternatives if kind in ("DNS", "IP Address")),
+            frozenset(_normalize(v) for kind, v in alternatives if kind in ("DNS", "IP Address")),
             frozenset(roles & ROLES.keys()),
             frozenset(int(each) if each.isascii() and each.isdigit() else 0 for each in ids),
             ssl.cert_time_to_seconds(decoded["notAfter"]) if "notAfter" in decoded else 0.0,
@@ -161,12 +161,12 @@ class Certificate(NamedTuple):
 
     def holds(self, host: str) -> bool:
         """Whether the certificate is valid for a host; `*.domain` stands for one label."""
-        wanted = _plain(host)
+        wanted = _normalize(host)
         _, dot, parent = wanted.partition(".")
         return wanted in self.hosts or (bool(dot) and f"*.{parent}" in self.hosts)
 
 
-def _plain(host: str) -> str:
+def _normalize(host: str) -> str:
     """Return one spelling for equal host names and IP addresses."""
     try:
         return str(ipaddress.ip_address(host.strip()))
@@ -175,18 +175,18 @@ def _plain(host: str) -> str:
 
 
 class Chain(NamedTuple):
-    """What a peer was trusted for: the keys of these authorities, and certificates until then."""
+    """A peer's chain of trust: the keys of its authorities, and when its certificates expire."""
 
     authorities: frozenset[bytes]
     expires: float
 
     @classmethod
-    def of(cls, shaken: ssl.SSLObject, authorities: Mapping[bytes, float]) -> Chain:
-        """Look at a finished handshake, for which `authorities` were trusted."""
-        links = [Link.from_der(each) for each in verified_chain(shaken)]
-        # A resumed session does not tell its authority, so it depends on all of them.
+    def of(cls, session: ssl.SSLObject, authorities: Mapping[bytes, float]) -> Chain:
+        """Read the chain of a finished handshake, for which `authorities` were trusted."""
+        links = [Link.from_der(each) for each in verified_chain(session)]
+        # A resumed session does not report its authority, so it depends on all of them.
         used = {link.key for link in links if link.key in authorities} or authorities
-        links = links or [Link.from_der(shaken.getpeercert(binary_form=True) or b"")]
+        links = links or [Link.from_der(session.getpeercert(binary_form=True) or b"")]
         ends = [link.expires for link in links if link.key not in authorities]
         return cls(frozenset(used), min(ends, default=math.inf))
 
@@ -198,14 +198,14 @@ class Chain(NamedTuple):
 class Credentials(NamedTuple):
     """The contexts for both directions, the member's own certificate, and whom they trust.
 
-    `shown`: the member's certificate in DER form, to which logins are bound.
+    `der`: the member's certificate in DER form, to which logins are bound.
     """
 
     server: ssl.SSLContext
     client: ssl.SSLContext
     own: Certificate
     authorities: Mapping[bytes, float]
-    shown: bytes
+    der: bytes
 
 
 def load(files: TLSFiles, address: str, *, has_logins: bool = False) -> Credentials:
@@ -219,31 +219,31 @@ def load(files: TLSFiles, address: str, *, has_logins: bool = False) -> Credenti
     try:
         client, server = files.client_context(), files.server_context()
         authorities = files.authorities()
-        shaken = connected_pair(client, server, files.name_for(address))[0].tls
+        session = connected_pair(client, server, files.name_for(address))[0].tls
     except ssl.SSLCertVerificationError as error:
         reason = error.verify_message.rstrip(".")
-        hint = f"check the clock, or {_MAKE}" if error.verify_code in _DATES else _MAKE
+        hint = f"check the clock, or {_HINT}" if error.verify_code in _DATE_ERRORS else _HINT
         raise _unusable(address, f"{files.cert}: {reason}", hint) from error
     except Error as error:
         raise _unusable(address, error.message, error.hint) from error
     except (OSError, ValueError) as error:
         raise _unusable(address, f"{files.cert}: {error}") from error
-    own = Certificate.from_peer(shaken.getpeercert(), files.default_role)
-    own = own._replace(expires=Chain.of(shaken, authorities).end(authorities))
+    own = Certificate.from_peer(session.getpeercert(), files.default_role)
+    own = own._replace(expires=Chain.of(session, authorities).end(authorities))
     if MEMBER not in own.roles:
         raise _unusable(address, f"{files.cert} has no role {ROLE_URI}{MEMBER}")
     if 0 in own.ids:
         raise _unusable(address, f"{files.cert} has a URI {ID_URI}... without a member's id")
     if has_logins:
         server.verify_mode = ssl.CERT_OPTIONAL
-    return Credentials(server, client, own, authorities, shaken.getpeercert(True) or b"")
+    return Credentials(server, client, own, authorities, session.getpeercert(True) or b"")
 
 
 def _unusable(address: str, reason: str, hint: str | None = None) -> NodeStartError:
     return NodeStartError(
         f"TLS cannot be used: {reason}",
         address=address,
-        hint=hint or _MAKE,
+        hint=hint or _HINT,
     )
 
 
@@ -254,7 +254,7 @@ def connected_pair(
     pair = Tunnel(client, name), Tunnel(server, is_server=True)
     flows = {side: side.shake_hands() for side in pair}
     message = b"".join(next(flow) for flow in flows.values())  # only the client has one
-    for side in pair[::-1] * _STEPS:
+    for side in pair[::-1] * _MAX_ROUNDS:
         if side not in flows:
             side.unseal(message)  # session tickets
             return pair
@@ -289,8 +289,7 @@ class Keyring:
     def refresh(self, *, always: bool = False) -> None:
         """Load changed files; if they cannot be used, log that and keep the old credentials.
 
-        They are tried again: their rights may be set last, or they are valid from a moment on that
-        this machine's clock has not reached.
+        They are tried again: their permissions may be set later, or they may not be valid yet.
         """
         versions = self._watched.stamps()
         if versions == self._versions and not always and not self._problem:
@@ -308,7 +307,7 @@ class Keyring:
             self._versions, self._problem, self._warned = versions, "", 0.0
             _log.info("member %s has reloaded its certificate", self._address)
 
-    def distrust(self, chain: Chain) -> str:
+    def why_revoked(self, chain: Chain) -> str:
         """Return why a peer that was accepted with `chain` is not trusted any more, or ""."""
         end = chain.end(self.current.authorities)
         if not end:

@@ -326,7 +326,7 @@ def test_a_member_whose_disk_was_away_goes_on(eventually, caplog):
 
 
 def test_a_stop_wins_over_a_restart(make_node, eventually, monkeypatch):
-    for name in ("FIRST_DELAY", "LONGEST_DELAY"):
+    for name in ("FIRST_DELAY", "MAX_DELAY"):
         monkeypatch.setattr(f"dqlite_node.control.restarts.{name}", 600.0)
     member = make_node()
     member.start()
