@@ -1,5 +1,5 @@
 """The earlier name of `gate.tls`."""
 
-from dqlite_node.gate.tls import TLSFiles
+from dqlite_node.gate.tls import TLSFiles, load
 
-__all__ = ["TLSFiles"]
+__all__ = ["TLSFiles", "load"]

@@ -11,7 +11,7 @@ import pytest
 import dqlite_node
 from dqlite_node import App, LocalCluster
 from dqlite_node.local import LocalCluster as EarlierLocalCluster
-from dqlite_node.tls import TLSFiles
+from dqlite_node.tls import TLSFiles, load
 
 pytestmark = pytest.mark.slow
 
@@ -19,6 +19,12 @@ pytestmark = pytest.mark.slow
 def test_modules():
     assert EarlierLocalCluster is LocalCluster
     assert TLSFiles is dqlite_node.TLSFiles
+
+
+def test_tls_load_checks_a_certificate(certificates):
+    assert load(certificates.member(), "127.0.0.1:9001").own.roles == {"member"}
+    with pytest.raises(dqlite_node.NodeStartError, match="TLS cannot be used"):
+        load(certificates.member("client"), "127.0.0.1:9001")
 
 
 def test_names_of_members(own_log, port, tmp_path):
