@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node.archive.objects import (
+    BASE_KEYS,
     Checksums,
     Contents,
     Place,
@@ -205,7 +206,8 @@ class Generation:
     @cached_property
     def bases(self) -> list[StoredBase]:
         """The complete bases, in order."""
-        return [StoredBase(**json.loads(each)) for each in self.read_all(self.names("base"))]
+        records = map(json.loads, self.read_all(self.names("base")))
+        return [StoredBase(*(each[key] for key in BASE_KEYS)) for each in records]
 
     def parts(self, after: int) -> Iterator[Part]:
         """Read the parts after an entry, up to the last; FileDamaged where one is not intact."""

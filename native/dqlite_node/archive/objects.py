@@ -29,7 +29,7 @@ import secrets
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import asdict, dataclass
+from dataclasses import astuple, dataclass
 from os import PathLike
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
@@ -45,6 +45,8 @@ NEAR = 1000  #: entries before one in which its part is looked for first
 FARTHER = 8
 MAIN = "branch-0"  #: the name of an archive without its branches
 SECURED = "cluster.secured"
+#: The stored key of each field of `StoredBase`, in the order of the fields.
+BASE_KEYS = "folder index at transaction transaction_at databases pieces bytes parts".split()  # noqa: SIM905
 _GENERATION = re.compile("[0-9]{6}")
 _NAME = re.compile(
     r"generation/\d{6}|\d{6}/(?:(?:log|landmarks|checksums)/\d{16}|clock/\d{20}|term/\d{16}-\d{20}"
@@ -316,8 +318,9 @@ class Contents:
     def put_base(self, generation: int, base: StoredBase) -> None:
         """Make a base known, whose pieces are all there."""
         name = f"{generation:06}/base/{base.index:016}"
-        if not self._put_json(name, asdict(base)):  # the one with this name may be damaged
-            self._put_json(f"{name}-{secrets.token_hex(4)}", asdict(base))
+        values = dict(zip(BASE_KEYS, astuple(base), strict=True))
+        if not self._put_json(name, values):  # the one with this name may be damaged
+            self._put_json(f"{name}-{secrets.token_hex(4)}", values)
 
     def put_jumps(self, generation: int, jumps: Iterable[Jump]) -> None:
         """Store jumps of the clock, before the part in which they are."""

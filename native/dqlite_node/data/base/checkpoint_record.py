@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from typing import Any
 
 from dqlite_dbapi.backup.checkpoint_file import decode_mark, encode_mark
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_node.data.base.page_changes import Changes
+
+#: The stored key of each field, in the order of the fields.
+_KEYS = ("index", "term", "begun", "changed", "configuration", "databases", "transaction", "at")
 
 
 @dataclass(frozen=True)
@@ -33,8 +36,9 @@ class Mark:
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Mark:
-        """Rebuild it from `asdict`."""
-        return cls(**{**values, "databases": tuple(values["databases"])})
+        """Rebuild it from `to_dict`; a missing key gets its default."""
+        values = {**cls().to_dict(), **values, "databases": tuple(values["databases"])}
+        return cls(*(values[key] for key in _KEYS))
 
     @classmethod
     def from_json(cls, content: bytes) -> Mark:
@@ -56,6 +60,10 @@ class Mark:
         last = replace(self, index=changes.index, term=changes.term)
         return replace(last, changed=changed, configuration=configuration)
 
+    def to_dict(self) -> dict[str, Any]:
+        """Return the fields under their stored keys."""
+        return dict(zip(_KEYS, astuple(self), strict=True))
+
     def to_json(self) -> bytes:
         """Return the content of the file."""
-        return encode_mark(asdict(self))
+        return encode_mark(self.to_dict())

@@ -20,7 +20,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import asdict, replace
+from dataclasses import replace
 from itertools import accumulate, groupby
 from pathlib import Path
 from typing import Protocol
@@ -286,7 +286,7 @@ class Base:
         if self.history is not None:
             known = mark.places.items()
             old = {name: (at, changes.files[at]) for name, at in known if at in changes.files}
-            self.history.keep_pages(asdict(mark), changes.index, old)
+            self.history.keep_pages(mark.to_dict(), changes.index, old)
         begun = mark.up_to(changes.index)
         self.meanwhile()
         write_file(self.folder / "mark", begun.to_json())

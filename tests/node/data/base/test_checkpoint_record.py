@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict
 
 import pytest
 
@@ -44,7 +43,7 @@ def test_earlier_releases_read_it():
 def test_the_mark_of_an_earlier_release_gets_its_checksum_at_the_start(tmp_path):
     path = tmp_path / "base" / "mark"
     path.parent.mkdir()
-    path.write_text(json.dumps(asdict(Mark(5, 1, 5, databases=("app",)))))
+    path.write_text(json.dumps(Mark(5, 1, 5, databases=("app",)).to_dict()))
     mark = Base(tmp_path).mark
     with Base(tmp_path).shown():
         assert path.read_bytes() == mark.to_json()
