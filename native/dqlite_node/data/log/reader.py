@@ -10,7 +10,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -268,15 +268,7 @@ class LogReader:
 
     def _next(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
         """Read from the file that has the next entry; LogCut if none can have it."""
-
-        def find(names: Iterable[str]) -> Segments:
-            segments = all_segments(names)
-            self._listed = segments.closed
-            return segments
-
-        begin = partial(self._begin, entry=after + 1)
-        options = {"find": find, "begin": begin, "checksum": self._checksum}
-        piece = self._read_listed(after + 1) or piece_of(self._files, after + 1, **options)
+        piece = self._fetch(after + 1)
         if piece is None:
             raise LogCut(f"the log no longer has the entries after entry {after}")
         if not piece.name.endswith(".log"):
@@ -293,22 +285,25 @@ class LogReader:
         is_usable = is_same and place.entry <= entry and not name.endswith(".log")
         return place if is_usable else from_its_start(name, first)
 
-    def _read_listed(self, entry: int) -> Piece | None:
-        """Read the listed segment that has `entry`, if it is still there.
+    def _fetch(self, entry: int) -> Piece | None:
+        """Read the segment that contains `entry`; list the files only if the last listing fails.
 
-        With a long history, listing the files takes far longer than reading one of them. A file
-        that goes meanwhile may seem damaged: `read` then returns what it has, and lists anew.
+        With a long history, a listing takes far longer than a read. A file that is deleted during
+        the read may seem damaged: `read` then returns what it has, and its next call lists again.
         """
-        found = [each for each in self._listed if each.first <= entry <= each.last]
-        if not found:
-            return None
-        first, last, name = found[-1]
-        place = self._begin(name, first, entry)
-        try:
-            content = self._files.read(name, place.offset - log.VERSION_SIZE)
-        except FileNotFoundError:
-            return None
-        return Piece(name, first, last, place, content)
+        begin = partial(self._begin, entry=entry)
+        with suppress(FileNotFoundError):
+            for first, last, name in reversed(self._listed):
+                if first <= entry <= last:
+                    place = begin(name, first)
+                    content = self._files.read(name, place.offset - log.VERSION_SIZE)
+                    return Piece(name, first, last, place, content)
+        return piece_of(self._files, entry, find=self._list, begin=begin, checksum=self._checksum)
+
+    def _list(self, names: Iterable[str]) -> Segments:
+        segments = all_segments(names)
+        self._listed = segments.closed
+        return segments
 
     def _segment(
         self, piece: Piece, after: int, until: int, most: int
