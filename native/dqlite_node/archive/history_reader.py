@@ -22,7 +22,7 @@ from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.base.checkpoint_record import Mark
 from dqlite_node.data.base.reader import read_mark
-from dqlite_node.data.directory.state_files import HISTORY
+from dqlite_node.data.directory.state_files import BASE, BASE_AND_LOG, HISTORY
 from dqlite_node.data.history.clock_jumps import Tick, Timeline, jumps_in
 from dqlite_node.data.history.log_scan import WholeLog, lost_entries
 from dqlite_node.data.history.retention import BEFORE, LANDMARKS, REMOVED
@@ -45,7 +45,7 @@ _ENDS = (
 )
 _ATTEMPTS = 3
 _STEP = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{BEFORE}")
-_NEEDED = re.compile(rf"base/(?:mark|\d+(?:\.sums)?)|{HISTORY}/[^.].*|\d+-\d+|open-\d+")
+_NEEDED = re.compile(rf"{BASE_AND_LOG.pattern}|{HISTORY}/[^.].*")
 _LANDMARKS = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.{LANDMARKS}")
 
 _log = get_logger("dqlite_node")
@@ -196,7 +196,7 @@ class MemberHistory:
                 yield _State(state, state.at)
 
     def _load(self, database: str, place: int, checked: CheckedCopy) -> None:
-        file = f"base/{place}"
+        file = f"{BASE}/{place}"
         with suppress(FileNotFoundError):
             return checked.load(file, database)
         now = read_mark(self._files)

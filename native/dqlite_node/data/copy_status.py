@@ -11,9 +11,10 @@ from typing import NamedTuple
 
 from dqlite_dbapi.protocol.profile import CopyState, Profile
 from dqlite_dbapi.util.durable import clear_flag, write_file
+from dqlite_node.data.directory.state_files import BASE
 from dqlite_node.data.resync_request import Replacement
 
-_FILE = "base/finding"
+_FILE = f"{BASE}/finding"
 _FLAGS = ("is_withheld", "is_undecided", "abstains", "is_suspect")
 _ADDED = {"outvoted_in": (), "is_suspect": False}  #: not in files of 0.2.0
 

@@ -9,11 +9,12 @@ from dqlite_dbapi.backup import log_files
 from dqlite_dbapi.wire.log import PAGE, listed_pages
 from dqlite_node.binding.libdqlite import checksum, page_sums
 from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.directory.state_files import BASE
 from dqlite_node.data.log.reader import Files, run_on
 
 AT_ONCE = 1 << 23  #: bytes that are read at a time
 SUM = 4  #: bytes of a page's checksum
-COMMITTED = "base/committed"
+COMMITTED = f"{BASE}/committed"
 _NUMBER = 8  #: bytes
 
 

@@ -30,15 +30,15 @@ _EMPTY = rb"\A\Z"
 _VERSIONED = rb"\A.\0{7}"
 _MEMBERS = rb"Role: \d|ID: \d+\s+Address|\A\[\]"
 _LINEAGE = rb"member: \d|addresses:"
-_CLOSED = r"\d{16}-\d{16}"
+_CLOSED, _OPEN = r"\d{16}-\d{16}", r"open-\d+"
 _OR_NEW = r"(\.new)?"  #: the ending of a file while it is written
 SNAPSHOT = re.compile(r"snapshot-\d+-\d+-\d+(\.meta)?")
-CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|open-\d+)")
+CORRUPT = re.compile(rf"corrupt-(\d+-)?({_CLOSED}|{_OPEN})")
 METADATA_FILES = ("metadata1", "metadata2")  #: Raft's term and vote
 MERGED = "merged-"  #: begins the name of a segment that is about to replace several small ones
 
 _TABLE = [
-    StateFile(r"open-\d+", _VERSIONED, is_reserved=True),
+    StateFile(_OPEN, _VERSIONED, is_reserved=True),
     StateFile("|".join(METADATA_FILES), _VERSIONED),
     StateFile(r"snapshot-\d+-\d+-\d+", rb"\A[\1\2]\0{7}"),  # if it has lost its .meta file
     StateFile(rf"(tmp-|{MERGED})?({_CLOSED}|{SNAPSHOT.pattern}){_OR_NEW}"),
@@ -97,6 +97,8 @@ ASIDE = _folder("older-copy", ANY_NAME)
 HISTORY = _folder("history", rf"{_CLOSED}\..+|(all)?\.(clock|limit)|\.(before|landmarks|log)")
 COPY = _folder("copy")  #: another member's data, while it is fetched
 NEXT = _folder("next", is_reserved=True)  #: the same, while it replaces the member's
+#: The paths of the base and the log: all that is needed to rebuild the databases.
+BASE_AND_LOG = re.compile(rf"{BASE}/(?:mark|\d+(?:\.sums)?)|{_CLOSED}|{_OPEN}")
 
 
 def look_up(name: str) -> StateFile | None:

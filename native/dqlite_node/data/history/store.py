@@ -126,7 +126,7 @@ class History:
             self._remove_attempts(index)
             about = self._link_removed(f"{index:016}-{until:016}", step, {"mark": mark})
             old = [
-                OldPages.of(name, self._directory / f"base/{place}", change, PageNumbers())
+                OldPages.of(name, self._directory / BASE / str(place), change, PageNumbers())
                 for name, (place, change) in step.items()
                 if name not in about[REMOVED]
             ]
@@ -153,7 +153,7 @@ class History:
             OldPages.of(name, path, change, known.get(name, PageNumbers()))
             for name, (place, change) in step.items()
             # The attempt may have removed the file, and has kept all its pages then.
-            if name not in links and (path := self._directory / f"base/{place}").exists()
+            if name not in links and (path := self._directory / BASE / str(place)).exists()
         ]
         pages = chain(read_step(self._own, file)[1], *map(self._read_old, old))
         head = Part(earlier.first, until, [], about)

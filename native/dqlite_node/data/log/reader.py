@@ -34,7 +34,7 @@ from dqlite_dbapi.wire.log import (
     is_open_segment,
 )
 from dqlite_node.data.directory.file_errors import reading
-from dqlite_node.data.directory.state_files import HISTORY
+from dqlite_node.data.directory.state_files import BASE, HISTORY
 from dqlite_node.data.log.lease import loan
 from dqlite_node.data.log.packed_segment import Part, Seal
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
@@ -81,7 +81,7 @@ class LocalFiles:
     def names(self) -> dict[str, int]:
         """See `Files`."""
         found = {}
-        for folder in ("", "base/", f"{HISTORY}/"):
+        for folder in ("", f"{BASE}/", f"{HISTORY}/"):
             if (self._directory / folder).is_dir():
                 with os.scandir(self._directory / folder) as entries:
                     for each in entries:
