@@ -21,6 +21,7 @@ from dqlite_node.archive.objects import SECURED, Contents, Place, StoredBase
 from dqlite_node.archive.restore_points import now
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import Mark
+from dqlite_node.data.base.database_file import sums_of
 from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
 from dqlite_node.data.checkpoint.page_check import STRETCH
 from dqlite_node.data.history.clock_jumps import MAX_JUMPS
@@ -247,7 +248,7 @@ class Upkeep:
                 with path.open("rb") as file:
                     file.seek(count * PIECE)
                     piece = file.read(PIECE)
-                with path.with_name(f"{path.name}.sums").open("rb") as sums:
+                with sums_of(path).open("rb") as sums:
                     sums.seek(count * PIECE // PAGE * 4)
                     is_intact = sums.read(len(piece) // PAGE * 4) == libdqlite.page_sums(piece)
             if not piece:

@@ -10,7 +10,7 @@ import os
 import re
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any
 
@@ -171,10 +171,8 @@ class Bucket:
         """See `Store`."""
         with self._told():
             for name in names:
-                try:
+                with suppress(FileNotFoundError):
                     self._store.delete(name)
-                except FileNotFoundError:
-                    continue
 
     @contextmanager
     def _told(self) -> Iterator[None]:

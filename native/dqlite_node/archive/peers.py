@@ -8,12 +8,7 @@ from contextlib import closing, suppress
 from functools import cache
 from pathlib import Path
 
-from dqlite_dbapi import (
-    Error,
-    NodeInfo,
-    NotSupportedError,
-    Role,
-)
+from dqlite_dbapi import Error, NodeInfo, NotSupportedError, Role
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.verification import judge
 from dqlite_dbapi.wire.log import Transaction

@@ -79,7 +79,8 @@ class FolderStore:
                 return False
             raise self._failure(error) from error
         finally:
-            self._discard(new)
+            with suppress(OSError):  # a failure of the store is raised above
+                new.unlink()
         return True
 
     def read(self, name: str) -> bytes | None:
@@ -138,18 +139,10 @@ class FolderStore:
                     os.chown(each, wanted.st_uid, wanted.st_gid, follow_symlinks=False)
 
     def _remove_empty(self, folder: Path) -> None:
-        try:
+        with suppress(OSError):  # it has other files
             while folder != self._folder:
                 folder.rmdir()
                 folder = folder.parent
-        except OSError:  # it has other files
-            return
-
-    def _discard(self, path: Path) -> None:
-        try:
-            path.unlink(missing_ok=True)
-        except OSError:  # the store fails, which was said
-            return
 
     def _failure(self, error: OSError) -> ArchiveError:
         hint = None

@@ -16,6 +16,19 @@ TOGETHER = 256  #: pages in one write
 UNSYNCED = 1 << 20  #: Sync after this many bytes, so that writes of the log are not delayed.
 
 
+def sums_of(path: Path) -> Path:
+    """Return the path of the checksums of a database file."""
+    return path.with_name(f"{path.name}.sums")
+
+
+def file_size(path: Path) -> int:
+    """Return the size of a file in bytes; 0 if it is missing."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
 class DatabaseFile:
     """A file of the base with the checksums of its pages; it is on disk after the `with` block."""
 
@@ -52,7 +65,7 @@ class DatabaseFile:
     def remove(path: Path) -> None:
         """Delete a file and its checksums, where they exist."""
         path.unlink(missing_ok=True)
-        path.with_name(f"{path.name}.sums").unlink(missing_ok=True)
+        sums_of(path).unlink(missing_ok=True)
 
     @staticmethod
     def is_tombstone(path: Path) -> bool:
@@ -60,7 +73,7 @@ class DatabaseFile:
         try:
             if path.stat().st_size != PAGE:
                 return False
-            page, sums = path.read_bytes(), path.with_name(f"{path.name}.sums").read_bytes()
+            page, sums = path.read_bytes(), sums_of(path).read_bytes()
         except OSError:
             return False  # whoever loads the file names the error
         return page.startswith(b"SQLite") and is_tombstone(page) and page_sums(page) == sums
@@ -78,7 +91,7 @@ class DatabaseFile:
     @staticmethod
     def accept_damage(path: Path) -> list[int]:
         """Make the checksums those of the pages; return the numbers of pages that had others."""
-        sums_path = path.with_name(f"{path.name}.sums")
+        sums_path = sums_of(path)
         stored = read_whole(sums_path) if sums_path.exists() else b""
         actual = bytearray()
         with reading(path), path.open("r+b") as file:

@@ -20,6 +20,7 @@ from pathlib import Path
 from dqlite_dbapi.util.durable import clear_flag, write_file
 from dqlite_dbapi.wire.log import PAGE, listed_pages
 from dqlite_node.binding.libdqlite import page_sums
+from dqlite_node.data.base.database_file import file_size, sums_of
 from dqlite_node.data.base.reader import SUM, wrong_pages
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.directory.contents import damage_hint
@@ -74,7 +75,7 @@ class StoredDatabase:
         """`bypasses_cache`: read what the disk has, and leave the system's cache as it is."""
         self.path = path
         self.name = name
-        self.sums_path = path.with_name(f"{path.name}.sums")
+        self.sums_path = sums_of(path)
         self._flags = os.O_DIRECT if bypasses_cache else 0
         self._unreadable = ""  # the last error of the disk
 
@@ -135,7 +136,7 @@ class StoredDatabase:
         return wrong_pages(pages, stored, range(first, first + count))
 
     def _sizes(self) -> tuple[int, int]:
-        return _size(self.path), _size(self.sums_path)
+        return file_size(self.path), file_size(self.sums_path)
 
     def read_both(self, first: int, count: int) -> tuple[bytes, bytes]:
         """Return some pages and their stored checksums, as far as they can be read."""
@@ -169,13 +170,6 @@ def _read(path: Path, offset: int, size: int, flags: int) -> bytes:
         os.close(file)
 
 
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
-
-
 def compare_at_start(base: Base) -> Iterator[Damage]:
     """Yield damage: of all pages if the base is doubted, else of as many as take little time.
 
@@ -187,7 +181,7 @@ def compare_at_start(base: Base) -> Iterator[Damage]:
         path = base.folder / str(place)
         if not is_doubted:
             file = StoredDatabase(path, name, bypasses_cache=False)
-            count = max(min(left, _size(path) // PAGE), 1)
+            count = max(min(left, file_size(path) // PAGE), 1)
             left -= count
             firsts = range(1, count + 1, STRETCH)
             if not any(file.compare(at, min(STRETCH, count + 1 - at)) for at in firsts):

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dqlite_dbapi.wire.log import PAGE, Transaction, listed_pages
+from dqlite_node.data.base.database_file import file_size, sums_of
 from dqlite_node.data.base.page_changes import FileChange, PageNumbers
 from dqlite_node.data.base.reader import SUM, wrong_pages
 from dqlite_node.data.log.packed_segment import Part, Seal
@@ -52,7 +53,9 @@ class OldPages(NamedTuple):
     @classmethod
     def of(cls, database: str, path: Path, change: FileChange, known: PageNumbers) -> OldPages:
         """Choose the pages, without those that are `known`."""
-        size = max(_size(path) // PAGE, _size(_sums_of(path)) // SUM)  # one may have lost its end
+        size = max(
+            file_size(path) // PAGE, file_size(sums_of(path)) // SUM
+        )  # one may have lost its end
         staying = 0 if change.is_replaced else min(change.size or size, size)
         changed = (number for number in change.pages if number <= staying)
         lost = chain(changed, range(staying + 1, size + 1))
@@ -64,7 +67,7 @@ class OldPages(NamedTuple):
         numbers = iter(self.numbers)
         while some := list(islice(numbers, TOGETHER)):
             pages = _read_items(self.path, PAGE, some)
-            sums = _read_items(_sums_of(self.path), SUM, some)
+            sums = _read_items(sums_of(self.path), SUM, some)
             wrong = wrong_pages(b"".join(pages.values()), b"".join(sums.values()), some)
             for number in wrong:
                 del pages[number]
@@ -72,14 +75,6 @@ class OldPages(NamedTuple):
                 yield NotKept(self.database, wrong)
             size = listed_pages(pages[1]) if 1 in pages else 0
             yield Transaction(self.database, pages, size or None)
-
-
-def _sums_of(path: Path) -> Path:
-    return path.with_name(f"{path.name}.sums")
-
-
-def _size(path: Path) -> int:
-    return path.stat().st_size if path.exists() else 0
 
 
 def _read_items(path: Path, size: int, numbers: list[int]) -> dict[int, memoryview]:

@@ -26,13 +26,7 @@ from dqlite_dbapi.backup.log_files import (
 )
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.wire import log
-from dqlite_dbapi.wire.log import (
-    PAGE,
-    Segment,
-    Segments,
-    Transaction,
-    is_open_segment,
-)
+from dqlite_dbapi.wire.log import PAGE, Segment, Segments, Transaction, is_open_segment
 from dqlite_node.data.directory.file_errors import reading
 from dqlite_node.data.directory.state_files import BASE, HISTORY
 from dqlite_node.data.log.lease import loan
@@ -85,10 +79,8 @@ class LocalFiles:
             if (self._directory / folder).is_dir():
                 with os.scandir(self._directory / folder) as entries:
                     for each in entries:
-                        try:
+                        with suppress(FileNotFoundError):
                             found[folder + each.name] = each.stat().st_size
-                        except FileNotFoundError:
-                            continue
         return {name: size for name, size in found.items() if name not in self._ignored}
 
     def read(self, name: str, start: int = 0, size: int | None = None) -> bytes:

@@ -21,7 +21,6 @@ from dqlite_node.errors import NodeStartError
 
 SMALL = 1 << 18  #: bytes of a segment
 MAX_SMALL = 16  #: segments that are left as they are
-_VERSION_SIZE = 8  #: bytes before the first batch of a segment
 
 
 def merge_segments(directory: Path) -> None:
@@ -53,7 +52,7 @@ def _groups(segments: Sequence[Segment]) -> Iterator[list[Segment]]:
 
 def _merge(directory: Path, group: Sequence[Segment]) -> None:
     head, *rest = (read_whole(each.path) for each in group)
-    content = head + b"".join(each[_VERSION_SIZE:] for each in rest)
+    content = head + b"".join(each[log.VERSION_SIZE :] for each in rest)
     first, last = group[0].first, group[-1].last
     if intact(content) == (len(content), last - first + 1):  # damage stays where it is
         write_file(directory / f"{MERGED}{log.Segment.name_of(first, last)}", content)
