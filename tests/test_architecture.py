@@ -43,6 +43,7 @@ BACK_IMPORTS = {
     ("dqlite_dbapi.aio.connection", "dqlite_dbapi.aio.snapshot"),
     ("dqlite_dbapi.aio.awaitables", "dqlite_dbapi.aio.connection"),
     # A part names the type of what it works on.
+    ("dqlite_dbapi.core.read_consistency", "dqlite_dbapi.core.executor"),
     ("dqlite_dbapi.core.statement_hooks", "dqlite_dbapi.core.executor"),
     ("dqlite_dbapi.core.transaction", "dqlite_dbapi.core.retry"),
     ("sqlalchemy_dqlite.schema_changes.batch", "sqlalchemy_dqlite.schema_changes.impl"),
