@@ -8,7 +8,6 @@ import math
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from types import TracebackType
 from typing import Any, Generic, overload
 
 from dqlite_dbapi.connection import Connection
@@ -507,12 +506,7 @@ class Lease(Generic[R]):
         self._connection._pool = None  # the block returns it, and must not find it lent to another
         return self._connection
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
             if kind is None:
                 _commit(self._connection)

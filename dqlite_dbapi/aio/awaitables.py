@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine, Generator
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic
 
 from dqlite_dbapi.aio.cursor import AsyncCursor
@@ -57,13 +56,8 @@ class Connecting(Generic[R]):
     async def __aenter__(self) -> AsyncConnection[R]:
         return await self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *error: Any) -> None:
         try:
-            await self._connection.__aexit__(kind, error, traceback)
+            await self._connection.__aexit__(*error)
         finally:
             await self._connection.close()

@@ -6,7 +6,6 @@ import math
 import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from types import TracebackType
 from typing import Any, Generic, overload
 
 from dqlite_dbapi.aio.awaitables import Connecting
@@ -512,12 +511,7 @@ class AsyncLease(Generic[R]):
         self._connection._pool = None  # the block returns it, and must not find it lent to another
         return self._connection
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
             if kind is None:
                 await _commit(self._connection)

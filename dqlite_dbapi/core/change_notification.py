@@ -10,7 +10,7 @@ from typing import Any
 
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.locks import MAX_REQUEST_WAIT, seconds_to_wait
-from dqlite_dbapi.core.rows import Reply, RowBuffer
+from dqlite_dbapi.core.rows import Reply
 from dqlite_dbapi.errors import STATEMENT_ENDED, Error, Interrupted, ProgrammingError
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql.statement import lookup
@@ -100,11 +100,7 @@ class ChangeWait:
     def _check_tables(self) -> Flow[dict[str, bool]]:
         """Return for each table whether the leader tracks its changes; raise for a wrong name."""
         executor = self._executor
-        reply = yield from executor.execute(_TABLES, (), implicit=False)
-        rows: list[Any] = []
-        if isinstance(reply, RowBuffer):
-            yield from executor.stream.read_rest(reply)
-            rows = reply.take_all()
+        rows = yield from executor.query_all(_TABLES)
         types = {fold(name): kind for name, kind, *_ in rows}
         existed = executor.seen_changes.existed
         for name in self._tables:

@@ -147,10 +147,8 @@ def keep_forgotten(executor: Executor, runner: object) -> None:
     names = sorted(executor.locks)
     if must_be_kept(executor):
         options = executor.options
-        _forgotten[options.dir or options.addresses, options.database, tuple(names)] = (
-            executor,
-            runner,
-        )
+        key = options.dir or options.addresses, options.database, tuple(names)
+        _forgotten[key] = executor, runner
         _log.info(
             "a connection that the program no longer refers to keeps the locks %s until the"
             " process ends",

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from dqlite_dbapi.core.rows import Reply, RowBuffer
+from dqlite_dbapi.core.rows import Reply
 from dqlite_dbapi.errors import Error
 from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.protocol.effects import Flow, Sleep
@@ -123,8 +123,4 @@ def _take(executor: Executor, step: Step, proceed: Callable[[], Flow[None]] | No
         yield from executor.limit_exchange(supervisor.statement_timeout if supervisor else None)
     if statement is None:
         return (yield from proceed()) if proceed else None
-    reply = yield from executor.execute(statement, params, implicit=False)
-    if not isinstance(reply, RowBuffer):
-        return []
-    yield from executor.stream.read_rest(reply)
-    return reply.take_all()
+    return (yield from executor.query_all(statement, params))

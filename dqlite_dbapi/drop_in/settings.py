@@ -7,6 +7,7 @@ from typing import Any
 
 from dqlite_dbapi.connection import Connection
 from dqlite_dbapi.errors import NotSupportedError, OperationalError
+from dqlite_dbapi.rowfactory import scalar_row
 from dqlite_dbapi.sql.statement import lookup
 
 _VARIABLE_NUMBER = 9
@@ -89,9 +90,8 @@ class SettingsConnection(Connection[Any]):
         """Return a switch; `op`: one of SQLITE_DBCONFIG_*."""
         self.executor.require_open()
         if op in _PRAGMAS:
-            return bool(
-                self.cursor(row_factory=_first).execute(f"PRAGMA {_PRAGMAS[op]}").fetchone()
-            )
+            cursor = self.cursor(row_factory=scalar_row)
+            return bool(cursor.execute(f"PRAGMA {_PRAGMAS[op]}").fetchone())
         if op not in _FIXED:
             raise ValueError(f"unknown config 'op': {op}")
         return _FIXED[op]
@@ -105,7 +105,3 @@ class SettingsConnection(Connection[Any]):
                 f"setconfig() cannot change the switch {op} of a database in a cluster",
                 hint="call it outside of a transaction" if op in _PRAGMAS else None,
             )
-
-
-def _first(_cursor: object, row: tuple[object, ...]) -> object:
-    return row[0]
