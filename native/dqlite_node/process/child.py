@@ -25,7 +25,7 @@ from dqlite_dbapi.options import is_loopback
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node import channel
 from dqlite_node.binding.libdqlite import engine_version
-from dqlite_node.channel import ALL, NOTHING, Message
+from dqlite_node.channel import ALL, Message
 from dqlite_node.credentials import SECRET_VARIABLES
 from dqlite_node.data.directory.contents import DirectoryLock, generate_id, prepare_directory
 from dqlite_node.data.directory.file_errors import unreadable_hint
@@ -144,10 +144,8 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
         open_directory(settings)
         settings = settle_address(settings, account.owner, hello.get("last_address", ""))
         set_pool_threads(statement_threads(settings))
-        member = HostedMember(
-            settings, users.report, lambda: users.end(NOTHING, wants_restart=True)
-        )
-        facts = member.start(returns=hello["returns"])
+        member = HostedMember(settings, users, returns=hello["returns"])
+        facts = member.start()
         versions = f"dqlite-python {__version__}, libdqlite {engine_version()}"
         _log.info("member %s has started: %s", facts.address, versions)
         if not hello["returns"]:
