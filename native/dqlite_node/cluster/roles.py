@@ -148,11 +148,8 @@ def _spread_voters(view: _View) -> Assignment | None:
     domains = Counter(member.failure_domain for member in view.voters)
     if len(view.voters) != view.want_voters or len(domains) == len(view.voters):
         return None
-    outside = [
-        member
-        for member in _ranked([*view.standbys, *view.spares], view.voters)
-        if member.failure_domain not in domains
-    ]
+    candidates = _ranked([*view.standbys, *view.spares], view.voters)
+    outside = [member for member in candidates if member.failure_domain not in domains]
     return Assignment(outside[0].id, Role.VOTER) if outside else None
 
 
@@ -208,11 +205,9 @@ def next_change(members: Sequence[MemberState], targets: Targets) -> Assignment 
 def changes(members: Sequence[MemberState], targets: Targets) -> list[Assignment]:
     """Return all changes up to the target, in order, if nothing else happens meanwhile."""
     found: list[Assignment] = []
-    change = next_change(members, targets)
-    while change is not None:
+    while change := next_change(members, targets):
         found.append(change)
         members = apply(members, change)
-        change = next_change(members, targets)
     return found
 
 

@@ -303,13 +303,11 @@ class Users:
                 user.send("accepted", LOG, log=os.fstat(LOG).st_size)
             return
         others = {each.standing for each in self._accepted if not each.order}
-        if self._is_ending:
-            user.send("ending")
-            return
-        if not (hello["is_shared"] and self._hello["is_shared"]):
+        if not self._is_ending and not (hello["is_shared"] and self._hello["is_shared"]):
             if others:
                 raise channel.in_use(self._options["data_dir"])
             self.end(LEADERSHIP)
+        if self._is_ending:
             user.send("ending")
             return
         is_needed = bool(others or self._options["address"])

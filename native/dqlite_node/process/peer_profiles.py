@@ -255,9 +255,8 @@ class PeerWatch:
         self.publish()  # with the origin, if a peer has told it
         is_foreign = self._members.is_other_cluster
         self._foreign = {address for address, each in peers.items() if is_foreign(each.members)}
-        self.conflict = _conflict(
-            self._settings, [a for a, each in peers.items() if self._members.is_conflict(a, each)]
-        )
+        conflicts = [a for a, each in peers.items() if self._members.is_conflict(a, each)]
+        self.conflict = _conflict(self._settings, conflicts) if conflicts else ""
         shown = {a: each.settings for a, each in peers.items() if self._members.has(each.id, a)}
         found = differences({self._settings.address: self._shared, **shown})
         for name, warning in found.items():
@@ -267,8 +266,6 @@ class PeerWatch:
 
 
 def _conflict(settings: Settings, addresses: list[str]) -> str:
-    if not addresses:
-        return ""
     return (
         f"another cluster, with databases of its own, serves at {', '.join(sorted(addresses))},"
         f" which is in this member's list of addresses. {settings.address} has other data, in"

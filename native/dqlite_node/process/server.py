@@ -40,7 +40,7 @@ class Server:
     def bind(self, *, waits: bool) -> str:
         """Take the port for the first `run`; returns the numeric address. See `Engine.prepare`."""
         self._engine = self._prepare(waits)
-        return self._engine.bind_address
+        return self._engine.bound
 
     def run(self, *, waits: bool = False) -> None:
         """Let libdqlite run, or the waiting room if `waits`, unless it does already."""
@@ -87,8 +87,7 @@ class Server:
 
     def reload_tls(self) -> None:
         """Read the files of the certificate and the secret again, if there are any."""
-        engine = self._engine
-        if engine is not None:
+        if engine := self._engine:
             engine.reload_tls()
 
     def _prepare(self, waits: bool) -> Engine:

@@ -46,11 +46,8 @@ def settle_address(settings: Settings, owner: int, last_address: str) -> Setting
         settings = replace(settings, address=address, bind_address=address, kept_log=kept_log)
     if identity is None or (identity.address == settings.address and not is_moving(directory)):
         return settings
-    if (settings.roles is None and not was_private) or settings.node_id not in (
-        None,
-        identity.id,
-        1,
-    ):
+    wants_other_id = settings.node_id not in (None, identity.id, 1)
+    if (settings.roles is None and not was_private) or wants_other_id:
         return settings  # a `Node` keeps its address, and `choose_identity` says so
     if not has_data(directory) and was_private:  # its first start was killed
         write_identity(directory, replace(identity, address=settings.address))
@@ -89,19 +86,16 @@ def _move(settings: Settings, identity: Identity) -> None:
         ) from error
     # A new id, since ids tell clusters apart: the directory may be a copy. One that turns private
     # keeps it, since only an archive would see it, and a `node_id` may ask for it again.
-    turns_private = settings.address.startswith(PRIVATE) and not identity.address.startswith(
-        PRIVATE
-    )
+    old_address, address = identity.address, settings.address
+    turns_private = address.startswith(PRIVATE) and not old_address.startswith(PRIVATE)
     is_kept = settings.node_id == identity.id or (turns_private and not settings.archive)
     new = replace(identity, id=identity.id if is_kept else settings.fresh_id)
     clear_flag(Path(settings.data_dir, FIRST_VOTERS_FILE))  # it waited under its old address
-    move(settings, replace(new, address=settings.address))
+    move(settings, replace(new, address=address))
     if turns_private:
         _log.warning(
             "the only member of its cluster was at %s, and is now private: until it is started with"
             " its former options, it opens no port, and has no archive unless one is given",
-            identity.address,
+            old_address,
         )
-    _log.info(
-        "member %s has kept its data from its old address %s", settings.address, identity.address
-    )
+    _log.info("member %s has kept its data from its old address %s", address, old_address)

@@ -80,11 +80,8 @@ class FoundingWait:
             return
         members = self._members.members
         voters = sum(each.role == Role.VOTER for each in members)
-        missing = [
-            address
-            for address in self._settings.others
-            if not any(same(address, each.address) for each in members)
-        ]
+        others = self._settings.others
+        missing = [a for a in others if not any(same(a, each.address) for each in members)]
         if voters >= self._voters:
             self._give_up = min(self._give_up, time.monotonic() + MAX_JOIN_WAIT)
         is_complete = voters >= self._voters and (not missing or time.monotonic() > self._give_up)

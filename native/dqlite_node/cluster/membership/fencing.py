@@ -30,13 +30,7 @@ from dqlite_dbapi.protocol.profile import Profile
 from dqlite_dbapi.util.escaping import shell_words
 from dqlite_node.addresses import PRIVATE, same
 from dqlite_node.cluster.member_list import PEER_TIMEOUT, MemberList
-from dqlite_node.data.lineage import (
-    Origin,
-    Successor,
-    read_origin,
-    read_successor,
-    write_lineage,
-)
+from dqlite_node.data.lineage import Origin, Successor, read_origin, read_successor, write_lineage
 from dqlite_node.settings import Settings
 
 #: Seconds for which a founder asks again if a member is slow, or runs without a leader.
@@ -202,13 +196,10 @@ class Succession:
 
     def _competes(self, origin: Origin, address: str, peer: Profile) -> bool:
         """Whether the peer runs in a cluster that clients would take for this member's."""
-        if self._is_given(address):
+        if any(same(address, each) for each in self._settings.others):
             return bool(peer.members)
         is_listed = any(same(each.address, self._settings.address) for each in peer.members)
         return is_listed and _descends(origin, peer)
-
-    def _is_given(self, address: str) -> bool:
-        return any(same(address, each) for each in self._settings.others)
 
     def _rivals(
         self, running: Mapping[str, Profile], peers: Mapping[str, Profile]

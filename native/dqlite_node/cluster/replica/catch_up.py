@@ -22,14 +22,7 @@ from typing import Any
 
 import yaml
 
-from dqlite_dbapi import (
-    Client,
-    Connection,
-    Error,
-    NotSupportedError,
-    Role,
-    parse_options,
-)
+from dqlite_dbapi import Client, Connection, Error, NotSupportedError, Role, parse_options
 from dqlite_dbapi.nodestore import write_yaml
 from dqlite_dbapi.options import MEMBERS_DATABASE
 from dqlite_dbapi.protocol.health import WEIGHT_BITS, Mark

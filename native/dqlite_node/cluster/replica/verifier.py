@@ -19,15 +19,7 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.peer_client import PeerClient
-from dqlite_node.cluster.replica.copy_rules import (
-    conclude,
-    conclude_as_spare,
-    ends_wait,
-    gains_say,
-    has_quorum_answered,
-    is_suspect,
-    was_compared,
-)
+from dqlite_node.cluster.replica import copy_rules
 from dqlite_node.data.checkpoint.apply import Base
 from dqlite_node.data.copy_status import Finding, read_finding, write_finding
 from dqlite_node.errors import ClusterError, NodeStartError
@@ -176,7 +168,7 @@ class Verifier:
         has_log = leads or (self.is_awaited and libdqlite.lag() is not None)
         if not has_log and roles.get(self._settings.address) == Role.SPARE:
             voters = {address for address, role in roles.items() if role == Role.VOTER}
-            self._keep(conclude_as_spare(voters, self.finding), changes)
+            self._keep(copy_rules.conclude_as_spare(voters, self.finding), changes)
             if not self.is_awaited:
                 self._compared_at = time.monotonic()  # no comparison is due
         elif leads or self._is_level():
@@ -222,18 +214,19 @@ class Verifier:
             found = client.compare(listed, timeout, majority_with=address if is_hasty else "")
             found = self._rule_out_damage(client, listed, found)
             before = self._weigh_peers(client, found, voters)
-        finding = conclude(found, address, voters, before)
+        finding = copy_rules.conclude(found, address, voters, before)
         is_certain = _difference(found, address) in (None, self._scrubbed)
         finding = finding if is_certain else finding._replace(replacement=None)
-        self._keep(finding, changes, found.entry, is_compared=was_compared(found, address, voters))
+        is_compared = copy_rules.was_compared(found, address, voters)
+        self._keep(finding, changes, found.entry, is_compared=is_compared)
         self._obstacle = "; ".join(f"{each}: {why}" for each, why in found.skipped.items())
         with self._lock:
-            if changes == self._changes and has_quorum_answered(found, voters):
+            if changes == self._changes and copy_rules.has_quorum_answered(found, voters):
                 self._lacks_answers = False
                 self._apply()
         is_urgent = self.is_awaited or self._is_in_doubt or finding.is_suspect or not is_certain
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
-        return ends_wait(found, address, voters)
+        return copy_rules.ends_wait(found, address, voters)
 
     def _weigh_peers(self, client: PeerClient, found: Verification, voters: set[str]) -> Finding:
         """Return the last finding, updated where it depends on the states of the other copies."""
@@ -241,10 +234,10 @@ class Verifier:
         if self.is_unchecked and found.undecided and not finding.is_undecided:
             finding = finding._replace(is_suspect=True)
         with suppress(Error):  # the next comparison asks again
-            if finding.is_suspect and was_compared(found, address, voters):
-                is_still = is_suspect(found, address, voters, client.profile)
+            if finding.is_suspect and copy_rules.was_compared(found, address, voters):
+                is_still = copy_rules.is_suspect(found, address, voters, client.profile)
                 finding = finding._replace(is_suspect=is_still)
-            if finding.abstains and gains_say(found, address, voters, client.profile):
+            if finding.abstains and copy_rules.gains_say(found, address, voters, client.profile):
                 finding = finding._replace(abstains=False)
         return finding
 
