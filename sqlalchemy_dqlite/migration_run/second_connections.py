@@ -71,9 +71,10 @@ class SecondConnections:
     def _admit_read(self, sql: str, *, locks: bool) -> bool:
         supervisor, unseen = self._supervisor, self._supervisor.uncommitted
         self._run(supervisor.keys.read_schema())
-        if supervisor.is_like_sqlite and (locks or self._misses(sql, unseen.rows)):
+        tables = self._tables_in(sql)
+        if supervisor.is_like_sqlite and (locks or self._misses(sql, tables, unseen.rows)):
             if supervisor.is_atomic_on_sqlite or supervisor.obstacle_to_commit:
-                for name in sorted(self._tables_in(sql) & unseen.revisions_rows):
+                for name in sorted(tables & unseen.revisions_rows):
                     self._warn_once(
                         f"a second connection sees the changes to {name} in"
                         f" '{supervisor.progress.current}', but on SQLite it gets the old rows: if"
@@ -82,7 +83,7 @@ class SecondConnections:
                 return False
             reason = "reads through a second connection"
             self._run(supervisor.commit_early(reason, for_writer=locks))
-        elif names := ", ".join(sorted(self._tables_in(sql) & unseen.rows)):
+        elif names := ", ".join(sorted(tables & unseen.rows)):
             what = f"would read old rows of {names} through a second connection"
             remedy = f"{_USE_BIND}, or use sqlite+dqlite:// for revisions written for SQLite"
             raise CommandError(supervisor.fail(what, remedy))
@@ -93,17 +94,17 @@ class SecondConnections:
         schema = self._supervisor.keys.schema
         return tables_in(sql, schema.views if schema else {})
 
-    def _misses(self, sql: str, rows: set[str]) -> bool:
-        """Whether a query reads the tables `rows`, or a part of the schema that has changed."""
+    def _misses(self, sql: str, tables: set[str], rows: set[str]) -> bool:
+        """Whether a query of `tables` reads one of the tables `rows`, or changed schema."""
         unseen = self._supervisor.uncommitted
-        is_changed = self._tables_in(sql) & (rows | unseen.definitions)
+        is_changed = tables & (rows | unseen.definitions)
         return bool(is_changed or (unseen.has_ddl and _REFLECTS.search(sql)))
 
     def warn(self, sql: str | None, who: str = "a second connection") -> None:
         """Log once if a statement of `who` misses changes of the run. Any thread may call this."""
         unseen = self._supervisor.uncommitted
         rows = unseen.rows | unseen.revisions_rows
-        if rows if sql is None else self._misses(sql, rows):
+        if rows if sql is None else self._misses(sql, self._tables_in(sql), rows):
             what = "does not see what the migration has changed so far"
             self._warn_once(f"{who} {what}: in a revision, {_USE_BIND}")
 
