@@ -49,8 +49,8 @@ else:
             import_module(".internals", __name__)  # which refuses an unsupported SQLAlchemy
         if name in _MODULES:
             return import_module(f".{name}", __name__)
-        found = globals()[name] = getattr(import_module(_ORIGINS[name], __name__), name)
-        return found
+        value = globals()[name] = getattr(import_module(_ORIGINS[name], __name__), name)
+        return value
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *__all__})

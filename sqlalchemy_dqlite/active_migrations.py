@@ -1,6 +1,6 @@
-"""The runs of migrations that this thread or task is in, for the other connections of a revision.
+"""Tracks the migration runs of this thread or task, so that other connections can find them.
 
-A run is one transaction, so these need its help: see `migration_run.second_connections`.
+They cannot see a run's uncommitted changes: see `migration_run.second_connections`.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 
     from .migration_run.second_connections import SecondConnections
 
-_ANSWERED = "the migration's connection ran this query: create TEMP tables on op.get_bind()"
-_runs: ContextVar[tuple[OpenRun, ...]] = ContextVar("dqlite_runs", default=())
-_of_all_threads: list[OpenRun] = []
+_TEMP_TABLE_HINT = "the migration's connection ran this query: create TEMP tables on op.get_bind()"
+_runs: ContextVar[tuple[ActiveRun, ...]] = ContextVar("dqlite_runs", default=())
+_all_runs: list[ActiveRun] = []
 
 
 @dataclass(eq=False)
-class OpenRun:
-    """A run of migrations that has not ended."""
+class ActiveRun:
+    """A migration run in progress."""
 
     connection: Connection
     driver: Any  #: the driver's connection
@@ -39,59 +39,59 @@ class OpenRun:
     is_in_callers_transaction: bool  #: whether env.py or its caller is going to end the transaction
     second_connections: SecondConnections
     thread: int = field(default_factory=get_ident)
-    #: Makes the commit that an `autocommit_block()` has put off, in the caller's transaction.
+    #: Commits the caller's transaction, if an `autocommit_block()` has deferred that.
     commit_for_block: Callable[[], None] | None = None
 
     @contextmanager
-    def entered(self) -> Iterator[None]:
-        """Let `run_on_database_of` find this run, in the block."""
+    def registered(self) -> Iterator[None]:
+        """Register this run during the block, so that `run_on_database_of` finds it."""
         token = _runs.set((*_runs.get(), self))
-        _of_all_threads.append(self)
+        _all_runs.append(self)
         try:
             yield
         finally:
-            _of_all_threads.remove(self)  # a task that a revision has started keeps its context
+            _all_runs.remove(self)  # a task that a revision has started keeps its context
             _runs.reset(token)
 
     def answer(self, context: Any, sql: str, parameters: Any) -> None:
         """Run another connection's query in this run's transaction, and give it the rows."""
         if not classify(sql).is_read:
-            return  # it creates what exists
+            return  # a CREATE ... IF NOT EXISTS of an existing object
         with closing(self.connection.connection.cursor()) as cursor:
             try:
                 cursor.execute(sql, parameters)
             except OperationalError as error:
                 if error.message.startswith("no such table"):
-                    error.hint = _ANSWERED
+                    error.hint = _TEMP_TABLE_HINT
                 raise
             internals.set_rows(context, cursor)
 
 
-def run_on_database_of(driver: Any) -> OpenRun | None:
+def run_on_database_of(driver: Any) -> ActiveRun | None:
     """Return the innermost run on the database of a connection of the driver, if there is one."""
     for run in reversed(_runs.get()):
-        if run in _of_all_threads and _database(run.driver) == _database(driver):
+        if run in _all_runs and _database_id(run.driver) == _database_id(driver):
             return run
     return None
 
 
-def _database(driver: Any) -> tuple[str, str]:
-    """The leader and the name. URLs may differ for one database, or be empty with `creator`."""
+def _database_id(driver: Any) -> tuple[str, str]:
+    """Identify a database by leader and name: its URLs may differ, or be empty with `creator`."""
     return driver.executor.session.address, driver.options.database
 
 
 def note_second_connection(
     driver: Any, sql: str | None = None, *, locks: bool = False
-) -> OpenRun | None:
+) -> ActiveRun | None:
     """Prepare the run on a connection's database, if any, for its `sql` or for unknown statements.
 
     `locks`: `sql` takes the write lock even if it only reads. Returns the run if that has to
     `answer` the query.
     """
-    # That may be the application at its usual work, so it must neither commit nor fail the run.
-    for each in tuple(_of_all_threads):
+    # Another thread may be doing unrelated work, so it must neither commit nor fail the run.
+    for each in tuple(_all_runs):
         is_other = each.thread != get_ident() and driver.executor.supervisor is None
-        if sql and is_other and _database(each.driver) == _database(driver):
+        if sql and is_other and _database_id(each.driver) == _database_id(driver):
             each.second_connections.warn(sql, "a connection in another thread")
     run = run_on_database_of(driver)
     if run is None or run.driver.executor is driver.executor:

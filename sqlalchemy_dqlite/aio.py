@@ -22,7 +22,7 @@ import dqlite_dbapi.aio
 
 from .base import DqliteDialectBase, ExecutionContext
 from .internals import await_, execute_mutex
-from .sqlite_compat import SqliteHabits
+from .sqlite_compat import SqliteCompat
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
@@ -170,7 +170,7 @@ class AsyncDqliteDialect(DqliteDialectBase):
         await_(getattr(dqlite_dbapi.aio, function)(driver.driver_connection, **options))
 
 
-class SqliteAioDqliteDialect(SqliteHabits, AsyncDqliteDialect):
+class SqliteAioDqliteDialect(SqliteCompat, AsyncDqliteDialect):
     """The same dialect named `sqlite`, for programs that accept only certain database names."""
 
     name = "sqlite"

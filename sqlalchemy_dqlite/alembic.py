@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from alembic.ddl.impl import DefaultImpl
     from alembic.runtime.migration import MigrationContext
 
-_CHILDREN = (
+_CHILD_TABLES = (
     "SELECT DISTINCT child.name"
     " FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key"
     " WHERE child.type = 'table' AND lower(key.\"table\") = lower(?) ORDER BY 1"
@@ -76,7 +76,7 @@ class DqliteImpl(SchemaImpl):
             return  # keys are off, or the next write switches them off
         children = [
             name
-            for (name,) in run(_CHILDREN, (table,))
+            for (name,) in run(_CHILD_TABLES, (table,))
             if run(f"SELECT 1 FROM {quoted(name)} LIMIT 1")  # noqa: S608 - quoted
         ]
         if children:
@@ -96,8 +96,8 @@ class DqliteImpl(SchemaImpl):
         """End an offline script and enable foreign keys again, which is the server's default."""
         super().emit_commit()
         self.static_output("PRAGMA foreign_keys = ON" + self.command_terminator)
-        later, self._after_commit = self._after_commit, None
-        for text in later or ():
+        deferred, self._after_commit = self._after_commit, None
+        for text in deferred or ():
             self.static_output(text)
 
     def static_output(self, text: str) -> None:
@@ -113,7 +113,7 @@ class DqliteImpl(SchemaImpl):
         return self.as_sql or internals.is_reading_command(self.context_opts)
 
     def _supervise(self) -> None:
-        """Have foreign keys suspended and the result checked, as in a run, also without one."""
+        """Switch foreign keys off and check the result, even for operations outside a run."""
         if self.connection is not None and not self.as_sql:
             driver = DriverConnection(self.connection)
             if driver.is_usable and self.dqlite_run is None:
@@ -160,7 +160,7 @@ def impl_class(registered: type[DefaultImpl] | None) -> type[DqliteImpl]:
 
 @cache
 def _wrap_migration_context() -> None:
-    """Let `Run` take over methods of Alembic's that offer no hook for it.
+    """Wrap the methods of `MigrationContext` that `Run` must control; Alembic has no hooks.
 
     For other databases, each wrapper passes on whatever arguments it gets.
     """

@@ -63,13 +63,13 @@ def _extend_alembic() -> None:
         logging.getLogger(__name__).warning("dqlite-python cannot use this Alembic: %s", error)
         return
     if hasattr(DefaultImpl, "get_by_dialect"):
-        _wrap_choice_of_class(DefaultImpl)
+        _wrap_get_by_dialect(DefaultImpl)
     else:
         _refuse_dqlite(DefaultImpl)
 
 
-def _wrap_choice_of_class(impl: Any) -> None:
-    """Put `impl_class` behind Alembic's choice of a class for a dialect.
+def _wrap_get_by_dialect(impl: Any) -> None:
+    """Pass the class that Alembic chooses for a dqlite dialect through `impl_class`.
 
     Alembic's registry is not enough: it goes by the name of a dialect, which may be "sqlite", and
     the class that is defined last replaces all others.

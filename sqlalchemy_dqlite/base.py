@@ -43,7 +43,7 @@ from .pool_return import (
     note_ddl,
     roll_back,
 )
-from .reflection import InlineKeys, table_kinds
+from .reflection import DqliteReflection, table_kinds
 from .url import read_url
 from .warn import warn_once
 
@@ -53,9 +53,9 @@ if TYPE_CHECKING:
 
 #: READ UNCOMMITTED runs as SERIALIZABLE, which the SQL standard allows.
 _LEVELS: tuple[IsolationLevel, ...] = ("SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
-#: Keys that SQLite counts up within one statement span less than this, random ones do not.
-_WIDEST_KEY_RANGE = 2**32
-_NEW_DEFINITION = re.compile(r"\s*(?:CREATE|ALTER)\b", re.IGNORECASE)
+#: The sequential keys of one statement span less than this; random keys span more.
+_MAX_KEY_RANGE = 2**32
+_CREATE_OR_ALTER = re.compile(r"\s*(?:CREATE|ALTER)\b", re.IGNORECASE)
 
 
 class ExecutionContext(SQLiteExecutionContext):
@@ -70,13 +70,13 @@ class ExecutionContext(SQLiteExecutionContext):
         """Fetch what a multi-row INSERT ... RETURNING gives; SQLAlchemy then sorts it by key.
 
         `insertmanyvalues_implicit_sentinel` tells SQLAlchemy that keys grow in the order of VALUES.
-        Raises `InvalidRequestError` if they were not counted up. That happens in a table whose
+        Raises `InvalidRequestError` if they are not sequential. That happens in a table whose
         largest rowid is 2**63 - 1, where SQLite picks random keys.
         """
         rows: list[Any] = cursor.fetchall()
         if rows and internals.sorts_rows_by_key(self.compiled):
             keys = [row[-1] for row in rows]
-            if None in keys or max(keys) - min(keys) > _WIDEST_KEY_RANGE:
+            if None in keys or max(keys) - min(keys) > _MAX_KEY_RANGE:
                 raise InvalidRequestError(
                     "cannot match the returned keys to the inserted rows, since SQLite chose random"
                     " keys; use execution_options(insertmanyvalues_page_size=1)"
@@ -112,7 +112,7 @@ class DqliteInspector(reflection.Inspector):
                 settings.begin_mode, settings.settle_timeout, settings.chosen_level = before
 
 
-class DqliteDialectBase(InlineKeys, SQLiteDialect):
+class DqliteDialectBase(DqliteReflection, SQLiteDialect):
     """SQLAlchemy's SQLite dialect, adapted to a server and to changes of the leader."""
 
     name = "dqlite"
@@ -133,8 +133,8 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
     timezone: str | None = None
     #: The URL's option: whether a migration fails rather than lose values.
     strict_migrations = True
-    _watches_keys = False  # whether to look for foreign keys that are off
-    _has_looked = False  # whether the tables that were there before are known
+    _watches_keys = False  # whether a warning about disabled foreign keys may still be due
+    _has_checked_keys = False  # whether the existing tables have been checked
 
     def __init__(self, **options: Any) -> None:
         self._settings: MutableMapping[Any, TransactionSettings] = WeakKeyDictionary()
@@ -152,7 +152,7 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
-        """Keep the pool from lending transactions or named locks, and a member from stopping."""
+        """Add listeners that clean up returned connections and keep an embedded member alive."""
         internals.set_connection_class(engine, DqliteConnection)
         event.listen(engine.pool, "reset", complete_rollback)
         event.listen(engine.pool, "checkin", close_if_in_transaction)
@@ -231,11 +231,11 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
         """Begin a transaction as the connection's execution options say.
 
         Without options this sends nothing: the driver begins before the first write. Only the
-        engine's first transaction looks for foreign keys that are off.
+        engine's first transaction checks for disabled foreign keys.
         """
         driver = driver_connection(dbapi_connection)
-        if self._watches_keys and not self._has_looked and not driver.in_transaction:
-            self._has_looked = True  # events of the program have run by now
+        if self._watches_keys and not self._has_checked_keys and not driver.in_transaction:
+            self._has_checked_keys = True  # the program's listeners have run by now
             self._watches_keys = check_foreign_keys(self, driver)
         settings = self._settings.get(driver)
         if settings is None:
@@ -314,27 +314,27 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
 
         Reads in an open transaction go to the leader: a write may depend on them.
         """
-        wanted = read_consistency(context.execution_options) if context is not None else None
+        requested = read_consistency(context.execution_options) if context is not None else None
         connection = cursor.connection
         locks_rows = getattr(getattr(context, "compiled", None), "if_locked", None)
         if run := note_second_connection(connection, statement, locks=bool(locks_rows)):
             run.answer(context, statement, parameters)
             return
-        consistency = wanted[0] if wanted else connection.options.consistency
+        consistency = requested[0] if requested else connection.options.consistency
         if consistency in FROM_COPIES and connection.in_transaction:
-            wanted = "leader", None
+            requested = "leader", None
         try:
             if locks_rows:
                 driver = driver_connection(context.root_connection.connection)
                 at_leader = "leader" if consistency in FROM_COPIES else consistency
                 # None stands for the connection's option, and allows the driver's fast path.
-                chosen = None if at_leader == connection.options.consistency else at_leader
-                execute = partial(cursor.execute, consistency=chosen)
+                override = None if at_leader == connection.options.consistency else at_leader
+                execute = partial(cursor.execute, consistency=override)
                 execute_locked(driver, context, execute, statement, parameters)
-            elif wanted is None:
+            elif requested is None:
                 cursor.execute(statement, parameters)
             else:
-                _execute_with_consistency(cursor, statement, parameters, *wanted)
+                _execute_with_consistency(cursor, statement, parameters, *requested)
         except DriverError as error:
             # Programs split scripts at each semicolon, and in SQLite an empty part does nothing.
             if isinstance(error, ProgrammingError) and not split(statement):
@@ -343,13 +343,13 @@ class DqliteDialectBase(InlineKeys, SQLiteDialect):
             raise
         if context is not None:
             note_ddl(context.root_connection, statement)
-        if context is not None and _NEW_DEFINITION.match(statement):
+        if context is not None and _CREATE_OR_ALTER.match(statement):
             driver = driver_connection(context.root_connection.connection)
             check_defaults(self, driver, statement)
             if self._watches_keys and "REFERENCES" in statement.upper():
-                # Keys are off in any migration, so look again after it.
-                self._has_looked = driver.executor.supervisor is None
-                self._watches_keys = not self._has_looked or check_foreign_keys(self, driver)
+                # Keys are off in any migration, so check again after it.
+                self._has_checked_keys = driver.executor.supervisor is None
+                self._watches_keys = not self._has_checked_keys or check_foreign_keys(self, driver)
 
     def do_executemany(
         self, cursor: Any, statement: str, parameters: Any, context: Any = None

@@ -35,7 +35,7 @@ def wait_for_change(
 def wait_for_change(bind: Any, *tables: Any, after: int = 0, timeout: float | None = None) -> Any:
     """Wait for a change of `tables`, as the driver's method does; with asyncio, await it.
 
-    `bind` is a connection, or an engine that lends one for the wait. `tables` are names, `Table`
+    `bind` is a connection, or an engine to take one from. `tables` are names, `Table`
     objects or mapped classes. A class also stands for the tables of its parents and subclasses.
     Errors are SQLAlchemy's, with the driver's as `orig`.
     """
@@ -65,9 +65,9 @@ async def _run_async(bind: Any, wait: partial[Any]) -> Any:
 def _names_of(table: object) -> list[str]:
     if isinstance(table, str):
         return [table]
-    found = inspect(table, raiseerr=False)
-    if isinstance(found, TableClause):
-        return [found.name]
-    if isinstance(found, Mapper):
-        return [each.name for mapper in found.self_and_descendants for each in mapper.tables]
+    inspected = inspect(table, raiseerr=False)
+    if isinstance(inspected, TableClause):
+        return [inspected.name]
+    if isinstance(inspected, Mapper):
+        return [each.name for mapper in inspected.self_and_descendants for each in mapper.tables]
     raise ArgumentError(f"wait_for_change() takes names, tables and mapped classes, not {table!r}")

@@ -1,4 +1,4 @@
-"""How values are stored and read, where SQLAlchemy's SQLite dialect would change them."""
+"""Column types that preserve values which SQLAlchemy's SQLite dialect would alter."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ class _DateTime(sqlite.DATETIME):
         if dialect.timezone == "utc":
             return lambda value: store(_naive_utc(value))
         if dialect.timezone is None and self.timezone and store is not _unchanged:
-            remedy = (
+            hint = (
                 "Add timezone=utc to the URL to store UTC and read aware values (stored times then"
                 " count as UTC), or timezone=naive to keep dropping offsets"
             )
-            return _warning_of_offsets(dialect, store, "DateTime", remedy)
+            return _with_offset_warning(dialect, store, "DateTime", hint)
         return store
 
     def _formatter(self, dialect: Any) -> Any:
@@ -67,8 +67,8 @@ class _Time(sqlite.TIME):
         store: _Processor = super().bind_processor(dialect)  # type: ignore[no-untyped-call]
         if not self.timezone or dialect.timezone == "naive":
             return store
-        remedy = "Convert times to UTC yourself, or store the zone in a column of its own"
-        return _warning_of_offsets(dialect, store, "Time", remedy)
+        hint = "Convert times to UTC yourself, or store the zone in a column of its own"
+        return _with_offset_warning(dialect, store, "Time", hint)
 
 
 class _Json(sqlite.JSON):
@@ -93,12 +93,12 @@ class _Json(sqlite.JSON):
         return lambda value: value if isinstance(value, int | float) else parse(value)
 
 
-def stored_type(kind: types.TypeEngine[Any], dialect: Any) -> types.TypeEngine[Any]:
-    """Return the type that stores the values of `kind`: its variant, or what it decorates."""
-    found = kind.dialect_impl(dialect)
-    while isinstance(found, types.TypeDecorator):
-        found = found.impl_instance
-    return found
+def stored_type(type_: types.TypeEngine[Any], dialect: Any) -> types.TypeEngine[Any]:
+    """Return the type that stores the values of `type_`: its variant, or what it decorates."""
+    impl = type_.dialect_impl(dialect)
+    while isinstance(impl, types.TypeDecorator):
+        impl = impl.impl_instance
+    return impl
 
 
 def _is_rounded(document: str) -> bool:
@@ -125,13 +125,13 @@ def _aware_utc(value: Any) -> Any:
     return _naive_utc(value).replace(tzinfo=timezone.utc) if isinstance(value, datetime) else value
 
 
-def _warning_of_offsets(dialect: Any, store: _Processor, kind: str, remedy: str) -> _Processor:
-    """Wrap a bind processor that drops offsets. An offset of zero changes no time."""
+def _with_offset_warning(dialect: Any, store: _Processor, kind: str, hint: str) -> _Processor:
+    """Make a bind processor warn when it drops a UTC offset other than zero."""
 
     def process(value: Any) -> Any:
         if isinstance(value, datetime | time) and value.utcoffset():
             message = f"{kind}(timezone=True) drops the offset of {value} without converting it"
-            warn_once(dialect, f"{message}. {remedy}", topic="timezone", key=kind)
+            warn_once(dialect, f"{message}. {hint}", topic="timezone", key=kind)
         return store(value)
 
     return process

@@ -12,7 +12,7 @@ from sqlalchemy.pool import Pool, QueuePool
 import dqlite_dbapi
 
 from .base import DqliteDialectBase
-from .sqlite_compat import SqliteHabits
+from .sqlite_compat import SqliteCompat
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
@@ -46,7 +46,7 @@ class DqliteDialect(DqliteDialectBase):
         getattr(dqlite_dbapi, function)(driver, **options)
 
 
-class SqliteDqliteDialect(SqliteHabits, DqliteDialect):
+class SqliteDqliteDialect(SqliteCompat, DqliteDialect):
     """The same dialect named `sqlite`, for programs that accept only certain database names."""
 
     name = "sqlite"

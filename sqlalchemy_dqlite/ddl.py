@@ -16,10 +16,10 @@ from sqlalchemy.sql.expression import TypeClause
 
 from .checks.other_dialects import warn_of_options, warn_of_sequence, warn_of_variant
 from .column_types import stored_type
-from .server_defaults import translated
+from .server_defaults import translate_default
 from .warn import warn_once
 
-_OWN, _INHERITED = "dqlite_", "sqlite_"
+_DQLITE_PREFIX, _SQLITE_PREFIX = "dqlite_", "sqlite_"
 _DEFAULT_SCHEMAS = {None, "main", "public"}
 _options_lock = threading.RLock()
 _MISSING = object()
@@ -38,7 +38,7 @@ class DqliteTypeCompiler(SQLiteTypeCompiler):
         return "CHAR(32)"
 
     def visit_BINARY(self, type_: Any, **kw: Any) -> str:
-        """Return `BINARY`, or `BLOB` in a CAST, which would else make a number of the bytes."""
+        """Return `BINARY`, or `BLOB` in a CAST, which would otherwise yield a number."""
         return "BLOB" if _is_cast(kw) else super().visit_BINARY(type_, **kw)
 
     def visit_VARBINARY(self, type_: Any, **kw: Any) -> str:
@@ -66,13 +66,13 @@ class DqliteDDLCompiler(SQLiteDDLCompiler):
         if not isinstance(obj, DropTable | DropIndex | DropConstraint):
             for item in _objects_with_options(obj):
                 warn_of_options(self.dialect, item)
-        with _own_options(obj):
+        with _as_sqlite_options(obj):
             return super().process(obj, **kw)
 
     def get_column_specification(self, column: Column[Any], **kw: Any) -> str:
         """Compile one column. Alembic's ADD COLUMN calls this without `process`."""
         warn_of_sequence(self.dialect, column, _is_automatic_key(column))
-        with _own_options(column):
+        with _as_sqlite_options(column):
             text: str = super().get_column_specification(column, **kw)  # type: ignore[no-untyped-call]
             return text
 
@@ -83,11 +83,11 @@ class DqliteDDLCompiler(SQLiteDDLCompiler):
         parameter and write NULL.
         """
         default = column.server_default
-        found = default.arg if isinstance(default, DefaultClause) and default.reflected else None
-        if isinstance(found, TextClause):
-            return found.text
+        stored = default.arg if isinstance(default, DefaultClause) and default.reflected else None
+        if isinstance(stored, TextClause):
+            return stored.text
         sql = super().get_column_default_string(column)
-        return sql and translated(sql, stored_type(column.type, self.dialect))
+        return sql and translate_default(sql, stored_type(column.type, self.dialect))
 
     def visit_foreign_key_constraint(self, constraint: ForeignKeyConstraint, **kw: Any) -> Any:
         """Compile a foreign key, or warn that it is left out. `public` means this database."""
@@ -122,7 +122,7 @@ def _objects_with_options(obj: Any) -> Iterator[DialectKWArgs]:
 
 
 @contextmanager
-def _own_options(obj: Any) -> Iterator[None]:
+def _as_sqlite_options(obj: Any) -> Iterator[None]:
     """Copy `dqlite_*` options to `sqlite_*`, the only names that the inherited compiler reads.
 
     The copies are removed afterwards, so that the same metadata compiles unchanged for SQLite.
@@ -131,8 +131,8 @@ def _own_options(obj: Any) -> Iterator[None]:
         undo: list[tuple[DialectKWArgs, str, Any]] = []
         for item in _objects_with_options(obj):
             options = item.dialect_kwargs
-            for key in [key for key in options if key.startswith(_OWN)]:
-                inherited = _INHERITED + key.removeprefix(_OWN)
+            for key in [key for key in options if key.startswith(_DQLITE_PREFIX)]:
+                inherited = _SQLITE_PREFIX + key.removeprefix(_DQLITE_PREFIX)
                 undo.append((item, inherited, dict(options).get(inherited, _MISSING)))
                 options[inherited] = options[key]
         try:

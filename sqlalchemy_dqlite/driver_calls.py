@@ -14,19 +14,19 @@ from dqlite_dbapi import Error as DriverError
 from . import internals
 
 
-def is_async_bind(bind: Any, feature: str, remedy: str, *, engines: bool) -> bool:
+def is_async_bind(bind: Any, feature: str, hint: str, *, engines: bool) -> bool:
     """Whether `bind` is for asyncio; `ArgumentError` unless it is a connection, or an engine."""
     is_async = not isinstance(bind, Engine | Connection)
-    kinds: tuple[type, type] = (Connection, Engine)
+    classes: tuple[type, type] = (Connection, Engine)
     if is_async:
         # Imported here, so that `import sqlalchemy_dqlite` does not load the support for asyncio.
         with suppress(ImportError):  # it needs greenlet
             from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
-            kinds = (AsyncConnection, AsyncEngine)
-    if not isinstance(bind, kinds if engines else kinds[0]):
-        wanted = "a connection or an engine" if engines else "a connection"
-        raise ArgumentError(f"{feature} needs {wanted}, not {bind!r}; {remedy}")
+            classes = (AsyncConnection, AsyncEngine)
+    if not isinstance(bind, classes if engines else classes[0]):
+        expected = "a connection or an engine" if engines else "a connection"
+        raise ArgumentError(f"{feature} needs {expected}, not {bind!r}; {hint}")
     dialect = bind.dialect  # type: ignore[attr-defined]
     if not getattr(dialect, "is_dqlite", False):
         raise ArgumentError(f"{feature} needs dqlite, not {dialect.name}+{dialect.driver}")
@@ -42,10 +42,10 @@ def call_driver(
         if connection.dialect.is_async:
             return internals.await_(result)
     except DriverError as error:
-        raise wrapped(error) from error
+        raise wrap_error(error) from error
     return result
 
 
-def wrapped(error: DriverError) -> Exception:
-    """Return SQLAlchemy's error for one of the driver."""
+def wrap_error(error: DriverError) -> Exception:
+    """Wrap a driver error in the matching SQLAlchemy error."""
     return DBAPIError.instance(None, None, error, DriverError)

@@ -1,4 +1,4 @@
-"""Lets an engine keep the member of the option `dir` running, also while its pool is empty."""
+"""Keeps an engine's embedded member (option `dir`) running, even while the pool is empty."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class MemberHolds:
-    """Holds the members of an engine's connections, from the first connect until `dispose`."""
+    """Keeps an engine's embedded members running, from the first connect until `dispose`."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)

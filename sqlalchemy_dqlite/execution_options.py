@@ -17,7 +17,7 @@ import dqlite_dbapi
 from dqlite_dbapi.options import BEGIN_MODES, CONSISTENCIES
 
 #: Default time, in seconds, to find out whether a COMMIT was applied whose answer was lost.
-_SETTLE_TIMEOUT = 60.0
+_OUTCOME_TIMEOUT = 60.0
 #: Default time, in seconds, for which a transaction's token is kept; as in the driver.
 _KEEP_TOKENS = 3600.0
 
@@ -32,7 +32,7 @@ class TransactionSettings:
     chosen_level: str | None = None
     #: Mode of a BEGIN that is sent at once. None: the driver begins before the first write.
     begin_mode: str | None = None
-    #: What the user wants, and what the server was last told with PRAGMA query_only.
+    #: The requested mode, and the last value of PRAGMA query_only sent to the server.
     read_only: bool = False
     query_only: bool = False
     #: Seconds to find out whether a lost COMMIT was applied; None without `dqlite_exactly_once`.
@@ -55,7 +55,7 @@ class _Option(ConnectionCharacteristic):
     transactional: ClassVar[bool] = True
 
     def get_characteristic(self, dialect: Any, dbapi_conn: Any) -> Any:
-        """Return all settings of the connection; SQLAlchemy requires this method, but no caller."""
+        """Return all settings of the connection. SQLAlchemy requires but never calls this."""
         return dialect.transaction_settings(dbapi_conn)
 
 
@@ -108,16 +108,16 @@ class ReadOnly(_Option):
 
 
 class ExactlyOnce(_Option):
-    """`dqlite_exactly_once`: give each transaction a token, by which a lost COMMIT is settled."""
+    """`dqlite_exactly_once`: store a token that reveals the outcome of a lost COMMIT."""
 
     def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
-        """Accept True, False, or the seconds that settling may take; nothing is sent now."""
+        """Accept True, False, or the seconds to wait for the outcome; nothing is sent now."""
         is_number = isinstance(value, int | float) and value >= 0
         if not is_number:
             raise ArgumentError(
                 f"dqlite_exactly_once is {value!r}; it must be True or a number of seconds"
             )
-        timeout = _SETTLE_TIMEOUT if value is True else float(value)
+        timeout = _OUTCOME_TIMEOUT if value is True else float(value)
         dialect.transaction_settings(dbapi_conn).settle_timeout = timeout or None
 
     def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:

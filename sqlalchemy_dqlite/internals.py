@@ -1,4 +1,4 @@
-"""What this package uses of SQLAlchemy and Alembic beyond their public APIs.
+"""All access to the private APIs of SQLAlchemy and Alembic.
 
 Other modules reach a private name through a function of this one. Only a subclass may use or
 override what it inherits, and `NAMES` lists those names too. SQLAlchemy's names are checked when
@@ -29,8 +29,8 @@ VERSIONS = {
     "sqlalchemy": ("SQLAlchemy", ">=2.0.54,<2.2", "2.0.54 to 2.1.10"),
     "alembic": ("Alembic", ">=1.18,<1.21", "1.18.0 to 1.20.1"),
 }
-#: The names that each module must have. What only instances have, and the keys of options, stand
-#: in parentheses: they are looked for in the module's source.
+#: The names that each module must have. Instance attributes and option keys are in parentheses:
+#: they are searched for in the module's source.
 NAMES = {
     "sqlalchemy.sql.compiler": "InsertmanyvaluesSentinelOpts.ANY_AUTOINCREMENT"
     " SQLCompiler._insertmanyvalues (implicit_sentinel) (_result_columns) (dml_compile_state)"
@@ -120,13 +120,13 @@ ANY_AUTOINCREMENT: Any = import_module(
 
 def resolve_type(dialect: Any, name: str) -> TypeEngine[Any]:
     """Return the type that the dialect reflects for a declared one, given in upper case."""
-    found: TypeEngine[Any] = dialect._resolve_type_affinity(name)
-    return found
+    resolved: TypeEngine[Any] = dialect._resolve_type_affinity(name)
+    return resolved
 
 
-def variants_of(kind: Any) -> dict[str, TypeEngine[Any]]:
+def variants_of(type_: Any) -> dict[str, TypeEngine[Any]]:
     """Return the types that `with_variant()` has given, by the name of their dialect."""
-    return dict(kind._variant_mapping)
+    return dict(type_._variant_mapping)
 
 
 def is_type_bound(constraint: Any) -> bool:
@@ -151,8 +151,8 @@ def sort_topologically(pairs: Any, items: Iterable[T]) -> list[T]:
 
 def sorts_rows_by_key(compiled: Any) -> bool:
     """Whether SQLAlchemy matches the results of a multi-row INSERT to its rows by their keys."""
-    many = compiled._insertmanyvalues
-    return many is not None and bool(many.implicit_sentinel)
+    batch = compiled._insertmanyvalues
+    return batch is not None and bool(batch.implicit_sentinel)
 
 
 def for_update_of(select: Any) -> Any:
@@ -199,9 +199,9 @@ def execute_mutex(cursor: Any) -> Any:
     return cursor._adapt_connection._execute_mutex
 
 
-def set_connection_class(engine: Any, kind: type[Connection]) -> None:
-    """Have `engine.connect()` return instances of `kind`."""
-    engine._connection_cls = kind
+def set_connection_class(engine: Any, cls: type[Connection]) -> None:
+    """Have `engine.connect()` return instances of `cls`."""
+    engine._connection_cls = cls
 
 
 def on_return_to_pool(connection: Connection, reset: Callable[[Any], None]) -> None:
@@ -237,6 +237,7 @@ def is_in_with(connection: Connection) -> bool:
 
 
 def _is_called_by(function: Any) -> bool:
+    # Events do not report their cause, and `Connection(engine)` would bypass our subclass.
     return any(frame.f_code is function.__code__ for frame, _ in traceback.walk_stack(None))
 
 
@@ -257,8 +258,8 @@ def sessions() -> Iterator[Session]:
 
 def connections_of(transaction: Any) -> dict[Any, tuple[Any, ...]]:
     """Return a session transaction's connections. Each entry ends with whether it closes that."""
-    found: dict[Any, tuple[Any, ...]] = transaction._connections
-    return found
+    connections: dict[Any, tuple[Any, ...]] = transaction._connections
+    return connections
 
 
 def wrap_connection_for_bind(transaction: Any, wrapper: Callable[..., Connection]) -> None:
@@ -276,11 +277,11 @@ def executor_of(impl: Any) -> Callable[..., Any]:
     return method
 
 
-def copied_table(impl: Any, table: Any, more: Iterable[Any]) -> Any:
-    """Return batch mode's copy of a table, with `more` columns and constraints."""
+def copied_table(impl: Any, table: Any, extra: Iterable[Any]) -> Any:
+    """Return batch mode's copy of a table, with `extra` columns and constraints."""
     from alembic.operations.batch import ApplyBatchImpl
 
-    batch = ApplyBatchImpl(impl, table, tuple(more), {}, reflected=False)
+    batch = ApplyBatchImpl(impl, table, tuple(extra), {}, reflected=False)
     batch._transfer_elements_to_new_table()
     return batch.new_table
 
@@ -349,10 +350,10 @@ def set_hooks(context: Any, plan: Any, callbacks: Any) -> None:
 def after_env_py(environment: Any, callback: Callable[[], None]) -> None:
     """Call `callback` when env.py has ended, also by an error."""
     # `__exit__` calls this method, and has itself been looked up by now.
-    leave = environment._remove_proxy
+    original = environment._remove_proxy
 
-    def leave_and_call(*args: Any, **kwargs: Any) -> None:
-        leave(*args, **kwargs)
+    def remove_proxy(*args: Any, **kwargs: Any) -> None:
+        original(*args, **kwargs)
         callback()
 
-    environment._remove_proxy = leave_and_call
+    environment._remove_proxy = remove_proxy

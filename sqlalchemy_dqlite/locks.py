@@ -1,7 +1,7 @@
 """Named locks on SQLAlchemy's engines and connections, blocking and asyncio.
 
 A lock belongs to one connection of the driver. SQLAlchemy replaces that after a disconnect, and
-lends it to others when it is back in the pool. This module keeps both from going unnoticed.
+reuses it once it is back in the pool. This module detects both cases.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dqlite_dbapi.errors import lock_lost, lock_timeout
 from dqlite_dbapi.util.escaping import get_logger
 
 from . import internals
-from .driver_calls import call_driver, is_async_bind, wrapped
+from .driver_calls import call_driver, is_async_bind, wrap_error
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
@@ -43,13 +43,13 @@ _log = get_logger("sqlalchemy_dqlite.locks")
 
 
 @dataclass
-class _Held:
+class _HeldLocks:
     """The locks that were acquired through one `Connection`, and the driver's connection."""
 
     driver: Any
     engine: Engine
     session: ref[Session] | None  #: that has opened the `Connection`, and will replace it
-    keeper: finalize[..., Any]  #: runs if Python frees the `Connection`
+    finalizer: finalize[..., Any]  #: runs if Python frees the `Connection`
     counts: Counter[str] = field(default_factory=Counter)
 
     def guard(self, connection: Connection) -> None:
@@ -64,7 +64,7 @@ class _Held:
             self.guard(connection)
 
 
-_held: WeakKeyDictionary[Connection, _Held] = WeakKeyDictionary()
+_held: WeakKeyDictionary[Connection, _HeldLocks] = WeakKeyDictionary()
 
 
 @overload
@@ -78,7 +78,7 @@ def lock(
 def lock(bind: Any, name: str, *, timeout: float | None = None) -> Any:
     """Hold a named lock during a `with` or `async with` block, which gets the lock's connection.
 
-    `bind` is a connection, or an engine that lends one for the block. Do the work on that
+    `bind` is a connection, or an engine to take one from. Do the work on that
     connection, for example with `Session(connection)`, and commit it: the block commits nothing.
     With an engine, its end raises `InvalidRequestError` if writes are still uncommitted.
 
@@ -129,9 +129,9 @@ def acquire_lock(
         return False
     held = _held.get(connection)
     if held is None or not held.counts:
-        keeper = finalize(connection, _detach_if_locked, connection.connection, driver)
-        keeper.atexit = False
-        held = _Held(driver, connection.engine, _session_of(connection), keeper)
+        finalizer = finalize(connection, _detach_if_locked, connection.connection, driver)
+        finalizer.atexit = False
+        held = _HeldLocks(driver, connection.engine, _session_of(connection), finalizer)
         held.guard(connection)
         if held.session is not None:
             event.listen(held.session(), "after_begin", held.guard_next)
@@ -152,14 +152,14 @@ def release_lock(connection: Any, name: str) -> Any:
         return connection.run_sync(release_lock, name)
     held = _held.get(connection)
     if held is None or name not in held.counts:
-        raise wrapped(ProgrammingError(f"this connection does not hold the lock {name!r}"))
+        raise wrap_error(ProgrammingError(f"this connection does not hold the lock {name!r}"))
     held.counts -= Counter([name])
     if not held.counts:
-        held.keeper.detach()
+        held.finalizer.detach()
         if held.session is not None and (session := held.session()) is not None:
             event.remove(session, "after_begin", held.guard_next)
     if held.driver.closed:
-        raise _lost([name])
+        raise _lock_lost_error([name])
     return call_driver(connection, held.driver.release_lock, name)
 
 
@@ -174,22 +174,22 @@ def close_if_locked(driver: Any, entry: ConnectionPoolEntry) -> None:
         entry.invalidate()
 
 
-def _detach_if_locked(lent: PoolProxiedConnection, driver: Any) -> None:
-    """Take a forgotten connection out of its pool, which would close it: the driver keeps it."""
+def _detach_if_locked(pooled: PoolProxiedConnection, driver: Any) -> None:
+    """Detach a leaked connection, so that the pool does not close it and release its locks."""
     if must_be_kept(driver.executor):
-        lent.detach()
+        pooled.detach()
 
 
 def _end_block(
-    connection: Connection, name: str, is_lent: bool, kind: type[BaseException] | None, *_: object
+    connection: Connection, name: str, is_owned: bool, kind: type[BaseException] | None, *_: object
 ) -> None:
-    """Release the lock of a block. `is_lent`: by an engine, so that it is closed next."""
+    """Release the lock of a block. `is_owned`: the block opened the connection, and closes it."""
     if kind is not None:
         with suppress(DBAPIError):  # the first error is the one to show
             release_lock(connection, name)
         return
     release_lock(connection, name)
-    if is_lent and _held[connection].driver.has_written:
+    if is_owned and _held[connection].driver.has_written:
         raise InvalidRequestError(
             f"the block of the lock {name!r} has ended with uncommitted writes, which are rolled"
             " back. Call commit() or rollback() on the lock's connection. If that connection has"
@@ -199,7 +199,7 @@ def _end_block(
 
 @dataclass(eq=False)
 class _BaseBlock:
-    """The block of a lock. Not a generator, which would release the lock when Python frees it."""
+    """A lock's context manager. A generator would release the lock when garbage collected."""
 
     bind: Any
     name: str
@@ -210,51 +210,51 @@ class _BaseBlock:
         """Give each call of a decorated function its own block; `contextlib` calls this."""
         return replace(self)
 
-    def _give_up(self) -> None:
+    def _raise_if_required(self) -> None:
         if self.is_required:
-            raise wrapped(lock_timeout(self.name, self.timeout))
+            raise wrap_error(lock_timeout(self.name, self.timeout))
 
 
 class _Block(_BaseBlock, ContextDecorator):
     def __enter__(self) -> Connection | None:
-        self._end, is_lent = ExitStack(), isinstance(self.bind, Engine)
+        self._exit_stack, is_owned = ExitStack(), isinstance(self.bind, Engine)
         with ExitStack() as stack:
             connection: Connection = self.bind
-            if is_lent:
+            if is_owned:
                 connection = stack.enter_context(self.bind.connect())
             if acquire_lock(connection, self.name, timeout=self.timeout):
-                stack.push(partial(_end_block, connection, self.name, is_lent))
-                self._end = stack.pop_all()
+                stack.push(partial(_end_block, connection, self.name, is_owned))
+                self._exit_stack = stack.pop_all()
                 return connection
-        self._give_up()
+        self._raise_if_required()
         return None
 
     def __exit__(self, *error: Any) -> None:
-        self._end.__exit__(*error)
+        self._exit_stack.__exit__(*error)
 
 
 class _AsyncBlock(_BaseBlock, AsyncContextDecorator):
     async def __aenter__(self) -> AsyncConnection | None:
-        self._end, is_lent = AsyncExitStack(), hasattr(self.bind, "connect")
+        self._exit_stack, is_owned = AsyncExitStack(), hasattr(self.bind, "connect")
         async with AsyncExitStack() as stack:
             connection: AsyncConnection = self.bind
-            if is_lent:
+            if is_owned:
                 connection = await stack.enter_async_context(self.bind.connect())
             if await acquire_lock(connection, self.name, timeout=self.timeout):
                 run: Callable[..., Any] = connection.run_sync
-                stack.push_async_exit(partial(run, _end_block, self.name, is_lent))
-                self._end = stack.pop_all()
+                stack.push_async_exit(partial(run, _end_block, self.name, is_owned))
+                self._exit_stack = stack.pop_all()
                 return connection
-        self._give_up()
+        self._raise_if_required()
         return None
 
     async def __aexit__(self, *error: Any) -> None:
-        await self._end.__aexit__(*error)
+        await self._exit_stack.__aexit__(*error)
 
 
 def _is_async(bind: Any, *, engines: bool) -> bool:
-    remedy = "write `with lock(engine, name) as connection`, and for the ORM `Session(connection)`"
-    return is_async_bind(bind, "a lock", remedy, engines=engines)
+    hint = "write `with lock(engine, name) as connection`, and for the ORM `Session(connection)`"
+    return is_async_bind(bind, "a lock", hint, engines=engines)
 
 
 def _session_of(connection: Connection) -> ref[Session] | None:
@@ -274,8 +274,8 @@ def _require_locks(connection: Connection, *_: object) -> None:
     """Raise an error if SQLAlchemy has closed the driver's connection that had the locks."""
     held = _held.get(connection)
     if held is not None and held.counts and held.driver.closed:
-        raise _lost(list(held.counts))
+        raise _lock_lost_error(list(held.counts))
 
 
-def _lost(names: list[str]) -> Exception:
-    return wrapped(lock_lost(names, "it was invalidated, or returned to the pool"))
+def _lock_lost_error(names: list[str]) -> Exception:
+    return wrap_error(lock_lost(names, "it was invalidated, or returned to the pool"))

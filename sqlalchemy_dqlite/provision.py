@@ -19,7 +19,7 @@ from sqlalchemy.testing import provision
 
 from . import internals
 
-_OWN, _SHARED = "dqlite", "sqlite"
+_DQLITE, _SQLITE = "dqlite", "sqlite"
 _OBJECTS = (
     "SELECT name, type FROM sqlite_master WHERE type IN ('table', 'view')"
     " AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY type DESC"
@@ -30,33 +30,33 @@ def _for_dqlite(hook: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]
     """Register a function for `hook` under both names; on real SQLite the previous one runs."""
 
     def register(function: Callable[..., Any]) -> Callable[..., Any]:
-        before = hook.fns.get(_SHARED, hook.fns["*"])
+        previous = hook.fns.get(_SQLITE, hook.fns["*"])
 
-        def choose(first: Any, *others: Any, **options: Any) -> Any:
-            chosen = function if _is_dqlite(first) else before
-            return chosen(first, *others, **options)
+        def dispatch(target: Any, *args: Any, **options: Any) -> Any:
+            handler = function if _is_dqlite(target) else previous
+            return handler(target, *args, **options)
 
-        hook.for_db(_OWN, _SHARED)(choose)
+        hook.for_db(_DQLITE, _SQLITE)(dispatch)
         return function
 
     return register
 
 
-def _is_dqlite(first: Any) -> bool:
-    """`first`: the hook's first argument, which is a URL, an engine or a test configuration."""
-    if isinstance(first, (str, URL)):
-        url = make_url(first)
+def _is_dqlite(target: Any) -> bool:
+    """`target`: the hook's first argument, which is a URL, an engine or a test configuration."""
+    if isinstance(target, (str, URL)):
+        url = make_url(target)
     else:
-        url = getattr(first, "db", first).engine.url
+        url = getattr(target, "db", target).engine.url
     return bool(getattr(url.get_dialect(), "is_dqlite", False))
 
 
 @_for_dqlite(provision.generate_driver_url)
 def generate_driver_url(url: URL, driver: str, query: str | None) -> URL | None:
     """Return the URL with another driver, None if dqlite has no driver of that name."""
-    made = url.set(drivername=f"{url.get_backend_name()}+{driver}")
+    new_url = url.set(drivername=f"{url.get_backend_name()}+{driver}")
     try:
-        return made if _is_dqlite(made) else None
+        return new_url if _is_dqlite(new_url) else None
     except NoSuchModuleError:
         return None
 
@@ -75,7 +75,7 @@ def create_db(config: Any, engine: Any, ident: str) -> None:
 @_for_dqlite(provision.drop_db)
 def drop_db(config: Any, engine: Any, ident: str) -> None:
     """Empty the database of one process; dqlite cannot remove it."""
-    follower = create_engine(engine.url.set(drivername=_OWN, database=ident))
+    follower = create_engine(engine.url.set(drivername=_DQLITE, database=ident))
     empty(follower)
     follower.dispose()
 
@@ -117,7 +117,7 @@ def temp_table_keyword_args(config: Any, engine: Any) -> dict[str, list[str]]:
     return {"prefixes": ["TEMPORARY"]}
 
 
-provision.upsert.for_db(_OWN)(provision.upsert.fns[_SHARED])
+provision.upsert.for_db(_DQLITE)(provision.upsert.fns[_SQLITE])
 
 
 @_for_dqlite(provision.drop_all_schema_objects_pre_tables)
@@ -130,11 +130,11 @@ def empty(engine: Engine) -> None:
     """Drop all tables and views, with foreign keys off, so that any order works."""
     quote = engine.dialect.identifier_preparer.quote
     # Not through SQLAlchemy, where a test's engine may begin a transaction before the PRAGMA.
-    with closing(engine.raw_connection()) as borrowed:
-        run: Any = borrowed.dbapi_connection.execute  # type: ignore[union-attr]
+    with closing(engine.raw_connection()) as pooled:
+        run: Any = pooled.dbapi_connection.execute  # type: ignore[union-attr]
         enforced = run("PRAGMA foreign_keys").fetchone()[0]
         run("PRAGMA foreign_keys = 0")
         for name, kind in run(_OBJECTS).fetchall():
             run(f"DROP {kind} IF EXISTS {quote(name)}")
-        borrowed.commit()
+        pooled.commit()
         run(f"PRAGMA foreign_keys = {enforced}")

@@ -1,4 +1,4 @@
-"""Reads stored definitions for reflection, and finds in them what SQLAlchemy's patterns miss.
+"""Adds to reflection what SQLAlchemy's regular expressions miss in a stored CREATE TABLE.
 
 Those are the expressions of computed columns, and keys that are declared within a column: the only
 form in which `ALTER TABLE ADD COLUMN` can add one.
@@ -18,8 +18,8 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, columns_of
 from dqlite_dbapi.sql.identifiers import fold, items, parentheses, unquoted
 from dqlite_dbapi.sql.virtual_tables import TableKinds
 
-_MANY = 20  #: scans of sqlite_master, after which its rows are listed
-_KNOWN = "dqlite rows of sqlite_master"  #: key in `Connection.info`
+_MAX_SCANS = 20  #: scans of sqlite_master, after which its rowids are cached
+_CACHE_KEY = "dqlite rows of sqlite_master"  #: key in `Connection.info`
 _ALL_ROWS = "SELECT name, rowid FROM main.sqlite_master WHERE type IN ('table', 'view')"
 _BY_ROW = (
     "SELECT sql FROM main.sqlite_master WHERE rowid = ? AND name = ? AND type IN ('table', 'view')"
@@ -27,14 +27,14 @@ _BY_ROW = (
 
 
 @dataclass
-class _Rows:
-    """Where tables were last seen in sqlite_master, and how often it was scanned since."""
+class _RowidCache:
+    """The rowids of tables in sqlite_master, and the number of scans since they were read."""
 
-    numbers: dict[str, int] = field(default_factory=dict)
+    rowids: dict[str, int] = field(default_factory=dict)
     scans: int = 0
 
 
-class InlineKeys(SQLiteDialect):
+class DqliteReflection(SQLiteDialect):
     """Completes SQLAlchemy's reflection from the stored definition of a table."""
 
     @reflection.cache
@@ -55,15 +55,15 @@ class InlineKeys(SQLiteDialect):
         self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
     ) -> Any:
         """List foreign keys, with the name and the options of `column REFERENCES ...`."""
-        found = super().get_foreign_keys(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
-        keys = [dict(key) for key in found]
+        reflected = super().get_foreign_keys(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        keys = [dict(key) for key in reflected]
         bare = [key for key in keys if key["name"] is None and not key["options"]]
         named = {key["name"] for key in keys} - {None}
-        stored = self._stored("FOREIGN", connection, table_name, schema, kw) if bare else []
+        stored = self._clauses("FOREIGN", connection, table_name, schema, kw) if bare else []
         for clause, column in stored:
-            subject = [*map(fold, columns_of(clause, column)), fold(clause.parent[0])]
+            names = [*map(fold, columns_of(clause, column)), fold(clause.parent[0])]
             for key in bare if clause.name not in named else ():
-                if [*map(fold, key["constrained_columns"]), fold(key["referred_table"])] == subject:
+                if [*map(fold, key["constrained_columns"]), fold(key["referred_table"])] == names:
                     key.update(name=clause.name, options=_options(clause))
                     bare.remove(key)
                     break
@@ -74,16 +74,16 @@ class InlineKeys(SQLiteDialect):
         self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
     ) -> Any:
         """List UNIQUE constraints, including those like `mail VARCHAR(80) UNIQUE`."""
-        found = super().get_unique_constraints(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
-        keys = [dict(key) for key in found]
-        for clause, column in self._stored("UNIQUE", connection, table_name, schema, kw):
+        reflected = super().get_unique_constraints(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
+        keys = [dict(key) for key in reflected]
+        for clause, column in self._clauses("UNIQUE", connection, table_name, schema, kw):
             if column is None:
                 continue
-            same = next((key for key in keys if key["column_names"] == [column.name]), None)
-            if same is None:
+            existing = next((key for key in keys if key["column_names"] == [column.name]), None)
+            if existing is None:
                 keys.append({"name": clause.name, "column_names": [column.name]})
-            elif same["name"] is None:
-                same["name"] = clause.name
+            elif existing["name"] is None:
+                existing["name"] = clause.name
         return keys
 
     @reflection.cache
@@ -93,24 +93,24 @@ class InlineKeys(SQLiteDialect):
         """Return the stored definition of a table.
 
         sqlite_master has no index, so SQLAlchemy's query reads all of it for each table. When many
-        tables are reflected, their rows are found by number instead. The text is always read anew.
+        tables are reflected, their rows are looked up by rowid instead. The text is never cached.
         """
         if schema is None or schema == "main":
-            known = connection.info.setdefault(_KNOWN, _Rows())
-            if known.scans >= _MANY:
-                known.numbers = {row[0]: row[1] for row in connection.exec_driver_sql(_ALL_ROWS)}
-                known.scans = 0
-            if (number := known.numbers.get(table_name)) is not None:
-                sql = connection.exec_driver_sql(_BY_ROW, (number, table_name)).scalar()
+            cache = connection.info.setdefault(_CACHE_KEY, _RowidCache())
+            if cache.scans >= _MAX_SCANS:
+                cache.rowids = {row[0]: row[1] for row in connection.exec_driver_sql(_ALL_ROWS)}
+                cache.scans = 0
+            if (rowid := cache.rowids.get(table_name)) is not None:
+                sql = connection.exec_driver_sql(_BY_ROW, (rowid, table_name)).scalar()
                 if sql is not None:
                     return sql
-            known.scans += 1
+            cache.scans += 1
         return super()._get_table_sql(connection, table_name, schema, **kw)  # type: ignore[no-untyped-call]
 
-    def _stored(
+    def _clauses(
         self, kind: str, connection: Connection, table: str, schema: str | None, kw: dict[str, Any]
     ) -> list[tuple[Clause, Column | None]]:
-        """The constraints of one kind, each with the column in which it stands."""
+        """Return the constraints of one kind, each with the column that declares it, if any."""
         sql = self._get_table_sql(connection, table, schema=schema, **kw) or ""
         word = "REFERENCES" if kind == "FOREIGN" else kind
         if not sql.startswith("CREATE TABLE") or word not in sql.upper():

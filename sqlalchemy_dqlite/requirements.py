@@ -15,12 +15,12 @@ from sqlalchemy.testing.requirements import SuiteRequirements
 _SQLITE = "sqlite"
 
 
-def _inherited() -> type:
+def _base_class() -> type:
     try:
-        found: type = import_module("test.requirements").DefaultRequirements
+        base: type = import_module("test.requirements").DefaultRequirements
     except (ImportError, AttributeError):
         return SuiteRequirements
-    return found
+    return base
 
 
 def _treat_dqlite_as_sqlite() -> None:
@@ -44,7 +44,7 @@ def _treat_dqlite_as_sqlite() -> None:
 _treat_dqlite_as_sqlite()
 
 
-class Requirements(_inherited()):  # type: ignore[misc]
+class Requirements(_base_class()):  # type: ignore[misc]
     """SQLite's requirements, which apply to dqlite too."""
 
     def get_order_by_collation(self, config: Any) -> str:

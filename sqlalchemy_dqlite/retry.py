@@ -58,7 +58,7 @@ class RetryState:
     begin: str = DEFAULT_BEGIN
     on_retry: OnRetry | None = None
     keep_tokens: float | None = None
-    _repeats: Retries = field(init=False)
+    _backoff: Retries = field(init=False)
 
     def __post_init__(self) -> None:
         if self.retries is not None and self.retries < 0:
@@ -71,20 +71,20 @@ class RetryState:
                 f" which is {self.deadline:g} s"
             )
         end = time.monotonic() + self.deadline
-        self._repeats = Retries(end, time.monotonic, draw, self.retries)
+        self._backoff = Retries(end, time.monotonic, draw, self.retries)
 
     def attempt(self) -> Attempt:
         """Start the next attempt."""
-        return Attempt(self._execution_options, self._repeats.deadline, self._repeats.is_last)
+        return Attempt(self._execution_options, self._backoff.deadline, self._backoff.is_last)
 
-    def _execution_options(self, usual_begin: str) -> dict[str, Any]:
-        mode = begin_mode(self.begin, usual_begin)
-        if mode == "concurrent" and self._repeats.needs_lock:
+    def _execution_options(self, default_begin: str) -> dict[str, Any]:
+        mode = begin_mode(self.begin, default_begin)
+        if mode == "concurrent" and self._backoff.needs_lock:
             mode = "immediate"
         # An engine with AUTOCOMMIT would otherwise commit each statement by itself.
         options: dict[str, Any] = {"isolation_level": "SERIALIZABLE", "dqlite_begin": mode}
         if self.exactly_once:
-            options["dqlite_exactly_once"] = max(self._repeats.deadline - time.monotonic(), 0.001)
+            options["dqlite_exactly_once"] = max(self._backoff.deadline - time.monotonic(), 0.001)
             if self.keep_tokens is not None:
                 options["dqlite_keep_tokens"] = self.keep_tokens
         return options
@@ -94,9 +94,9 @@ class RetryState:
         if not (attempt.may_repeat and isinstance(error.orig, DriverError)):
             attempt.explain(error)
             return None
-        seconds = self._repeats.pause(error.orig)
+        seconds = self._backoff.pause(error.orig)
         if seconds is not None and self.on_retry is not None:
-            self.on_retry(error, self._repeats.failures)
+            self.on_retry(error, self._backoff.failures)
         return seconds
 
 

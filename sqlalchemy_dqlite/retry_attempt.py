@@ -27,19 +27,19 @@ from .base import driver_connection
 from .execution_options import CHARACTERISTICS
 from .for_update import take_write_lock
 
-_ORGANIZES = (Kind.BEGIN, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO, Kind.ROLLBACK)
+_TRANSACTION_CONTROL = (Kind.BEGIN, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO, Kind.ROLLBACK)
 
 
 @dataclass(eq=False)
 class Participant:
-    """A connection of an attempt."""
+    """A connection that an attempt uses."""
 
     connection: Connection
     #: The driver's connection, if the attempt controls its transaction. None for another kind of
     #: database, and for a connection whose owner decides about commits.
     driver: Any = None
     is_read_only: bool = False
-    has_sent_writes: bool = False  # for those without `driver`
+    has_sent_writes: bool = False  # used only without `driver`
 
     @property
     def has_work(self) -> bool:
@@ -67,8 +67,8 @@ class Attempt:
         self._by_bind: dict[Engine | Connection, Participant] = {}
         self._uses_dqlite = self._may_have_committed = False
         self._writers: list[Participant] = []  # when the first commit began
-        self._known_to_session: dict[Any, Any] = {}
-        self._at_end = ExitStack()
+        self._session_connections: dict[Any, Any] = {}
+        self._cleanup = ExitStack()
 
     @property
     def may_repeat(self) -> bool:
@@ -91,7 +91,7 @@ class Attempt:
 
     def end(self) -> None:
         """Note what was committed, and close the connections that the attempt has opened."""
-        self._at_end.close()
+        self._cleanup.close()
 
     def connect(self, bind: Engine | Connection) -> Connection:
         """Return the only connection of an attempt without a session: a new one, or `bind`."""
@@ -123,7 +123,7 @@ class Attempt:
         # `after_begin` comes too late: the connection is chosen, and may wait for the lock.
         internals.wrap_connection_for_bind(transaction, partial(self._connection_for, transaction))
         if transaction.parent is None:
-            self._known_to_session = internals.connections_of(transaction)
+            self._session_connections = internals.connections_of(transaction)
 
     def _connection_for(
         self,
@@ -136,14 +136,14 @@ class Attempt:
         if participant is None:
             participant = self._by_bind[bind] = self._participant_for(bind)
         connection = participant.connection
-        is_new = transaction.parent is None and connection not in self._known_to_session
+        is_new = transaction.parent is None and connection not in self._session_connections
         if is_new and participant.driver is not None:
             execution_options = {**(execution_options or {}), **self._control(participant)}
         return original(connection, execution_options)
 
     def _open(self, engine: Engine) -> Connection:
         self._uses_dqlite |= _is_dqlite(engine)
-        connection = self._at_end.enter_context(engine.connect())
+        connection = self._cleanup.enter_context(engine.connect())
         connection.commit()  # what listeners of `engine_connect` have begun
         return connection
 
@@ -154,40 +154,40 @@ class Attempt:
         before = transaction.commits_sent
 
         # The driver counts, since SQLAlchemy does not see a COMMIT that is sent as a statement.
-        @self._at_end.callback
+        @self._cleanup.callback
         def count() -> None:
             self._may_have_committed |= transaction.commits_sent != before
 
         dialect: Any = participant.connection.dialect
         settings = dialect.transaction_settings(participant.driver)
-        self._at_end.callback(setattr, settings, "deadline", settings.deadline)
+        self._cleanup.callback(setattr, settings, "deadline", settings.deadline)
         settings.deadline = self._deadline
-        self._at_end.callback(setattr, participant.driver.executor, "is_retried", False)
+        self._cleanup.callback(setattr, participant.driver.executor, "is_retried", False)
         participant.driver.executor.is_retried = not self._is_last
         read_only = {"dqlite_read_only": True} if participant.is_read_only else {}
-        chosen = participant.connection.get_execution_options().get("dqlite_begin")
-        return {**self._options(chosen or participant.driver.executor.begin), **read_only}
+        mode = participant.connection.get_execution_options().get("dqlite_begin")
+        return {**self._options(mode or participant.driver.executor.begin), **read_only}
 
     # -- which connection serves a bind
 
     def _participant_for(self, bind: Engine | Connection) -> Participant:
         """Return the participant that serves `bind`, which the session has not used before."""
-        if not _is_dqlite(bind) or (isinstance(bind, Connection) and _has_owner(bind)):
+        if not _is_dqlite(bind) or (isinstance(bind, Connection) and _is_external(bind)):
             return self._add_uncontrolled(bind)
         is_read_only = bool(bind.get_execution_options().get("dqlite_read_only"))
         writers = [each for each in self._participants if each.driver and not each.is_read_only]
-        rivals = [] if is_read_only else writers
-        for other in rivals:  # before it connects: the pool may have only one connection
-            if other.connection.engine.pool is bind.engine.pool and _translate_alike(bind, other):
+        candidates = [] if is_read_only else writers
+        for other in candidates:  # before it connects: the pool may have only one connection
+            if other.connection.engine.pool is bind.engine.pool and _same_schema_map(bind, other):
                 return other
         connection = self._borrow(bind) if isinstance(bind, Connection) else self._open(bind)
         driver = driver_connection(connection.connection)
         participant = Participant(connection, driver, is_read_only)
-        for other in rivals:
+        for other in candidates:
             if _is_same_database(driver, other.driver):
                 # PRAGMAs such as `foreign_keys` must hold for what the bind writes.
                 has_same_pragmas = driver.executor.kept == other.driver.executor.kept
-                if has_same_pragmas and _translate_alike(bind, other):
+                if has_same_pragmas and _same_schema_map(bind, other):
                     return other
                 participant.is_read_only = True
                 self._listen(connection, "before_cursor_execute", _refuse_writes)
@@ -199,7 +199,7 @@ class Attempt:
         dialect: Any = connection.dialect
         settings = dialect.transaction_settings(driver_connection(connection.connection))
         for name in ("begin_mode", "read_only", "settle_timeout", "keep_tokens"):
-            self._at_end.callback(setattr, settings, name, getattr(settings, name))
+            self._cleanup.callback(setattr, settings, name, getattr(settings, name))
         return connection
 
     def _add_uncontrolled(self, bind: Engine | Connection) -> Participant:
@@ -231,18 +231,18 @@ class Attempt:
         self, target: Connection | Session, name: str, listener: Callable[..., None]
     ) -> None:
         event.listen(target, name, listener)
-        self._at_end.callback(event.remove, target, name, listener)
+        self._cleanup.callback(event.remove, target, name, listener)
 
     # -- commits
 
     def _before_commit(self, connection: Connection) -> None:
-        """Leave only COMMITs that matter. The session has flushed, and commits in any order."""
+        """Avoid needless COMMITs. The session has flushed, and commits in any order."""
         if not self._writers:
             self._writers = [each for each in self._participants if each.has_work]
             if len(self._writers) > 1:
-                self._rule_out_conflicts()
+                self._take_write_locks()
         committing, needed = self._by_bind[connection], self._writers or self._participants[:1]
-        # The COMMIT of a mere token could fail after the work was applied, or prevent a repetition.
+        # A COMMIT of only a token could fail after the work was applied, or prevent a retry.
         for each in self._participants:
             if each.driver is not None and each not in needed:
                 with suppress(DriverError):
@@ -252,10 +252,10 @@ class Attempt:
         elif committing not in needed:
             # Else the session rolls it back if a later COMMIT fails, and warns that it has ended.
             for key in (connection, connection.engine):
-                self._known_to_session.pop(key, None)
+                self._session_connections.pop(key, None)
 
-    def _rule_out_conflicts(self) -> None:
-        """Have concurrent transactions keep their locks: none may fail after another's COMMIT."""
+    def _take_write_locks(self) -> None:
+        """Lock each concurrent transaction, so that none conflicts after another's COMMIT."""
         drivers = [each.driver for each in self._writers if each.driver is not None]
         try:
             for driver in drivers:
@@ -271,8 +271,8 @@ def _is_dqlite(bind: Engine | Connection) -> bool:
     return bool(getattr(bind.dialect, "is_dqlite", False))
 
 
-def _has_owner(connection: Connection) -> bool:
-    """Whether the program decides when this connection of its own commits.
+def _is_external(connection: Connection) -> bool:
+    """Whether the program, rather than the attempt, decides when this connection commits.
 
     Test suites bind sessions to a connection whose transaction they roll back in the end. An
     AUTOCOMMIT connection keeps its mode, since its owner would not commit later writes.
@@ -280,8 +280,8 @@ def _has_owner(connection: Connection) -> bool:
     return connection.in_transaction() or connection.get_isolation_level() == "AUTOCOMMIT"
 
 
-def _translate_alike(bind: Engine | Connection, other: Participant) -> bool:
-    """Whether a statement names the same tables on both."""
+def _same_schema_map(bind: Engine | Connection, other: Participant) -> bool:
+    """Whether both have the same `schema_translate_map`."""
     one, two = bind.get_execution_options(), other.connection.get_execution_options()
     return bool(one.get("schema_translate_map") == two.get("schema_translate_map"))
 
@@ -299,7 +299,7 @@ def _is_write(sql: str) -> bool:
     except DriverError:
         return True
     is_setting = statement.verb in ("SET", "SHOW")
-    return not (statement.is_read or statement.kind in _ORGANIZES or is_setting)
+    return not (statement.is_read or statement.kind in _TRANSACTION_CONTROL or is_setting)
 
 
 def _refuse_writes(connection: Connection, _cursor: Any, statement: str, *_: Any) -> None:

@@ -1,4 +1,4 @@
-"""Server defaults that were written for PostgreSQL: SQLite accepts them, with another result."""
+"""Translates PostgreSQL's server defaults, which SQLite accepts but evaluates differently."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ _CAST_LITERAL = re.compile(
     r"('(?:[^']|'')*'|[-\d.]+|true|false|null)\s*::[\w\s\".]+(\([\d, ]+\))?", re.I
 )
 #: The types whose literals need no cast, unlike '1 day'::interval.
-_WRITTEN_ALIKE = (
+_PLAIN_LITERAL_TYPES = (
     types.String, types.JSON, types.Uuid, types.Boolean, types.Integer, types.Numeric, types.Float,
 )  # fmt: skip
-_MOMENT = (
+_TIMESTAMP = (
     r"(?:(?:now|(?:transaction|statement|clock)_timestamp)\(\)"
     r"|(?:current_timestamp|localtimestamp)(?:\(\d?\))?)"
 )
 _UTC = r"'utc'(?:::text)?"
 #: The present time in UTC, in lower case and without blanks; also as a string.
 _NOW = re.compile(
-    rf"{_MOMENT}(?:attimezone{_UTC})?|timezone\({_UTC},{_MOMENT}\)|'(?:now|{_MOMENT})'"
+    rf"{_TIMESTAMP}(?:attimezone{_UTC})?|timezone\({_UTC},{_TIMESTAMP}\)|'(?:now|{_TIMESTAMP})'"
 )
 _RANDOM_UUID = re.compile(
     r"(?:public\.)?(?:gen_random_uuid|uuid_generate_v4|uuidv4)\(\)(?:::text)?"
@@ -44,30 +44,30 @@ _UUID_GROUPS = (
 )
 
 
-def translated(sql: str, kind: types.TypeEngine[Any]) -> str:
-    """Return SQL that gives in SQLite what the default `sql` means for a column of type `kind`."""
+def translate_default(sql: str, type_: types.TypeEngine[Any]) -> str:
+    """Return SQLite's equivalent of the default `sql`, for a column of type `type_`."""
     value = _without_parentheses(sql)
-    if isinstance(kind, _WRITTEN_ALIKE) and (literal := _CAST_LITERAL.fullmatch(value)):
+    if isinstance(type_, _PLAIN_LITERAL_TYPES) and (literal := _CAST_LITERAL.fullmatch(value)):
         sql = value = literal[1]
     compact = "".join(value.lower().split())
     is_string = compact.startswith("'")
-    if isinstance(kind, types.Boolean):
+    if isinstance(type_, types.Boolean):
         # SQLite itself understands true, false, '1' and '0'.
         word = compact.strip("'")
         if is_string and word.isalpha() and word in TRUE_WORDS + FALSE_WORDS:
             return "1" if word in TRUE_WORDS else "0"
         return sql
     if _NOW.fullmatch(compact):
-        if isinstance(kind, types.Date):
+        if isinstance(type_, types.Date):
             return "CURRENT_DATE"
-        if isinstance(kind, types.Time):
+        if isinstance(type_, types.Time):
             return "CURRENT_TIME"
-        if compact != "current_timestamp" and (isinstance(kind, types.DateTime) or not is_string):
+        if compact != "current_timestamp" and (isinstance(type_, types.DateTime) or not is_string):
             return "CURRENT_TIMESTAMP"
-    if _RANDOM_UUID.fullmatch(compact) and isinstance(kind, types.Uuid | types.String):
-        joint = " || " if isinstance(kind, types.Uuid) else " || '-' || "
-        return f"(lower({joint.join(_UUID_GROUPS)}))"
-    if isinstance(kind, types.Uuid) and _UUID_LITERAL.fullmatch(compact):
+    if _RANDOM_UUID.fullmatch(compact) and isinstance(type_, types.Uuid | types.String):
+        separator = " || " if isinstance(type_, types.Uuid) else " || '-' || "
+        return f"(lower({separator.join(_UUID_GROUPS)}))"
+    if isinstance(type_, types.Uuid) and _UUID_LITERAL.fullmatch(compact):
         return compact.replace("-", "")
     return sql
 

@@ -1,4 +1,4 @@
-"""What the dialects named `sqlite` do for programs that were written for SQLite."""
+"""Compatibility with programs written for SQLite, for the dialects named `sqlite`."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ class _UrlTimeout(float):
     """The `timeout` of a URL, which SQLAlchemy merges with `connect_args`."""
 
 
-class SqliteHabits(DqliteDialectBase):
-    """Gives `connect_args` and the rollback of a revision their meaning in `sqlite3`."""
+class SqliteCompat(DqliteDialectBase):
+    """Makes `connect_args` and a revision's rollback behave as they do with `sqlite3`."""
 
     supports_statement_cache = True
     _url_timeout: float | None = None
@@ -36,12 +36,12 @@ class SqliteHabits(DqliteDialectBase):
 
         In a URL it limits a whole call, as for the driver. That limit is never below the wait.
         """
-        wait = options.get("timeout")
-        if wait is None or isinstance(wait, _UrlTimeout):
+        busy_timeout = options.get("timeout")
+        if busy_timeout is None or isinstance(busy_timeout, _UrlTimeout):
             return super().connect(*arguments, **options)
-        # The member may wait for half of a call.
-        options["timeout"] = max(self._url_timeout or Options.timeout, 2 * float(wait))
-        options.setdefault("busy_timeout", wait)
+        # The member may wait for half of a call's timeout.
+        options["timeout"] = max(self._url_timeout or Options.timeout, 2 * float(busy_timeout))
+        options.setdefault("busy_timeout", busy_timeout)
         connection = super().connect(*arguments, **options)
         connection.executor.is_timeout_given = self._url_timeout is not None
         return connection

@@ -27,16 +27,16 @@ def read_url(url: URL) -> tuple[dict[str, Any], Target]:
     """
     try:
         target = interpret(_parts(url), for_engine=True)
-        addresses, database, given, *_ = target
+        addresses, database, explicit, *_ = target
         completed = with_default_url(target, {})
-        login = {name: given.pop(name) for name in _LOGIN if name in given}
-        if "target" in given:  # it would be taken for the first argument
+        login = {name: explicit.pop(name) for name in _LOGIN if name in explicit}
+        if "target" in explicit:  # it would be taken for the first argument
             raise ArgumentError("in the URL: unknown option 'target'; name members with host=")
-        parsed = parse_options(addresses or None, database, **given)
+        parsed = parse_options(addresses or None, database, **explicit)
     except Error as error:
         raise ArgumentError(f"in the URL: {error}") from error
     # Keywords that only `sqlite3` needs, such as `check_same_thread`, are accepted and left out.
-    options = {name: getattr(parsed, name) for name in given if name in parsed.given}
+    options = {name: getattr(parsed, name) for name in explicit if name in parsed.given}
     if parsed.foreign_keys is not None:  # also from $DQLITE_URL: it replaces the dialect's default
         options["foreign_keys"] = parsed.foreign_keys
     if addresses:

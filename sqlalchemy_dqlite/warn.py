@@ -1,4 +1,4 @@
-"""Warnings of what SQLite accepts and does not do."""
+"""Logs one-time warnings about settings that SQLite accepts but ignores."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from sqlalchemy.engine import Dialect
 
 from dqlite_dbapi.util.escaping import get_logger
 
-_given: MutableMapping[Dialect, set[str]] = WeakKeyDictionary()
+_logged: MutableMapping[Dialect, set[str]] = WeakKeyDictionary()
 
 
 def warn_once(
@@ -24,8 +24,8 @@ def warn_once(
 
     `covers`: the key of another warning, which this one makes needless.
     """
-    given = _given.setdefault(dialect, set())
-    if (key or message) not in given:
-        given.update((key or message, covers))
+    logged = _logged.setdefault(dialect, set())
+    if (key or message) not in logged:
+        logged.update((key or message, covers))
         # Not made at import: the `fileConfig` of Alembic's env.py disables the loggers that exist.
         get_logger(f"sqlalchemy_dqlite.{topic}").warning("%s", message)

@@ -1,4 +1,4 @@
-"""Warns of what only a member can tell: foreign keys that are off, and defaults that cannot run."""
+"""Checks that need a query: disabled foreign keys, and defaults that cannot be evaluated."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ def check_foreign_keys(dialect: Dialect, driver: Any) -> bool:
 
     Many programs switch them on in an event, but only for a connection of `sqlite3`.
     """
-    is_on, has_some = read_row(driver, _HAS_KEYS)
-    if has_some and not is_on:
+    is_on, has_keys = read_row(driver, _HAS_KEYS)
+    if has_keys and not is_on:
         message = (
             "foreign keys are off, and the database has some: add foreign_keys=true to the URL"
             " to enforce them, or foreign_keys=false to say that they stay off"
         )
         warn_once(dialect, message, topic="foreign_keys")
-    return not (is_on or has_some)
+    return not (is_on or has_keys)
 
 
 def check_defaults(dialect: Dialect, driver: Any, statement: str) -> None:

@@ -33,20 +33,20 @@ def refuse_lost_uuids(context: Any) -> None:
     compiled = context.compiled
     if compiled not in _parameters:
         _parameters[compiled] = _uuid_parameters(compiled)
-    suspects = {
+    numeric = {
         column: row[name]
         for name, column in _parameters[compiled].items()
         for row in context.compiled_parameters
         if _NUMBER.fullmatch(str(row.get(name)).replace("-", ""))
     }
-    if not suspects:
+    if not numeric:
         return
     target = written_table(compiled)
     table = getattr(target, "element", target).name  # of an alias, the table
-    with closing(context.root_connection.exec_driver_sql(_DECLARED_UUID, (table,))) as found:
-        columns = found.scalars().all()
+    with closing(context.root_connection.exec_driver_sql(_DECLARED_UUID, (table,))) as result:
+        columns = result.scalars().all()
     for column in columns:
-        if (value := suspects.get(column.lower(), suspects.get(None))) is not None:
+        if (value := numeric.get(column.lower(), numeric.get(None))) is not None:
             error = DataError(
                 f"cannot store {value} in {table}.{column}: the column is declared UUID, so SQLite"
                 " would turn this value into a number. Declare it CHAR(32) in a migration:"

@@ -1,4 +1,4 @@
-"""Warns of what a schema object asks of other databases, and SQLite does not do."""
+"""Warns about schema options for other databases that have no effect in SQLite."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ..warn import warn_once
 
 _OWN = ("dqlite", "sqlite")
 #: Options that change which rows a table accepts or keeps, each with what to write instead.
-_REMEDIES = {
+_HINTS = {
     "where": "the index covers all rows. Add dqlite_where with the same condition",
     "nulls_not_distinct": "NULLs count as distinct. Use a unique index on coalesce(column, '')",
     "not_valid": "existing rows are checked too. Correct them first",
@@ -24,7 +24,7 @@ _REMEDIES = {
 _STORAGE = ("engine", "charset", "default_charset", "row_format")
 _SIZED_TYPES = (Integer, Float, Numeric, String, JSON, LargeBinary)
 _TYPE_SETTINGS = ("collation", "none_as_null", "asdecimal", "scale", "create_constraint")
-_GENERAL_REMEDY = "SQLite has no such option. Remove it, unless another database needs it"
+_DEFAULT_HINT = "SQLite has no such option. Remove it, unless another database needs it"
 
 
 def warn_of_options(dialect: Dialect, item: Any, *, in_revision: bool = False) -> None:
@@ -33,47 +33,47 @@ def warn_of_options(dialect: Dialect, item: Any, *, in_revision: bool = False) -
     A keyword that changes the rules gets a warning for each object, any other one for each engine.
     MySQL's storage gets one only `in_revision`. Code for SQLite gets only the first kind.
     """
-    given = {key: value for key, value in item.dialect_kwargs.items() if _is_set(value)}
-    for key in given:
+    options = {key: value for key, value in item.dialect_kwargs.items() if _is_set(value)}
+    for key in options:
         prefix, _, option = key.partition("_")
         if prefix in _OWN or any(f"{own}_{option}" in dict(item.dialect_kwargs) for own in _OWN):
             continue
-        is_expected = dialect.name == "sqlite" and option not in _REMEDIES
+        is_expected = dialect.name == "sqlite" and option not in _HINTS
         if is_expected or (option in _STORAGE and not in_revision):
             continue
-        message = f"{key} of {_label(item)} has no effect: {_REMEDIES.get(option, _GENERAL_REMEDY)}"
-        warn_once(dialect, message, key=None if option in _REMEDIES else key)
+        message = f"{key} of {_label(item)} has no effect: {_HINTS.get(option, _DEFAULT_HINT)}"
+        warn_once(dialect, message, key=None if option in _HINTS else key)
 
 
 def warn_of_sequence(dialect: Dialect, column: Column[Any], is_automatic: bool) -> None:
     """Warn of a `Sequence` or `Identity`, unless SQLite numbers the column in the same way."""
-    found: Any = column.default if isinstance(column.default, Sequence) else column.identity
-    if found is None or getattr(found, "optional", False):
+    seq: Any = column.default if isinstance(column.default, Sequence) else column.identity
+    if seq is None or getattr(seq, "optional", False):
         return
-    if not is_automatic or {found.start, found.increment} - {None, 1}:
+    if not is_automatic or {seq.start, seq.increment} - {None, 1}:
         warn_once(
             dialect,
-            f"the {type(found).__name__} of {_label(column)} has no effect: SQLite numbers only an"
+            f"the {type(seq).__name__} of {_label(column)} has no effect: SQLite numbers only an"
             " integer primary key, from 1 in steps of 1. Assign other numbers yourself",
         )
 
 
 def warn_of_variant(dialect: Dialect, kind: Any, column: object = None) -> None:
-    """Warn of a variant for SQLite that the dialect passes over, if that makes a difference."""
+    """Warn of a variant for SQLite that the dialect ignores, if that makes a difference."""
     variants = internals.variants_of(kind)
     unused = None if dialect.name in variants else variants.get("sqlite")
-    if unused is None or _is_alike(dialect, kind, unused):
+    if unused is None or _are_equivalent(dialect, kind, unused):
         return
     call = f'with_variant({unused!r}, "sqlite")'
-    place = f" of column {column}" if isinstance(column, Column) else ""
+    where = f" of column {column}" if isinstance(column, Column) else ""
     message = (
-        f"{call}{place} has no effect with dqlite://. Use sqlite+dqlite:// for code that was"
+        f"{call}{where} has no effect with dqlite://. Use sqlite+dqlite:// for code that was"
         ' written for SQLite, or add "dqlite" to the names'
     )
-    warn_once(dialect, message, key=call + place, covers=call)
+    warn_once(dialect, message, key=call + where, covers=call)
 
 
-def _is_alike(dialect: Dialect, *kinds: Any) -> bool:
+def _are_equivalent(dialect: Dialect, *kinds: Any) -> bool:
     """Whether these types are SQLAlchemy's, work here, and differ only in an ignored size."""
     settings = {tuple(getattr(kind, name, None) for name in _TYPE_SETTINGS) for kind in kinds}
     return (

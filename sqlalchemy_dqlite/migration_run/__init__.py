@@ -1,1 +1,1 @@
-"""A run of migrations: one at a time, stored as it was logged, with foreign keys kept whole."""
+"""Runs migrations: their lock, their transactions, and the checks of foreign keys."""

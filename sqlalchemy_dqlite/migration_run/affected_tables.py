@@ -1,4 +1,4 @@
-"""Tells from a database's keys, triggers and views which tables a statement may change or read."""
+"""Works out which tables a statement may affect, through foreign keys, triggers and views."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ..schema_changes.statement_effects import Effects, direct_effects
 _DEFINITIONS = "SELECT type, tbl_name, sql FROM sqlite_master WHERE type <> 'index'"
 _TEMP_TRIGGERS = (
     " UNION ALL SELECT type, tbl_name, sql FROM sqlite_temp_master"
-    " WHERE type = 'trigger' AND name NOT GLOB 'dqlite_parents_*'"  # those of `parent_log`
+    " WHERE type = 'trigger' AND name NOT GLOB 'dqlite_parents_*'"  # see `parent_row_log`
 )
 _KEYS = (
     'SELECT child.name, key.id, key."table", key.on_delete, key.on_update, key."from", key."to"'
@@ -33,7 +33,7 @@ _NO_ACTION = ("NO ACTION", "RESTRICT")
 
 
 class ForeignKey(NamedTuple):
-    """A foreign key as it is declared. All names are folded."""
+    """A declared foreign key. All names are case-folded."""
 
     child: str
     columns: tuple[str, ...]
@@ -111,8 +111,8 @@ class Schema:
 
     def orphaned_by(self, effects: Effects) -> set[str]:
         """Return the tables whose orphans a statement may change."""
-        found = {key.child for key in self.keys_freed_by(effects) + self.keys_assigned_by(effects)}
-        return found | effects.tables if effects.words & {"INSERT", *_REMOVES} else found
+        names = {key.child for key in self.keys_freed_by(effects) + self.keys_assigned_by(effects)}
+        return names | effects.tables if effects.words & {"INSERT", *_REMOVES} else names
 
     def may_cascade(self, sql: str) -> bool:
         """Return whether a write may set off an action of a key, such as ON DELETE CASCADE."""
@@ -127,11 +127,11 @@ class Schema:
         """Return what a statement and its triggers may do."""
         effects, texts = Effects(set(), set(), set()), [sql]
         while texts:
-            found = direct_effects(texts.pop())
-            for name in found.tables - effects.tables:
+            direct = direct_effects(texts.pop())
+            for name in direct.tables - effects.tables:
                 texts += self._triggers.get(name, ())
-            for known, more in zip(effects, found, strict=True):
-                known.update(more)
+            for total, added in zip(effects, direct, strict=True):
+                total.update(added)
         if effects.tables & self._replacing:
             effects.words.add("REPLACE")
         return effects

@@ -1,6 +1,6 @@
-"""Leaves a transaction that env.py or its caller has begun to them: it may be a dry run.
+"""Keeps Alembic from committing a transaction of env.py or its caller: it may be a dry run.
 
-Alembic does that only for one that was begun before `context.configure()`. It takes a later one for
+Alembic only respects a transaction begun before `context.configure()`. It takes a later one for
 SQLAlchemy's autobegin, and commits it.
 """
 
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
     from sqlalchemy.engine import Connection, Transaction
 
-    from ..active_migrations import OpenRun
+    from ..active_migrations import ActiveRun
 
 #: The watched connections whose last transaction was begun by `begin()` or a BEGIN statement.
 _begun_explicitly: WeakSet[Connection] = WeakSet()
 #: The transactions that Alembic would have ended, had they not been left to the caller.
-_left: WeakSet[Transaction] = WeakSet()
+_left_to_caller: WeakSet[Transaction] = WeakSet()
 #: Those of them around a `context.begin_transaction()`, which asks for a commit.
 _to_commit: WeakSet[Transaction] = WeakSet()
 _BEGIN = re.compile(r"\s*BEGIN\b", re.IGNORECASE)
@@ -57,53 +57,53 @@ def leave_to_caller(context: MigrationContext, connection: Connection) -> bool:
     transaction = connection.get_transaction()
     if transaction is None or transaction is internals.own_transaction(context):
         return False
-    is_theirs = connection in _begun_explicitly or connection.in_nested_transaction()
-    if not is_theirs or internals.is_in_external_transaction(context):
+    is_callers = connection in _begun_explicitly or connection.in_nested_transaction()
+    if not is_callers or internals.is_in_external_transaction(context):
         return False
     internals.set_in_external_transaction(context)
-    _left.add(transaction)
+    _left_to_caller.add(transaction)
     return True
 
 
 def is_begun_after_configure(connection: Connection) -> bool:
     """Whether `leave_to_caller` has kept Alembic from ending the open transaction."""
-    return connection.get_transaction() in _left
+    return connection.get_transaction() in _left_to_caller
 
 
 @contextmanager
 def committing_on_close(connection: Connection) -> Iterator[None]:
-    """Stand in for `context.begin_transaction()` in a transaction that was left to the caller.
+    """Replace `context.begin_transaction()` in a transaction that was left to the caller.
 
     Alembic would commit at the end of the block, and an env.py may rely on that. So the commit
     still comes if the connection is closed with neither a commit nor a rollback, nor an error.
     """
-    transaction, handled = connection.get_transaction(), sys.exc_info()[1]
+    transaction, outer_error = connection.get_transaction(), sys.exc_info()[1]
     yield
 
     def on_rollback(_: Connection) -> None:
-        if internals.is_in_close() and sys.exc_info()[1] is handled:
-            commit_if_asked(connection)
+        if internals.is_in_close() and sys.exc_info()[1] is outer_error:
+            commit_if_deferred(connection)
 
     if transaction is not None and transaction.is_active and not connection.in_nested_transaction():
         _to_commit.add(transaction)
         event.listen(connection, "rollback", on_rollback, once=True)
 
 
-def commit_if_asked(connection: Connection) -> None:
-    """Make the commit that `committing_on_close` has put off, if there is one."""
-    driver, is_asked = DriverConnection(connection), connection.get_transaction() in _to_commit
-    if is_asked and driver.is_usable and driver.raw.in_transaction:
+def commit_if_deferred(connection: Connection) -> None:
+    """Perform the commit that `committing_on_close` has deferred, if any."""
+    driver, is_deferred = DriverConnection(connection), connection.get_transaction() in _to_commit
+    if is_deferred and driver.is_usable and driver.raw.in_transaction:
         log.info("env.py has not ended the transaction that it began, so it is committed")
         connection.connection.commit()
 
 
 @contextmanager
 def block(
-    run: OpenRun, autocommit: AbstractContextManager[None], needs_commit: Callable[[str], bool]
+    run: ActiveRun, autocommit: AbstractContextManager[None], needs_commit: Callable[[str], bool]
 ) -> Iterator[None]:
     """Run an `autocommit_block()` in the caller's transaction, until it needs `autocommit`.
 
-    It never gets that after `trial = connection.begin()`, the manual's dry run.
+    It never commits after `trial = connection.begin()`, the manual's dry run.
     """
     connection = run.connection
     is_dry_run = is_begun_after_configure(connection) and not internals.is_in_with(connection)

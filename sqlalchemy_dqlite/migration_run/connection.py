@@ -1,4 +1,4 @@
-"""The driver connection below a SQLAlchemy connection, and the supervisor that is put on it."""
+"""Accesses the driver connection behind a SQLAlchemy connection, and attaches a supervisor."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class DriverConnection:
             internals.on_return_to_pool(connection, reset)
             event.listen(connection, "commit", _before_commit)
             event.listen(connection, "rollback", _before_end)
-        supervisor.is_leaving = False
+        supervisor.should_detach = False
         return supervisor
 
     @contextmanager
@@ -74,7 +74,7 @@ class DriverConnection:
         finally:
             supervisor.defers_begin = False
             if not supervisor.has_transaction and self.is_usable:
-                supervisor.is_leaving = True
+                supervisor.should_detach = True
                 self.run_steps(supervisor.after_end())
 
     def supervise_operations(self) -> None:
@@ -103,22 +103,22 @@ def _before_commit(connection: Connection) -> None:
 
 
 def _before_end(connection: Connection) -> MigrationSupervisor | None:
-    """Let the supervisor leave when SQLAlchemy's transaction has ended, and return it."""
+    """Return the supervisor, marked to detach when SQLAlchemy's transaction ends."""
     driver = DriverConnection(connection)
     supervisor = driver.raw.executor.supervisor if driver.is_usable else None
     if supervisor is not None:
-        supervisor.is_leaving = True
+        supervisor.should_detach = True
         supervisor.is_rollback_wanted = internals.is_in_rollback()
     return supervisor
 
 
 def _reset(raw: Any, supervisor: MigrationSupervisor, _: object, *, is_async: bool) -> None:
-    """Return a connection to its pool without a supervisor, and with the keys of its URL."""
+    """On return to the pool, detach the supervisor and restore the URL's `foreign_keys`."""
     if raw.closed:
         return
     steps = []
     if raw.executor.supervisor is supervisor:
-        supervisor.is_leaving = True
+        supervisor.should_detach = True
         steps.append(supervisor.after_end())
     if raw.options.foreign_keys and supervisor.keys.are_enforced is False:  # by env.py
         steps.append(set_pragma(raw.executor, "PRAGMA foreign_keys = 1"))

@@ -24,12 +24,12 @@ Orphans = Counter[tuple[str, str, tuple[str, ...]]]
 _BROKEN = "SELECT fkid, count(*), count(rowid) FROM pragma_foreign_key_check(?) GROUP BY fkid"
 
 
-class KeyCheck:
+class OrphanCheck:
     """Checks the foreign keys of the tables that were changed since the last check."""
 
     def __init__(self) -> None:
         self._tables: set[str] = set()
-        self._orphans: Orphans = Counter()  # of `_tables`, before they were changed
+        self._old_orphans: Orphans = Counter()  # of `_tables`, before they were changed
         self._uncheckable: set[str] = set()  # those of them whose keys were not valid then
 
     def before(self, schema: Schema, effects: Effects, *, is_strict: bool) -> Steps[None]:
@@ -37,7 +37,7 @@ class KeyCheck:
         for table in sorted(schema.orphaned_by(effects) - self._tables):
             if is_strict:
                 try:
-                    self._orphans += yield from _orphans(schema, table)
+                    self._old_orphans += yield from _count_orphans(schema, table)
                 except Error as error:
                     _require_mismatch(error)
                     self._uncheckable.add(table)
@@ -50,36 +50,36 @@ class KeyCheck:
 
     def run(self, schema: Schema, *, is_strict: bool) -> Steps[str | None]:
         """Describe the new orphans if `is_strict`, and log a warning for all others."""
-        found: Orphans = Counter()
+        orphans: Orphans = Counter()
         for table in sorted(self._tables):
             try:
-                found += yield from _orphans(schema, table)
+                orphans += yield from _count_orphans(schema, table)
             except Error as error:
                 _require_mismatch(error)
                 if is_strict and table not in self._uncheckable:
                     return f"this migration breaks a foreign key: {error.message}"
                 log.warning("foreign keys cannot be checked: %s", error.message)
-        new = _new(schema, found, self._orphans) if is_strict else None
-        self._tables, self._orphans, self._uncheckable = set(), Counter(), set()
+        new = _new_orphans(schema, orphans, self._old_orphans) if is_strict else None
+        self._tables, self._old_orphans, self._uncheckable = set(), Counter(), set()
         if new:
             what = "row breaks a foreign key" if new.total() == 1 else "rows break foreign keys"
             return f"{new.total()} {what}: {_describe(schema, new)}"
-        if found:
+        if orphans:
             why = "as they did before the migration" if is_strict else "which are off"
-            log.warning("rows break foreign keys, %s: %s", why, _describe(schema, found))
+            log.warning("rows break foreign keys, %s: %s", why, _describe(schema, orphans))
         return None
 
 
-def _orphans(schema: Schema, table: str) -> Steps[Orphans]:
+def _count_orphans(schema: Schema, table: str) -> Steps[Orphans]:
     """Count the rows of a table that refer to missing rows."""
-    found: Orphans = Counter()
+    orphans: Orphans = Counter()
     if table not in schema.keys:
-        return found
+        return orphans
     name = schema.names[table]
     for number, count, with_rowid in (yield _BROKEN, (name,)):
         _, columns, parent, *_ = schema.keys[table][number]
         if not with_rowid:  # SQLite does not say which rows of a table WITHOUT ROWID it means
-            found[table, parent, ()] += count
+            orphans[table, parent, ()] += count
             continue
         values = ", ".join(f"hex({quoted(column)})" for column in columns)
         sql = (
@@ -87,21 +87,21 @@ def _orphans(schema: Schema, table: str) -> Steps[Orphans]:
             f" (SELECT rowid FROM pragma_foreign_key_check(?) WHERE fkid = ?) GROUP BY {values}"
         )
         for rows, *key in (yield sql, (name, number)):
-            found[table, parent, tuple(key)] += rows
-    return found
+            orphans[table, parent, tuple(key)] += rows
+    return orphans
 
 
-def _new(schema: Schema, now: Orphans, before: Orphans) -> Orphans:
-    """Return the orphans that were none before, under these or other names of their tables."""
+def _new_orphans(schema: Schema, now: Orphans, before: Orphans) -> Orphans:
+    """Return the orphans that did not exist before, allowing for renamed tables."""
     new = now - before
     renamed: Counter[tuple[str, ...]] = Counter()
     for (child, parent, key), count in (before - now).items():
         if all(each.parent != parent for each in schema.keys_of({child})):
             renamed[key] += count
     for orphan in new:
-        excused = min(new[orphan], renamed[orphan[2]])
-        new[orphan] -= excused
-        renamed[orphan[2]] -= excused
+        matched = min(new[orphan], renamed[orphan[2]])
+        new[orphan] -= matched
+        renamed[orphan[2]] -= matched
     return +new
 
 

@@ -9,11 +9,11 @@ from dqlite_dbapi.core.statement_hooks import Steps, set_pragma
 from dqlite_dbapi.errors import IntegrityError
 
 from ..schema_changes.statement_effects import Effects
-from ..schema_changes.strict_mode import SWITCH, is_strict, refuse
+from ..schema_changes.strict_mode import OPT_OUT, is_strict, refuse
 from .affected_tables import Schema
-from .foreign_key_check import KeyCheck
+from .foreign_key_check import OrphanCheck
 from .progress import Progress
-from .reparenting_check import ParentCheck
+from .reparenting_check import ReparentingCheck
 
 
 class ForeignKeyGuard:
@@ -23,9 +23,9 @@ class ForeignKeyGuard:
         self._executor, self._dialect, self._progress = executor, dialect, progress
         self.are_enforced: bool | None = None  #: outside of migrations; None until `read_setting`
         self.are_wanted = False  #: between the migration's transactions
-        self.are_on = False  #: now
-        self.orphans = KeyCheck()
-        self.parents = ParentCheck(executor)  #: for the open transaction
+        self.are_on = False  #: the current value, first read from the server
+        self.orphans = OrphanCheck()
+        self.parents = ReparentingCheck(executor)  #: for the open transaction
         self.schema: Schema | None = None  #: None until `read_schema`, and after DDL
 
     def read_setting(self) -> Steps[None]:
@@ -77,9 +77,9 @@ class ForeignKeyGuard:
 
     def after_transaction(self) -> None:
         """Discard what holds for one transaction only."""
-        self.schema, self.parents = None, ParentCheck(self._executor)
+        self.schema, self.parents = None, ReparentingCheck(self._executor)
 
     def _refuse(self, problem: str, hint: str) -> None:
         if is_strict(self._dialect):
-            raise IntegrityError(problem, hint=f"{self._progress.summary()}; {hint}. {SWITCH}")
+            raise IntegrityError(problem, hint=f"{self._progress.summary()}; {hint}. {OPT_OUT}")
         refuse(self._dialect, problem, hint)  # which only warns now

@@ -1,9 +1,9 @@
-"""Lets one run of migrations at a time change a database.
+"""Ensures that only one migration run at a time changes a database.
 
 A run holds a named lock, which the leader keeps across commits for as long as the connection lives.
 
 Some members have no named locks, and earlier releases of this package do not ask for one. These
-rely on two other things, which every run therefore keeps up as well. Each transaction takes the
+rely on two other mechanisms, so every run uses those as well. Each transaction takes the
 write lock at once. And each commit before the end of the run stores a lease: the row of the table
 `dqlite_migration_lock`, which others respect until it expires. The next transaction fails if
 another run has taken over, so a run that was only slow cannot continue beside its successor.
@@ -24,12 +24,12 @@ from dqlite_dbapi.sql.internal_tables import MIGRATION_LOCK_TABLE
 
 from ..schema_changes.log import log
 
-#: Of the named lock, and of the table with the lease.
+#: The name of the lock, and of the table with the lease.
 NAME = MIGRATION_LOCK_TABLE
 _LEASE_SECONDS = 60
 _RENEW_AFTER = 10.0  # seconds after which a read renews the lease, too
-_PAUSE = 0.25  # seconds between two attempts to begin a transaction
-#: Begins the name of a holder that has the named lock. It is dead if another run gets that lock.
+_RETRY_INTERVAL = 0.25  # seconds between two attempts to begin a transaction
+#: Marks a lease holder that also has the named lock. If another run gets that lock, it has died.
 _LOCKED = "locked-"
 _NOW = "CAST(strftime('%s', 'now') AS INTEGER)"  # the leader's clock
 _CREATE = (
@@ -49,13 +49,13 @@ class MigrationLock:
         """`timeout`: seconds to wait for other runs and writers, before each transaction."""
         self._executor = executor
         self._timeout = timeout
-        self._give_up = time.monotonic() + timeout
+        self._deadline = time.monotonic() + timeout
         self._id = uuid.uuid4().hex
         self._has_named_lock = False
         self._is_named_lock_taken = False  # by another run
         self._has_begun = False  # whether the run has had the database to itself
         self._has_logged = False
-        self._renewed = 0.0
+        self._renewed_at = 0.0
         self._versions: tuple[str, set[str]] | None = None  # see `expect`
         self.has_lease = False  #: whether a lease of this run is stored, or may be
 
@@ -66,24 +66,24 @@ class MigrationLock:
     @property
     def is_lease_due(self) -> bool:
         """Whether the lease should be renewed although there is nothing else to commit."""
-        return self.has_lease and time.monotonic() - self._renewed > _RENEW_AFTER
+        return self.has_lease and time.monotonic() - self._renewed_at > _RENEW_AFTER
 
     def acquire(self) -> Steps[None]:
-        """Take the named lock, if the leader has such; `Timeout` if another run keeps it.
+        """Take the named lock, if the leader supports it; `Timeout` if another run keeps it.
 
         With an open transaction there is no wait: the other run may be waiting for its end.
         """
         executor = self._executor
         try:
-            is_ours = yield locks.acquire(executor, NAME, time.monotonic())
-            if not is_ours and not executor.transaction.is_open:
+            acquired = yield locks.acquire(executor, NAME, time.monotonic())
+            if not acquired and not executor.transaction.is_open:
                 self._log_wait()
-                is_ours = yield locks.acquire(executor, NAME, self._give_up)
-                if not is_ours:
+                acquired = yield locks.acquire(executor, NAME, self._deadline)
+                if not acquired:
                     raise self._timed_out("another migration")
         except NotSupportedError:
             return
-        self._has_named_lock, self._is_named_lock_taken = is_ours, not is_ours
+        self._has_named_lock, self._is_named_lock_taken = acquired, not acquired
 
     def release(self) -> Steps[None]:
         """Release the named lock. The leader passes it on when the open transaction has ended."""
@@ -100,11 +100,11 @@ class MigrationLock:
 
     def begin(self) -> Steps[None]:
         """Begin a transaction, once no writer has the write lock and no other run a lease."""
-        give_up = time.monotonic() + self._timeout if self._has_begun else self._give_up
+        deadline = time.monotonic() + self._timeout if self._has_begun else self._deadline
         while True:
             try:
                 yield "BEGIN IMMEDIATE"
-                if (yield from self._may_go_on()):
+                if (yield from self._check_lease()):
                     return
                 yield "ROLLBACK"
             except Busy:
@@ -112,19 +112,19 @@ class MigrationLock:
             except LockLost:
                 if self._has_begun:
                     raise
-                # Nothing was done yet, so the wait goes on at the new leader.
+                # Nothing was done yet, so keep waiting at the new leader.
                 yield "ROLLBACK"
                 yield from self.release()
                 self._has_named_lock = False
                 yield from self.acquire()
             self._log_wait()
-            if time.monotonic() >= give_up:
+            if time.monotonic() >= deadline:
                 raise self._timed_out("another migration or writer")
-            yield _PAUSE
+            yield _RETRY_INTERVAL
 
     def join(self) -> Steps[None]:
-        """Go on in a transaction that the caller has written in, which cannot wait for others."""
-        if not (yield from self._may_go_on()):
+        """Continue in a transaction in which the caller has written; this cannot wait."""
+        if not (yield from self._check_lease()):
             raise Busy(
                 "another migration is running, and this one cannot wait for it, since its"
                 " transaction has already written",
@@ -135,14 +135,14 @@ class MigrationLock:
         """Write the lease in the open transaction, which is about to be committed."""
         yield _CREATE
         yield _RENEW, (self._holder, _LEASE_SECONDS)
-        self.has_lease, self._renewed = True, time.monotonic()
+        self.has_lease, self._renewed_at = True, time.monotonic()
 
-    def renew_alone(self) -> Steps[None]:
+    def renew_and_commit(self) -> Steps[None]:
         """Renew the lease in a transaction of its own, unless another writer is in the way."""
-        self._renewed = time.monotonic()
+        self._renewed_at = time.monotonic()
         with suppress(Busy):
             yield "BEGIN IMMEDIATE"
-            yield from self._may_go_on()
+            yield from self._check_lease()
             yield from self.renew()
             yield "COMMIT"
 
@@ -150,7 +150,7 @@ class MigrationLock:
         """Remove the lease in the open transaction."""
         yield _REMOVE
 
-    def remove_lease_alone(self) -> Steps[None]:
+    def clean_up_lease(self) -> Steps[None]:
         """Remove the lease after an error, on any connection. If that fails, the lease expires."""
         try:
             yield "BEGIN IMMEDIATE"
@@ -161,8 +161,8 @@ class MigrationLock:
         except Error:
             yield "ROLLBACK"
 
-    def _may_go_on(self) -> Steps[bool]:
-        """Return whether no other run has a lease, and remove that of a run which has ended.
+    def _check_lease(self) -> Steps[bool]:
+        """Return whether no other run has a live lease, and remove a stale one.
 
         Raises `OperationalError` if another run has taken over from this one.
         """
@@ -172,20 +172,20 @@ class MigrationLock:
             if any(holder == self._holder for holder, _ in leases):
                 return True
             why = f"this migration sent no statement for {_LEASE_SECONDS} s, so its lease expired"
-            yield from _give_way(why)
+            yield from _abort_run(why)
         if any(self._is_alive(holder, is_valid=is_valid) for holder, is_valid in leases):
             return False
         if self._versions is not None:
             query, heads = self._versions
             if {version for (version,) in (yield query)} != heads:
-                yield from _give_way("a rollback in this migration has released the write lock")
+                yield from _abort_run("a rollback in this migration has released the write lock")
         if exists:
             yield _REMOVE
         self._has_begun = True
         return True
 
     def _is_alive(self, holder: str, *, is_valid: bool) -> bool:
-        """Whether the run that holds a lease may still go on; `is_valid`: it has not expired."""
+        """Whether the run that holds a lease may be alive; `is_valid`: it has not expired."""
         if holder.startswith(_LOCKED) and (self._has_named_lock or self._is_named_lock_taken):
             return self._is_named_lock_taken
         return is_valid
@@ -202,7 +202,7 @@ class MigrationLock:
         )
 
 
-def _give_way(why: str) -> Steps[None]:
+def _abort_run(why: str) -> Steps[None]:
     yield "ROLLBACK"
     raise OperationalError(
         f"{why}, and another run has taken over",

@@ -1,10 +1,10 @@
-"""The SQL that follows the rows of one parent table through a transaction.
+"""Generates the SQL that tracks the rows of one parent table during a transaction.
 
 Temporary triggers fill three temporary tables, so a rollback to a savepoint also undoes the log:
 
-- `freed`: each parent row that has left its key (`k0`, ...), with its values (`v0`, ...), the
+- `freed`: each parent row that has lost its key (`k0`, ...), with its values (`v0`, ...), the
   numbers of the foreign keys that this concerns (`fks`), the key that it has now (`n0`, ...; NULL
-  once it is deleted), and whether it is back.
+  once it is deleted), and whether it has regained the old key.
 - `assigned`: each child row that got another key or a freed one, with its first key in the revision
   (`k0`, ...) and the last row of `freed` at that time. Earlier rows of `freed` do not concern it.
 - `conflicts`: the parent rows that the current row may replace. REPLACE fires no DELETE trigger.
@@ -38,7 +38,7 @@ class ParentLog:
         self._v = {column: f"v{n}" for n, column in enumerate(parent.columns)}
         self._row = ", ".join([*self._k, *self._v.values()])
         self._free = f"INSERT INTO {self.freed} ({self._row}, fks) SELECT"
-        self._now = f"(SELECT coalesce(max(rowid), 0) FROM {self.freed})"
+        self._latest = f"(SELECT coalesce(max(rowid), 0) FROM {self.freed})"
 
     def tables(self) -> Iterator[str]:
         """Yield the statements that create the tables, unless they exist."""
@@ -57,7 +57,7 @@ class ParentLog:
         table = quoted(self.original.table)
         yield f"{self._free} {self._values('p')}, {self._fks(keys)} FROM main.{table} AS p"
         # The children that this revision has given new keys are meant for the table that follows.
-        yield f"UPDATE {self._assigned} SET since = {self._now} WHERE revision = {revision}"
+        yield f"UPDATE {self._assigned} SET since = {self._latest} WHERE revision = {revision}"
 
     def on_parent(
         self, schema: Schema, keys: list[ForeignKey], deferring: Iterable[str], *, replaces: bool
@@ -71,14 +71,14 @@ class ParentLog:
         updates = self._fks(key for key in keys if key.acts_on_update or key.child not in deferring)
         move = f"UPDATE {freed} SET ({', '.join(n)}) ="
         forget = f"{move} ({', '.join(['NULL'] * len(n))}) WHERE n0 NOTNULL AND"
-        back = f"UPDATE {freed} SET is_back = 1 WHERE {_equal(k, new)} AND"
+        mark_restored = f"UPDATE {freed} SET is_back = 1 WHERE {_equal(k, new)} AND"
         delete = [f"{forget} {_equal(n, old)}"]
-        insert = [f"{back} {self._is_same(freed, 'new', is_inserted=True)}"]
+        insert = [f"{mark_restored} {self._is_same(freed, 'new', is_inserted=True)}"]
         update = [
             f"{move} ({', '.join(new)}) WHERE {_equal(n, old)}",
-            f"{back} ({_equal(n, new)} OR {self._is_same(freed, 'new')})",
+            f"{mark_restored} ({_equal(n, new)} OR {self._is_same(freed, 'new')})",
         ]
-        event, matters = _update_of(schema, parent.table, parent.key), self._is_freed(new)
+        event, when = _update_of(schema, parent.table, parent.key), self._is_freed(new)
         if keys:
             delete.append(f"{self._free} {self._values('old')}, {deletes}")
             moved = f"{self._values('old')}, {updates}, {', '.join(new)}, NULL"
@@ -87,9 +87,9 @@ class ParentLog:
             clear, select = f"DELETE FROM {conflicts}", f"SELECT {self._values('p')} FROM {table} p"
             # A statement for each, since an OR with collations uses no index.
             finds = [f"INSERT INTO {conflicts} {select} WHERE {each}" for each in parent.conflicts]
-            itself = f"{clear} WHERE {_equal(k, old, 'IS')}"
+            exclude_self = f"{clear} WHERE {_equal(k, old, 'IS')}"
             yield _trigger("BEFORE INSERT", parent.table, [clear, *finds])
-            yield _trigger("BEFORE UPDATE", parent.table, [clear, *finds, itself])
+            yield _trigger("BEFORE UPDATE", parent.table, [clear, *finds, exclude_self])
             is_gone = f"NOT EXISTS ({select} WHERE {_equal(stored, _of(conflicts, k))})"
             # Without an action, SQLite too hands the children over to a row with the same key.
             acting = self._fks(key for key in keys if key.acts_on_delete)
@@ -98,32 +98,32 @@ class ParentLog:
                 f"{forget} ({', '.join(n)}) IN (SELECT {', '.join(k)} {replaced})",
                 f"{self._free} *, CASE WHEN {is_gone} THEN {deletes} ELSE {acting} END {replaced}",
             ]
-            event, matters = "AFTER UPDATE", f"{matters} OR EXISTS (SELECT 1 FROM {conflicts})"
+            event, when = "AFTER UPDATE", f"{when} OR EXISTS (SELECT 1 FROM {conflicts})"
         yield _trigger("AFTER DELETE", parent.table, delete)
-        yield _trigger("AFTER INSERT", parent.table, insert, matters)
+        yield _trigger("AFTER INSERT", parent.table, insert, when)
         yield _trigger(event, parent.table, update)
 
     def on_child(self, schema: Schema, fk: int, key: ForeignKey, revision: int) -> Iterator[str]:
         """Yield the triggers of a child table."""
         assigned, old, new = self._assigned, _of("old", key.columns), _of("+new", key.columns)
         old_id, new_id = (_row_id(schema, key.child, row) for row in ("old", "new"))
-        was, its = (f"WHERE fk = {fk} AND child = {each}" for each in (old_id, new_id))
-        has_moved, find = f"NOT {_equal(old, new, 'IS')}", f"SELECT 1 FROM {assigned} {its}"
+        where_old, where_new = (f"WHERE fk = {fk} AND child = {each}" for each in (old_id, new_id))
+        has_moved, find = f"NOT {_equal(old, new, 'IS')}", f"SELECT 1 FROM {assigned} {where_new}"
         insert = [
-            f"DELETE FROM {assigned} {its}",
-            f"INSERT INTO {assigned} (fk, child, since) VALUES ({fk}, {new_id}, {self._now})",
+            f"DELETE FROM {assigned} {where_new}",
+            f"INSERT INTO {assigned} (fk, child, since) VALUES ({fk}, {new_id}, {self._latest})",
         ]
-        first = f"INSERT INTO {assigned} SELECT {fk}, {new_id}, {revision}, 0, {', '.join(old)}"
+        log_first = f"INSERT INTO {assigned} SELECT {fk}, {new_id}, {revision}, 0, {', '.join(old)}"
         update = [
-            f"DELETE FROM {assigned} {its} AND child <> {old_id}",
-            f"UPDATE {assigned} SET child = {new_id} {was}",
-            f"{first} WHERE {has_moved} AND NOT EXISTS ({find} AND revision = {revision})",
-            f"UPDATE {assigned} SET since = {self._now} {its} AND {has_moved}",
+            f"DELETE FROM {assigned} {where_new} AND child <> {old_id}",
+            f"UPDATE {assigned} SET child = {new_id} {where_old}",
+            f"{log_first} WHERE {has_moved} AND NOT EXISTS ({find} AND revision = {revision})",
+            f"UPDATE {assigned} SET since = {self._latest} {where_new} AND {has_moved}",
         ]
-        matters = f"{self._is_freed(new)} OR EXISTS ({find})"
+        when = f"{self._is_freed(new)} OR EXISTS ({find})"
         event = _update_of(schema, key.child, key.columns + schema.primary[key.child])
-        yield _trigger("AFTER INSERT", key.child, insert, matters)
-        yield _trigger(event, key.child, update, f"{old[0]} NOTNULL OR {matters}")
+        yield _trigger("AFTER INSERT", key.child, insert, when)
+        yield _trigger(event, key.child, update, f"{old[0]} NOTNULL OR {when}")
 
     def orphan_query(self, key: ForeignKey) -> str:
         """Return the query for a child whose key was freed, and has no parent now."""
@@ -143,10 +143,10 @@ class ParentLog:
         """Return the query for each key whose children have another parent, and their number."""
         freed, k, child = self.freed, self._k, _row_id(schema, key.child, "c")
         stored, reused = _of("p", key.parent_columns), _of("r", k)
-        is_meant = "a.since >= r.last"
+        is_intended = "a.since >= r.last"
         if not key.acts_on_update or key.child == key.parent:  # a child may move before its parent
             has_followed = _equal(_of("f", k + self._n), _of("+a", k) + reused)
-            is_meant += f" OR EXISTS (SELECT 1 FROM {freed} AS f WHERE {has_followed})"
+            is_intended += f" OR EXISTS (SELECT 1 FROM {freed} AS f WHERE {has_followed})"
         return (
             f"WITH {PREFIX}reused (last, {', '.join(k)}) AS"
             f" (SELECT max(f.rowid), {', '.join(stored)} FROM {freed} AS f"
@@ -156,7 +156,7 @@ class ParentLog:
             f" SELECT {_as_text(reused)}, count(*) FROM main.{quoted(key.child)} AS c"
             f" CROSS JOIN {PREFIX}reused AS r ON {_equal(reused, _of('+c', key.columns))}"
             f" WHERE NOT EXISTS (SELECT 1 FROM {self._assigned} AS a WHERE a.fk = {fk}"
-            f" AND a.child = {child} AND ({is_meant})) GROUP BY {', '.join(reused)}"
+            f" AND a.child = {child} AND ({is_intended})) GROUP BY {', '.join(reused)}"
             f" LIMIT (SELECT count(*) FROM {PREFIX}reused)"  # with 0, no child is read
         )
 
@@ -172,20 +172,20 @@ class ParentLog:
     def _is_same(self, freed: str, row: str, *, is_inserted: bool = False) -> str:
         """Return the condition that `row` is the parent whose deletion `freed` has recorded."""
 
-        def agree(columns: Iterable[str], operator: str) -> str:
+        def compare(columns: Iterable[str], operator: str) -> str:
             present = _of(row, (self.columns[name] for name in columns))
             return _equal(present, _of(freed, (self._v[name] for name in columns)), operator)
 
-        ways = [
-            agree(each, "=") for each in self.identities or () if not each - self.columns.keys()
+        conditions = [
+            compare(each, "=") for each in self.identities or () if not each - self.columns.keys()
         ]
         stable = [name for name in self.columns if name not in self.original.volatile]
         if self.columns:
-            ways.append(agree(stable or self.columns, "IS"))
+            conditions.append(compare(stable or self.columns, "IS"))
         is_natural = self.original.texts >= set(self.original.key) and not self.identities
         if is_inserted and (is_natural or not self.original.columns):
-            ways = ["1"]
-        return f"{freed}.n0 ISNULL AND ({' OR '.join(ways) or 0})"
+            conditions = ["1"]
+        return f"{freed}.n0 ISNULL AND ({' OR '.join(conditions) or 0})"
 
 
 def _trigger(event: str, table: str, body: list[str], when: str = "1") -> str:

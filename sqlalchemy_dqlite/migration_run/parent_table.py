@@ -1,4 +1,4 @@
-"""Describes the table that foreign keys refer to, with what identifies its rows."""
+"""Reads the definition of a parent table: its key, columns and unique indexes."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ def read_parent(schema: Schema, foreign_key: ForeignKey) -> Steps[Parent | None]
         terms[index].append(f"({term}) = {value} COLLATE {quoted(collation)}")
         indexes[index]["" if is_partial else fold(column or "")] = quoted(collation)
     terms[""] = [f"{name} = new.{name}" for name in map(quoted, primary)]  # a rowid has no index
-    own = next((each for each in indexes.values() if each.keys() == set(key)), {})
+    collation_of = next((each for each in indexes.values() if each.keys() == set(key)), {})
     return Parent(
         table,
         key,
-        key_types=tuple(f"{quoted(types[name])} COLLATE {own.get(name, 'BINARY')}" for name in key),
+        key_types=tuple(f"{quoted(types[c])} COLLATE {collation_of.get(c, 'BINARY')}" for c in key),
         columns=tuple(name for name in types if name not in key),
         volatile=frozenset(fold(name) for name, _, value in rows if _VOLATILE.search(value or "")),
         unique_keys=tuple(u for u in map(tuple, indexes.values()) if all(u) and u != primary),

@@ -1,7 +1,7 @@
-"""Finds the rows that a migration has given to another parent while foreign keys were off.
+"""Finds child rows that a migration has attached to another parent while keys were off.
 
 That happens when a parent is deleted or gets a new key, no cascade runs, and another row takes the
-key. SQLite's own check finds nothing wrong then. `parent_log` has the SQL.
+key. SQLite's own check finds nothing wrong then. `parent_row_log` has the SQL.
 """
 
 # ruff: noqa: S608 - names are quoted
@@ -26,8 +26,8 @@ _OBJECTS = "SELECT name FROM sqlite_temp_master WHERE type = ? AND name GLOB ? |
 _MAX_NAMED_KEYS = 10
 
 
-class ParentCheck:
-    """Follows the parent rows that one transaction deletes or gives new keys."""
+class ReparentingCheck:
+    """Tracks the parent rows that one transaction deletes, or whose keys it changes."""
 
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
@@ -37,7 +37,7 @@ class ParentCheck:
         # In the current revision:
         self._copied: set[str] = set()  # the parent tables whose keys a statement has copied
         self._dropped: set[str] = set()
-        self._of_dropped: set[ParentLog] = set()  # the logs whose table was dropped
+        self._dropped_logs: set[ParentLog] = set()  # the logs whose table was dropped
         # Until `suspend`:
         self._parents: dict[ForeignKey, Parent | None] = {}
         self._triggers: dict[str, object] = {}  # by the prefix of their names: what they depend on
@@ -45,22 +45,22 @@ class ParentCheck:
     def before_write(self, schema: Schema, effects: Effects, *, wants_keys: bool) -> Steps[None]:
         """Log what a write does. `wants_keys`: SQLite would enforce foreign keys for it."""
         if wants_keys:
-            yield from self._follow(schema, schema.keys_freed_by(effects), frees=True)
-            yield from self._follow(schema, schema.keys_assigned_by(effects), frees=False)
+            yield from self._track_keys(schema, schema.keys_freed_by(effects), frees=True)
+            yield from self._track_keys(schema, schema.keys_assigned_by(effects), frees=False)
         replaces = "REPLACE" in effects.words
         deferring = schema.names if self._executor.defers_keys else schema.deferring
         for log in self._logs:
-            present = self._present_keys(schema, log)
-            for fk, key in present.items():
+            current = self._current_keys(schema, log)
+            for fk, key in current.items():
                 if key.child in effects.tables:
                     triggers = log.on_child(schema, fk, key, self._revision)
                     yield from self._install(log, f"child{fk}_", key, triggers)
             # Once for each parent table: after a rename, the keys may refer to several.
-            for fk in {(key.parent, key.parent_columns): n for n, key in present.items()}.values():
-                key = present[fk]
+            for fk in {(key.parent, key.parent_columns): n for n, key in current.items()}.values():
+                key = current[fk]
                 if key.parent in effects.tables and (yield from self._bind(schema, log, key)):
                     is_recording = wants_keys and log.parent == log.original
-                    keys = [k for k, n in log.keys.items() if is_recording and present.get(n) == k]
+                    keys = [k for k, n in log.keys.items() if is_recording and current.get(n) == k]
                     triggers = log.on_parent(schema, keys, deferring, replaces=replaces)
                     yield from self._install(log, f"parent{fk}_", replaces, triggers)
 
@@ -87,17 +87,17 @@ class ParentCheck:
         if may_copy:
             self._copied |= {k.parent for k in keys if "*" in names or names >= {*k.parent_columns}}
             return
-        for log, its_keys in (yield from self._follow(schema, keys, frees=True)).items():
-            yield from self._execute([*log.tables(), *log.free_all(its_keys, self._revision)])
-        self._of_dropped |= {log for log in self._logs if log.original.table in targets}
+        for log, log_keys in (yield from self._track_keys(schema, keys, frees=True)).items():
+            yield from self._execute([*log.tables(), *log.free_all(log_keys, self._revision)])
+        self._dropped_logs |= {log for log in self._logs if log.original.table in targets}
         self._copied -= targets
         self._dropped |= targets
 
-    def _follow(
+    def _track_keys(
         self, schema: Schema, keys: list[ForeignKey], *, frees: bool
     ) -> Steps[dict[ParentLog, list[ForeignKey]]]:
-        """Give each key to the log of its parent. `frees`: parents may leave their keys next."""
-        found = defaultdict(list)
+        """Add each key to its parent's log. `frees`: the next statement may free parent keys."""
+        keys_by_log = defaultdict(list)
         for key in keys:
             if (parent := (yield from self._parent(schema, key))) is None:
                 continue
@@ -110,8 +110,8 @@ class ParentCheck:
             if lacks_identities or key not in log.keys:
                 log.keys.setdefault(key, len(log.keys))
                 yield from self.suspend()
-            found[log].append(key)
-        return found
+            keys_by_log[log].append(key)
+        return keys_by_log
 
     def note_rename(self, alter_table: str) -> None:
         """Remember the new name that an ALTER TABLE gives to a table or a column, if any."""
@@ -121,7 +121,7 @@ class ParentCheck:
                 self._renames[old.name].append(new.name)
 
     def suspend(self, *, after_rollback: bool = False) -> Steps[None]:
-        """Drop the triggers until the next write: they hinder DDL, which also outdates them."""
+        """Drop the triggers until the next write: they block DDL, and DDL invalidates them."""
         if self._triggers or (after_rollback and self.is_due):
             yield from self._drop("trigger")
         self._parents, self._triggers = {}, {}
@@ -141,45 +141,45 @@ class ParentCheck:
                 log.identities = None  # the log stays, since children may precede their parents
                 continue
             schema = yield from read_schema()
-            for key in self._present_keys(schema, log).values():
+            for key in self._current_keys(schema, log).values():
                 if not (yield from self._parent(schema, key)) or (yield log.orphan_query(key)):
                     break
             else:
                 if not (yield from self._check(schema, log)):
                     self._logs.remove(log)
-        self._copied, self._dropped, self._of_dropped = set(), set(), set()
+        self._copied, self._dropped, self._dropped_logs = set(), set(), set()
 
     def run(self, schema: Schema) -> Steps[str | None]:
         """Describe the rows that have another parent, and remove the logs."""
-        found = []
+        problems = []
         for log in self._logs:
             yield from self._execute(log.tables())
-            found += yield from self._check(schema, log)
+            problems += yield from self._check(schema, log)
         yield from self.suspend()
         yield from self._drop("table")
         self._logs, self._serial = [], 0
-        return "; ".join(dict.fromkeys(found)) or None
+        return "; ".join(dict.fromkeys(problems)) or None
 
     def _check(self, schema: Schema, log: ParentLog) -> Steps[list[str]]:
-        found = []
-        for fk, key in self._present_keys(schema, log).items():
-            if log in self._of_dropped and list(log.keys)[fk].child in self._dropped:
+        problems = []
+        for fk, key in self._current_keys(schema, log).items():
+            if log in self._dropped_logs and list(log.keys)[fk].child in self._dropped:
                 continue  # the revision has written all rows on both sides
             has_parent = yield from self._bind(schema, log, key)
             if has_parent and (rows := (yield log.query(schema, fk, key))):
-                found.append(_describe(schema, key, rows))
-        return found
+                problems.append(_describe(schema, key, rows))
+        return problems
 
-    def _present_keys(self, schema: Schema, log: ParentLog) -> dict[int, ForeignKey]:
+    def _current_keys(self, schema: Schema, log: ParentLog) -> dict[int, ForeignKey]:
         """Return a log's keys that still exist, by number, as they are declared now."""
-        found: dict[int, ForeignKey] = {}
+        current: dict[int, ForeignKey] = {}
         for old, fk in log.keys.items():
             keys = schema.keys_of(set(self._aliases(old.child)))
             names = set(product(*map(self._aliases, (old.parent, *old.columns))))
             for key in [old] if old in keys else keys:
                 if (key.parent, *key.columns) in names:
-                    found.setdefault(fk, key)
-        return found
+                    current.setdefault(fk, key)
+        return current
 
     def _bind(self, schema: Schema, log: ParentLog, key: ForeignKey) -> Steps[bool]:
         """Give a log the present parent of `key`; False if that is missing."""
@@ -190,10 +190,10 @@ class ParentCheck:
 
     def _aliases(self, *names: str) -> list[str]:
         """Return these names, followed by all that they were renamed to."""
-        found = list(names)
-        for name in found:
-            found += [new for new in self._renames.get(name, ()) if new not in found]
-        return found
+        aliases = list(names)
+        for name in aliases:
+            aliases += [new for new in self._renames.get(name, ()) if new not in aliases]
+        return aliases
 
     def _parent(self, schema: Schema, key: ForeignKey) -> Steps[Parent | None]:
         if key not in self._parents:
@@ -216,14 +216,14 @@ class ParentCheck:
 def _identities(parent: Parent) -> Steps[list[tuple[str, ...]]]:
     """Return the sets of columns by which a parent is recognized if it returns to its key."""
     table, key = parent.table, set(parent.key)
-    found = [
+    identities = [
         tuple(name for name in unique if name not in key)
         for unique in parent.unique_keys
         # A number, such as a position, is as likely to be used again as the key.
         if not key <= set(unique) and parent.texts & (set(unique) - key)
     ]
-    if found:
-        return found
+    if identities:
+        return identities
     for name in (each.format(table.removesuffix("s")) for each in _NAME_COLUMNS):
         if name in key and parent.texts >= key:
             break  # the key itself names the row

@@ -1,4 +1,4 @@
-"""Takes Alembic through one run of migrations, and sees to it that the run is committed."""
+"""Drives one Alembic migration run, and ensures that it is committed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dqlite_dbapi.errors import Busy, ConnectionLost, Error, IntegrityError
 from dqlite_dbapi.sql import classify
 
 from .. import internals
-from ..active_migrations import OpenRun, note_second_connection, run_on_database_of
+from ..active_migrations import ActiveRun, note_second_connection, run_on_database_of
 from ..schema_changes.dependents import Dependents
 from ..schema_changes.log import log
 from . import callers_transaction
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import Connection
 
 _LOCK_TIMEOUT = 600.0
-_OUR_IMPL = "sqlalchemy_dqlite.alembic"
-_NO_LIMIT = 1e8  # seconds
-_OTHER_CONNECTION = (
+_IMPL_MODULE = "sqlalchemy_dqlite.alembic"
+_NO_TIMEOUT = 1e8  # seconds
+_SECOND_CONNECTION_HINT = (
     "this statement ran on a second connection, which cannot write while the migration holds the"
     " write lock, and does not see what it has changed: use op.get_bind(), as in"
     " Session(bind=op.get_bind()), or put it into op.get_context().autocommit_block()"
@@ -55,15 +55,15 @@ class Run:
         #: The run of another history on this database, if one of its revisions has started ours.
         self._outer = outer if outer and outer.version_table != context.version_table else None
         #: The transaction that Alembic, env.py or its caller is going to end.
-        self._theirs = connection.get_transaction()
+        self._callers_transaction = connection.get_transaction()
         if internals.own_transaction(context) is None and not self._is_external:
-            self._theirs = None  # begun by a statement after `configure()`
+            self._callers_transaction = None  # begun by a statement after `configure()`
         second = SecondConnections(self._supervisor, self._run, context.version_table)
-        self._open = OpenRun(
+        self._info = ActiveRun(
             connection, self._raw, context.version_table, self._is_external, second
         )
         if outer is not None and self._supervisor.is_running:
-            self._open = outer
+            self._info = outer
         self._dependents: Dependents | None = None
         self._heads: tuple[str, ...] | None = None  # when `_steps` were planned
         self._steps: Iterable[RevisionStep] = ()
@@ -77,10 +77,10 @@ class Run:
         if supervisor.is_running:  # a revision has started another run on its connection
             run_migrations()
             return
-        _hear_our_loggers()
-        is_late = callers_transaction.is_begun_after_configure(self._connection)
-        supervisor.may_be_dry_run = is_late or self._connection.in_nested_transaction()
-        supervisor.is_atomic_on_sqlite = (self._is_external and not is_late) or (
+        _enable_loggers()
+        began_late = callers_transaction.is_begun_after_configure(self._connection)
+        supervisor.may_be_dry_run = began_late or self._connection.in_nested_transaction()
+        supervisor.is_atomic_on_sqlite = (self._is_external and not began_late) or (
             _asks_for_transactional_ddl(context) and not self._commits_each
         )
         plan, callbacks = internals.hooks_of(context)
@@ -90,12 +90,12 @@ class Run:
             self._run(supervisor.start(self._lock))
             if self._may_have_work(plan):
                 self._require_no_outer_transaction()
-                self._run(supervisor.begin_work())
+                self._run(supervisor.begin_write())
                 is_limited = self._raw.executor.is_timeout_given
-                supervisor.statement_timeout = None if is_limited else _NO_LIMIT
+                supervisor.statement_timeout = None if is_limited else _NO_TIMEOUT
                 steps = partial(self._each_step, plan)
                 internals.set_hooks(context, steps, (self._after_revision, *callbacks))
-                with self._open.entered():
+                with self._info.registered():
                     run_migrations()
             self._finish()
         except BaseException as error:
@@ -117,8 +117,8 @@ class Run:
                 "autocommit_block() commits, so it cannot run inside a savepoint;"
                 f" {self._supervisor.progress.summary()}"
             )
-        if self._open.is_in_callers_transaction and not self._supervisor.has_committed:
-            return callers_transaction.block(self._open, self._autocommit(), self._needs_autocommit)
+        if self._info.is_in_callers_transaction and not self._supervisor.has_committed:
+            return callers_transaction.block(self._info, self._autocommit(), self._needs_autocommit)
         return self._autocommit()
 
     def _needs_autocommit(self, sql: str) -> bool:
@@ -140,7 +140,7 @@ class Run:
                 dialect.set_isolation_level(dbapi_connection, level)
         with self._wrapped_errors():
             dbapi_connection.commit()
-            self._run(self._supervisor.begin_work())
+            self._run(self._supervisor.begin_write())
 
     @contextmanager
     def _wrapped_errors(self) -> Iterator[None]:
@@ -152,7 +152,7 @@ class Run:
 
     def _run(self, steps: Steps[Any]) -> Any:
         self._require_same_connection()
-        return self._driver.run_steps(self._supervisor.explained(steps))
+        return self._driver.run_steps(self._supervisor.with_hints(steps))
 
     def _require_same_connection(self, *_: object) -> None:
         """Keep the run from going on after SQLAlchemy has replaced a connection that was lost."""
@@ -186,14 +186,14 @@ class Run:
         return bool(first)
 
     def _each_step(
-        self, plan: Callable[..., Iterable[RevisionStep]], heads: tuple[str, ...], *more: Any
+        self, plan: Callable[..., Iterable[RevisionStep]], heads: tuple[str, ...], *args: Any
     ) -> Iterator[RevisionStep]:
         """Yield the steps from `heads` on, which Alembic has read under the write lock."""
         if self._lock is not None and heads:
             query = select(internals.version_table(self._context).c.version_num)
             self._lock.expect(str(query.compile(dialect=self._connection.dialect)), heads)
-        for step in self._steps if heads == self._heads else plan(heads, *more):
-            self._run(self._supervisor.begin_work())
+        for step in self._steps if heads == self._heads else plan(heads, *args):
+            self._run(self._supervisor.begin_write())
             if self._dependents is None and not step.info.is_stamp:
                 self._dependents = Dependents(self._supervisor.tracker)
             self._supervisor.progress.begin(step.short_log)
@@ -222,20 +222,20 @@ class Run:
         except IntegrityError as error:
             raise DBAPIError.instance("PRAGMA foreign_key_check", None, error, Error) from error
         supervisor, transaction = self._supervisor, self._connection.get_transaction()
-        is_theirs = transaction is not None and transaction is self._theirs
-        is_half_stored = self._is_external and supervisor.has_committed
+        is_callers = transaction is not None and transaction is self._callers_transaction
+        is_partly_stored = self._is_external and supervisor.has_committed
         if supervisor.is_atomic_on_sqlite and supervisor.progress.pending:
             # Only in autocommit mode would SQLite have stored the revisions by now.
-            is_left = supervisor.uncommitted.has_earlier_writes or supervisor.may_be_dry_run
+            defers_commit = supervisor.uncommitted.has_earlier_writes or supervisor.may_be_dry_run
         else:
-            is_left = is_theirs and not is_half_stored
-        if is_left:
+            defers_commit = is_callers and not is_partly_stored
+        if defers_commit:
             internals.replace_own_transaction(self._context, transaction)
             self._require_commit()
             return
-        if not is_theirs:
+        if not is_callers:
             self._connection.commit()
-        if is_half_stored and supervisor.may_be_dry_run:
+        if is_partly_stored and supervisor.may_be_dry_run:
             log.warning(
                 "a revision has committed the transaction that env.py or its caller had begun,"
                 " so a rollback cannot undo this migration"
@@ -245,22 +245,22 @@ class Run:
             self._connection.connection.commit()
 
     def _require_commit(self) -> None:
-        """Fail the command if env.py ends, and the revisions are lost for want of a commit."""
+        """Fail the command if env.py ends, and the revisions are lost because it did not commit."""
         environment: Any = self._context.environment_context
         supervisor, progress = self._supervisor, self._supervisor.progress
         if environment is None or not progress.pending:
             return
-        handled = sys.exc_info()[1]
+        outer_error = sys.exc_info()[1]
         # A program that has passed its connection to the command may still commit.
         config = environment.config
-        is_last_chance = hasattr(config.cmd_opts, "cmd") and not config.attributes
+        is_cli = hasattr(config.cmd_opts, "cmd") and not config.attributes
 
         def check() -> None:
-            if is_last_chance and sys.exc_info()[1] is handled:
-                callers_transaction.commit_if_asked(self._connection)
+            if is_cli and sys.exc_info()[1] is outer_error:
+                callers_transaction.commit_if_deferred(self._connection)
             is_lost = progress.lost and not supervisor.is_rollback_wanted
-            has_failed = sys.exc_info()[1] is not handled
-            if (is_lost or (progress.pending and is_last_chance)) and not has_failed:
+            has_failed = sys.exc_info()[1] is not outer_error
+            if (is_lost or (progress.pending and is_cli)) and not has_failed:
                 raise CommandError(
                     f"env.py has not committed the revisions; {progress.summary()}. It"
                     " has called begin(), passed transactional_ddl=True or run a statement before"
@@ -285,10 +285,10 @@ class Run:
                 run_on(raw, supervisor.abort(), is_async=self._connection.dialect.is_async)
         if not raw.is_usable:
             with suppress(Error, SQLAlchemyError):
-                self._connection.invalidate()  # which also frees its place in the pool
+                self._connection.invalidate()  # which also frees its slot in the pool
                 if lock is not None and lock.has_lease:
                     with self._connection.engine.connect() as fresh:
-                        DriverConnection(fresh).run_steps(lock.remove_lease_alone())
+                        DriverConnection(fresh).run_steps(lock.clean_up_lease())
 
     def _explain_last_commit(self, error: BaseException) -> None:
         """Say what is stored if the last transaction is lost, which may only remove the lease."""
@@ -301,9 +301,9 @@ class Run:
         cause = getattr(error, "orig", error)
         if not isinstance(cause, Error) or self._supervisor.progress.current is None:
             return
-        is_unseen = any(words in cause.message for words in ("no such ", "has no column named"))
-        if (isinstance(cause, Busy) or is_unseen) and cause is not self._supervisor.last_error:
-            _add_hint(error, cause, _OTHER_CONNECTION)
+        is_missing = any(words in cause.message for words in ("no such ", "has no column named"))
+        if (isinstance(cause, Busy) or is_missing) and cause is not self._supervisor.last_error:
+            _add_hint(error, cause, _SECOND_CONNECTION_HINT)
 
 
 def _add_hint(error: BaseException, cause: Error, hint: str) -> None:
@@ -315,25 +315,25 @@ def _add_hint(error: BaseException, cause: Error, hint: str) -> None:
 
 def _asks_for_transactional_ddl(context: MigrationContext) -> bool:
     """Whether env.py does, by the option or by an Impl class of its own."""
-    classes = (each for each in type(context.impl).__mro__ if each.__module__ != _OUR_IMPL)
+    classes = (each for each in type(context.impl).__mro__ if each.__module__ != _IMPL_MODULE)
     return any(vars(each).get("transactional_ddl") for each in (context.impl, *classes))
 
 
 def _lock_timeout(context: MigrationContext) -> float:
-    given = context.opts.get("dqlite_lock_timeout", _LOCK_TIMEOUT)
+    timeout = context.opts.get("dqlite_lock_timeout", _LOCK_TIMEOUT)
     with suppress(TypeError, ValueError):
-        if float(given) >= 0:
-            return float(given)
-    raise CommandError(f"dqlite_lock_timeout is {given!r}; it must be 0 or more seconds")
+        if float(timeout) >= 0:
+            return float(timeout)
+    raise CommandError(f"dqlite_lock_timeout is {timeout!r}; it must be 0 or more seconds")
 
 
-def _hear_our_loggers() -> None:
-    """Switch our loggers on again.
+def _enable_loggers() -> None:
+    """Re-enable this project's loggers.
 
     Alembic's env.py reads alembic.ini, and `logging` then disables all loggers that the file does
     not name, for the rest of the process.
     """
-    ours = ("dqlite_dbapi", "dqlite_node", "sqlalchemy_dqlite", log.name)
+    prefixes = ("dqlite_dbapi", "dqlite_node", "sqlalchemy_dqlite", log.name)
     for name in list(logging.root.manager.loggerDict):
-        if name.startswith(ours):
+        if name.startswith(prefixes):
             logging.getLogger(name).disabled = False

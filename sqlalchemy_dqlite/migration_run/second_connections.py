@@ -29,7 +29,7 @@ _REFLECTS = re.compile(
 
 
 class SecondConnections:
-    """Serves the other connections of one run. `run` carries out steps on the run's own."""
+    """Handles a revision's other connections. `run` executes steps on the run's connection."""
 
     def __init__(
         self, supervisor: MigrationSupervisor, run: Callable[[Steps[Any]], Any], version_table: str
@@ -37,7 +37,7 @@ class SecondConnections:
         self._version_table = fold(version_table)
         self._supervisor = supervisor
         self._run = run
-        self._warned_of: set[str] = set()
+        self._logged: set[str] = set()
 
     def admit(self, sql: str | None, locks: bool) -> bool:
         """Commit, warn or raise `CommandError` before a statement; None: any may follow.
@@ -53,14 +53,14 @@ class SecondConnections:
             is_atomic = supervisor.is_atomic_on_sqlite or supervisor.may_be_dry_run
             rows = supervisor.uncommitted.rows - {self._version_table}
             needs_rows = sql is None and rows and not is_atomic
-            if supervisor.is_like_sqlite and (needs_rows or not supervisor.obstacle_to_commit):
+            if supervisor.is_like_sqlite and (needs_rows or not supervisor.commit_blocker):
                 self._run(supervisor.commit_early("uses a second connection", for_writer=True))
             else:
                 self.warn(sql)
         elif statement.is_read:
             return self._admit_read(statement.text, locks=locks and statement.pragma is None)
         elif may_change_data(statement) and supervisor.is_like_sqlite:
-            if supervisor.obstacle_to_commit and self._run(_creates_nothing(statement.text)):
+            if supervisor.commit_blocker and self._run(_already_exists(statement.text)):
                 return False
             reason = "writes through a second connection"
             self._run(supervisor.commit_early(reason, for_writer=True))
@@ -69,12 +69,12 @@ class SecondConnections:
         return True
 
     def _admit_read(self, sql: str, *, locks: bool) -> bool:
-        supervisor, unseen = self._supervisor, self._supervisor.uncommitted
+        supervisor, changes = self._supervisor, self._supervisor.uncommitted
         self._run(supervisor.keys.read_schema())
         tables = self._tables_in(sql)
-        if supervisor.is_like_sqlite and (locks or self._misses(sql, tables, unseen.rows)):
-            if supervisor.is_atomic_on_sqlite or supervisor.obstacle_to_commit:
-                for name in sorted(tables & unseen.revisions_rows):
+        if supervisor.is_like_sqlite and (locks or self._is_stale(sql, tables, changes.rows)):
+            if supervisor.is_atomic_on_sqlite or supervisor.commit_blocker:
+                for name in sorted(tables & changes.revision_rows):
                     self._warn_once(
                         f"a second connection sees the changes to {name} in"
                         f" '{supervisor.progress.current}', but on SQLite it gets the old rows: if"
@@ -83,10 +83,10 @@ class SecondConnections:
                 return False
             reason = "reads through a second connection"
             self._run(supervisor.commit_early(reason, for_writer=locks))
-        elif names := ", ".join(sorted(tables & unseen.rows)):
-            what = f"would read old rows of {names} through a second connection"
-            remedy = f"{_USE_BIND}, or use sqlite+dqlite:// for revisions written for SQLite"
-            raise CommandError(supervisor.fail(what, remedy))
+        elif names := ", ".join(sorted(tables & changes.rows)):
+            problem = f"would read old rows of {names} through a second connection"
+            hint = f"{_USE_BIND}, or use sqlite+dqlite:// for revisions written for SQLite"
+            raise CommandError(supervisor.fail(problem, hint))
         self.warn(sql)
         return True
 
@@ -94,27 +94,27 @@ class SecondConnections:
         schema = self._supervisor.keys.schema
         return tables_in(sql, schema.views if schema else {})
 
-    def _misses(self, sql: str, tables: set[str], rows: set[str]) -> bool:
-        """Whether a query of `tables` reads one of the tables `rows`, or changed schema."""
-        unseen = self._supervisor.uncommitted
-        is_changed = tables & (rows | unseen.definitions)
-        return bool(is_changed or (unseen.has_ddl and _REFLECTS.search(sql)))
+    def _is_stale(self, sql: str, tables: set[str], rows: set[str]) -> bool:
+        """Whether a query of `tables` would miss changes to the schema or the tables `rows`."""
+        changes = self._supervisor.uncommitted
+        is_changed = tables & (rows | changes.definitions)
+        return bool(is_changed or (changes.has_ddl and _REFLECTS.search(sql)))
 
     def warn(self, sql: str | None, who: str = "a second connection") -> None:
         """Log once if a statement of `who` misses changes of the run. Any thread may call this."""
-        unseen = self._supervisor.uncommitted
-        rows = unseen.rows | unseen.revisions_rows
-        if rows if sql is None else self._misses(sql, self._tables_in(sql), rows):
-            what = "does not see what the migration has changed so far"
-            self._warn_once(f"{who} {what}: in a revision, {_USE_BIND}")
+        changes = self._supervisor.uncommitted
+        rows = changes.rows | changes.revision_rows
+        if rows if sql is None else self._is_stale(sql, self._tables_in(sql), rows):
+            problem = "does not see what the migration has changed so far"
+            self._warn_once(f"{who} {problem}: in a revision, {_USE_BIND}")
 
     def _warn_once(self, message: str) -> None:
-        if message not in self._warned_of:
-            self._warned_of.add(message)
+        if message not in self._logged:
+            self._logged.add(message)
             log.warning("%s", message)
 
 
-def _creates_nothing(sql: str) -> Steps[bool]:
+def _already_exists(sql: str) -> Steps[bool]:
     """Whether this is a CREATE ... IF NOT EXISTS of something that exists."""
     match [token.name for token in single_tokens(sql) if token.upper != "UNIQUE"]:
         case ["create", kind, "if", "not", "exists", name, *_]:

@@ -1,14 +1,14 @@
-"""Begins and ends the transactions of a migration, whoever asks for that.
+"""Controls how the transactions of a migration begin and end.
 
-The driver shows each statement of the connection to the supervisor: see `core.supervision`. So the
-rules here hold alike for Alembic's commits, a revision's COMMIT, scripts and autocommit blocks:
+The driver passes every statement to the supervisor: see `core.statement_hooks`. So these rules
+apply equally to Alembic's commits, a revision's COMMIT, scripts and autocommit blocks:
 
 - Foreign keys are off inside a transaction, and checked before its commit. `PRAGMA foreign_keys`
   works only between transactions.
 - Each transaction of a run begins under the run's lock, and each commit renews its lease. For
   that, a write in autocommit mode gets a transaction of its own.
-- A run does not go on after a rollback has undone what it logged.
-- With the dialects named `sqlite`, a savepoint stands for the transaction that `sqlite3` begins at
+- A run fails if a rollback undoes work that it has already logged.
+- With the dialects named `sqlite`, a savepoint emulates the transaction that `sqlite3` begins at
   a revision's first write. The revision's rollback goes back to it, and keeps the earlier work.
 """
 
@@ -38,21 +38,21 @@ from dqlite_dbapi.sql import Kind, Statement, classify, quoted
 from ..schema_changes.log import log
 from ..schema_changes.preserved_tracker import BatchTracker
 from ..schema_changes.statement_effects import direct_effects
-from ..schema_changes.strict_mode import SWITCH, follows_sqlite, is_strict
+from ..schema_changes.strict_mode import OPT_OUT, follows_sqlite, is_strict
 from .affected_tables import may_change_rows
-from .foreign_key_check import KeyCheck
+from .foreign_key_check import OrphanCheck
 from .foreign_keys import ForeignKeyGuard
 from .lock import NAME, MigrationLock
 from .progress import Progress, Uncommitted
 
 _CHANGES = frozenset({Kind.WRITE, Kind.SCHEMA, Kind.PRAGMA})
 _BEGIN = classify("BEGIN")
-_REVISION = "dqlite_revision"  # the savepoint
+_SAVEPOINT = "dqlite_revision"
 _OR_ROLLBACK = re.compile(r"\s*(?:INSERT|UPDATE)\s+OR\s+ROLLBACK\b", re.IGNORECASE)
 _LOG_INTERVAL = 5.0  # seconds between two lines about a large COMMIT
 
 
-class _Unwritten(NamedTuple):
+class _Suspended(NamedTuple):
     """A transaction that has not written, so that it can be ended and begun again."""
 
     opening: Statement
@@ -69,7 +69,7 @@ class _OpenTransaction:
 
 
 class MigrationSupervisor:
-    """Supervises a connection during a run, or operations without one, until their commit."""
+    """Intercepts the statements of a run, or of standalone operations, until they commit."""
 
     def __init__(self, executor: Executor, tracker: BatchTracker) -> None:
         self.tracker = tracker
@@ -82,7 +82,7 @@ class MigrationSupervisor:
         self.last_error: Error | None = None  #: of a statement on this connection
         #: Checks views and triggers before SQLAlchemy commits operations without a run.
         self.check_dependents: Callable[[], None] | None = None
-        self.is_leaving = False  #: whether the supervision ends with the open transaction
+        self.should_detach = False  #: whether the supervision ends with the open transaction
         self.is_rollback_wanted = False  #: whether the program has called `rollback()` itself
         self.keys = ForeignKeyGuard(executor, tracker.dialect, self.progress)
         self.is_like_sqlite = follows_sqlite(tracker.dialect)
@@ -93,45 +93,45 @@ class MigrationSupervisor:
         self._executor = executor
         self._transaction = executor.transaction
         self._lock: MigrationLock | None = None
-        self._aside: _Unwritten | None = None  # the caller's transaction, until it is committed
+        self._suspended: _Suspended | None = None  # the caller's transaction, until it is committed
         self._callers_serial: int | None = None  # of a transaction that wrote before the run
-        self._failure: tuple[str, str] | None = None  # why the run cannot go on; the remedy
-        self._begins_itself = False  # whether the program sends BEGIN in place of the driver
+        self._failure: tuple[str, str] | None = None  # why the run cannot continue, and a hint
+        self._manual_begin = False  # whether the program sends BEGIN in place of the driver
         self._next_log = 0.0  # monotonic
         # About the open transaction:
         self.uncommitted = Uncommitted()
         self._open = _OpenTransaction()
-        self._has_ddl_in_savepoint = False  # in `_REVISION`
+        self._has_ddl_in_savepoint = False  # in `_SAVEPOINT`
         self._is_savepoint_on_sqlite = False  # as `_open.is_savepoint`, on a SQLite file
 
     @property
     def has_transaction(self) -> bool:
         """Whether a transaction is supervised, or waits to be begun."""
-        return self._open.serial is not None or self._aside is not None
+        return self._open.serial is not None or self._suspended is not None
 
     # -- a run
 
     def start(self, lock: MigrationLock | None) -> Steps[None]:
         """Begin a run: wait for other runs, but not for writers."""
-        yield from self._catch_up()
+        yield from self._sync_state()
         self.is_running, self._lock, self._failure = True, lock, None
         self.has_work = self.has_committed = False
         transaction = self._transaction
         if transaction.is_open and transaction.may_have_written:
             self._callers_serial = transaction.serial
-            has_rows = self.uncommitted.has_revisions_writes = not transaction.is_unlike_sqlite3
+            has_rows = self.uncommitted.has_revision_writes = not transaction.is_unlike_sqlite3
             self.uncommitted.has_earlier_writes = has_rows and self.is_atomic_on_sqlite
         else:
-            yield from self._put_aside()  # it may have the write lock, which the other run needs
-        self._begins_itself = self._aside is not None
+            yield from self._suspend_transaction()  # the other run may need its write lock
+        self._manual_begin = self._suspended is not None
         if lock is not None:
             yield from lock.acquire()
 
-    def begin_work(self) -> Steps[None]:
-        """See to a transaction that has the write lock."""
-        yield from self._catch_up()
-        self._require_whole()
-        yield from self._enter()
+    def begin_write(self) -> Steps[None]:
+        """Begin a write transaction unless one is open."""
+        yield from self._sync_state()
+        self._raise_if_failed()
+        yield from self._ensure_transaction()
         self._open.must_be_kept |= (
             self.is_like_sqlite and self.may_be_dry_run and not self.has_committed
         )
@@ -143,10 +143,10 @@ class MigrationSupervisor:
     def end_revision(self) -> Steps[None]:
         """Record that a revision has ended."""
         if self._has_savepoint:
-            yield f"RELEASE {_REVISION}"
-        unseen = self.uncommitted
-        unseen.has_earlier_writes |= unseen.has_revisions_writes and self.is_atomic_on_sqlite
-        unseen.commit_on_sqlite()
+            yield f"RELEASE {_SAVEPOINT}"
+        changes = self.uncommitted
+        changes.has_earlier_writes |= changes.has_revision_writes and self.is_atomic_on_sqlite
+        changes.commit_on_sqlite()
         self.tracker.is_shared = False
         self.progress.end()
         self._open.must_be_kept |= bool(self.progress.pending)
@@ -154,7 +154,7 @@ class MigrationSupervisor:
     def needs_autocommit(self, statement: Statement) -> Steps[bool]:
         """Return whether a statement would fail or have another result in the open transaction."""
         kind, pragma = statement.kind, statement.pragma
-        if self._is_in_programs_savepoint:  # which are a transaction in autocommit mode too
+        if self._is_in_user_savepoint:  # which is a transaction in autocommit mode too
             return False
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
             return self.keys.are_on and not pragma.is_on
@@ -165,51 +165,51 @@ class MigrationSupervisor:
 
     def finish(self) -> Steps[None]:
         """End a run whose revisions have succeeded. An open transaction stays open."""
-        yield from self._catch_up()
-        self._require_whole()
+        yield from self._sync_state()
+        self._raise_if_failed()
         self._transaction.require_usable()
         yield from self.keys.before_commit()
         if self._lock is not None and self._lock.has_lease:
-            yield from self._enter()
+            yield from self._ensure_transaction()
             yield from self._lock.remove_lease()
         if not self.has_work:
-            yield from self._put_back()
+            yield from self._resume_transaction()
         yield from self._end_run()
 
     def abort(self) -> Steps[None]:
         """End a run that has failed. Roll it back, unless the caller's own writes would be lost."""
-        transaction, lock, aside = self._transaction, self._lock, self._aside
+        transaction, lock, suspended = self._transaction, self._lock, self._suspended
         if transaction.serial != self._callers_serial:
             yield "ROLLBACK"
-            self.progress.pending, self.keys.orphans = [], KeyCheck()  # the error tells of them
-            yield from self._catch_up()
+            self.progress.pending, self.keys.orphans = [], OrphanCheck()  # the error reports them
+            yield from self._sync_state()
             if self._executor.session.is_connected:
                 if lock is not None and lock.has_lease:
-                    yield from lock.remove_lease_alone()
+                    yield from lock.clean_up_lease()
                 if self.has_committed:
                     with suppress(Error):
                         yield from self.tracker.resume()
                 self.keys.are_wanted = bool(self.keys.are_enforced)
-                yield from self._catch_up()
-                self._aside = aside
+                yield from self._sync_state()
+                self._suspended = suspended
                 with suppress(Error):
-                    yield from self._put_back()
+                    yield from self._resume_transaction()
         self.progress.pending = []
         yield from self._end_run()
 
     def _end_run(self) -> Steps[None]:
-        lock, self._lock, self._aside = self._lock, None, None
-        self.is_running, self.is_leaving = False, True
+        lock, self._lock, self._suspended = self._lock, None, None
+        self.is_running, self.should_detach = False, True
         self.progress.current = None
         self.keys.are_wanted = bool(self.keys.are_enforced)
         if lock is not None:
             yield from lock.release()
         yield from self.after_end()
 
-    def fail(self, what: str, remedy: str) -> str:
-        """Fail the run for `what` a revision did, even if that catches errors; return the text."""
-        culprit = f"'{self.progress.current}'" if self.progress.current else "the migration"
-        self._failure = f"{culprit} {what}", f"To avoid that, {remedy}"
+    def fail(self, problem: str, hint: str) -> str:
+        """Mark the run as failed, even if the revision catches the error; return the message."""
+        revision = f"'{self.progress.current}'" if self.progress.current else "the migration"
+        self._failure = f"{revision} {problem}", f"To avoid that, {hint}"
         return self._explain(*self._failure)
 
     # -- revisions that were written for SQLite
@@ -221,16 +221,16 @@ class MigrationSupervisor:
 
     def note_write(self) -> None:
         """Record a write of rows, for which `sqlite3` begins a transaction unless in autocommit."""
-        is_in_transaction = Kind.WRITE in self._executor.implied or self._begins_itself
-        self.uncommitted.has_revisions_writes |= is_in_transaction
+        is_in_transaction = Kind.WRITE in self._executor.implied or self._manual_begin
+        self.uncommitted.has_revision_writes |= is_in_transaction
 
-    def _follow_sqlite3(self, statement: Statement) -> None:
+    def _track_sqlite3(self, statement: Statement) -> None:
         """Record what a change or a SAVEPOINT does to the transaction that `sqlite3` would have."""
         options = self._executor.options
-        is_open = self._begins_itself or self.uncommitted.has_revisions_writes
+        is_open = self._manual_begin or self.uncommitted.has_revision_writes
         if "autocommit" in options.given and "isolation_level" not in options.given:
             is_open |= options.autocommit is False  # with which `sqlite3` always has one
-        is_nested = self._is_in_programs_savepoint
+        is_nested = self._is_in_user_savepoint
         if statement.kind is Kind.SAVEPOINT and not is_nested:
             self._is_savepoint_on_sqlite = not is_open
         is_write = statement.kind is Kind.WRITE and not self.tracker.is_own
@@ -238,11 +238,11 @@ class MigrationSupervisor:
             self.note_write()
 
     @property
-    def obstacle_to_commit(self) -> tuple[str, str] | None:
-        """What `commit_early` must not commit, if anything, and the remedy."""
-        unseen = self.uncommitted
-        has_writes = unseen.has_earlier_writes or unseen.has_revisions_writes
-        if self._is_in_programs_savepoint or (self.may_be_dry_run and not self.has_committed):
+    def commit_blocker(self) -> tuple[str, str] | None:
+        """The work that prevents `commit_early`, and a hint; None if it may commit."""
+        changes = self.uncommitted
+        has_writes = changes.has_earlier_writes or changes.has_revision_writes
+        if self._is_in_user_savepoint or (self.may_be_dry_run and not self.has_committed):
             return "a savepoint or a dry run", "run it outside of begin() and begin_nested()"
         if has_writes and self.is_atomic_on_sqlite:
             return (
@@ -251,19 +251,19 @@ class MigrationSupervisor:
                 " from engine.connect(), and do not pass transactional_ddl=True",
             )
         if has_writes and is_strict(self.tracker.dialect):
-            remedy = f"use op.get_bind(), or an autocommit_block() without BEGIN. {SWITCH}"
-            return "rows that the revision can still roll back", remedy
+            hint = f"use op.get_bind(), or an autocommit_block() without BEGIN. {OPT_OUT}"
+            return "rows that the revision can still roll back", hint
         return None
 
     def commit_early(self, reason: str, *, for_writer: bool = False) -> Steps[None]:
         """Commit the work so far, or raise `CommandError`. `reason`: what the revision does."""
-        self._require_whole()
-        if obstacle := self.obstacle_to_commit:
-            what = f"{reason}, so the run would have to commit {obstacle[0]}"
-            raise CommandError(self.fail(what, obstacle[1]))
+        self._raise_if_failed()
+        if blocker := self.commit_blocker:
+            problem = f"{reason}, so the run would have to commit {blocker[0]}"
+            raise CommandError(self.fail(problem, blocker[1]))
         try:
             if for_writer and self.tracker.needs_sharing:
-                yield from self._enter()
+                yield from self._ensure_transaction()
                 yield from self.tracker.share()
             yield from self._commit()
         except Error as error:
@@ -290,15 +290,15 @@ class MigrationSupervisor:
 
     @property
     def _has_savepoint(self) -> bool:
-        return _REVISION in self._transaction.savepoints
+        return _SAVEPOINT in self._transaction.savepoints
 
     @property
-    def _is_in_programs_savepoint(self) -> bool:
-        return any(name != _REVISION for name in self._transaction.savepoints)
+    def _is_in_user_savepoint(self) -> bool:
+        return any(name != _SAVEPOINT for name in self._transaction.savepoints)
 
     def _begin_as_sqlite(self) -> Steps[None]:
         if self.limits_rollback and not self._transaction.savepoints:
-            yield f"SAVEPOINT {_REVISION}"
+            yield f"SAVEPOINT {_SAVEPOINT}"
             self._has_ddl_in_savepoint = False
 
     def _roll_back_as_sqlite(self) -> Steps[None]:
@@ -306,23 +306,23 @@ class MigrationSupervisor:
             while self._transaction.savepoints:  # names may repeat
                 yield f"ROLLBACK TO {quoted(name)}"
                 yield f"RELEASE {quoted(name)}"
-            self.uncommitted.has_revisions_writes, self.uncommitted.revisions_rows = False, set()
+            self.uncommitted.has_revision_writes, self.uncommitted.revision_rows = False, set()
             yield from self._forget_schema(after_rollback=True)
 
-    # -- what the driver calls
+    # -- hooks of the driver
 
     def around(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a statement of the program."""
-        return self.explained(self._run(statement, begins=begins))
+        return self.with_hints(self._run(statement, begins=begins))
 
     def on_progress(self, commit: LargeCommit) -> None:
-        """Log how far a large COMMIT is."""
+        """Log the progress of a large COMMIT."""
         if time.monotonic() >= self._next_log:
             self._next_log = time.monotonic() + _LOG_INTERVAL
             log.info("committing: %s", commit.describe())
 
-    def explained(self, steps: Steps[Any]) -> Steps[Any]:
-        """Run `steps`. An error for a lost connection says what is stored, and what to do."""
+    def with_hints(self, steps: Steps[Any]) -> Steps[Any]:
+        """Run `steps`. If the connection is lost, add a hint that says what is committed."""
         try:
             return (yield from steps)
         except Error as error:
@@ -339,10 +339,10 @@ class MigrationSupervisor:
             ) from error
 
     def after_end(self) -> Steps[None]:
-        """Catch up with the end of a transaction, and end the supervision if it is over."""
+        """Handle the end of a transaction, and detach from the connection if finished."""
         if self.keys.are_enforced is not None:
-            yield from self._catch_up()
-        if self.is_leaving and not self.is_running and self._open.serial is None:
+            yield from self._sync_state()
+        if self.should_detach and not self.is_running and self._open.serial is None:
             self._executor.supervisor = None
 
     # -- statements
@@ -356,11 +356,11 @@ class MigrationSupervisor:
             yield PROCEED
             yield from self.after_end()
             return
-        yield from self._catch_up()
-        self._require_whole()
+        yield from self._sync_state()
+        self._raise_if_failed()
         pragma = statement.pragma
         if pragma is not None and pragma.name == "foreign_keys" and pragma.value is not None:
-            yield from self._want_keys(on=pragma.is_on)
+            yield from self._request_keys(on=pragma.is_on)
         elif self._ends_transaction(statement):
             yield from self._commit()
             yield from self.after_end()
@@ -369,77 +369,77 @@ class MigrationSupervisor:
         elif kind is Kind.VACUUM and transaction.is_open and "INTO" not in statement.text.upper():
             self._open.vacuum = statement.text  # SQLite refuses it in a transaction
         elif (kind in _CHANGES and may_change_data(statement)) or kind is Kind.SAVEPOINT:
-            yield from self._change(statement, begins=begins)
+            yield from self._run_write(statement, begins=begins)
         else:
-            yield from self._pass(statement, begins=begins)
+            yield from self._pass_through(statement, begins=begins)
 
-    def _pass(self, statement: Statement, *, begins: bool) -> Steps[None]:
+    def _pass_through(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a statement that changes neither rows nor tables."""
         lock, transaction = self._lock, self._transaction
         if begins and (self.has_work or not self.is_running):  # by the option `begin`
-            yield from self._enter()
+            yield from self._ensure_transaction()
         elif lock is not None and lock.is_lease_due and not transaction.is_open:
-            yield from lock.renew_alone()
+            yield from lock.renew_and_commit()
         yield PROCEED
         if statement.kind is Kind.ROLLBACK_TO:
             yield from self._forget_schema(after_rollback=True)
-        is_released = statement.kind is Kind.RELEASE and not self._is_in_programs_savepoint
+        is_released = statement.kind is Kind.RELEASE and not self._is_in_user_savepoint
         if is_released and self._is_savepoint_on_sqlite:
             self.uncommitted.commit_on_sqlite()
 
     def _begin(self) -> Steps[None]:
         """Carry out a BEGIN in a run. With SQLite's driver, no transaction would be open now."""
         if not self.has_work:  # which needs no write lock, whatever the statement asks for
-            self._aside, self._begins_itself = _Unwritten(_BEGIN, ()), True
+            self._suspended, self._manual_begin = _Suspended(_BEGIN, ()), True
         elif not self._transaction.is_open:
-            yield from self._enter()
+            yield from self._ensure_transaction()
             self._open.is_explicit = True
         else:
             yield from self._begin_as_sqlite()
         # Even before its first write: after a commit, the rest would run without this BEGIN.
-        self.uncommitted.has_revisions_writes |= not self._begins_itself
+        self.uncommitted.has_revision_writes |= not self._manual_begin
 
-    def _change(self, statement: Statement, *, begins: bool) -> Steps[None]:
+    def _run_write(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Run a write or a SAVEPOINT."""
-        is_first_write = self.limits_rollback and self.obstacle_to_commit is None
+        is_first_write = self.limits_rollback and self.commit_blocker is None
         is_first_write &= not self._transaction.savepoints
         if is_first_write and self._open.must_be_kept and _OR_ROLLBACK.match(statement.text):
             yield from self.commit_early("uses OR ROLLBACK")  # which no savepoint stops
-        is_bare = not (begins or self._transaction.is_open)
-        is_bare &= self._aside is None or self.has_work
-        is_alone = is_bare and statement.kind is not Kind.SAVEPOINT
-        yield from self._enter(keys=is_alone and self.keys.are_wanted)
-        if is_bare:
-            self._open.is_explicit, self._open.is_savepoint = True, not is_alone
+        is_autocommit = not (begins or self._transaction.is_open)
+        is_autocommit &= self._suspended is None or self.has_work
+        commits_now = is_autocommit and statement.kind is not Kind.SAVEPOINT
+        yield from self._ensure_transaction(keys=commits_now and self.keys.are_wanted)
+        if is_autocommit:
+            self._open.is_explicit, self._open.is_savepoint = True, not commits_now
         try:
             if self.progress.current is not None:
                 yield from self.tracker.suspend()
-            if statement.kind is Kind.WRITE and (begins or self._begins_itself):
+            if statement.kind is Kind.WRITE and (begins or self._manual_begin):
                 yield from self._begin_as_sqlite()
-            self._follow_sqlite3(statement)
+            self._track_sqlite3(statement)
             yield from self._before_change(statement)
             yield from self.tracker.execute(statement)
         except Exception:
-            if is_alone:
+            if commits_now:
                 yield "ROLLBACK"
-                yield from self._catch_up()
+                yield from self._sync_state()
             raise
         if statement.kind in _CHANGES:
             self.progress.wrote()
-            # A revision may take back its own rows. SQLite's driver would have committed its DDL.
+            # A revision may roll back its own rows. SQLite's driver would have committed its DDL.
             is_ddl = statement.kind is Kind.SCHEMA and not self._open.is_explicit
             self._open.must_be_kept |= is_ddl or self.progress.current is None
-        if is_alone:
+        if commits_now:
             yield from self._commit(checks=False)
 
     def _before_change(self, statement: Statement) -> Steps[None]:
         """Note what a statement is about to change, for the checks and for other connections."""
-        is_write, unseen = statement.kind is Kind.WRITE, self.uncommitted
+        is_write, changes = statement.kind is Kind.WRITE, self.uncommitted
         if may_change_rows(statement):
             schema = yield from self.keys.read_schema()
             effects = schema.effects_of(statement.text)
-            is_revisions = self.is_like_sqlite and unseen.has_revisions_writes
-            changed = unseen.revisions_rows if is_revisions else unseen.rows
+            is_undoable = self.is_like_sqlite and changes.has_revision_writes
+            changed = changes.revision_rows if is_undoable else changes.rows
             changed |= effects.tables
             if self.keys.are_on:  # so their actions run
                 changed |= schema.orphaned_by(effects)
@@ -448,8 +448,8 @@ class MigrationSupervisor:
         if self.keys.are_wanted and not (self.keys.are_on or self.tracker.is_own):
             yield from self.keys.parents.before_copy_or_drop(self.keys.read_schema, statement)
         if statement.kind in _CHANGES and not is_write:
-            unseen.has_ddl = self._has_ddl_in_savepoint = True
-            unseen.definitions.update(direct_effects(statement.text).tables)
+            changes.has_ddl = self._has_ddl_in_savepoint = True
+            changes.definitions.update(direct_effects(statement.text).tables)
             if statement.verb == "ALTER":
                 self.keys.parents.note_rename(statement.text)
             yield from self._forget_schema()
@@ -468,14 +468,14 @@ class MigrationSupervisor:
 
     # -- transactions
 
-    def _enter(self, *, keys: bool = False) -> Steps[None]:
-        """See to a supervised transaction, if possible with foreign keys set to `keys`."""
+    def _ensure_transaction(self, *, keys: bool = False) -> Steps[None]:
+        """Ensure that a supervised transaction is open, if possible with `foreign_keys=keys`."""
         transaction, lock = self._transaction, self._lock
         is_first = self.is_running and not self.has_work
         if self._open.serial is not None and not is_first:
             return
-        is_fit = not self.is_running and self.keys.are_on == keys
-        if transaction.is_open and (transaction.may_have_written or is_fit):
+        is_reusable = not self.is_running and self.keys.are_on == keys
+        if transaction.is_open and (transaction.may_have_written or is_reusable):
             if transaction.is_concurrent:
                 yield from self._keep_write_lock()
             if lock is not None:
@@ -485,7 +485,7 @@ class MigrationSupervisor:
             self._open.must_be_kept = True
         else:
             was_open = transaction.is_open
-            yield from self._put_aside()
+            yield from self._suspend_transaction()
             yield from self.keys.switch(on=keys)
             try:
                 if lock is None:
@@ -494,10 +494,10 @@ class MigrationSupervisor:
                     yield from lock.begin()
             finally:
                 if not self.is_running and not transaction.is_open:
-                    self._aside = None
-            if self._aside is not None and (is_first or was_open):
-                self._open.is_savepoint = self._aside.opening.kind is Kind.SAVEPOINT
-                yield from _create_savepoints(self._aside.savepoints)
+                    self._suspended = None
+            if self._suspended is not None and (is_first or was_open):
+                self._open.is_savepoint = self._suspended.opening.kind is Kind.SAVEPOINT
+                yield from _create_savepoints(self._suspended.savepoints)
         self._open.serial, self.has_work = transaction.serial, True
 
     def _keep_write_lock(self) -> Steps[None]:
@@ -509,20 +509,20 @@ class MigrationSupervisor:
                 raise
         self._transaction.locked()
 
-    def _put_aside(self) -> Steps[None]:
-        """End an open transaction that has not written, and remember it."""
+    def _suspend_transaction(self) -> Steps[None]:
+        """Roll back a transaction that has not written, and remember how to begin it again."""
         transaction = self._transaction
         if transaction.is_open and transaction.opening is not None:
-            self._aside = _Unwritten(transaction.opening, tuple(transaction.savepoints))
+            self._suspended = _Suspended(transaction.opening, tuple(transaction.savepoints))
             yield "ROLLBACK"
             self._open.serial, self._open.must_be_kept = None, False
 
-    def _put_back(self) -> Steps[None]:
-        """Begin the caller's transaction again, as it was."""
-        if self._aside is not None and not self._transaction.is_open:
-            if self._aside.opening.kind is Kind.BEGIN:
-                yield self._aside.opening.text
-            yield from _create_savepoints(self._aside.savepoints)
+    def _resume_transaction(self) -> Steps[None]:
+        """Begin the caller's suspended transaction again, with its savepoints."""
+        if self._suspended is not None and not self._transaction.is_open:
+            if self._suspended.opening.kind is Kind.BEGIN:
+                yield self._suspended.opening.text
+            yield from _create_savepoints(self._suspended.savepoints)
 
     def _commit(self, *, checks: bool = True) -> Steps[None]:
         """Commit the open transaction, or roll it back and raise the reason."""
@@ -539,60 +539,60 @@ class MigrationSupervisor:
             yield "COMMIT"
         except Error as error:
             self.progress.is_commit_unknown |= error.is_ambiguous
-            self.progress.pending = []  # the error tells of them
+            self.progress.pending = []  # the error reports them
             yield "ROLLBACK"
             yield from self.after_end()
             raise
         vacuum, self._open.must_be_kept, self.has_committed = self._open.vacuum, False, True
         self.progress.committed()
-        yield from self._catch_up()
+        yield from self._sync_state()
         if vacuum is not None:
             try:
                 yield vacuum
             except Error as error:
                 log.warning("the migration is committed, but its VACUUM failed: %s", error.details)
 
-    def _catch_up(self) -> Steps[None]:
-        """Record that the supervised transaction has ended, by a rollback unless it was told."""
+    def _sync_state(self) -> Steps[None]:
+        """Reset the state if the transaction has ended; an unrecorded end is a rollback."""
         transaction = self._transaction
         yield from self.keys.read_setting()
         if self._open.serial is not None and self._open.serial != transaction.serial:
-            self._tell_of_rollback()
-            self._open, self._aside = _OpenTransaction(), None
+            self._report_rollback()
+            self._open, self._suspended = _OpenTransaction(), None
             self.keys.after_transaction()
             self.uncommitted, self.tracker.has_suspended = Uncommitted(), False
         if transaction.state is TransactionState.IDLE:
             yield from self.keys.switch(on=self.keys.are_wanted)
 
-    def _tell_of_rollback(self) -> None:
+    def _report_rollback(self) -> None:
         progress = self.progress
         undone = ", ".join(f"'{each}'" for each in progress.pending)
         if self.is_running and self._open.must_be_kept:
-            culprit = f"in '{progress.current}'" if progress.current else "between two revisions"
+            location = f"in '{progress.current}'" if progress.current else "between two revisions"
             self._failure = (
-                f"a rollback {culprit} has undone {undone or 'a part of this run'}",
+                f"a rollback {location} has undone {undone or 'a part of this run'}",
                 "To roll back only some statements, run them in"
                 " `with op.get_bind().begin_nested():`",
             )
         elif undone:
-            tell = log.info if self.is_rollback_wanted and not progress.has_stored else log.warning
-            tell("a rollback has undone %s; %s", undone, progress.summary())
+            emit = log.info if self.is_rollback_wanted and not progress.has_stored else log.warning
+            emit("a rollback has undone %s; %s", undone, progress.summary())
         progress.rolled_back()
 
-    def _require_whole(self) -> None:
+    def _raise_if_failed(self) -> None:
         if self.is_running and self._failure is not None:
             raise CommandError(self._explain(*self._failure))
 
-    def _explain(self, cause: str, remedy: str) -> str:
-        return f"{cause}; {self.progress.summary()}. {remedy}"
+    def _explain(self, cause: str, hint: str) -> str:
+        return f"{cause}; {self.progress.summary()}. {hint}"
 
-    def _want_keys(self, *, on: bool) -> Steps[None]:
-        """Carry out the program's `PRAGMA foreign_keys`, once no transaction is open."""
+    def _request_keys(self, *, on: bool) -> Steps[None]:
+        """Apply the program's `PRAGMA foreign_keys` as soon as no transaction is open."""
         self.keys.are_wanted = on
         yield from self.keys.parents.suspend()
         if not self.is_running:
             self.keys.are_enforced = self.keys.are_wanted
-        yield from self._catch_up()
+        yield from self._sync_state()
 
 
 def _create_savepoints(names: tuple[str, ...]) -> Steps[None]:

@@ -1,1 +1,1 @@
-"""What a revision of Alembic changes: batch mode, ALTER TABLE, and autogenerate."""
+"""Implements Alembic's schema operations: batch mode, ALTER TABLE, and autogenerate."""

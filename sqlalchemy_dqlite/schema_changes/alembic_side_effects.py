@@ -1,4 +1,4 @@
-"""What Alembic's own rebuild does besides the operations of a batch. Revisions rely on it."""
+"""Reproduces the side effects of Alembic's own table rebuild, which revisions rely on."""
 
 # ruff: noqa: S608 - names are quoted
 from __future__ import annotations
@@ -15,16 +15,16 @@ from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import Column, Definition
 from dqlite_dbapi.sql.identifiers import fold, unquoted
 
-from . import compile_definitions
 from .apply_operations import Change
 from .catalog import Catalog
 from .column_resolution import Operation
+from .compile_definitions import reflected_type
 from .log import log
-from .strict_mode import SWITCH, is_strict
+from .strict_mode import OPT_OUT, is_strict
 
 
 def is_stray_index(name: object) -> bool:
-    """Whether an index exists only on SQLite, so that a revision may drop it in vain.
+    """Whether a revision may drop this index although it exists only on SQLite.
 
     There, a rebuild that adds a `Column(index=True)` also indexes it for the temporary table.
     """
@@ -44,36 +44,36 @@ def default_values(
         if default is None or default.is_sequence or column.find("AS"):
             continue
         if default.is_clause_element:
-            sql = f"({_text(dialect, default.arg)})"
+            sql = f"({_literal_sql(dialect, default.arg)})"
         elif connection is not None:
             # The member writes the literal, so that it is what an INSERT would have stored.
             value = sa.literal(connection.scalar(default), item.type)
             sql = str(connection.scalar(sa.select(sa.func.quote(value, type_=sa.Text))))
         elif default.is_scalar:
-            sql = _text(dialect, sa.literal(default.arg, item.type))
+            sql = _literal_sql(dialect, sa.literal(default.arg, item.type))
         else:
             raise CommandError(
                 f"cannot fill {change.table.name}.{column.name} with --sql: its default is a"
                 " function. Run this revision without --sql, or pass a value as default"
             )
-        stored = [_bare(clause.text_from(1)) for clause in column.find("DEFAULT")]
-        if column in change.table.columns and [_bare(sql)] != (stored or [["NULL"]]):
+        stored = [_value_tokens(clause.text_from(1)) for clause in column.find("DEFAULT")]
+        if column in change.table.columns and [_value_tokens(sql)] != (stored or [["NULL"]]):
             values[column] = sql
     return values
 
 
-def _text(dialect: Dialect, expression: Any) -> str:
+def _literal_sql(dialect: Dialect, expression: Any) -> str:
     element = expression.self_group()
     return str(element.compile(dialect=dialect, compile_kwargs={"literal_binds": True}))
 
 
-def _bare(sql: str) -> list[str]:
+def _value_tokens(sql: str) -> list[str]:
     """A value without parentheses, and a number without quotes: SQLAlchemy writes `DEFAULT '0'`."""
     tokens = [token for token in single_tokens(sql) if token.text not in ("(", ")")]
     return [unquoted(token) if unquoted(token).isdecimal() else token.text for token in tokens]
 
 
-def remove_added_again(
+def remove_readded(
     dialect: Dialect,
     catalog: Catalog,
     table: Definition,
@@ -99,7 +99,9 @@ def remove_added_again(
         if is_stored and _has_values(catalog, table.name, name):
             loss = f"add_column() replaces {table.name}.{name}, which loses its values"
             if is_strict(dialect):
-                error = OperationalError(f"duplicate column name: {name}", hint=f"{loss}. {SWITCH}")
+                error = OperationalError(
+                    f"duplicate column name: {name}", hint=f"{loss}. {OPT_OUT}"
+                )
                 raise sa.exc.OperationalError(f"ALTER TABLE {table.name}", None, error)
             log.warning("%s", loss)
         table.columns.remove(column)
@@ -119,8 +121,8 @@ def warn_of_unused_defaults(catalog: Catalog, change: Change) -> None:
     """Log each new column whose `server_default` the batch removes before any row has got it."""
     table = change.table
     for column, item in change.new_columns.items():
-        is_meant = isinstance(item.server_default, sa.DefaultClause) and item.default is None
-        is_unused = is_meant and column in table.columns and not column.find("DEFAULT")
+        had_default = isinstance(item.server_default, sa.DefaultClause) and item.default is None
+        is_unused = had_default and column in table.columns and not column.find("DEFAULT")
         if is_unused and catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} LIMIT 1"):
             log.warning(
                 "%s.%s is NULL in the existing rows, as on SQLite: to fill it, remove its"
@@ -154,11 +156,11 @@ def declare_key_as_integer(dialect: Dialect, catalog: Catalog, change: Change) -
     key = table.column(table.primary_key[0]) if len(table.primary_key) == 1 else None
     if key is None or key.source is None or table.rowid_column or catalog.connection is None:
         return
-    is_integer = type(compile_definitions.reflected_type(dialect, key.type)) is sa.INTEGER
+    is_integer = type(reflected_type(dialect, key.type)) is sa.INTEGER
     if not is_integer or "WITHOUT ROWID" in table.option_set:
         return
-    other = f"typeof({quoted(key.source)}) NOT IN ('integer', 'null')"
-    if catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {other} LIMIT 1"):
+    non_integer = f"typeof({quoted(key.source)}) NOT IN ('integer', 'null')"
+    if catalog.rows(f"SELECT 1 FROM {catalog.qualified(table.name)} WHERE {non_integer} LIMIT 1"):
         return
     if not catalog.virtual_tables_on(table.name):
         key.type = "INTEGER"

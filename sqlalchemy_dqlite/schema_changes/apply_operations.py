@@ -16,9 +16,18 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index, columns_of
 from dqlite_dbapi.sql.identifiers import fold, items, normalized, parentheses, unquoted, with_names
 
 from .. import internals
-from . import compile_definitions, known_keywords, replaced_constraints
+from . import known_keywords, replaced_constraints
 from .column_resolution import Columns, Operation, Slot
-from .constraint_names import default_names, postgresql_names, remember
+from .compile_definitions import (
+    compile_added_column,
+    compile_column,
+    compile_constraint,
+    compile_index,
+    default_of,
+    reflected_type,
+    stub_column,
+)
+from .constraint_names import default_names, postgresql_names, store_name
 from .conversion.convert import Conversions
 from .log import log
 from .strict_mode import follows_sqlite, refuse
@@ -30,7 +39,7 @@ _CONSTRAINTS = ("PRIMARY", "UNIQUE", "CHECK", "FOREIGN")
 
 
 class Change:
-    """What a batch makes of a table: `table` is its new definition, with the final names.
+    """The result of a batch: `table` is the new definition, with the final names.
 
     `options` has the arguments of `batch_alter_table`, if Alembic would rebuild the table.
     `conventional` has a second name for some named constraints: see `apply_convention`.
@@ -54,7 +63,7 @@ class Change:
         self._options = options
         #: Whether Alembic would reflect the table, and so lose each CHECK without a name.
         self._loses_checks = options is not None and options.copy_from is None
-        #: Whether, as on SQLite, what `copy_from` lacks or cannot keep goes with a dropped column.
+        #: Whether indexes and CHECKs are dropped with their column, as `copy_from` does on SQLite.
         self._follows_copy = follows_sqlite(dialect) and bool(options) and not self._loses_checks
         self._operations = operations
         self.columns = Columns(table.name, [column.name for column in table.columns], operations)
@@ -69,7 +78,7 @@ class Change:
         self._order: list[tuple[Column, Column]] = []
 
         # A column that is to be dropped gives up its name at once, since another one may take it.
-        again = {fold(s.key) for s in self.columns.final if s.is_new and s.name == s.key}
+        readded = {fold(s.key) for s in self.columns.final if s.is_new and s.name == s.key}
         self._names = {
             slot: f"{slot.key} (dropped {number})" if slot.is_dropped else slot.name
             for number, slot in enumerate(self.columns.slots)
@@ -78,7 +87,7 @@ class Change:
         self._replaced = {
             fold(self._names[slot]): slot.key
             for slot in old
-            if slot.is_dropped and fold(slot.key) in again
+            if slot.is_dropped and fold(slot.key) in readded
         }
         self.table = table.renamed({fold(slot.key): self._names[slot] for slot in old})
         self._columns = dict(zip(old, self.table.columns, strict=True))
@@ -89,7 +98,7 @@ class Change:
             now: [name for name in (other_names.get(old), conventional.get(old.name or "")) if name]
             for (old, _), now in pairs
         }
-        for operation, slot in zip(operations, self.columns.subjects, strict=True):
+        for operation, slot in zip(operations, self.columns.targets, strict=True):
             if slot is not None:
                 getattr(self, f"_{operation.method}")(slot, operation.args[1], operation.options)
             elif operation.column_name is None and operation.method not in known_keywords.COMMENTS:
@@ -126,14 +135,14 @@ class Change:
 
     def _add_column(self, slot: Slot, item: sa.Column[Any], options: dict[str, Any]) -> None:
         # Alembic's rebuild compiles a column as part of CREATE TABLE.
-        make = compile_definitions.column if self._options else compile_definitions.added_column
+        make = compile_column if self._options else compile_added_column
         column = self._columns[slot] = make(self._dialect, item)
         self.new_columns[column] = item
         if self._names[slot] != column.name:
             column.head = quoted(self._names[slot])
         names, table = self.columns.outdated_names, self.table.name
         column.clauses = [clause.renamed(names, table) for clause in column.clauses]
-        self._place(column, options.get("insert_before"), options.get("insert_after"))
+        self._insert_column(column, options.get("insert_before"), options.get("insert_after"))
         if item.primary_key and options.get("inline_primary_key"):
             column.put("PRIMARY", [Clause("PRIMARY KEY")])
         elif item.primary_key and not slot.is_dropped:
@@ -143,20 +152,20 @@ class Change:
         if options.get("inline_references") and len(keys) == 1:
             self._add_constraint(keys[0], {})
 
-    def _place(self, column: Column, before: str | None, after: str | None) -> None:
+    def _insert_column(self, column: Column, before: str | None, after: str | None) -> None:
         columns = self.table.columns
         at = len(columns)
         if after is not None:
-            self._order.append((self._known(after), column))
-            at = columns.index(self._known(after)) + 1
+            self._order.append((self._require_column(after), column))
+            at = columns.index(self._require_column(after)) + 1
             while at < len(columns) and columns[at].source is None:
                 at += 1
         if before is not None:
-            self._order.append((column, self._known(before)))
-            at = columns.index(self._known(before))
+            self._order.append((column, self._require_column(before)))
+            at = columns.index(self._require_column(before))
         columns.insert(at, column)
 
-    def _known(self, name: str) -> Column:
+    def _require_column(self, name: str) -> Column:
         slot = self.columns.find(name)
         dropped = (column for each, column in self._columns.items() if each.key == name)
         column = self._columns.get(slot) if slot else next(dropped, None)
@@ -168,7 +177,7 @@ class Change:
         """Order the columns as Alembic's `partial_reordering` does."""
         pairs = list(self._order)
         for order in orders:
-            listed = [self._known(name) for name in order]
+            listed = [self._require_column(name) for name in order]
             pairs += [(listed[n - 1], listed[n]) for n in range(1, len(listed))]
         columns = self.table.columns
         self.table.columns = internals.sort_topologically(pairs, columns)
@@ -190,18 +199,16 @@ class Change:
         default = options.get("server_default", False)
         if isinstance(default, sa.Computed):
             copy = sa.Computed(default.sqltext, default.persisted)
-            column.put(
-                "AS", compile_definitions.attributes(self._dialect, sa.Integer, copy).find("AS")
-            )
+            column.put("AS", stub_column(self._dialect, sa.Integer, copy).find("AS"))
         elif default is not False:
             value = default.arg if isinstance(default, sa.DefaultClause) else default
             kinds = options.get("type_"), options.get("existing_type")
-            column.put("DEFAULT", compile_definitions.default(self._dialect, value, column, kinds))
+            column.put("DEFAULT", default_of(self._dialect, value, column, kinds))
 
     def _set_type(self, column: Column, kind: TypeEngine[Any], options: dict[str, Any]) -> None:
         # The dialect declares an automatic key as INTEGER, whatever its size. For SQLAlchemy, a
         # key that refers to another table is automatic only on request.
-        keys = [replaced_constraints.used_by(*found) for found in self.table.clauses("FOREIGN")]
+        keys = [replaced_constraints.used_by(*pair) for pair in self.table.clauses("FOREIGN")]
         is_automatic = column is self.table.rowid_column and (
             options.get("autoincrement") is True
             or (
@@ -209,28 +216,28 @@ class Change:
                 and not any(fold(column.name) in key for key in keys)
             )
         )
-        wanted = compile_definitions.attributes(self._dialect, kind, primary_key=is_automatic)
-        if wanted.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
-            column.put("COLLATE", wanted.find("COLLATE"))
-        is_changed = normalized(wanted.type) != normalized(column.type)
+        new = stub_column(self._dialect, kind, primary_key=is_automatic)
+        if new.find("COLLATE") or getattr(options.get("existing_type"), "collation", None):
+            column.put("COLLATE", new.find("COLLATE"))
+        is_changed = normalized(new.type) != normalized(column.type)
         self._drop_checks_of_type(column, kind, options.get("existing_type"), is_changed)
-        self.conversions.add(column, kind, wanted.type, options)
+        self.conversions.add(column, kind, new.type, options)
         if is_changed:
-            column.type = wanted.type
+            column.type = new.type
 
     def _drop_checks_of_type(
         self, column: Column, kind: TypeEngine[Any], existing: Any, is_changed: bool
     ) -> None:
         """Drop `CHECK (column IN (...))` without a name, as a Boolean or an Enum has made it."""
         copy = self._options.copy_from if self._options else None
-        stated = [] if copy is None else [c.type for c in copy.columns if c.name == column.source]
-        is_enum = any(isinstance(each, sa.Enum) for each in (kind, to_instance(existing), *stated))
-        was_boolean = isinstance(
-            compile_definitions.reflected_type(self._dialect, column.type), sa.Boolean
+        declared = [] if copy is None else [c.type for c in copy.columns if c.name == column.source]
+        is_enum = any(
+            isinstance(each, sa.Enum) for each in (kind, to_instance(existing), *declared)
         )
-        for check, longest in replaced_constraints.lists_of_values(self.table, column):
+        was_boolean = isinstance(reflected_type(self._dialect, column.type), sa.Boolean)
+        for check, length in replaced_constraints.in_list_checks(self.table, column):
             # All that a database knows of an Enum: its column is as long as its longest value.
-            was_enum = copy is None and normalized(column.type) == normalized(f"VARCHAR({longest})")
+            was_enum = copy is None and normalized(column.type) == normalized(f"VARCHAR({length})")
             if check not in self.added and (is_enum or was_enum or (is_changed and was_boolean)):
                 self.table.exchange(check)
                 if not getattr(kind, "create_constraint", False):
@@ -239,9 +246,9 @@ class Change:
     # -- constraints
 
     def _add_constraint(self, item: Any, options: dict[str, Any]) -> None:
-        clause = compile_definitions.constraint(self._dialect, item)
+        clause = compile_constraint(self._dialect, item)
         if clause is not None and not self._is_of_skipped_column(item):
-            self.add(clause, is_about_keys=internals.is_type_bound(item))
+            self.add(clause, uses_old_names=internals.is_type_bound(item))
 
     def _is_of_skipped_column(self, item: Any) -> bool:
         """Whether a constraint or index comes with a column that `if_not_exists` has left out."""
@@ -249,16 +256,16 @@ class Change:
             operation.method == "add_column"
             and slot is None
             and operation.args[1].table is item.table
-            for operation, slot in zip(self._operations, self.columns.subjects, strict=True)
+            for operation, slot in zip(self._operations, self.columns.targets, strict=True)
         )
 
-    def add(self, clause: Clause, *, is_about_keys: bool = False) -> Clause:
+    def add(self, clause: Clause, *, uses_old_names: bool = False) -> Clause:
         """Add a constraint of the table. It replaces an older one of its name.
 
         Lists of columns use the names from before the batch. A CHECK uses the final ones, unless
-        `is_about_keys`.
+        `uses_old_names`.
         """
-        is_text = clause.kind == "CHECK" and not is_about_keys
+        is_text = clause.kind == "CHECK" and not uses_old_names
         names = self.columns.outdated_names if is_text else self.columns.final_names
         clause = clause.renamed(names, self.table.name)
         self.table.add(clause, beside=self.added)
@@ -267,51 +274,47 @@ class Change:
 
     def _drop_constraint(self, item: Any, options: dict[str, Any]) -> None:
         if internals.is_type_bound(item):  # of a column's former type; the table may not have it
-            self._drop_like(compile_definitions.constraint(self._dialect, item))
+            self._drop_matching_check(compile_constraint(self._dialect, item))
             return
         if not item.name:
             raise ValueError("Constraint must have a name")
         name = fold(item.name)
         clauses = [clause for clause, _ in self.table.clauses()]
-        found = [clause for clause in clauses if fold(clause.name or "") == name]
+        hits = [clause for clause in clauses if fold(clause.name or "") == name]
         for names in (self._aliases, self._other_names):
-            found = found or [c for c in clauses if name in map(fold, names.get(c, ()))]
-        if not found and not options.get("if_exists"):
-            raise ValueError(f"No such constraint: '{item.name}'; {self._list(clauses)}")
+            hits = hits or [c for c in clauses if name in map(fold, names.get(c, ()))]
+        if not hits and not options.get("if_exists"):
+            raise ValueError(f"No such constraint: '{item.name}'; {self._choices(clauses)}")
         drops = [each.args[0].name for each in self._operations if each.method == "drop_constraint"]
-        if len({clause.meaning for clause in found if clause.name is None}) > drops.count(
-            item.name
-        ):
-            raise ValueError(f"'{item.name}' may mean several constraints; {self._list(found)}")
-        for clause in found[:1] if drops.count(item.name) > 1 else found:
+        if len({clause.meaning for clause in hits if clause.name is None}) > drops.count(item.name):
+            raise ValueError(f"'{item.name}' may mean several constraints; {self._choices(hits)}")
+        for clause in hits[:1] if drops.count(item.name) > 1 else hits:
             self.table.exchange(clause)
 
-    def _list(self, clauses: Sequence[Clause]) -> str:
+    def _choices(self, clauses: Sequence[Clause]) -> str:
         names = [name for c in clauses for name in self._aliases.get(c) or [c.name or ""] if name]
         return f"those of {self.table.name} are called: {', '.join(dict.fromkeys(names)) or 'none'}"
 
-    def _drop_like(self, model: Clause | None) -> None:
+    def _drop_matching_check(self, model: Clause | None) -> None:
         if model is None:
             return
         model = model.renamed(self.columns.final_names, self.table.name)
         for clause, _ in list(self.table.clauses("CHECK")):
-            is_namesake = model.name is not None and fold(clause.name or "") == fold(model.name)
-            if is_namesake or (clause.name is None and clause.meaning == model.meaning):
+            has_same_name = model.name is not None and fold(clause.name or "") == fold(model.name)
+            if has_same_name or (clause.name is None and clause.meaning == model.meaning):
                 self.table.exchange(clause)
 
     def remember_default_names(self) -> None:
         """Let later revisions drop the keys by their present default names, also after a rename."""
         for clause, _ in list(self.table.clauses("FOREIGN", "UNIQUE")):
             for name in self._aliases.get(clause, [])[:1]:
-                remember(self.table, clause, name)
+                store_name(self.table, clause, name)
 
     # -- indexes
 
     def _create_index(self, item: sa.Index, options: dict[str, Any]) -> None:
         if not self._is_of_skipped_column(item):
-            self.add_index(
-                compile_definitions.index(self._dialect, item), bool(options.get("if_not_exists"))
-            )
+            self.add_index(compile_index(self._dialect, item), bool(options.get("if_not_exists")))
 
     def add_index(self, index: Index, may_exist: bool) -> None:
         """Create an index. A list of plain columns uses the names from before the batch."""
@@ -331,44 +334,44 @@ class Change:
             self._indexes.pop(fold(name), None)
             self.dropped_indexes.append((name, bool(options.get("if_exists"))))
 
-    # -- what goes with a column
+    # -- objects that depend on a dropped column
 
     def _finish(self) -> None:
-        dropped = [slot for slot in self._columns if slot.is_dropped]
-        gone = {fold(self._names[slot]): slot.key for slot in dropped}
+        slots = [slot for slot in self._columns if slot.is_dropped]
+        dropped = {fold(self._names[slot]): slot.key for slot in slots}
         for name, key in self._replaced.items():
-            self._pass_on(self.table.column(name), self.table.column(key))
-        self.table.columns = [c for c in self.table.columns if fold(c.name) not in gone]
+            self._inherit_constraints(self.table.column(name), self.table.column(key))
+        self.table.columns = [c for c in self.table.columns if fold(c.name) not in dropped]
         if not self.table.columns:
             raise CommandError(f"cannot drop all columns of {self.table.name}; drop the table")
         for clause, column in list(self.table.clauses(*_CONSTRAINTS, "AS")):
             used = {fold(name) for name in columns_of(clause, column)}
             if clause.kind == "FOREIGN" and fold(clause.parent[0]) == fold(self.table.name):
                 used |= {fold(unquoted(token)) for token in clause.parent[1]}
-            if used & gone.keys():
-                self._adapt(clause, column, used, gone)
-        keys = {fold(slot.key): slot.key for slot in dropped if not slot.is_new}
+            if used & dropped.keys():
+                self._adapt_clause(clause, column, used, dropped)
+        keys = {fold(slot.key): slot.key for slot in slots if not slot.is_new}
         for key in self._replaced.values():
             del keys[fold(key)]
         for index in self._indexes.values():
             used = {fold(unquoted(token)) for token in index.references}
             if used & keys.keys():
-                may_go = index.has_expression or self._follows_copy
-                self._give_up(f"index {index.name}", used, keys, may_go)
+                may_drop = index.has_expression or self._follows_copy
+                self._on_drop(f"index {index.name}", used, keys, may_drop)
                 self.dropped_indexes.append((index.name, False))
         if self._new_key and not self.table.primary_key:
             listed = ", ".join(column.head for column in self._new_key)
             self.table.constraints.append(Clause(f"PRIMARY KEY ({listed})", "\n\t"))
-        self._remove_restated()
+        self._remove_replaced()
 
     @staticmethod
-    def _pass_on(old: Column | None, new: Column | None) -> None:
-        """Give the constraints within a dropped column to the one that is added in its place."""
+    def _inherit_constraints(old: Column | None, new: Column | None) -> None:
+        """Copy a dropped column's inline constraints to the column that replaces it."""
         if old is not None and new is not None:
             new.clauses += [c for c in old.clauses if c.kind in ("UNIQUE", "FOREIGN", "CHECK")]
 
-    def _remove_restated(self) -> None:
-        """Do this last: a later operation may drop the old constraint by its default name."""
+    def _remove_replaced(self) -> None:
+        """Remove replaced constraints. This runs last, since an operation may still drop them."""
         for clause in [clause for clause in self.added if clause in self.table.constraints]:
             replaced_constraints.remove_keys(self.table, clause, self.added)
             if clause.kind == "CHECK" and self._loses_checks:
@@ -376,43 +379,43 @@ class Change:
                 replaced_constraints.remove_checks(self.table, is_same, self.added, clause.text)
                 replaced_constraints.remove_widened(self.table, clause, self.added)
 
-    def _adapt(
-        self, clause: Clause, column: Column | None, used: set[str], gone: dict[str, str]
+    def _adapt_clause(
+        self, clause: Clause, column: Column | None, used: set[str], drops: dict[str, str]
     ) -> None:
         """Change or remove a clause that uses a dropped column."""
         is_lost = self._loses_checks and clause.kind == "CHECK" and clause.name is None
         if clause.kind == "PRIMARY":
-            self.table.exchange(clause, *_key_without(clause, gone))
-        elif used & gone.keys() <= self._replaced.keys() and not is_lost:  # it passes on
+            self.table.exchange(clause, *_key_without(clause, drops))
+        elif used & drops.keys() <= self._replaced.keys() and not is_lost:  # inherited
             self.table.exchange(clause, clause.renamed(self._replaced, self.table.name))
         elif clause.kind == "AS" and column is not None:
             raise CommandError(
-                f"cannot drop {self.table.name}.{gone[min(used & gone.keys())]}: computed column"
+                f"cannot drop {self.table.name}.{drops[min(used & drops.keys())]}: computed column"
                 f" {column.name} uses it. Drop that first"
             )
         else:
             if clause.kind == "CHECK":
                 label = f"CHECK constraint {clause.name}" if clause.name else "a CHECK constraint"
-                self._give_up(label, used, gone, clause.name is None or self._follows_copy)
+                self._on_drop(label, used, drops, clause.name is None or self._follows_copy)
             self.table.exchange(clause)
 
-    def _give_up(self, what: str, used: set[str], gone: dict[str, str], may_go: bool) -> None:
-        """Refuse or log the loss of something that is also about columns that stay."""
-        if used <= gone.keys():
+    def _on_drop(self, name: str, used: set[str], dropped: dict[str, str], may_drop: bool) -> None:
+        """Refuse or log the drop of an index or CHECK that also covers remaining columns."""
+        if used <= dropped.keys():
             return
-        column = f"{self.table.name}.{gone[min(used & gone.keys())]}"
-        if not may_go:
-            refuse(self._dialect, f"cannot drop {column}: {what} uses it", "Drop that first")
-        log.warning("%s is dropped with %s", what, column)
+        column = f"{self.table.name}.{dropped[min(used & dropped.keys())]}"
+        if not may_drop:
+            refuse(self._dialect, f"cannot drop {column}: {name} uses it", "Drop that first")
+        log.warning("%s is dropped with %s", name, column)
 
 
-def _key_without(key: Clause, gone: dict[str, str]) -> list[Clause]:
+def _key_without(key: Clause, dropped: dict[str, str]) -> list[Clause]:
     """The primary key without some columns; nothing if none is left."""
     listed = items(next(parentheses(key.body)))
     kept = [
         key.text[item[0].start : item[-1].end]
         for item, name in zip(listed, key.references, strict=True)
-        if fold(unquoted(name)) not in gone
+        if fold(unquoted(name)) not in dropped
     ]
     text = key.text[: listed[0][0].start] + ", ".join(kept) + key.text[listed[-1][-1].end :]
     return [replace(key, text=text)] if kept else []

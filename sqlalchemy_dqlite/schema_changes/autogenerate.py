@@ -1,4 +1,4 @@
-"""What autogenerate compares, and what it writes."""
+"""Adapts how Alembic's autogenerate compares schemas and renders operations."""
 
 from __future__ import annotations
 
@@ -77,10 +77,10 @@ class AutogenerateImpl(SQLiteImpl):
         options["render_as_batch"] = bool(options.get("dqlite_render_as_batch", default))
         options["include_name"] = self._name_filter(options.get("include_name"))
         options["include_object"] = self._object_filter(options.get("include_object"))
-        chosen = options.get("process_revision_directives")
-        options["process_revision_directives"] = self._with_constraint_names(chosen)
+        user_hook = options.get("process_revision_directives")
+        options["process_revision_directives"] = self._with_constraint_names(user_hook)
 
-    def _name_filter(self, chosen: Callable[..., bool] | None) -> Callable[..., bool]:
+    def _name_filter(self, user_hook: Callable[..., bool] | None) -> Callable[..., bool]:
         """Wrap the user's `include_name`, to ignore this package's own tables and virtual ones."""
 
         def include(name: str | None, kind: str, parents: Any) -> bool:
@@ -89,11 +89,11 @@ class AutogenerateImpl(SQLiteImpl):
             is_table = kind == "table" and name is not None
             if is_table and (name in OWN_TABLES or self._is_virtual(name, parents["schema_name"])):
                 return False
-            return chosen is None or chosen(name, kind, parents)
+            return user_hook is None or user_hook(name, kind, parents)
 
         return include
 
-    def _object_filter(self, chosen: Callable[..., bool] | None) -> Callable[..., bool]:
+    def _object_filter(self, user_hook: Callable[..., bool] | None) -> Callable[..., bool]:
         """Wrap the user's `include_object`, to ignore the models of virtual tables.
 
         A table that may hold the data of one is never dropped.
@@ -102,7 +102,7 @@ class AutogenerateImpl(SQLiteImpl):
         def include(item: Any, name: str | None, kind: str, reflected: bool, other: Any) -> bool:
             if kind == "table" and self._is_virtual(name, item.schema):
                 return False
-            if chosen is not None and not chosen(item, name, kind, reflected, other):
+            if user_hook is not None and not user_hook(item, name, kind, reflected, other):
                 return False
             is_dropped = kind == "table" and reflected and other is None
             if is_dropped and fold(item.name) in self._table_kinds(item.schema).possible_shadows:
@@ -132,21 +132,21 @@ class AutogenerateImpl(SQLiteImpl):
             return catalog
         return Catalog(None, self._exec, schema)
 
-    def _with_constraint_names(self, chosen: Callable[..., Any] | None) -> Callable[..., None]:
+    def _with_constraint_names(self, user_hook: Callable[..., Any] | None) -> Callable[..., None]:
         """Wrap the user's `process_revision_directives`, so that each key has a name."""
 
         def process(context: Any, revision: Any, scripts: list[Any]) -> None:
             for script in scripts:
-                for part in script.upgrade_ops_list:
-                    part.ops = [self._named(change, is_upgrade=True) for change in part.ops]
-                for part in script.downgrade_ops_list:
-                    part.ops = [self._named(change, is_upgrade=False) for change in part.ops]
-            if chosen is not None:
-                chosen(context, revision, scripts)
+                for group in script.upgrade_ops_list:
+                    group.ops = [self._name_keys(change, is_upgrade=True) for change in group.ops]
+                for group in script.downgrade_ops_list:
+                    group.ops = [self._name_keys(change, is_upgrade=False) for change in group.ops]
+            if user_hook is not None:
+                user_hook(context, revision, scripts)
 
         return process
 
-    def _named(self, change: Any, *, is_upgrade: bool) -> Any:
+    def _name_keys(self, change: Any, *, is_upgrade: bool) -> Any:
         """Name the keys that the operations on one table add or drop.
 
         An upgrade that drops a key without a stored name gets the convention that gives it one.
@@ -184,10 +184,10 @@ class AutogenerateImpl(SQLiteImpl):
         self, conn_unique_constraints: Collection[UniqueConstraint], *others: Any
     ) -> None:
         """Name the unique constraints that have no name; else Alembic overlooks their removal."""
-        for found in conn_unique_constraints:
-            if found.name is None:
-                found.name = default_name("UNIQUE", found.table.name, found.columns.keys())
-                self._unique_names.add(found.name)
+        for unique in conn_unique_constraints:
+            if unique.name is None:
+                unique.name = default_name("UNIQUE", unique.table.name, unique.columns.keys())
+                self._unique_names.add(unique.name)
         super().correct_for_autogen_constraints(conn_unique_constraints, *others)  # type: ignore[no-untyped-call]
 
     def compare_type(self, inspector_column: Column[Any], metadata_column: Column[Any]) -> bool:
@@ -203,8 +203,8 @@ class AutogenerateImpl(SQLiteImpl):
         if column is None:
             return True
         declared_as = self.dialect.type_compiler_instance.process
-        wanted = declared_as(metadata_column.type, type_expression=metadata_column)
-        return normalized(parse_column(f"c {wanted}").type) != normalized(column.type)
+        expected = declared_as(metadata_column.type, type_expression=metadata_column)
+        return normalized(parse_column(f"c {expected}").type) != normalized(column.type)
 
     def compare_server_default(
         self,
@@ -220,15 +220,15 @@ class AutogenerateImpl(SQLiteImpl):
         stored = rendered_inspector_default
         if stored is not None and rendered_metadata_default is not None:
             compiler = self.dialect.ddl_compiler(self.dialect, None)  # type: ignore[arg-type]
-            wanted = compiler.get_column_default_string(metadata_column) or ""
-            if is_same_default(wanted, stored):
+            expected = compiler.get_column_default_string(metadata_column) or ""
+            if is_same_default(expected, stored):
                 return False
             if isinstance(stored_type(metadata_column.type, self.dialect), Boolean):
                 return True  # Alembic would take the text 'false', which is read as True, for false
-        single = stored and re.sub("(?<=.)''(?=.)", "'", stored)
+        unescaped = stored and re.sub("(?<=.)''(?=.)", "'", stored)
         return all(
             super(AutogenerateImpl, self).compare_server_default(
-                inspector_column, metadata_column, rendered_metadata_default, found
+                inspector_column, metadata_column, rendered_metadata_default, default
             )
-            for found in (stored, single)
+            for default in (stored, unescaped)
         )

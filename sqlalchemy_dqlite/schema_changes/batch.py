@@ -1,4 +1,4 @@
-"""Carries out the operations on one table: in place where SQLite can, else by a rebuild."""
+"""Applies a batch to one table: in place if SQLite can, otherwise by a rebuild."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from dqlite_dbapi.sql.ddl import Column, Definition, Index
 from dqlite_dbapi.sql.identifiers import fold, names_in
 
 from .. import internals
-from . import alembic_side_effects, batch_arguments, in_place, known_keywords
+from . import alembic_side_effects as side_effects
+from . import batch_arguments, in_place, known_keywords
 from .apply_operations import Change
 from .catalog import Catalog, message_of
 from .column_resolution import NoSuchIndexError, Operation
@@ -25,17 +26,17 @@ from .in_place import NeedsRebuildError, Step
 from .log import log
 from .preserved_objects import kept_clauses, kept_objects
 from .rebuild import rebuild
-from .strict_mode import SWITCH, follows_sqlite, is_strict
-from .suspended_dependents import SetAside
-from .unknown_table import assumed, rounds
+from .strict_mode import OPT_OUT, follows_sqlite, is_strict
+from .suspended_dependents import SuspendedDependents
+from .unknown_table import rounds, stub_table
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
 
     from .impl import SchemaImpl
 
-#: Refusals of ADD COLUMN that are about the rows, so that a rebuild would fail too.
-_FINAL = ("Cannot add a NOT NULL column", "CHECK constraint failed", "NOT NULL constraint failed")
+#: Errors of ADD COLUMN that existing rows cause, so a rebuild would fail too.
+_FATAL = ("Cannot add a NOT NULL column", "CHECK constraint failed", "NOT NULL constraint failed")
 
 
 class Batch:
@@ -54,7 +55,7 @@ class Batch:
         self._name = table
         self._operations = list(operations)
         self._recreate = options.recreate if options else "auto"
-        # Alembic looks at most arguments only if it rebuilds the table.
+        # Alembic uses most arguments only if it rebuilds the table.
         self._options = options if options and _alembic_would_rebuild(options) else None
         if options and not self._options:
             _warn_of_unused(options)
@@ -66,9 +67,9 @@ class Batch:
         temporary = Catalog(connection, internals.executor_of(impl), "temp")
         if schema is None and temporary.objects("table", table=table):
             self._catalog = temporary
-        self._aside = SetAside(self._catalog)
+        self._suspended = SuspendedDependents(self._catalog)
         #: Whether the definition is a guess, which is not enough for a rebuild.
-        self._is_assumed = False
+        self._is_stub = False
         self._conventional: dict[str, str] = {}
         #: The SQL of the value that the existing rows get in a new column.
         self._defaults: dict[Column, str] = {}
@@ -83,7 +84,7 @@ class Batch:
 
     def _apply(self, stored: Definition | None) -> None:
         catalog = self._catalog
-        table, indexes = self._starting_point(stored)
+        table, indexes = self._initial_table(stored)
         change = self._change(table, indexes, stored)
         early, late = change.renames
         dropped = {fold(name) for name, _ in change.dropped_indexes}
@@ -94,7 +95,7 @@ class Batch:
                 self._drop_index(name, may_be_missing)
             self._rename(stored or table, early)
             old = catalog.definition(self._name) or table.renamed(early)
-            self._aside.users_of(self._name, [s.key for s in change.columns.slots if s.is_dropped])
+            self._suspended.add(self._name, [s.key for s in change.columns.slots if s.is_dropped])
             if not self._try_in_place(old, change):
                 if self._impl.as_sql:
                     indexes = [i.renamed(early) for i in indexes if fold(i.name) not in dropped]
@@ -102,9 +103,9 @@ class Batch:
                     indexes = catalog.indexes(self._name)
                 self._rebuild(old, change, indexes)
             self._rename(change.target(), late)
-            self._aside.restore(late)
-            self._log_what_is_kept(change)
-            change.conversions.warn_of_leftovers(catalog, change.table)
+            self._suspended.restore(late)
+            self._log_preserved(change)
+            change.conversions.warn_of_unreadable(catalog, change.table)
             if self._impl.as_sql and self._options and self._options.copy_from is not None:
                 self._impl.copied_tables.add(fold(self._name))
             for index, may_exist in change.new_indexes:
@@ -114,28 +115,24 @@ class Batch:
     def _change(self, table: Definition, indexes: list[Index], stored: Definition | None) -> Change:
         """Apply the operations and the arguments to the definition."""
         dialect, catalog, options = self._impl.dialect, self._catalog, self._options
-        if options and not self._is_assumed:
-            alembic_side_effects.remove_added_again(
-                dialect, catalog, table, stored, self._operations
-            )
+        if options and not self._is_stub:
+            side_effects.remove_readded(dialect, catalog, table, stored, self._operations)
         change = Change(
             dialect, table, indexes, self._operations, options, self._conventional, stored
         )
         if options:
-            batch_arguments.extend(options, change)
-            self._defaults = alembic_side_effects.default_values(
-                dialect, catalog.connection, change
-            )
+            batch_arguments.apply_table_args(options, change)
+            self._defaults = side_effects.default_values(dialect, catalog.connection, change)
             if options.copy_from is None:
-                alembic_side_effects.declare_key_as_integer(dialect, catalog, change)
+                side_effects.declare_key_as_integer(dialect, catalog, change)
                 if follows_sqlite(dialect) and not is_strict(dialect):
-                    alembic_side_effects.drop_unnamed_checks(change, options.reflect_args)
-            alembic_side_effects.warn_of_unused_defaults(catalog, change)
-        batch_arguments.drop_idle_autoincrement(change.table)
+                    side_effects.drop_unnamed_checks(change, options.reflect_args)
+            side_effects.warn_of_unused_defaults(catalog, change)
+        batch_arguments.drop_invalid_autoincrement(change.table)
         return change
 
     def _drop_index(self, name: str, may_be_missing: bool) -> None:
-        clause = "IF EXISTS " if may_be_missing or alembic_side_effects.is_stray_index(name) else ""
+        clause = "IF EXISTS " if may_be_missing or side_effects.is_stray_index(name) else ""
         try:
             self._catalog.execute(f"DROP INDEX {clause}{self._catalog.qualified(name)}")
         except DBAPIError as error:
@@ -143,14 +140,14 @@ class Batch:
                 raise
             raise NoSuchIndexError(error.statement, None, error.orig) from None
 
-    def _starting_point(self, stored: Definition | None) -> tuple[Definition, list[Index]]:
-        """The table that the operations apply to, and its indexes."""
+    def _initial_table(self, stored: Definition | None) -> tuple[Definition, list[Index]]:
+        """Return the definition that the operations apply to, and its indexes."""
         options, indexes = self._options, self._catalog.indexes(self._name)
         if options and options.copy_from is not None and (stored or self._impl.as_sql):
             table, listed = batch_arguments.copied(options, stored)
             if stored is None:
                 return table, listed
-            alembic_side_effects.warn_of_omitted_columns(self._catalog, table, stored)
+            side_effects.warn_of_omitted_columns(self._catalog, table, stored)
             self._operations[:0] = batch_arguments.index_operations(options, stored, table, indexes)
             return table, indexes
         if stored is None:
@@ -161,12 +158,12 @@ class Batch:
                 and not self._catalog.objects("table", "view", table=self._name)
             ):
                 raise NoSuchTableError(self._name)
-            self._is_assumed = True
-            return assumed(self._impl.dialect, self._name, self._operations), []
+            self._is_stub = True
+            return stub_table(self._impl.dialect, self._name, self._operations), []
         table = stored.renamed({})
         if options:
-            batch_arguments.override(options, table)
-            self._operations[:0] = batch_arguments.left_out(options, table, indexes)
+            batch_arguments.apply_reflect_args(options, table)
+            self._operations[:0] = batch_arguments.drop_excluded(options, table, indexes)
             if options.naming_convention:
                 self._conventional = apply_convention(
                     table, options.naming_convention, self._key_of
@@ -174,8 +171,8 @@ class Batch:
         return table, indexes
 
     def _key_of(self, table: str) -> list[str]:
-        found = self._catalog.definition(table)
-        return found.primary_key if found else []
+        stored = self._catalog.definition(table)
+        return stored.primary_key if stored else []
 
     def _rename(self, table: Definition, names: dict[str, str]) -> None:
         """Let SQLite rename columns, which it also does in views, triggers and foreign keys."""
@@ -191,7 +188,7 @@ class Batch:
     def _alter(self, action: str) -> None:
         preparer = self._impl.dialect.identifier_preparer
         schema = f"{preparer.quote(self._catalog.schema)}." if self._catalog.schema else ""
-        self._aside.alter(f"ALTER TABLE {schema}{preparer.quote(self._name)} {action}")
+        self._suspended.alter(f"ALTER TABLE {schema}{preparer.quote(self._name)} {action}")
 
     def _try_in_place(self, old: Definition, change: Change) -> bool:
         """Return False if the table has to be rebuilt; raise `CommandError` if it cannot be."""
@@ -204,10 +201,10 @@ class Batch:
                 raise NeedsRebuildError(f"fill the new column {column.name} with its default")
             self._change_in_place(old, change.target())
         except NeedsRebuildError as reason:
-            if self._recreate == "never" or self._is_assumed:
+            if self._recreate == "never" or self._is_stub:
                 raise CommandError(
                     f"cannot change {self._name} in place: ALTER TABLE cannot {reason}."
-                    f" {self._remedy}"
+                    f" {self._rebuild_hint}"
                 ) from None
             log.info("rebuilding %s, since ALTER TABLE cannot %s", self._name, reason)
             return False
@@ -232,11 +229,11 @@ class Batch:
             rebuild(self._catalog, old, new, indexes, values, aborts=aborts)
         except IntegrityError as error:
             if aborts and any(clause.has("CONFLICT") for clause, _ in new.clauses()):
-                error.add_detail(f"a rebuild lets no ON CONFLICT skip or replace rows. {SWITCH}")
+                error.add_detail(f"a rebuild lets no ON CONFLICT skip or replace rows. {OPT_OUT}")
             raise
 
     @property
-    def _remedy(self) -> str:
+    def _rebuild_hint(self) -> str:
         if self._recreate == "never":
             return 'Remove recreate="never", so that the table is rebuilt'
         if not self._impl.as_sql:
@@ -253,15 +250,15 @@ class Batch:
             for column in new.columns:
                 if column.source is None and in_place.needs_empty_table(column):
                     raise NeedsRebuildError(f"compute the values of the new column {column.name}")
-        with self._catalog.savepoint(), self._aside.undone_by_error():
+        with self._catalog.savepoint(), self._suspended.reset_on_error():
             for step in steps:
-                self._take(step)
+                self._run_step(step)
             # SQLite edits the stored text itself, and comments or unusual clauses can mislead it.
-            found = self._catalog.definition(self._name) if steps else None
-            if found is not None and not found.is_like(result):
+            stored = self._catalog.definition(self._name) if steps else None
+            if stored is not None and not stored.is_like(result):
                 raise NeedsRebuildError("make exactly this change")
 
-    def _take(self, step: Step) -> None:
+    def _run_step(self, step: Step) -> None:
         try:
             self._alter(step.sql)
         except DBAPIError as error:
@@ -269,16 +266,14 @@ class Batch:
                 table = self._catalog.qualified(self._name)
                 if self._catalog.rows(f"SELECT 1 FROM {table} WHERE {step.violation} LIMIT 1"):  # noqa: S608
                     hint = f"rows of {self._name} break the new constraint; change them first"
-                    found = errors.IntegrityError(
+                    cause = errors.IntegrityError(
                         step.failure, code=getattr(error.orig, "code", None), hint=hint
                     )
-                    raise IntegrityError(error.statement, None, found) from None
+                    raise IntegrityError(error.statement, None, cause) from None
                 # Unlike the CHECK of a table, ADD CHECK also refuses rows for which it is NULL.
                 raise NeedsRebuildError("add a CHECK that is NULL for some rows") from error
             is_final = (
-                self._is_assumed
-                or self._recreate == "never"
-                or message_of(error).startswith(_FINAL)
+                self._is_stub or self._recreate == "never" or message_of(error).startswith(_FATAL)
             )
             if is_final or not is_refusal(error.orig):
                 raise
@@ -290,9 +285,9 @@ class Batch:
         if not self._impl.as_sql:
             return tuple(map(int, self._impl.dialect.server_version_info or ()))
         # With the whole table at hand, a script need not rely on the newest SQLite.
-        return in_place.ALTERS_CONSTRAINTS if self._is_assumed else in_place.DROPS_COLUMNS
+        return in_place.ALTERS_CONSTRAINTS if self._is_stub else in_place.DROPS_COLUMNS
 
-    def _log_what_is_kept(self, change: Change) -> None:
+    def _log_preserved(self, change: Change) -> None:
         if self._options is None or self._impl.as_sql:
             return
         copy = self._options.copy_from
@@ -318,13 +313,13 @@ def _warn_of_stale_indexes(
     )
     if not (has_new_rowids or converted):
         return
-    for found in catalog.virtual_tables_on(old.name):
-        if has_new_rowids or any(fold(name) in names_in(found.sql) for name in converted):
+    for virtual in catalog.virtual_tables_on(old.name):
+        if has_new_rowids or any(fold(name) in names_in(virtual.sql) for name in converted):
             log.warning(
                 "the rebuild of %s changes rowids or values that %s may have indexed. For a"
                 " full-text table, run next: INSERT INTO %s(%s) VALUES ('rebuild')",
                 old.name,
-                *[quoted(found.name)] * 3,
+                *[quoted(virtual.name)] * 3,
             )
 
 

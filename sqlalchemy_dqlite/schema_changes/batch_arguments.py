@@ -1,4 +1,4 @@
-"""The arguments of `batch_alter_table` that change a definition: what each of them asks for."""
+"""Applies the arguments of `batch_alter_table` that change a table's definition."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition, Index
 from dqlite_dbapi.sql.identifiers import fold, normalized, unquoted
 
 from .. import internals
-from . import compile_definitions, replaced_constraints
 from .apply_operations import Change
 from .column_resolution import Operation
+from .compile_definitions import compile_index, compile_table
 from .log import log
+from .replaced_constraints import is_same_key, remove_checks, remove_keys, used_by
 
 if TYPE_CHECKING:
     from alembic.operations.batch import BatchOperationsImpl
@@ -30,7 +31,7 @@ def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Defin
 
     Collations and AUTOINCREMENT stay as they are stored, since a reflected `Table` lacks them.
     """
-    table, _ = compile_definitions.table(batch.impl, batch.copy_from)
+    table, _ = compile_table(batch.impl, batch.copy_from)
     indexes = sorted(batch.copy_from.indexes, key=lambda index: str(index.name))
     if stored is not None:
         table.name = stored.name
@@ -40,23 +41,21 @@ def copied(batch: BatchOperationsImpl, stored: Definition | None) -> tuple[Defin
                 column.put("COLLATE", old.find("COLLATE"))
         if stored.is_autoincrement and _option(batch.copy_from.kwargs, "autoincrement") is None:
             _set_autoincrement(table, True)
-    return table, [compile_definitions.index(batch.dialect, index) for index in indexes]
+    return table, [compile_index(batch.dialect, index) for index in indexes]
 
 
 def index_operations(
     batch: BatchOperationsImpl, stored: Definition, copy: Definition, indexes: list[Index]
 ) -> list[Operation]:
     """Make the stored indexes agree with `copy_from`. Those that it does not mention stay."""
-    gone = [column.name for column in stored.columns if copy.column(column.name) is None]
-    operations = _drop_indexes(indexes, gone)
-    kept = {fold(index.name): index for index in indexes if not _uses(index, gone)}
+    dropped = [column.name for column in stored.columns if copy.column(column.name) is None]
+    operations = _drop_indexes(indexes, dropped)
+    remaining = {fold(index.name): index for index in indexes if not _uses(index, dropped)}
     for item in batch.copy_from.indexes:
         if internals.is_from_column_flag(item):  # as in Alembic, `Column(index=True)` creates none
             continue
-        old = kept.get(fold(str(item.name)))
-        if old is not None and _outline(old) == _outline(
-            compile_definitions.index(batch.dialect, item)
-        ):
+        old = remaining.get(fold(str(item.name)))
+        if old is not None and _signature(old) == _signature(compile_index(batch.dialect, item)):
             continue
         if old is not None:
             operations.append(Operation("drop_index", (sa.Index(old.name),), {}))
@@ -64,7 +63,7 @@ def index_operations(
     return operations
 
 
-def _outline(index: Index) -> list[str]:
+def _signature(index: Index) -> list[str]:
     """The words of an index, without those that a reflected `Index` lacks."""
     words = normalized(index.sql)
     return [
@@ -79,24 +78,24 @@ def _uses(index: Index, columns: list[str]) -> bool:
 
 
 def _drop_indexes(indexes: list[Index], columns: list[str]) -> list[Operation]:
-    users = [index for index in indexes if _uses(index, columns)]
-    return [Operation("drop_index", (sa.Index(index.name),), {}) for index in users]
+    affected = [index for index in indexes if _uses(index, columns)]
+    return [Operation("drop_index", (sa.Index(index.name),), {}) for index in affected]
 
 
-def override(batch: BatchOperationsImpl, table: Definition) -> None:
+def apply_reflect_args(batch: BatchOperationsImpl, table: Definition) -> None:
     """Apply `reflect_args` and `reflect_kwargs`.
 
     The table is reflected with and without them, and the difference is what they ask for.
     """
-    own = {"listeners": [("column_reflect", batch.impl.autogen_column_reflect)]}
-    if not batch.reflect_args and batch.reflect_kwargs == own:
+    defaults = {"listeners": [("column_reflect", batch.impl.autogen_column_reflect)]}
+    if not batch.reflect_args and batch.reflect_kwargs == defaults:
         return
-    plain, wanted = (
-        _reflect(batch, (), own),
+    plain, custom = (
+        _reflect(batch, (), defaults),
         _reflect(batch, batch.reflect_args, batch.reflect_kwargs),
     )
     for column in table.columns:
-        before, after = plain.column(column.name), wanted.column(column.name)
+        before, after = plain.column(column.name), custom.column(column.name)
         if before is None or after is None:
             continue
         if normalized(before.type) != normalized(after.type):
@@ -104,43 +103,38 @@ def override(batch: BatchOperationsImpl, table: Definition) -> None:
         for kind in ("NOT NULL", "DEFAULT", "COLLATE", "AS", "CHECK"):
             if [c.meaning for c in before.find(kind)] != [c.meaning for c in after.find(kind)]:
                 column.put(kind, after.find(kind))
-    _override_constraints(table, plain, wanted)
-    restated_columns = {fold(c.name) for c in batch.reflect_args if isinstance(c, sa.Column)}
-    stated = [clause for clause, _ in table.clauses() if _is_new(clause, plain, wanted)]
-    covered = restated_columns.union(
-        *(replaced_constraints.used_by(c) for c in stated if c.kind == "CHECK")
-    )
-    replaced_constraints.remove_checks(table, covered.issuperset, stated, "reflect_args")
+    _override_constraints(table, plain, custom)
+    overridden = {fold(c.name) for c in batch.reflect_args if isinstance(c, sa.Column)}
+    added = [clause for clause, _ in table.clauses() if _is_new(clause, plain, custom)]
+    covered = overridden.union(*(used_by(c) for c in added if c.kind == "CHECK"))
+    remove_checks(table, covered.issuperset, added, "reflect_args")
 
 
-def _is_new(clause: Clause, plain: Definition, wanted: Definition) -> bool:
+def _is_new(clause: Clause, plain: Definition, custom: Definition) -> bool:
     """Whether only the reflection with arguments has this very clause."""
     known = {(each.name, each.meaning) for each, _ in plain.clauses()}
-    is_wanted = any(clause is each for each, _ in wanted.clauses())
+    is_wanted = any(clause is each for each, _ in custom.clauses())
     return is_wanted and (clause.name, clause.meaning) not in known
 
 
-def _override_constraints(table: Definition, plain: Definition, wanted: Definition) -> None:
-    """Add the constraints that only `wanted` has, and remove the keys that only `plain` has."""
-    for clause in wanted.constraints:
-        if _is_new(clause, plain, wanted):
-            replaced_constraints.remove_keys(table, clause, wanted.constraints)
+def _override_constraints(table: Definition, plain: Definition, custom: Definition) -> None:
+    """Add the constraints that only `custom` has, and remove the keys that only `plain` has."""
+    for clause in custom.constraints:
+        if _is_new(clause, plain, custom):
+            remove_keys(table, clause, custom.constraints)
             table.add(clause)
-    staying = {(clause.name, clause.meaning) for clause in wanted.constraints}
+    remaining = {(clause.name, clause.meaning) for clause in custom.constraints}
     for key in plain.constraints:
-        if (key.name, key.meaning) in staying:
+        if (key.name, key.meaning) in remaining:
             continue
         for old, column in list(table.clauses(key.kind)):
-            is_meant = replaced_constraints.is_same_key(old, column, key) and key.name in (
-                None,
-                old.name,
-            )
-            if is_meant and old not in wanted.constraints:
+            matches = is_same_key(old, column, key) and key.name in (None, old.name)
+            if matches and old not in custom.constraints:
                 table.exchange(old)
                 log.warning("in %s, reflect_args removes %s", table.name, key.text)
 
 
-def left_out(
+def drop_excluded(
     batch: BatchOperationsImpl, table: Definition, indexes: list[Index]
 ) -> list[Operation]:
     """Drop the columns that `include_columns` in `reflect_kwargs` lacks, and their indexes."""
@@ -159,33 +153,29 @@ def _reflect(batch: BatchOperationsImpl, args: Any, options: dict[str, Any]) -> 
     for column in table.columns:
         if isinstance(column.type, sa.types.NullType):  # declared without a type
             column.type = sa.BLOB()
-    return compile_definitions.table(batch.impl, table)[0]
+    return compile_table(batch.impl, table)[0]
 
 
-def extend(batch: BatchOperationsImpl, change: Change) -> None:
+def apply_table_args(batch: BatchOperationsImpl, change: Change) -> None:
     """Apply `table_args`, `table_kwargs` and `partial_reordering`."""
     table = change.table
     if batch.partial_reordering:
         change.reorder(batch.partial_reordering)
     if batch.table_args:
-        # Stand-ins for the columns that the arguments may name, by an old name or a new one.
+        # Stubs for the columns that the arguments may name, by an old name or a new one.
         names = {name for slot in change.columns.final for name in (slot.key, slot.name)}
         names -= {item.name for item in batch.table_args if isinstance(item, sa.Column)}
         columns = [sa.Column(name, sa.Integer) for name in names]
-        stand_in = sa.Table(table.name, sa.MetaData(), *columns, schema=batch.schema)
-        more, indexes = compile_definitions.table(batch.impl, stand_in, batch.table_args)
-        for column in more.columns[len(columns) :]:
+        stub = sa.Table(table.name, sa.MetaData(), *columns, schema=batch.schema)
+        extra, indexes = compile_table(batch.impl, stub, batch.table_args)
+        for column in extra.columns[len(columns) :]:
             _put_column(change, column, batch.table_args)
-        stated = [change.add(clause) for clause in more.constraints]
-        covered = {
-            name for c in stated if c.kind == "CHECK" for name in replaced_constraints.used_by(c)
-        }
+        added = [change.add(clause) for clause in extra.constraints]
+        covered = {name for c in added if c.kind == "CHECK" for name in used_by(c)}
         if batch.copy_from is None:
-            replaced_constraints.remove_checks(
-                table, covered.issuperset, change.added, "table_args"
-            )
-        for clause in stated:
-            replaced_constraints.remove_keys(table, clause, change.added)
+            remove_checks(table, covered.issuperset, change.added, "table_args")
+        for clause in added:
+            remove_keys(table, clause, change.added)
         for index in indexes:
             change.add_index(index, may_exist=True)
     _set_options(table, batch.table_kwargs)
@@ -198,29 +188,29 @@ def _put_column(change: Change, column: Column, arguments: Sequence[Any]) -> Non
         return
     new = replace(column, source=None, lead="\n\t")
     change.table.columns.append(new)
-    given = (item for item in arguments if isinstance(item, sa.Column))
-    change.new_columns[new] = next(item for item in given if item.name == new.name)
+    columns = (item for item in arguments if isinstance(item, sa.Column))
+    change.new_columns[new] = next(item for item in columns if item.name == new.name)
 
 
 def _option(options: Any, name: str) -> Any:
-    given = dict(options)
-    return given.get(f"dqlite_{name}", given.get(f"sqlite_{name}"))
+    values = dict(options)
+    return values.get(f"dqlite_{name}", values.get(f"sqlite_{name}"))
 
 
 def _set_options(table: Definition, options: dict[str, Any]) -> None:
-    chosen = table.option_set
+    enabled = table.option_set
     for text, name, if_set in (("STRICT", "strict", True), ("WITHOUT ROWID", "with_rowid", False)):
         value = _option(options, name)
         if value is not None:
-            chosen = chosen | {text} if bool(value) is if_set else chosen - {text}
-    if chosen != table.option_set:
-        table.options = " " + ", ".join(sorted(chosen))
+            enabled = enabled | {text} if bool(value) is if_set else enabled - {text}
+    if enabled != table.option_set:
+        table.options = " " + ", ".join(sorted(enabled))
     autoincrement = _option(options, "autoincrement")
     if autoincrement is not None and bool(autoincrement) != table.is_autoincrement:
         _set_autoincrement(table, bool(autoincrement))
 
 
-def drop_idle_autoincrement(table: Definition) -> None:
+def drop_invalid_autoincrement(table: Definition) -> None:
     """Remove AUTOINCREMENT from a key that is no longer the rowid, where SQLite refuses it."""
     for key, _ in list(table.clauses("PRIMARY")) if table.rowid_column is None else ():
         for before, token in pairwise(key.body):

@@ -1,4 +1,4 @@
-"""Reads what a database has stored about a table, and sends statements that change it."""
+"""Reads a schema's objects from `sqlite_master`, and executes DDL on them."""
 
 # ruff: noqa: S608 - names are quoted
 from __future__ import annotations
@@ -33,7 +33,7 @@ def _compile(element: Verbatim, compiler: Any, **kw: Any) -> str:
     return element.sql
 
 
-class Stored(NamedTuple):
+class SchemaRow(NamedTuple):
     """A row of `sqlite_master`."""
 
     kind: str
@@ -52,8 +52,8 @@ class Catalog:
         self.schema = schema
         self._send = send
         self._prefix = f"{quoted(schema)}." if schema else ""
-        #: What was read since the last statement: the objects of a table, or (None) all.
-        self._read: dict[str | None, list[Stored]] = {}
+        #: Objects by table (None: all tables). Each statement clears it.
+        self._cache: dict[str | None, list[SchemaRow]] = {}
 
     def qualified(self, name: str) -> str:
         """Quote the name of an object of this schema."""
@@ -61,7 +61,7 @@ class Catalog:
 
     def execute(self, sql: str) -> None:
         """Send a statement."""
-        self._read.clear()
+        self._cache.clear()
         self._send(Verbatim(sql))
 
     def rows(self, sql: str) -> list[Any]:
@@ -70,32 +70,32 @@ class Catalog:
             return []
         return [tuple(row) for row in self.connection.exec_driver_sql(sql)]
 
-    def objects(self, *kinds: str, table: str | None = None) -> list[Stored]:
+    def objects(self, *kinds: str, table: str | None = None) -> list[SchemaRow]:
         """Return the objects of some kinds, or those of one table, in the order of creation."""
-        if table not in self._read:
+        if table not in self._cache:
             where = "sql IS NOT NULL"
             if table is not None:
                 where += f" AND tbl_name = {literal(table)} COLLATE NOCASE"
             query = f"SELECT type, name, tbl_name, sql FROM {self._prefix}sqlite_master"
             rows = self.rows(f"{query} WHERE {where} ORDER BY rowid")
-            self._read[table] = [Stored(*row) for row in rows]
-        return [found for found in self._read[table] if found.kind in kinds]
+            self._cache[table] = [SchemaRow(*row) for row in rows]
+        return [entry for entry in self._cache[table] if entry.kind in kinds]
 
     def definition(self, table: str) -> Definition | None:
         """Return the stored definition of a table; None if it is missing or virtual."""
-        for found in self.objects("table", table=table):
-            if found.sql.upper().startswith("CREATE TABLE"):
-                return Definition.parse(found.name, found.sql)
+        for entry in self.objects("table", table=table):
+            if entry.sql.upper().startswith("CREATE TABLE"):
+                return Definition.parse(entry.name, entry.sql)
         return None
 
     def indexes(self, table: str) -> list[Index]:
         """Return the indexes of a table, without those of its constraints."""
-        return [Index(found.name, found.sql) for found in self.objects("index", table=table)]
+        return [Index(entry.name, entry.sql) for entry in self.objects("index", table=table)]
 
-    def virtual_tables_on(self, table: str) -> list[Stored]:
+    def virtual_tables_on(self, table: str) -> list[SchemaRow]:
         """Return the virtual tables that name a table, as a full-text index names its content."""
-        virtual = [found for found in self.objects("table") if is_virtual(found.sql)]
-        return [found for found in virtual if fold(table) in names_in(found.sql)]
+        virtual = [entry for entry in self.objects("table") if is_virtual(entry.sql)]
+        return [entry for entry in virtual if fold(table) in names_in(entry.sql)]
 
     def create(self, sql: str) -> None:
         """Create an index, trigger or view from its stored text, which lacks the schema."""
@@ -130,5 +130,5 @@ class Catalog:
 
 
 def message_of(error: DBAPIError) -> str:
-    """Return SQLite's own words."""
+    """Return SQLite's original error message."""
     return str(getattr(error.orig, "message", error.orig))

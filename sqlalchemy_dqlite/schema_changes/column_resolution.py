@@ -1,4 +1,4 @@
-"""Finds out which column each operation of a batch means, and what it is called at the end."""
+"""Resolves the column that each operation of a batch refers to, and its final name."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Operation(NamedTuple):
 
 @dataclass(eq=False)
 class Slot:
-    """A column through a batch. `key` is its first name, by which operations call it."""
+    """Tracks a column through a batch. `key` is its original name, which operations use."""
 
     key: str
     name: str
@@ -55,7 +55,7 @@ class Columns:
         self._table = table
         self.slots = [Slot(name, name) for name in names]
         #: The column of each operation; None if it has none, or has nothing to do.
-        self.subjects = [self._follow(operation) for operation in operations]
+        self.targets = [self._resolve(operation) for operation in operations]
         self.final = [slot for slot in self.slots if not slot.is_dropped]
         seen = set()
         for slot in self.final:
@@ -66,11 +66,11 @@ class Columns:
     def find(self, name: str, *, to_rename: bool = False) -> Slot | None:
         """Return the column that had this name first, or else the one that has it now."""
         live = [slot for slot in reversed(self.slots) if not slot.is_dropped]
-        first = [slot for slot in live if fold(slot.key) == fold(name)]
-        now = [slot for slot in live if fold(slot.name) == fold(name)]
-        if to_rename and first and first[0] not in now:  # it has passed this name on already
-            first, now = now, first
-        return next(iter(first + now), None)
+        original = [slot for slot in live if fold(slot.key) == fold(name)]
+        current = [slot for slot in live if fold(slot.name) == fold(name)]
+        if to_rename and original and original[0] not in current:  # that column was renamed already
+            original, current = current, original
+        return next(iter(original + current), None)
 
     @property
     def final_names(self) -> dict[str, str]:
@@ -83,7 +83,7 @@ class Columns:
         current = {fold(slot.name) for slot in self.final}
         return {old: new for old, new in self.final_names.items() if old not in current}
 
-    def _follow(self, operation: Operation) -> Slot | None:
+    def _resolve(self, operation: Operation) -> Slot | None:
         name, options = operation.column_name, operation.options
         if name is None:
             return None

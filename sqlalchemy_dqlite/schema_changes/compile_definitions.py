@@ -21,12 +21,12 @@ from dqlite_dbapi.sql.identifiers import replaced
 from .. import internals
 
 
-def column(dialect: Dialect, item: sa.Column[Any]) -> Column:
+def compile_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
     """Compile a column that belongs to a table."""
     return parse_column(str(CreateColumn(item).compile(dialect=dialect)))
 
 
-def added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
+def compile_added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
     """Compile a column as Alembic's ADD COLUMN does, which `@compiles(AddColumn)` may change."""
     sql = str(AddColumn(item.table.name, item).compile(dialect=dialect))
     tokens = single_tokens(sql)
@@ -44,25 +44,25 @@ def added_column(dialect: Dialect, item: sa.Column[Any]) -> Column:
     return parse_column(sql[tokens[at + (words[at] == "COLUMN")].start :].rstrip("; \n"))
 
 
-def default(dialect: Dialect, value: Any, stored: Column, kinds: Sequence[Any]) -> list[Clause]:
+def default_of(dialect: Dialect, value: Any, stored: Column, kinds: Sequence[Any]) -> list[Clause]:
     """Compile a server default, for the first of `kinds` that SQLite has, or the stored type."""
     for kind in (*kinds, reflected_type(dialect, stored.type)):
         try:
-            attributes(dialect, kind)
+            stub_column(dialect, kind)
         except CompileError:
             continue
-        return attributes(dialect, kind, server_default=value).find("DEFAULT")
-    return attributes(dialect, sa.Integer, server_default=value).find("DEFAULT")
+        return stub_column(dialect, kind, server_default=value).find("DEFAULT")
+    return stub_column(dialect, sa.Integer, server_default=value).find("DEFAULT")
 
 
-def attributes(dialect: Dialect, kind: Any, *more: Any, **options: Any) -> Column:
+def stub_column(dialect: Dialect, kind: Any, *extra: Any, **options: Any) -> Column:
     """Compile a column with the arguments of `sqlalchemy.Column`, for its type or a clause."""
-    item = sa.Column("c", kind, *more, **options)
+    item = sa.Column("c", kind, *extra, **options)
     sa.Table("t", sa.MetaData(), item)
-    return column(dialect, item)
+    return compile_column(dialect, item)
 
 
-def constraint(dialect: Dialect, item: Any) -> Clause | None:
+def compile_constraint(dialect: Dialect, item: Any) -> Clause | None:
     """Compile a constraint. None if SQLite has no use for it, as for a key to another schema."""
     compiler: Any = dialect.ddl_compiler(dialect, None)  # type: ignore[arg-type]
     if not internals.is_created(item, compiler):
@@ -78,7 +78,7 @@ def constraint(dialect: Dialect, item: Any) -> Clause | None:
     return Clause(text, "\n\t") if text else None
 
 
-def index(dialect: Dialect, item: sa.Index) -> Index:
+def compile_index(dialect: Dialect, item: sa.Index) -> Index:
     """Compile an index as SQLite stores it, without the name of its schema."""
     sql = str(CreateIndex(item).compile(dialect=dialect))
     tokens = single_tokens(sql)
@@ -88,22 +88,22 @@ def index(dialect: Dialect, item: sa.Index) -> Index:
     return Index(str(item.name), sql)
 
 
-def table(
-    impl: DefaultImpl, item: sa.Table, more: Sequence[Any] = ()
+def compile_table(
+    impl: DefaultImpl, item: sa.Table, extra: Sequence[Any] = ()
 ) -> tuple[Definition, list[Index]]:
-    """Compile a table, with `more` columns and constraints; also the indexes among those."""
-    # Alembic's copy has stand-ins for the parents of the table's keys, but not for those in `more`.
-    copy = internals.copied_table(impl, item, more)
+    """Compile a table, with `extra` columns and constraints; also the indexes among those."""
+    # Alembic's copy has stubs for the parents of the table's keys, but not for those in `extra`.
+    copy = internals.copied_table(impl, item, extra)
     for key in copy.foreign_keys:
         try:
             _ = key.column
         except NoReferenceError:
             *schema, parent, name = key.target_fullname.split(".")
-            stand_in = sa.Table(parent, copy.metadata, schema=".".join(schema) or None)
-            stand_in.append_column(sa.Column(name, sa.Integer))
+            stub = sa.Table(parent, copy.metadata, schema=".".join(schema) or None)
+            stub.append_column(sa.Column(name, sa.Integer))
     definition = Definition.parse(item.name, str(CreateTable(copy).compile(dialect=impl.dialect)))
     copy.name = item.name
-    return definition, [index(impl.dialect, each) for each in copy.indexes]
+    return definition, [compile_index(impl.dialect, each) for each in copy.indexes]
 
 
 def reflected_type(dialect: Any, declared: str) -> TypeEngine[Any]:

@@ -1,4 +1,4 @@
-"""Names for constraints that have none: a migration can only drop a constraint by its name."""
+"""Generates names for unnamed constraints, since a migration can only drop one by name."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dqlite_dbapi.sql.identifiers import unquoted
 _PREFIXES = {"FOREIGN": "fk", "UNIQUE": "uq", "CHECK": "ck", "PRIMARY": "pk"}
 _SUFFIXES = {"FOREIGN": "fkey", "UNIQUE": "key", "CHECK": "check", "PRIMARY": "pkey"}
 _MAX_POSTGRESQL_NAME = 63  # bytes
-_REMEMBERED = re.compile(r"/\* ((?:fk|uq)_.*?) \*/", re.DOTALL)
+_NAME_COMMENT = re.compile(r"/\* ((?:fk|uq)_.*?) \*/", re.DOTALL)
 
 
 def default_name(kind: str, table: str, columns: Iterable[str], parent: str | None = None) -> str:
@@ -33,16 +33,16 @@ def default_names(table: Definition, clause: Clause, column: Column | None) -> l
     """Return the names under which a constraint without one can be dropped, the usual one first."""
     if clause.name is not None or clause.kind not in _PREFIXES:
         return []
-    return [*_REMEMBERED.findall(clause.lead), *_present_names(table, clause, column)]
+    return [*_NAME_COMMENT.findall(clause.lead), *_current_names(table, clause, column)]
 
 
-def _present_names(table: Definition, clause: Clause, column: Column | None) -> list[str]:
+def _current_names(table: Definition, clause: Clause, column: Column | None) -> list[str]:
     parents = [None, clause.parent[0]] if clause.kind == "FOREIGN" else [None]
-    names = _listed(table, clause, column)
+    names = _name_columns(table, clause, column)
     return [default_name(clause.kind, table.name, names, parent) for parent in parents]
 
 
-def _listed(table: Definition, clause: Clause, column: Column | None) -> list[str]:
+def _name_columns(table: Definition, clause: Clause, column: Column | None) -> list[str]:
     """The columns that go into the name of a constraint."""
     columns = [] if clause.kind == "PRIMARY" else map(table.column, columns_of(clause, column))
     return list(dict.fromkeys(each.name for each in columns if each is not None))
@@ -54,7 +54,7 @@ def postgresql_names(table: Definition) -> dict[Clause, str]:
     names = {}
     for clause, column in table.clauses(*_SUFFIXES):
         if clause.name is None:
-            listed = _listed(table, clause, column)
+            listed = _name_columns(table, clause, column)
             middle = "" if clause.kind == "CHECK" and len(listed) > 1 else "_".join(listed)
             suffixes = (f"{_SUFFIXES[clause.kind]}{number or ''}" for number in count())
             choices = (_shortened(table.name, middle, suffix) for suffix in suffixes)
@@ -72,12 +72,12 @@ def _shortened(table: str, columns: str, suffix: str) -> str:
     return "_".join(filter(None, parts))
 
 
-def remember(table: Definition, clause: Clause, name: str) -> None:
+def store_name(table: Definition, clause: Clause, name: str) -> None:
     """Put the default name of a key into a comment, where it outlasts a rename.
 
     The key stays unnamed, so reflection and naming conventions treat it as they do on SQLite.
     """
-    if "*/" not in name and name not in _REMEMBERED.findall(clause.lead):
+    if "*/" not in name and name not in _NAME_COMMENT.findall(clause.lead):
         table.exchange(clause, replace(clause, lead=f"{clause.lead or ' '}/* {name} */ "))
 
 
@@ -86,21 +86,21 @@ def apply_convention(
 ) -> dict[str, str]:
     """Name the constraints that have no name. `key_of` returns the primary key of a table.
 
-    Earlier releases stored default names unasked. For each of those, return the name that the
+    Earlier releases stored default names implicitly. For each of those, return the name that the
     convention would have given instead.
     """
     stored = {}
     for clause, column in list(table.clauses(*_PREFIXES)):
-        if clause.name is None or clause.name in _present_names(table, clause, column):
+        if clause.name is None or clause.name in _current_names(table, clause, column):
             name = _conventional_name(table, clause, column, convention, key_of)
             if name is not None and clause.name is not None:
                 stored[clause.name] = name
             elif name is not None:
-                _give_name(table, clause, column, name)
+                _set_name(table, clause, column, name)
     return stored
 
 
-def _give_name(table: Definition, clause: Clause, column: Column | None, name: str) -> None:
+def _set_name(table: Definition, clause: Clause, column: Column | None, name: str) -> None:
     """Name a constraint. A primary key moves to the table, where SQLAlchemy looks for its name."""
     if column is not None and clause.meaning == ("primary", "key"):
         table.exchange(clause)
@@ -116,11 +116,11 @@ def _conventional_name(
     convention: Mapping[Any, Any],
     key_of: Callable[[str], list[str]],
 ) -> str | None:
-    """Let SQLAlchemy name a stand-in, so that all tokens and functions of conventions work."""
+    """Let SQLAlchemy name a stub, so that all tokens and functions of conventions work."""
     metadata = sa.MetaData(naming_convention=convention)
-    found = [table.column(name) for name in columns_of(clause, column)]
-    names = [each.name for each in found if each is not None]
-    stand_in = sa.Table(table.name, metadata, *(sa.Column(c.name) for c in table.columns))
+    columns = [table.column(name) for name in columns_of(clause, column)]
+    names = [each.name for each in columns if each is not None]
+    stub = sa.Table(table.name, metadata, *(sa.Column(c.name) for c in table.columns))
     item: sa.Constraint
     if clause.kind == "FOREIGN":
         parent, listed = clause.parent
@@ -134,7 +134,7 @@ def _conventional_name(
     else:
         item = (sa.UniqueConstraint if clause.kind == "UNIQUE" else sa.PrimaryKeyConstraint)(*names)
     try:
-        stand_in.append_constraint(item)
+        stub.append_constraint(item)
     except InvalidRequestError:  # the convention is only for constraints that have a name
         return None
     return str(item.name) if isinstance(item.name, str) else None

@@ -24,16 +24,16 @@ from dqlite_dbapi.sql.identifiers import (
     unquoted,
 )
 
-from .catalog import Stored
+from .catalog import SchemaRow
 from .log import log
 from .preserved_tracker import BatchTracker
 from .strict_mode import follows_sqlite, refuse
-from .triggers import MARK, event_of
+from .triggers import SUSPENDED, event_of
 
 _SCHEMA = "SELECT type, name, tbl_name, sql FROM main.sqlite_master WHERE sql IS NOT NULL"
 _NO_COLUMN = re.compile(r"no such column: (.*)", re.DOTALL)
 _MAX_NAMED = 20  # broken objects in one message
-_serial = count()
+_ids = count()
 
 
 class _BrokenError(Exception):
@@ -41,16 +41,16 @@ class _BrokenError(Exception):
 
 
 class Dependents:
-    """The views and triggers that work at one moment, to check later that they still do."""
+    """Records which views and triggers work, to check later that they still do."""
 
     def __init__(self, tracker: BatchTracker) -> None:
-        """Note what works now.
+        """Record which objects work now.
 
         This only reads, with one request for each view and for each statement of a trigger.
         """
         self._tracker = tracker
         self._run = tracker.run
-        self._objects: dict[tuple[str, str], Stored] = {}
+        self._objects: dict[tuple[str, str], SchemaRow] = {}
         #: For each object that works, the double-quoted names that SQLite takes for strings.
         self._strings: dict[tuple[str, str], set[str]] = {}
         self._names_in = cache(names_in)
@@ -65,24 +65,24 @@ class Dependents:
         if (
             self._tracker.kept
             or self._tracker.paused
-            or any(MARK in each.sql for each in self._objects.values())
+            or any(SUSPENDED in each.sql for each in self._objects.values())
         ):
             self._tracker.finish()
         self._compare()
 
     def _compare(self) -> None:
-        objects = {(row[0], fold(row[1])): Stored(*row) for row in self._run(_SCHEMA)}
-        strings = {key: found for key, found in self._strings.items() if key in objects}
+        objects = {(row[0], fold(row[1])): SchemaRow(*row) for row in self._run(_SCHEMA)}
+        strings = {key: names for key, names in self._strings.items() if key in objects}
         broken = []
         for key in _affected(self._objects, objects, self._names_in):
-            now, before = objects[key], strings.pop(key, None)
+            entry, before = objects[key], strings.pop(key, None)
             try:
-                strings[key] = self._try(now)
+                strings[key] = self._validate(entry)
                 if before is not None:
-                    _compare_strings(self._objects[key].sql, before, now.sql, strings[key])
+                    _compare_strings(self._objects[key].sql, before, entry.sql, strings[key])
             except _BrokenError as reason:
-                if self._is_error(now, str(reason), has_worked=before is not None):
-                    broken.append(f"{now.kind} {now.name} ({reason})")
+                if self._is_error(entry, str(reason), has_worked=before is not None):
+                    broken.append(f"{entry.kind} {entry.name} ({reason})")
         if broken:
             more = f" and {len(broken) - _MAX_NAMED} more" if len(broken) > _MAX_NAMED else ""
             refuse(
@@ -93,64 +93,64 @@ class Dependents:
             )
         self._objects, self._strings = objects, strings
 
-    def _is_error(self, found: Stored, reason: str, *, has_worked: bool) -> bool:
+    def _is_error(self, entry: SchemaRow, reason: str, *, has_worked: bool) -> bool:
         """Whether a broken object fails the migration. If not, do with it what SQLite would."""
         tracker = self._tracker
         if not follows_sqlite(tracker.dialect):
             return has_worked
-        if found.kind == "trigger" and fold(found.name) in tracker.kept:
-            self._run(tracker.give_up(found.name, reason))
+        if entry.kind == "trigger" and fold(entry.name) in tracker.kept:
+            self._run(tracker.drop_broken(entry.name, reason))
             return False
-        is_user = found.kind != "table" and tracker.changed_tables & self._names_in(found.sql)
-        if is_user and "column" in reason:  # SQLite's ALTER TABLE refuses that too
+        depends = entry.kind != "table" and tracker.changed_tables & self._names_in(entry.sql)
+        if depends and "column" in reason:  # SQLite's ALTER TABLE refuses that too
             return has_worked
         if has_worked:
             message = "the migration breaks %s %s (%s): drop it, or create it again"
-            log.warning(message, found.kind, found.name, reason)
+            log.warning(message, entry.kind, entry.name, reason)
         return False
 
-    def _try(self, found: Stored) -> set[str]:
+    def _validate(self, entry: SchemaRow) -> set[str]:
         """Return the double-quoted names that are strings; raise `_BrokenError` if it fails."""
-        if found.kind == "table":
+        if entry.kind == "table":
             # A full-text table looks at its content table only when it reads a row.
-            self._ask(f"SELECT * FROM main.{quoted(found.name)} LIMIT 1")  # noqa: S608
+            self._query(f"SELECT * FROM main.{quoted(entry.name)} LIMIT 1")  # noqa: S608
             return set()
         strings: set[str] = set()
-        for statement in _uses_of_view(found) if found.kind == "view" else _uses_of_trigger(found):
+        for statement in _view_probes(entry) if entry.kind == "view" else _trigger_probes(entry):
             strings |= self._compile(statement)
-        if found.kind == "trigger":
-            self._try_event(found)
+        if entry.kind == "trigger":
+            self._validate_event(entry)
         return strings
 
     def _compile(self, statement: str) -> set[str]:
         """Compile with backticks for double quotes: SQLite never takes those for a string."""
-        doubtful = [token for token in single_tokens(statement) if is_double_quoted(token)]
+        ambiguous = [token for token in single_tokens(statement) if is_double_quoted(token)]
         strings: set[str] = set()
         while True:
-            strict = [
+            edits = [
                 (token.start, token.end, "`" + unquoted(token).replace("`", "``") + "`")
-                for token in doubtful
+                for token in ambiguous
                 if unquoted(token) not in strings
             ]
             try:
                 # A cached EXPLAIN would not notice a changed schema, so each text is a new one.
-                self._ask(f"EXPLAIN QUERY PLAN /* {next(_serial)} */ {replaced(statement, strict)}")
+                self._query(f"EXPLAIN QUERY PLAN /* {next(_ids)} */ {replaced(statement, edits)}")
             except _BrokenError as reason:
                 missing = _NO_COLUMN.fullmatch(str(reason))
-                if not missing or missing[1] not in set(map(unquoted, doubtful)) - strings:
+                if not missing or missing[1] not in set(map(unquoted, ambiguous)) - strings:
                     raise
                 strings.add(missing[1])
             else:
                 return strings
 
-    def _try_event(self, trigger: Stored) -> None:
+    def _validate_event(self, trigger: SchemaRow) -> None:
         """Raise `_BrokenError` if no column of UPDATE OF exists: the trigger would never fire."""
         if watched := [unquoted(token) for token in event_of(trigger.sql)[2::2]]:
-            rows = self._ask(f"PRAGMA main.table_info({quoted(trigger.table)})")
+            rows = self._query(f"PRAGMA main.table_info({quoted(trigger.table)})")
             if not {fold(row[1]) for row in rows} & set(map(fold, watched)):
                 raise _BrokenError(f"no such column: {watched[0]}")
 
-    def _ask(self, statement: str) -> list[Any]:
+    def _query(self, statement: str) -> list[Any]:
         try:
             return self._run(statement)
         except Error as error:
@@ -161,36 +161,36 @@ class Dependents:
 
 
 def is_refusal(error: BaseException | None) -> bool:
-    """Whether SQLite rejected a statement as such, and the transaction goes on."""
+    """Whether SQLite rejected the statement itself, leaving the transaction usable."""
     name = getattr(error, "sqlite_errorname", None) or ""
     return name.startswith(("SQLITE_ERROR", "SQLITE_AUTH", "SQLITE_CORRUPT_VTAB"))
 
 
 def _affected(
-    before: dict[tuple[str, str], Stored],
-    after: dict[tuple[str, str], Stored],
+    before: dict[tuple[str, str], SchemaRow],
+    after: dict[tuple[str, str], SchemaRow],
     names_of: Callable[[str], set[str]],
 ) -> list[tuple[str, str]]:
-    """The objects to try: those that changed, or use what changed, directly or through others."""
-    changed = {found for _, found in before.items() ^ after.items()}
+    """Return the objects that have changed, or depend directly or indirectly on a change."""
+    changed = {entry for _, entry in before.items() ^ after.items()}
     if not changed:
         return []
-    users = defaultdict(list)
-    for key, found in after.items():
-        if found.kind in ("view", "trigger") or _has_content_table(found):
-            for name in names_of(found.sql):
-                users[name].append(key)
+    dependents = defaultdict(list)
+    for key, entry in after.items():
+        if entry.kind in ("view", "trigger") or _has_content_table(entry):
+            for name in names_of(entry.sql):
+                dependents[name].append(key)
     affected: set[tuple[str, str]] = set()
-    names = [fold(found.table) for found in changed]
+    names = [fold(entry.table) for entry in changed]
     while names:
-        for key in users.pop(names.pop(), ()):
+        for key in dependents.pop(names.pop(), ()):
             affected.add(key)
             names.append(fold(after[key].table))
     return sorted(affected)
 
 
-def _has_content_table(found: Stored) -> bool:
-    return found.sql.startswith("CREATE VIRTUAL") and bool(re.search(r"(?i)content\s*=", found.sql))
+def _has_content_table(entry: SchemaRow) -> bool:
+    return entry.sql.startswith("CREATE VIRTUAL") and bool(re.search(r"(?i)content\s*=", entry.sql))
 
 
 def _compare_strings(old: str, were_strings: set[str], new: str, are_strings: set[str]) -> None:
@@ -209,7 +209,7 @@ def _compare_strings(old: str, were_strings: set[str], new: str, are_strings: se
         raise _BrokenError(f"no such column: {min(lost)}")
 
 
-def _uses_of_view(view: Stored) -> Iterator[str]:
+def _view_probes(view: SchemaRow) -> Iterator[str]:
     yield f"SELECT * FROM main.{quoted(view.name)}"  # noqa: S608
     tokens = single_tokens(view.sql)
     begin = next(n for n, token in enumerate(tokens) if token.upper == "AS") + 1
@@ -217,7 +217,7 @@ def _uses_of_view(view: Stored) -> Iterator[str]:
         yield view.sql[tokens[begin].start :]
 
 
-def _uses_of_trigger(trigger: Stored) -> Iterator[str]:
+def _trigger_probes(trigger: SchemaRow) -> Iterator[str]:
     """Yield the condition and the statements of a trigger, in a form that compiles by itself."""
     tokens = single_tokens(trigger.sql)
     ends = [n for n, token in enumerate(tokens) if token.text == ";"]
@@ -235,8 +235,8 @@ def _uses_of_trigger(trigger: Stored) -> Iterator[str]:
         yield _outside_trigger(trigger, tokens[start + 1 : end])
 
 
-def _outside_trigger(trigger: Stored, tokens: Sequence[Token]) -> str:
-    """Return the text of `tokens` with stand-ins for NEW, OLD and RAISE."""
+def _outside_trigger(trigger: SchemaRow, tokens: Sequence[Token]) -> str:
+    """Return the text of `tokens` with stubs for NEW, OLD and RAISE."""
     changes, number = [], 0
     while number < len(tokens) - 2:
         token, following, last = tokens[number], tokens[number + 1].text, number + 2

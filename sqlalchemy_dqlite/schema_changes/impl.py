@@ -117,8 +117,8 @@ def _calls_overrides(batch: BatchOperationsImpl) -> bool:
     It does that only without a rebuild. Otherwise this warns of the methods that are not called.
     """
     classes = type(batch.impl).mro()
-    own = [cls for cls in classes if not cls.__module__.startswith(_LIBRARIES)]
-    names = {name for cls in own for name in vars(cls)}
+    user_classes = [cls for cls in classes if not cls.__module__.startswith(_LIBRARIES)]
+    names = {name for cls in user_classes for name in vars(cls)}
     overridden = names & {method for method, _, _ in batch.batch}
     if batch.recreate != "always" and not batch.impl.requires_recreate_in_batch(batch):
         return bool(overridden)
@@ -140,12 +140,12 @@ def _wrap_batch_mode() -> None:
     """
     from alembic.operations.batch import BatchOperationsImpl
 
-    own_flush = BatchOperationsImpl.flush
+    original = BatchOperationsImpl.flush
 
-    @wraps(own_flush)
+    @wraps(original)
     def flush(self: BatchOperationsImpl, *args: Any, **kwargs: Any) -> None:
         if not isinstance(self.impl, SchemaImpl) or _calls_overrides(self):
-            own_flush(self, *args, **kwargs)
+            original(self, *args, **kwargs)
             return
         operations = [Operation(*each) for each in self.batch]
         if operations or self.recreate == "always":

@@ -1,4 +1,4 @@
-"""The ALTER TABLE statements that turn one definition into another, where SQLite has them."""
+"""Plans the ALTER TABLE statements that change a table without a rebuild."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class NeedsRebuildError(Exception):
 
 
 class Step(NamedTuple):
-    """What follows `ALTER TABLE name`.
+    """One action of an ALTER TABLE: the SQL after the table's name.
 
     For a new constraint, `violation` is true of the rows that break it, and `failure` the message.
     """
@@ -43,17 +43,17 @@ def plan(old: Definition, new: Definition, version: tuple[int, ...]) -> Plan:
     """
     new = _with_inline_constraints(new)
     kept = [column for column in new.columns if column.source is not None]
-    staying = {fold(column.name) for column in kept}
-    before = [column for column in old.columns if fold(column.name) in staying]
+    kept_names = {fold(column.name) for column in kept}
+    before = [column for column in old.columns if fold(column.name) in kept_names]
     if [c.name for c in before] != [c.name for c in new.columns[: len(kept)]]:
         raise NeedsRebuildError("change the order of columns")
     if old.option_set != new.option_set:
         raise NeedsRebuildError("change STRICT or WITHOUT ROWID")
     drops, adds = _constraint_steps(old, None, old.constraints, new.constraints)
-    for was, now in zip(before, kept, strict=True):
-        if normalized(was.type) != normalized(now.type):
-            raise NeedsRebuildError(f"change the type of {now.name}")
-        more_drops, more_adds = _constraint_steps(old, now, was.clauses, now.clauses)
+    for source, target in zip(before, kept, strict=True):
+        if normalized(source.type) != normalized(target.type):
+            raise NeedsRebuildError(f"change the type of {target.name}")
+        more_drops, more_adds = _constraint_steps(old, target, source.clauses, target.clauses)
         drops, adds = drops + more_drops, adds + more_adds
     if (drops or adds) and version < ALTERS_CONSTRAINTS:
         raise NeedsRebuildError("change a constraint before SQLite 3.53")
@@ -113,7 +113,7 @@ def _constraint_steps(
         elif clause.kind == "CHECK" and clause.name and names.count(fold(clause.name)) == 1:
             drops.append(Step(f"DROP CONSTRAINT {quoted(clause.name)}"))
         else:
-            raise NeedsRebuildError(f"remove {_described(clause, column)}")
+            raise NeedsRebuildError(f"remove {_describe(clause, column)}")
     for clause in _missing(new, old):
         if clause.kind == "NOT NULL" and column is not None:
             failure = f"NOT NULL constraint failed: {table.name}.{column.name}"
@@ -125,15 +125,15 @@ def _constraint_steps(
             failure = f"CHECK constraint failed: {clause.name or condition}"
             adds.append(Step(f"ADD {clause.text}", f"NOT ({condition})", failure))
         else:
-            raise NeedsRebuildError(f"add {_described(clause, column)}")
+            raise NeedsRebuildError(f"add {_describe(clause, column)}")
     return drops, adds
 
 
-def _missing(these: Sequence[Clause], those: Sequence[Clause]) -> list[Clause]:
-    """The clauses of `these` that `those` lacks."""
-    rest = [(fold(clause.name or ""), clause.meaning) for clause in those]
+def _missing(clauses: Sequence[Clause], others: Sequence[Clause]) -> list[Clause]:
+    """Return those of `clauses` that are not in `others`."""
+    rest = [(fold(clause.name or ""), clause.meaning) for clause in others]
     missing = []
-    for clause in these:
+    for clause in clauses:
         if (fold(clause.name or ""), clause.meaning) in rest:
             rest.remove((fold(clause.name or ""), clause.meaning))
         else:
@@ -141,8 +141,8 @@ def _missing(these: Sequence[Clause], those: Sequence[Clause]) -> list[Clause]:
     return missing
 
 
-def _described(clause: Clause, column: Column | None) -> str:
-    what = {"PRIMARY": "PRIMARY KEY", "FOREIGN": "FOREIGN KEY"}.get(clause.kind, clause.kind)
+def _describe(clause: Clause, column: Column | None) -> str:
+    label = {"PRIMARY": "PRIMARY KEY", "FOREIGN": "FOREIGN KEY"}.get(clause.kind, clause.kind)
     if clause.name is not None:
-        return f"the {what} constraint {clause.name}"
-    return f"the {what} of {', '.join(columns_of(clause, column)) or 'the table'}"
+        return f"the {label} constraint {clause.name}"
+    return f"the {label} of {', '.join(columns_of(clause, column)) or 'the table'}"

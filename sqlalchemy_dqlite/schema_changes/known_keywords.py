@@ -1,4 +1,4 @@
-"""The operations and keywords that a batch knows. One that it would skip is an error."""
+"""Validates the operations and keywords of a batch, so that none is silently ignored."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from .column_resolution import Operation
 from .log import log
 from .strict_mode import follows_sqlite, refuse
 
-_PLACE = ("insert_before", "insert_after")
+_POSITION = ("insert_before", "insert_after")
 #: SQLite stores no comments, so these operations have nothing to do.
 COMMENTS = ("create_table_comment", "drop_table_comment", "create_column_comment")
 _KEYWORDS: dict[str, tuple[str, ...]] = {
-    "add_column": ("if_not_exists", "inline_references", "inline_primary_key", *_PLACE),
+    "add_column": ("if_not_exists", "inline_references", "inline_primary_key", *_POSITION),
     "alter_column": (
         *("name", "type_", "nullable", "server_default", "autoincrement", "comment"),
         *("dqlite_using", "postgresql_using"),
@@ -33,7 +33,7 @@ _IGNORED = {
     **dict.fromkeys(
         ("default", "onupdate", "server_onupdate", "doc", "info"), "Set it in the model"
     ),
-    **dict.fromkeys(_PLACE, 'Pass partial_reordering and recreate="always" to the batch'),
+    **dict.fromkeys(_POSITION, 'Pass partial_reordering and recreate="always" to the batch'),
     **dict.fromkeys(("nullable", "server_default", "type_"), "Remove it"),
     "type": "Write type_",
     "unique": "Call create_unique_constraint() or drop_constraint()",
@@ -65,5 +65,5 @@ def check(dialect: Dialect, table: str, operations: Sequence[Operation]) -> None
                     "Correct or remove it; if it is new in Alembic, upgrade dqlite-python",
                 )
                 continue
-            remedy = _IGNORED.get(keyword, "Remove it, or make that change with op.execute()")
-            log.warning("%s has no effect in %s() of %s. %s", keyword, method, table, remedy)
+            hint = _IGNORED.get(keyword, "Remove it, or make that change with op.execute()")
+            log.warning("%s has no effect in %s() of %s. %s", keyword, method, table, hint)

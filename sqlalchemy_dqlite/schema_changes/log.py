@@ -1,4 +1,4 @@
-"""The logger of migrations. It is below Alembic's, so that alembic.ini configures it."""
+"""The migration logger. It is a child of Alembic's, so that alembic.ini configures it."""
 
 from __future__ import annotations
 

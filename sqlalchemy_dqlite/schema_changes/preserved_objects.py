@@ -1,4 +1,4 @@
-"""Names the parts of a table that a batch keeps here, and that Alembic's own rebuild loses."""
+"""Lists the parts of a table that a batch preserves, but Alembic's own rebuild loses."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dqlite_dbapi.sql.identifiers import fold
 
 from .. import internals
 from .apply_operations import Change
-from .catalog import Stored
+from .catalog import SchemaRow
 from .replaced_constraints import is_same_key
 
 
@@ -20,11 +20,11 @@ def kept_clauses(change: Change, *, is_copy: bool) -> Iterator[str]:
     keys = [key for key in change.table.constraints if key.kind == "FOREIGN"]
     for clause, column in change.table.clauses():
         is_new = clause in change.added or (column is not None and column.source is None)
-        is_stated = is_copy and clause.kind != "COLLATE" and not clause.has("AUTOINCREMENT")
+        is_declared = is_copy and clause.kind != "COLLATE" and not clause.has("AUTOINCREMENT")
         # Of several foreign keys for the same columns and parent, it reflects one.
         others = [key for key in keys if key is not clause]
         is_repeated = any(is_same_key(clause, column, key) for key in others)
-        if not is_new and not is_stated and (is_repeated or _is_lost(clause, column)):
+        if not is_new and not is_declared and (is_repeated or _is_lost(clause, column)):
             yield clause.text if column is None else f"{column.name} {clause.text}"
 
 
@@ -44,19 +44,19 @@ def _is_lost(clause: Clause, column: Column | None) -> bool:
     return not is_expression and any(map(clause.has, ("COLLATE", "CONFLICT", "AUTOINCREMENT")))
 
 
-def kept_objects(objects: Collection[Stored], copy_from: Any) -> Iterator[str]:
+def kept_objects(objects: Collection[SchemaRow], copy_from: Any) -> Iterator[str]:
     """Describe the triggers, and the indexes that reflection or `copy_from` lacks."""
     indexes = () if copy_from is None else copy_from.indexes
     listed = {
         fold(str(index.name)) for index in indexes if not internals.is_from_column_flag(index)
     }
-    for found in objects:
-        if found.kind == "trigger":
-            yield f"trigger {found.name}"
+    for entry in objects:
+        if entry.kind == "trigger":
+            yield f"trigger {entry.name}"
         elif copy_from is not None:
-            if fold(found.name) not in listed:
-                yield f"index {found.name}"
-        elif Index(found.name, found.sql).has_expression:
-            yield f"index {found.name}"
-        elif any(token.upper in ("COLLATE", "DESC") for token in single_tokens(found.sql)):
-            yield f"the order of index {found.name}"
+            if fold(entry.name) not in listed:
+                yield f"index {entry.name}"
+        elif Index(entry.name, entry.sql).has_expression:
+            yield f"index {entry.name}"
+        elif any(token.upper in ("COLLATE", "DESC") for token in single_tokens(entry.sql)):
+            yield f"the order of index {entry.name}"

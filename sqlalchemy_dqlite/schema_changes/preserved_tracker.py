@@ -1,10 +1,10 @@
-"""Keeps what batches preserve, and Alembic's rebuild loses, from changing rows unnoticed.
+"""Prevents triggers that a batch has preserved from changing rows unnoticed.
 
 A revision for SQLite counts on its triggers being gone after a batch: it fills a column, and then
 creates them again. With the dialects named `sqlite`, they are suspended until the run ends, but
 only inside its transactions, so that they keep firing for other clients.
 
-Otherwise they fire, and the revision is told so when it restores one.
+Otherwise they fire, and a revision that creates one again gets a warning or an error.
 """
 
 # ruff: noqa: S608 - names are quoted
@@ -26,16 +26,16 @@ from dqlite_dbapi.sql.identifiers import fold, names_in
 
 from . import triggers
 from .log import log
-from .recreated_objects import Creation, creation, namesake, replacing
+from .recreated_objects import CreateDDL, find_replaced, parse_create, replacing
 from .statement_effects import direct_effects
-from .strict_mode import SWITCH, follows_sqlite, is_strict, refuse
+from .strict_mode import OPT_OUT, follows_sqlite, is_strict, refuse
 
 _TRIGGERS = "SELECT sql FROM main.sqlite_master WHERE type = 'trigger' ORDER BY rowid"
 _VIRTUAL = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage = 0"
 
 
 class BatchTracker:
-    """Follows the batches and writes of one migration. All names in it are folded.
+    """Tracks the batches and writes of one migration. All names are case-folded.
 
     `run` returns the rows of a statement on the migration's connection; `run_steps` runs steps.
     """
@@ -51,22 +51,22 @@ class BatchTracker:
         self.dialect = dialect
         self.changed_tables: set[str] = set()  #: by an operation, in a batch or not
         #: The triggers that would be gone on SQLite, by name.
-        self.kept: dict[str, Creation] = {}
+        self.kept: dict[str, CreateDDL] = {}
         self.paused: set[str] = set()  #: the triggers that were suspended since `finish`
         self.has_suspended = False  #: whether `suspend` is in effect in the open transaction
         self.is_shared = False  #: whether commits leave it in effect, for a second connection
         self._rebuilt: set[str] = set()  # the tables that Alembic would have rebuilt
         self._copied: set[str] = set()  # those of them with `copy_from`
         self._writes: dict[str, set[str]] = defaultdict(set)  # by table, their words and names
-        self._revisions_writes: dict[str, set[str]] = defaultdict(set)  # of the current revision
+        self._revision_writes: dict[str, set[str]] = defaultdict(set)  # of the current revision
         self._replaced: set[str] = set()  # the triggers that an equal one has replaced
-        self._fired: dict[object, Creation] = {}  # by meaning: kept, fired, and dropped IF EXISTS
-        self._added: list[Creation] = []  # the new triggers that replace none
+        self._fired: dict[object, CreateDDL] = {}  # by meaning: kept, fired, and dropped IF EXISTS
+        self._added: list[CreateDDL] = []  # the new triggers that replace none
         self.is_own = False  #: whether statements are ours, and not the revision's
 
     def begin_revision(self) -> None:
-        """Forget what a run of the next revision alone would not know."""
-        self._revisions_writes.clear()
+        """Reset the state, so that the next revision behaves as if it ran alone."""
+        self._revision_writes.clear()
         self._fired.clear()
         if not follows_sqlite(self.dialect):
             self.kept.clear()
@@ -85,7 +85,7 @@ class BatchTracker:
                 self._copied.add(table)
             if all(fold(each.table) != table for each in self.kept.values()):
                 self._writes.pop(table, None)  # these fire the triggers on SQLite too
-                self._revisions_writes.pop(table, None)
+                self._revision_writes.pop(table, None)
         if self.paused:  # a renamed column has to reach the UPDATE OF of a suspended trigger too
             self._run_steps(self.resume(table))
         self.is_own = True
@@ -94,15 +94,15 @@ class BatchTracker:
         finally:
             self.is_own = self.has_suspended = self.is_shared = False
         if rebuilds:
-            found = _parsed(self.run(_TRIGGERS))
-            self.kept |= {fold(each.name): each for each in found if fold(each.table) == table}
+            stored = _parse_rows(self.run(_TRIGGERS))
+            self.kept |= {fold(each.name): each for each in stored if fold(each.table) == table}
 
     def suspend(self) -> Steps[None]:
-        """Suspend the kept triggers, but none that keeps a full-text table in step."""
+        """Suspend the kept triggers, except those that update a full-text table."""
         if self.has_suspended or self.is_own or not (self.kept and follows_sqlite(self.dialect)):
             return
         virtual = {fold(name) for (name,) in (yield _VIRTUAL)}
-        for each in _parsed((yield _TRIGGERS)):
+        for each in _parse_rows((yield _TRIGGERS)):
             if fold(each.name) in self.kept and not virtual & direct_effects(each.sql).tables:
                 yield from self._redefine(each, triggers.suspended(triggers.resumed(each.sql)))
         self.has_suspended = True
@@ -126,7 +126,7 @@ class BatchTracker:
     def resume(self, table: str | None = None) -> Steps[None]:
         """Let the suspended triggers fire again, also those of an earlier run that was killed."""
         self.has_suspended = self.is_shared = False
-        for each in _parsed((yield _TRIGGERS)):
+        for each in _parse_rows((yield _TRIGGERS)):
             if triggers.is_suspended(each.sql) and table in (None, fold(each.table)):
                 yield from self._redefine(each, triggers.resumed(each.sql))
 
@@ -144,14 +144,14 @@ class BatchTracker:
         self.paused = set()
         added, self._added = self._added, []
         for new, old in product(added, self.kept.values()):
-            is_alike = triggers.verb(new.sql) == triggers.verb(old.sql)
-            if is_alike and fold(new.table) == fold(old.table) and fold(new.name) not in self.kept:
+            same_verb = triggers.verb(new.sql) == triggers.verb(old.sql)
+            if same_verb and fold(new.table) == fold(old.table) and fold(new.name) not in self.kept:
                 message = "trigger %s, which a batch loses on SQLite, fires beside the new %s"
                 log.warning(message, old.name, new.name)
 
     def execute(self, statement: Statement) -> Steps[None]:
         """Run a statement of the program that may change rows or tables."""
-        new = creation(statement.text)
+        new = parse_create(statement.text)
         if new is not None:
             yield from self._create(new)
             return
@@ -173,11 +173,11 @@ class BatchTracker:
         try:
             yield PROCEED
         except IntegrityError as error:
-            is_kept = self._rebuilt & tables or (self._rebuilt and self.is_own)
-            if is_kept and follows_sqlite(self.dialect) and error.message.startswith("CHECK"):
-                error.hint = f"if this CHECK has no name, a batch loses it on SQLite. {SWITCH}"
+            is_rebuilt = self._rebuilt & tables or (self._rebuilt and self.is_own)
+            if is_rebuilt and follows_sqlite(self.dialect) and error.message.startswith("CHECK"):
+                error.hint = f"if this CHECK has no name, a batch loses it on SQLite. {OPT_OUT}"
             raise
-        for table, writes in product(tables, (self._writes, self._revisions_writes)):
+        for table, writes in product(tables, (self._writes, self._revision_writes)):
             writes[table] |= names_in(statement.text)
 
     def _alter(self) -> Steps[None]:
@@ -190,23 +190,23 @@ class BatchTracker:
                     head = f"error in trigger {each.name}"
                     is_named = error.message.startswith((f"{head}: ", f"{head} after "))
                     if is_named and triggers.is_suspended(each.sql):
-                        yield self.give_up(each.name, error.message)
+                        yield self.drop_broken(each.name, error.message)
                         break
                 else:
                     raise
             else:
                 return
 
-    def give_up(self, name: str, reason: str) -> str:
+    def drop_broken(self, name: str, reason: str) -> str:
         """Log that a kept trigger is broken, and return the statement that drops it."""
         message = "trigger %s no longer works (%s), and is dropped as on SQLite: %s"
         log.warning(message, name, reason, triggers.resumed(self.kept.pop(fold(name)).sql))
         return f"DROP TRIGGER main.{quoted(name)}"
 
-    def _create(self, new: Creation) -> Steps[None]:
-        old = yield from namesake(new)
+    def _create(self, new: CreateDDL) -> Steps[None]:
+        old = yield from find_replaced(new)
         if new.kind == "trigger" and not self.is_own:
-            old = old or (yield from self._twin(new))
+            old = old or (yield from self._find_equivalent(new))
             kept = self.kept.pop(fold((old or new).name), None)
             if fired := self._fired.pop(new.meaning, None):
                 yield from self._require_not_fired(fired)
@@ -219,7 +219,7 @@ class BatchTracker:
         if old is not None and old.is_unique and not new.is_unique and is_strict(self.dialect):
             lost_in = self._rebuilt if old.is_always_lost else self._copied
             if fold(new.table) not in lost_in:
-                hint = f"it is UNIQUE, and the new one is not: drop it first. {SWITCH}"
+                hint = f"it is UNIQUE, and the new one is not: drop it first. {OPT_OUT}"
                 raise OperationalError(f"index {new.name} already exists", code=1, hint=hint)
         yield from replacing(old, new)
         if old is not None and old.meaning != new.meaning and not triggers.is_suspended(old.sql):
@@ -227,16 +227,16 @@ class BatchTracker:
         elif old is not None:
             log.info("the new %s %s replaces the former one", new.kind, new.name)
 
-    def _twin(self, new: Creation) -> Steps[Creation | None]:
+    def _find_equivalent(self, new: CreateDDL) -> Steps[CreateDDL | None]:
         """Return the kept trigger that `new` restores under another name."""
-        for old in _parsed((yield _TRIGGERS)):
+        for old in _parse_rows((yield _TRIGGERS)):
             if old.meaning == new.meaning and fold(old.name) != fold(new.name):
                 if fold(old.name) in self.kept or triggers.is_suspended(old.sql):
                     return old
                 log.warning("trigger %s equals %s, so both fire: drop one", new.name, old.name)
         return None
 
-    def _require_not_fired(self, old: Creation) -> Steps[None]:
+    def _require_not_fired(self, old: CreateDDL) -> Steps[None]:
         """Refuse a trigger that may have changed its table in this revision; warn of any other."""
         table = fold(old.table)
         if not triggers.may_fire(old.sql, self._writes[table]):
@@ -245,19 +245,19 @@ class BatchTracker:
             f"the revision creates trigger {old.name} again, but batches keep triggers on dqlite,"
             f" so it was in force for the migration's writes to {old.table}"
         )
-        remedy = "Drop the trigger before these writes"
-        is_recent = triggers.may_fire(old.sql, self._revisions_writes[table])
+        hint = "Drop the trigger before these writes"
+        is_recent = triggers.may_fire(old.sql, self._revision_writes[table])
         if not is_recent or table not in direct_effects(old.sql).tables:
-            log.warning("%s. %s, if it must not fire for them", problem, remedy)
+            log.warning("%s. %s, if it must not fire for them", problem, hint)
         elif (yield f"SELECT 1 FROM {quoted(old.table)} LIMIT 1"):
-            refuse(self.dialect, problem, remedy)
+            refuse(self.dialect, problem, hint)
 
-    def _redefine(self, old: Creation, sql: str) -> Steps[None]:
+    def _redefine(self, old: CreateDDL, sql: str) -> Steps[None]:
         new = self.kept[fold(old.name)] = replace(old, sql=sql)
         self.paused.add(fold(old.name))
         if new != old:
             yield from replacing(old, new, sql)
 
 
-def _parsed(rows: list[Any]) -> list[Creation]:
-    return [found for (sql,) in rows if (found := creation(sql)) is not None]
+def _parse_rows(rows: list[Any]) -> list[CreateDDL]:
+    return [parsed for (sql,) in rows if (parsed := parse_create(sql)) is not None]

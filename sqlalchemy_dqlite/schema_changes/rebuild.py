@@ -1,4 +1,4 @@
-"""Rebuilds a table: creates a new one, copies the rows, and lets it take the old one's place."""
+"""Rebuilds a table: creates a new one, copies the rows, and replaces the old one."""
 
 # ruff: noqa: S608 - names are quoted
 from __future__ import annotations
@@ -69,7 +69,7 @@ def _values(old: Definition, new: Definition) -> dict[str, str]:
 
 
 def _rename(catalog: Catalog, temporary: str, name: str) -> None:
-    """Rename without SQLite's check of views and triggers, which miss the table at this moment."""
+    """Rename without SQLite's check of views and triggers, which fails without the old table."""
     was_on = catalog.rows("PRAGMA legacy_alter_table") == [(1,)]
     catalog.execute("PRAGMA legacy_alter_table = ON")
     try:

@@ -1,8 +1,8 @@
-"""Lets a revision create a trigger or an index again that a batch has kept.
+"""Lets a revision recreate a trigger or an index that a batch has preserved.
 
 Alembic's own batch mode loses triggers, indexes on expressions, and the indexes that `copy_from`
 lacks, so revisions that were written for it create them again. That may be releases later, when
-the batch is long forgotten. So in a migration, a CREATE replaces its namesake on the same table.
+the batch is long forgotten. So a migration's CREATE replaces the table's object of that name.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _CREATE = re.compile(
 
 
 @dataclass(frozen=True)
-class Creation:
+class CreateDDL:
     """A CREATE INDEX or CREATE TRIGGER. `meaning` is equal for equal definitions."""
 
     sql: str
@@ -48,7 +48,7 @@ class Creation:
         return self.kind == "trigger" or Index(self.name, self.sql).has_expression
 
 
-def replacing(old: Creation | None, new: Creation, step: str | None = PROCEED) -> Steps[None]:
+def replacing(old: CreateDDL | None, new: CreateDDL, step: str | None = PROCEED) -> Steps[None]:
     """Run `step`, which creates `new`, in place of `old` if there is one."""
     if old is None:
         yield step
@@ -66,25 +66,25 @@ def replacing(old: Creation | None, new: Creation, step: str | None = PROCEED) -
 
 
 def offline_drop(sql: str, copied_tables: Container[str]) -> str | None:
-    """Return the DROP that precedes `sql` in a script, which cannot look for a namesake.
+    """Return the DROP that precedes `sql` in a script, which cannot check what exists.
 
     Of `copied_tables`, Alembic's script would have lost each index that `copy_from` lacks.
     """
-    new = creation(sql)
+    new = parse_create(sql)
     if new is None or not (new.is_always_lost or fold(new.table) in copied_tables):
         return None
     prefix = f"{quoted(new.schema)}." if new.schema else ""
     return f"DROP {new.kind.upper()} IF EXISTS {prefix}{quoted(new.name)}"
 
 
-def namesake(new: Creation) -> Steps[Creation | None]:
+def find_replaced(new: CreateDDL) -> Steps[CreateDDL | None]:
     """Return the index or trigger that `new` replaces, if any."""
     query = (
         "SELECT sql FROM {}.sqlite_master"
         " WHERE type = ? AND name = ? COLLATE NOCASE AND tbl_name = ? COLLATE NOCASE"
     )
     rows = yield query.format(quoted(new.schema or "main")), (new.kind, new.name, new.table)
-    old = creation(rows[0][0] or "") if rows else None
+    old = parse_create(rows[0][0] or "") if rows else None
     if old is not None and is_suspended(old.sql):
         return old
     # IF NOT EXISTS mostly means what it says, unless SQLite's batch has surely lost the old one.
@@ -95,7 +95,7 @@ def namesake(new: Creation) -> Steps[Creation | None]:
     return old
 
 
-def creation(sql: str) -> Creation | None:
+def parse_create(sql: str) -> CreateDDL | None:
     """Parse a statement; None unless it creates an index or a trigger."""
     head = _CREATE.match(sql)
     tokens = single_tokens(resumed(sql)[head.end() :]) if head else []
@@ -112,7 +112,7 @@ def creation(sql: str) -> Creation | None:
     table = tokens[on + 3] if tokens[on + 2].text == "." and tokens[on + 3 :] else tokens[on + 1]
     meaning = bool(head[1]), *normalized(" ".join(token.text for token in rest).rstrip("; "))
     schema = unquoted(tokens[0]) if is_qualified else None
-    return Creation(sql, kind, schema, unquoted(name), unquoted(table), may_exist, meaning)
+    return CreateDDL(sql, kind, schema, unquoted(name), unquoted(table), may_exist, meaning)
 
 
 def _has_list(sql: str) -> bool:

@@ -1,4 +1,4 @@
-"""Removes the constraints without a name that a revision replaces.
+"""Removes the unnamed constraints that a revision replaces.
 
 Alembic cannot drop such a constraint on SQLite, and its rebuild loses an unnamed CHECK. So
 revisions state the new rule and do not mention the old one, which must not stay in force beside it.
@@ -16,12 +16,12 @@ from .log import log
 
 
 def used_by(clause: Clause, column: Column | None = None) -> set[str]:
-    """Return the folded names of the columns that a constraint is about."""
+    """Return the folded names of the columns that a constraint covers."""
     return set(map(fold, columns_of(clause, column)))
 
 
 def is_same_key(old: Clause, column: Column | None, new: Clause) -> bool:
-    """Whether two keys are about the same columns, whatever their names and actions."""
+    """Whether two keys cover the same columns, whatever their names and actions."""
     if old.kind != new.kind or new.kind not in ("PRIMARY", "UNIQUE", "FOREIGN"):
         return False
     if [*map(fold, columns_of(old, column))] != [*map(fold, columns_of(new, None))]:
@@ -76,13 +76,13 @@ def _alternatives(check: Clause) -> set[tuple[str, ...]]:
     return {tuple(side) for is_or, side in groupby(words, "or".__eq__) if not is_or}
 
 
-def lists_of_values(table: Definition, column: Column) -> list[tuple[Clause, int]]:
+def in_list_checks(table: Definition, column: Column) -> list[tuple[Clause, int]]:
     """Return each `CHECK (column IN (...))` without a name, and the length of its longest value."""
-    found = []
+    checks = []
     for check, _ in table.clauses("CHECK"):
         listed = check.body[5:-2]
         is_list = check.meaning[:5] == ("check", "(", fold(column.name), "in", "(")
-        is_whole = listed and len(check.references) == 1 and all(t.depth > 1 for t in listed)
-        if check.name is None and is_list and is_whole:
-            found.append((check, max(len(unquoted(token)) for token in listed)))
-    return found
+        is_only_term = listed and len(check.references) == 1 and all(t.depth > 1 for t in listed)
+        if check.name is None and is_list and is_only_term:
+            checks.append((check, max(len(unquoted(token)) for token in listed)))
+    return checks

@@ -1,4 +1,4 @@
-"""Tells from the text of a statement or a trigger what it may change. All names are folded."""
+"""Parses a statement or trigger to find what it may change. All names are case-folded."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ class Effects(NamedTuple):
 
 def direct_effects(sql: str) -> Effects:
     """Return what `sql` may do without its triggers."""
-    found = list(tokens(sql))
+    parsed = list(tokens(sql))
     effects = Effects(set(), set(), set())
-    for position, (token, following) in enumerate(pairwise(found)):
+    for position, (token, following) in enumerate(pairwise(parsed)):
         word = token.upper
         if word == "REPLACE" and following.text.startswith("("):
             continue  # the function
         effects.words.add(word)
         if following.kind not in ("word", "quoted", "string") or following.upper in _NO_TARGET:
             continue
-        if word in _BEFORE_TARGET or (word == "FROM" and found[position - 1].upper == "DELETE"):
-            rest = found[position + 2 : position + 4]
+        if word in _BEFORE_TARGET or (word == "FROM" and parsed[position - 1].upper == "DELETE"):
+            rest = parsed[position + 2 : position + 4]
             is_qualified = len(rest) > 1 and rest[0].text == "."
             effects.tables.add((rest[1] if is_qualified else following).name)
     if "SET" in effects.words:

@@ -1,4 +1,4 @@
-"""Refuses what Alembic would do on a SQLite file, unless the URL has `strict_migrations=false`."""
+"""Rejects unsafe changes that Alembic allows on SQLite, unless `strict_migrations=false`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from alembic.util import CommandError
 
 from .log import log
 
-SWITCH = "If you cannot edit the revision, add strict_migrations=false to the URL to run it anyway"
+OPT_OUT = "If you cannot edit the revision, add strict_migrations=false to the URL to run it anyway"
 
 
 def is_strict(dialect: Any) -> bool:
@@ -21,8 +21,8 @@ def follows_sqlite(dialect: Any) -> bool:
     return bool(dialect.name == "sqlite")
 
 
-def refuse(dialect: Any, problem: str, remedy: str) -> None:
+def refuse(dialect: Any, problem: str, hint: str) -> None:
     """Raise `CommandError`; with `strict_migrations=false`, log the problem and return."""
     if is_strict(dialect):
-        raise CommandError(f"{problem}. {remedy}. {SWITCH}")
+        raise CommandError(f"{problem}. {hint}. {OPT_OUT}")
     log.warning("strict_migrations=false overrides this error: %s", problem)

@@ -1,7 +1,7 @@
-"""Takes views and triggers out of the way of ALTER TABLE, and puts them back afterwards.
+"""Drops the views and triggers that block an ALTER TABLE, and recreates them afterwards.
 
 SQLite renames and drops columns only while all views and triggers work. But one may have been
-broken for years, or the revision may mend it in its next line. `Dependents` checks the result.
+broken for years, or the revision may repair it in its next line. `Dependents` checks the result.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from sqlalchemy.exc import DBAPIError
 from dqlite_dbapi.sql import single_tokens
 from dqlite_dbapi.sql.identifiers import fold, is_double_quoted, names_in, unquoted, with_names
 
-from .catalog import Catalog, Stored, message_of
+from .catalog import Catalog, SchemaRow, message_of
 
 
-class SetAside:
-    """The views and triggers that are dropped for the time of a batch."""
+class SuspendedDependents:
+    """The views and triggers that are dropped for the duration of a batch."""
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
-        self._objects: list[Stored] = []
+        self._objects: list[SchemaRow] = []
 
     def alter(self, sql: str) -> None:
         """Run an ALTER TABLE, without the views and triggers that SQLite objects to."""
@@ -34,41 +34,40 @@ class SetAside:
                 if not message.startswith(("error in view ", "error in trigger ")):
                     raise
                 objects = self._catalog.objects("view", "trigger")
-                named = [found for found in objects if _is_named(found, message)]
+                named = [entry for entry in objects if _is_named(entry, message)]
                 if not named:
                     raise
-                self._take(named, objects)
+                self._suspend(named, objects)
             else:
                 return
 
-    def users_of(self, table: str, columns: Collection[str]) -> None:
-        """Set aside what names these columns in double quotes, before they are dropped.
+    def add(self, table: str, columns: Collection[str]) -> None:
+        """Suspend the objects that name these columns in double quotes, before a DROP COLUMN.
 
         The next ALTER TABLE would rewrite the names as strings, even if the columns come back.
         """
-        wanted = set(map(fold, columns))
-        objects = self._catalog.objects("view", "trigger") if wanted else []
-        users = [
-            found
-            for found in objects
-            if any(f'"{name}"' in fold(found.sql).replace('""', '"') for name in wanted)
-            and fold(table) in names_in(found.sql)
-            and wanted
-            & {fold(unquoted(t)) for t in single_tokens(found.sql) if is_double_quoted(t)}
+        names = set(map(fold, columns))
+        objects = self._catalog.objects("view", "trigger") if names else []
+        dependents = [
+            entry
+            for entry in objects
+            if any(f'"{name}"' in fold(entry.sql).replace('""', '"') for name in names)
+            and fold(table) in names_in(entry.sql)
+            and names & {fold(unquoted(t)) for t in single_tokens(entry.sql) if is_double_quoted(t)}
         ]
-        self._take(users, objects)
+        self._suspend(dependents, objects)
 
-    def _take(self, chosen: list[Stored], objects: list[Stored]) -> None:
+    def _suspend(self, selected: list[SchemaRow], objects: list[SchemaRow]) -> None:
         # DROP VIEW also drops the view's triggers.
-        views = {fold(found.name) for found in chosen if found.kind == "view"}
-        taken = [found for found in objects if found in chosen or fold(found.table) in views]
-        for found in sorted(taken, key=lambda found: found.kind == "view"):
-            self._catalog.drop(found.kind, found.name)
-        self._objects += taken
+        views = {fold(entry.name) for entry in selected if entry.kind == "view"}
+        dropped = [entry for entry in objects if entry in selected or fold(entry.table) in views]
+        for entry in sorted(dropped, key=lambda entry: entry.kind == "view"):
+            self._catalog.drop(entry.kind, entry.name)
+        self._objects += dropped
 
     @contextmanager
-    def undone_by_error(self) -> Iterator[None]:
-        """For a block in a savepoint: its rollback brings back what the block has set aside."""
+    def reset_on_error(self) -> Iterator[None]:
+        """On an error, forget what the block has suspended: its savepoint restores that."""
         before = list(self._objects)
         try:
             yield
@@ -77,12 +76,12 @@ class SetAside:
             raise
 
     def restore(self, names: Mapping[str, str]) -> None:
-        """Create all again. `names` has the final name for each temporary name of a column."""
-        for found in sorted(self._objects, key=lambda found: found.kind == "trigger"):
-            self._catalog.create(with_names(found.sql, single_tokens(found.sql), names))
+        """Recreate all objects. `names` maps temporary column names to the final ones."""
+        for entry in sorted(self._objects, key=lambda entry: entry.kind == "trigger"):
+            self._catalog.create(with_names(entry.sql, single_tokens(entry.sql), names))
         self._objects.clear()
 
 
-def _is_named(found: Stored, message: str) -> bool:
-    head = f"error in {found.kind} {found.name}"
+def _is_named(entry: SchemaRow, message: str) -> bool:
+    head = f"error in {entry.kind} {entry.name}"
     return message.startswith((f"{head}: ", f"{head} after "))

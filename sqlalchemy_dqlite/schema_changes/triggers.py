@@ -10,7 +10,7 @@ from __future__ import annotations
 from dqlite_dbapi.sql import Token, quoted, single_tokens
 from dqlite_dbapi.sql.identifiers import fold, replaced, unquoted
 
-MARK = "suspended until the migration ends: "
+SUSPENDED = "suspended until the migration ends: "
 
 
 def event_of(sql: str) -> list[Token]:
@@ -23,14 +23,14 @@ def event_of(sql: str) -> list[Token]:
 
 def is_suspended(sql: str) -> bool:
     """Whether `suspended` has made this definition."""
-    return MARK in sql and unquoted(event_of(sql)[-1]).startswith(MARK)
+    return SUSPENDED in sql and unquoted(event_of(sql)[-1]).startswith(SUSPENDED)
 
 
 def suspended(sql: str) -> str:
     """Return the definition in a form that never fires."""
     event = event_of(sql)
     start, end = event[0].start, event[-1].end
-    return replaced(sql, [(start, end, f"UPDATE OF {quoted(MARK + sql[start:end])}")])
+    return replaced(sql, [(start, end, f"UPDATE OF {quoted(SUSPENDED + sql[start:end])}")])
 
 
 def resumed(sql: str) -> str:
@@ -38,7 +38,7 @@ def resumed(sql: str) -> str:
     if not is_suspended(sql):
         return sql
     first, *_, last = event_of(sql)
-    return replaced(sql, [(first.start, last.end, unquoted(last).removeprefix(MARK))])
+    return replaced(sql, [(first.start, last.end, unquoted(last).removeprefix(SUSPENDED))])
 
 
 def verb(sql: str) -> str:

@@ -1,4 +1,4 @@
-"""A stand-in for a table whose definition is unknown, as in an offline script."""
+"""Builds a stub for a table whose definition is unknown, as in an offline script."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from dqlite_dbapi.sql.ddl import Clause, Column, Definition
 from dqlite_dbapi.sql.identifiers import fold
 
 from .. import internals
-from . import compile_definitions
 from .column_resolution import Operation
+from .compile_definitions import compile_constraint, stub_column
 
 _UNKNOWN = "_dqlite_unknown"
 _BODIES = {
@@ -22,56 +22,52 @@ _BODIES = {
 }
 
 
-def assumed(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Definition:
+def stub_table(dialect: Dialect, name: str, operations: Sequence[Operation]) -> Definition:
     """Return a table that has what the operations change or drop, so that each has an effect."""
     table = Definition(name, [Column(_UNKNOWN, "", [], source=_UNKNOWN)])
-    made, quote = set(), dialect.identifier_preparer.quote
+    new_names, quote = set(), dialect.identifier_preparer.quote
     for operation in operations:
         column_name, options = operation.column_name, operation.options
         if operation.method == "drop_constraint":
             item = operation.args[0]
-            known = (
-                compile_definitions.constraint(dialect, item)
-                if internals.is_type_bound(item)
-                else None
-            )
+            clause = compile_constraint(dialect, item) if internals.is_type_bound(item) else None
             body = _BODIES.get(type(item), f"CHECK ({_UNKNOWN})")
-            if known or isinstance(item.name, str):
-                table.constraints.append(known or Clause(body).named(item.name))
+            if clause or isinstance(item.name, str):
+                table.constraints.append(clause or Clause(body).named(item.name))
         elif operation.method == "add_column":
-            made.add(fold(column_name or ""))
+            new_names.add(fold(column_name or ""))
         elif column_name is not None:
             column = table.column(column_name)
-            if column is None and fold(column_name) not in made:
+            if column is None and fold(column_name) not in new_names:
                 column = Column(quote(column_name), _UNKNOWN, [], source=column_name)
                 table.columns.append(column)
                 if options.get("existing_type") is not None and options.get("type_") is not None:
-                    existing = compile_definitions.attributes(dialect, options["existing_type"])
+                    existing = stub_column(dialect, options["existing_type"])
                     column.type, column.clauses = existing.type, existing.clauses
             if column is not None and options.get("nullable"):
                 column.put("NOT NULL", [Clause("NOT NULL")])
             if column is not None and options.get("server_default", False) is not False:
                 column.put("DEFAULT", [Clause(f"DEFAULT {_UNKNOWN}")])
             if not _is_swapped(operation, operations):
-                made.add(fold(options.get("name") or ""))
+                new_names.add(fold(options.get("name") or ""))
     return table
 
 
 def rounds(operations: Sequence[Operation]) -> list[list[Operation]]:
-    """Split a batch before each operation that renames or drops a name that the batch has given.
+    """Split a batch before each operation that renames or drops a column by its new name.
 
     The table may have another column of that name. In two rounds, SQLite then refuses the first
     rename; in one, the wrong column would change.
     """
-    found: list[list[Operation]] = [[]]
+    batches: list[list[Operation]] = [[]]
     for operation in operations:
-        given = {fold(each.options.get("name") or "") for each in found[-1]}
+        new_names = {fold(each.options.get("name") or "") for each in batches[-1]}
         takes_name = operation.method == "drop_column" or operation.options.get("name")
-        is_doubtful = takes_name and fold(operation.column_name or "") in given
-        if is_doubtful and not _is_swapped(operation, operations):
-            found.append([])
-        found[-1].append(operation)
-    return found
+        is_ambiguous = takes_name and fold(operation.column_name or "") in new_names
+        if is_ambiguous and not _is_swapped(operation, operations):
+            batches.append([])
+        batches[-1].append(operation)
+    return batches
 
 
 def _is_swapped(operation: Operation, operations: Sequence[Operation]) -> bool:

@@ -187,7 +187,7 @@ def test_rows_that_break_keys_fail_the_migration(enforced, way):
     assert columns["name"]["nullable"] is True
 
 
-def test_rows_that_break_keys_which_are_off_are_told(make_engine, own_log):
+def test_rows_that_break_keys_which_are_off_are_reported(make_engine, own_log):
     engine = make_engine("&foreign_keys=false")
     fill(engine)
     with engine.begin() as connection:
@@ -198,7 +198,7 @@ def test_rows_that_break_keys_which_are_off_are_told(make_engine, own_log):
     assert "children0" in record.getMessage()
 
 
-def test_too_late_to_put_keys_aside(enforced):
+def test_too_late_to_switch_keys_off(enforced):
     with enforced.connect() as connection:
         connection.exec_driver_sql("INSERT INTO parents VALUES (2, 'Ben')")
         op = Operations(MigrationContext.configure(connection))

@@ -349,7 +349,7 @@ def test_with_autocommit_false_a_release_is_no_commit(db, make_engine):
 
 
 @blocking
-def test_an_answer_that_misses_a_temporary_table_names_the_remedy(db):
+def test_an_answer_that_misses_a_temporary_table_has_a_hint(db):
     with db.connect() as second:
         second.exec_driver_sql("CREATE TEMP TABLE mine (n)")
         second.commit()
@@ -368,7 +368,7 @@ def test_an_answer_with_other_rows_than_on_sqlite_is_logged(db, caplog):
 
 @blocking
 @pytest.mark.parametrize("remedy", ["block", "option"])
-def test_a_raw_connection_that_misses_a_column_has_a_remedy(db, make_engine, remedy):
+def test_a_raw_connection_that_misses_a_column_has_a_hint(db, make_engine, remedy):
     def read(op):
         reads_raw(op, "stars")
 

@@ -373,7 +373,7 @@ def test_writers_are_waited_for(db, make_engine):
     assert tables(db) == {"a", "theirs", "alembic_version"}
 
 
-def test_patience_ends(make_engine):
+def test_the_wait_for_the_lock_times_out(make_engine):
     db = make_engine("&busy_timeout=0.1")
     with make_engine().connect() as writer:
         writer.exec_driver_sql("CREATE TABLE theirs (n)")
@@ -384,7 +384,7 @@ def test_patience_ends(make_engine):
 
 
 @pytest.mark.parametrize("options", [{"dont_mutate": True}, {"dqlite_lock": False}])
-def test_who_only_looks_takes_no_lock(db, make_engine, options):
+def test_a_reading_or_unlocked_command_takes_no_lock(db, make_engine, options):
     with make_engine().connect() as writer:
         writer.exec_driver_sql("CREATE TABLE theirs (n)")
         with db.connect() as connection:

@@ -88,7 +88,7 @@ def grants(db):
 @pytest.mark.oldest
 @pytest.mark.parametrize("scheme", ["dqlite", "sqlite+aiodqlite"])
 @pytest.mark.parametrize("db", ["CASCADE", "SET NULL", "SET DEFAULT", "NO ACTION"], indirect=True)
-def test_the_error_names_the_rows_and_the_remedy(db):
+def test_the_error_names_the_rows_and_the_hint(db):
     told = r"2 rows of grants with role IN \(2\) .* in roles.*delete or update these rows"
     with pytest.raises(sa.exc.IntegrityError, match=told):
         migrate(db, DELETE + ADMIN)
@@ -216,7 +216,7 @@ def delete_in_block(op):
         ("PRAGMA foreign_keys = OFF;" + DELETE, [11, 12, 13]),
     ],
 )
-def test_each_remedy_works(db, first, admins):
+def test_each_hint_works(db, first, admins):
     migrate(db, first, ADMIN, "INSERT INTO grants VALUES (13, 2)")
     assert [who for who, name in grants(db) if name == "admin"] == admins
 

@@ -31,7 +31,7 @@ def is_free(engine):
         return connection is not None
 
 
-def test_an_engine_lends_a_connection_for_the_block(db):
+def test_an_engine_provides_a_connection_for_the_block(db):
     with lock(db, "job") as connection, Session(connection) as session:
         assert not connection.in_transaction()
         session.execute(sa.text("CREATE TABLE t (a)"))
@@ -67,7 +67,7 @@ def test_acquire_and_release(db):
 
 
 @pytest.mark.parametrize("reset", ["rollback", None])
-def test_the_pool_does_not_lend_a_connection_with_a_lock(make_engine, db, caplog, reset):
+def test_the_pool_does_not_reuse_a_connection_with_a_lock(make_engine, db, caplog, reset):
     engine = make_engine(pool_reset_on_return=reset)
     engine.dispose()  # the next pool has to do the same
     with Session(engine) as session:

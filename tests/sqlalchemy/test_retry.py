@@ -155,7 +155,7 @@ def test_a_terminated_function_is_not_run_again(run, stored, single, exactly_onc
     assert run(add("c")) == 1
 
 
-def test_without_a_token_the_receipt_tells(run, proxy, stored):
+def test_without_a_token_the_receipt_gives_the_outcome(run, proxy, stored):
     proxy.mishaps.append("answer")
     run(add("x"), exactly_once=False)
     assert (stored(), proxy.mishaps) == (["x"], [])

@@ -231,7 +231,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_doubtful_url_has_one_meaning_or_is_refused(seed):
+def test_an_ambiguous_url_has_one_meaning_or_is_refused(seed):
     rng, agreed = random.Random(seed), 0
     for _ in range(1000):
         pieces, _ = random_url(rng)

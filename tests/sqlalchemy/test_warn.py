@@ -80,7 +80,7 @@ def test_serializable_without_begin(make_engine, suffix, of_engine, of_connectio
     assert ["begin=immediate" in message for message in caplog.messages] == [True] * count
 
 
-def test_a_type_that_needs_its_variant_names_the_remedy(make_engine, caplog):
+def test_a_type_that_needs_its_variant_has_a_hint(make_engine, caplog):
     column = sa.Column("a", postgresql.CITEXT().with_variant(sa.Text, "sqlite"))
     with pytest.raises(sa.exc.CompileError):
         sa.Table("t", sa.MetaData(), column).create(make_engine())

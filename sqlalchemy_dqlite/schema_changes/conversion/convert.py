@@ -1,4 +1,4 @@
-"""Converts the values of columns whose type changes, and refuses a value that would not survive."""
+"""Converts the values of columns whose type changes, and refuses lossy conversions."""
 
 # ruff: noqa: S608 - names are quoted
 from __future__ import annotations
@@ -23,17 +23,17 @@ from dqlite_dbapi.sql.identifiers import (
     unquoted,
 )
 
-from ...server_defaults import translated
-from .. import compile_definitions
+from ...server_defaults import translate_default
 from ..catalog import Catalog
+from ..compile_definitions import reflected_type
 from ..log import log
 from ..strict_mode import follows_sqlite, is_strict, refuse
 from . import sql
-from .rules import ColumnType, Kind, by_affinity, forced, lossless_copy, rule
+from .rules import ColumnType, Kind, by_affinity, lossless_copy, lossy_cast, rule
 from .unreadable_values import warn_of_default, warn_of_values
 
-_REMEDY = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
-_UTC_REMEDY = "For times with an offset, add timezone=utc to the URL, which converts them"
+_HINT = "Correct such values first, or give alter_column() an SQL expression as dqlite_using"
+_UTC_HINT = "For times with an offset, add timezone=utc to the URL, which converts them"
 _UUID_LENGTH = 36  # with hyphens
 _TYPE = (
     r'(?:\w+ \. )?(?:\w+|"[^"]+")(?: varying| precision)?(?: \([\d, ]+\))?(?: with\w* time zone)?'
@@ -45,7 +45,7 @@ _LIKE_JSON = (Kind.BOOLEAN, Kind.INTEGER, Kind.NUMBER, Kind.JSON)
 
 
 class _Step(NamedTuple):
-    """One change of a column's type; `rule` is an expression of `conversion_sql`."""
+    """One change of a column's type; `rule` is an expression of `conversion.sql`."""
 
     before: ColumnType | None
     after: ColumnType
@@ -79,22 +79,22 @@ class Conversions:
         if kind is not None:
             self._types[column] = kind, after
         if after.kind is not before.kind:
-            _convert_default(column, after.stores)
-        foreign = options.get("postgresql_using")
+            _convert_default(column, after.impl)
+        pg_using = options.get("postgresql_using")
         to_utc = getattr(dialect, "timezone", None) == "utc"
         if using is not None:
-            found = rule(None, after, to_utc=to_utc)
-            step = _Step(None, after, found or "v", using=_expression(dialect, using))
+            result_rule = rule(None, after, to_utc=to_utc)
+            step = _Step(None, after, result_rule or "v", using=_expression(dialect, using))
         elif normalized(declared) == normalized(before.declared) and after.kind is not Kind.UUID:
             step = _Step(before, after, "v")
         else:
             step = _Step(before, after, rule(before, after, to_utc=to_utc) or "v")
         if (
             using is None
-            and foreign is not None
-            and not _is_cast(str(foreign), column, before, after)
+            and pg_using is not None
+            and not _is_cast(str(pg_using), column, before, after)
         ):
-            step = _Step(before, after, step.rule, postgresql_using=str(foreign))
+            step = _Step(before, after, step.rule, postgresql_using=str(pg_using))
         if has_values and (step.rule != "v" or step.using or step.postgresql_using):
             self._steps.setdefault(column, []).append(step)
 
@@ -109,9 +109,7 @@ class Conversions:
         return existing if existing.kind is Kind.UUID else self._declared(declared)
 
     def _declared(self, name: str) -> ColumnType:
-        return ColumnType.of(
-            self._dialect, name, compile_definitions.reflected_type(self._dialect, name)
-        )
+        return ColumnType.of(self._dialect, name, reflected_type(self._dialect, name))
 
     def converts(self, column: Column) -> bool:
         """Whether the values of a column have to be copied, even if its declaration stays."""
@@ -141,7 +139,7 @@ class Conversions:
             for step in steps:
                 if step.using is not None:
                     value = _in_row(step.using, old, renames)
-                check = _Check(self._dialect, catalog, old.name, added.name, step, value)
+                check = _StepCheck(self._dialect, catalog, old.name, added.name, step, value)
                 value = check.converted()
                 if step is steps[-1] and column is table.rowid_column:
                     check.warn_of_new_keys()
@@ -149,23 +147,23 @@ class Conversions:
                 values[column.name] = value
         return values
 
-    def warn_of_leftovers(self, catalog: Catalog, table: Definition) -> None:
+    def warn_of_unreadable(self, catalog: Catalog, table: Definition) -> None:
         """Log values and defaults that the new types cannot read, once `table` has been changed."""
         for column in table.columns:
             if column in self._types:
-                given, after = self._types[column]
-                warn_of_values(catalog, table.name, column, given, after)
+                type_, after = self._types[column]
+                warn_of_values(catalog, table.name, column, type_, after)
                 warn_of_default(catalog, table.name, column, after)
 
     def _implied(self, source: Column, column: Column) -> list[_Step]:
         """The step for a type that only an argument of the batch, such as `copy_from`, changes."""
-        found = by_affinity(source.type, column.type)
+        expression = by_affinity(source.type, column.type)
         after = ColumnType(column.type, sa.types.NullType(), Kind.OTHER)
-        return [] if found is None else [_Step(None, after, found)]
+        return [] if expression is None else [_Step(None, after, expression)]
 
 
-class _Check:
-    """Tries a step on each row of a table, where `value` is the SQL of what it converts."""
+class _StepCheck:
+    """Validates one conversion step on all rows. `value` is the SQL of its input."""
 
     def __init__(
         self, dialect: Dialect, catalog: Catalog, table: str, column: str, step: _Step, value: str
@@ -173,14 +171,14 @@ class _Check:
         self._dialect = dialect
         self._catalog = catalog
         self._table = catalog.qualified(table)
-        self._place = f"{table}.{column}"
+        self._label = f"{table}.{column}"
         self._step = step
         self._value = value
         self._kinds = step.before.kind if step.before else None, step.after.kind
         if self._kinds[0] is Kind.JSON and self._kinds[1] not in (
             Kind.JSON, Kind.TEXT, Kind.BINARY, Kind.OTHER,
         ):  # fmt: skip
-            self._value = sql.given(sql.JSON_SCALAR, v=value)
+            self._value = sql.let(sql.JSON_SCALAR, v=value)
 
     def converted(self) -> str:
         """Return the SQL of the new value, or raise `CommandError`."""
@@ -188,34 +186,34 @@ class _Check:
         if step.postgresql_using is not None:
             self._refuse_postgresql_using()
         subject = "dqlite_using gives" if step.using else "it has"
-        failure = f"cannot convert {self._place} to {step.after.declared}: {subject} the value "
-        converted, unfit = step.rule, self._first(f"v IS NOT NULL AND {step.rule} IS NULL")
-        lost = unfit
+        failure = f"cannot convert {self._label} to {step.after.declared}: {subject} the value "
+        converted, invalid = step.rule, self._first(f"v IS NOT NULL AND {step.rule} IS NULL")
+        lost = invalid
         if follows_sqlite(self._dialect) and (copied := lossless_copy(step.before, step.after)):
-            converted = f"coalesce({converted}, {copied})"  # the revision may mend them next
-            lost = unfit and self._first(f"v IS NOT NULL AND {converted} IS NULL")
-        if found := lost or self._invalid_utf8():
-            remedy = f"{_REMEDY}. {_UTC_REMEDY}" if step.rule == sql.DATETIME else _REMEDY
-            refuse(self._dialect, f"{failure}{found}, which would not survive", remedy)
-        elif unfit:
+            converted = f"coalesce({converted}, {copied})"  # the revision may fix them next
+            lost = invalid and self._first(f"v IS NOT NULL AND {converted} IS NULL")
+        if sample := lost or self._invalid_utf8():
+            hint = f"{_HINT}. {_UTC_HINT}" if step.rule == sql.DATETIME else _HINT
+            refuse(self._dialect, f"{failure}{sample}, which would not survive", hint)
+        elif invalid:
             message = "%s keeps values that do not fit %s, such as %s; update them"
-            log.warning(message, self._place, step.after.declared, unfit)
-        self._warn()
+            log.warning(message, self._label, step.after.declared, invalid)
+        self._warn_of_uuids()
         # Only a trigger can RAISE, but the error of a bad JSON path quotes that path.
         fail = f"json_extract('0', {literal(failure)} || quote(v))"
-        rest = fail if is_strict(self._dialect) else forced(step.after)
-        return sql.given(
-            f"CASE WHEN v IS NOT NULL THEN coalesce({converted}, {rest}) END", v=self._value
+        fallback = fail if is_strict(self._dialect) else lossy_cast(step.after)
+        return sql.let(
+            f"CASE WHEN v IS NOT NULL THEN coalesce({converted}, {fallback}) END", v=self._value
         )
 
     def _select(self, condition: str, result: str) -> str:
-        each = sql.given(f"CASE WHEN {condition} THEN {result} END", v=self._value)
+        each = sql.let(f"CASE WHEN {condition} THEN {result} END", v=self._value)
         return f"SELECT v FROM (SELECT {each} AS v FROM {self._table}) WHERE v IS NOT NULL"
 
     def _first(self, condition: str) -> str | None:
-        """Show a value `v` of which `condition` is true, if there is one."""
-        for (found,) in self._catalog.rows(f"{self._select(condition, sql.SHOWN)} LIMIT 1"):
-            return sql.shown(found)
+        """Return the first value `v` that matches `condition`, formatted for a message."""
+        for (sample,) in self._catalog.rows(f"{self._select(condition, sql.EXCERPT)} LIMIT 1"):
+            return sql.excerpt(sample)
         return None
 
     def _invalid_utf8(self) -> str | None:
@@ -231,41 +229,41 @@ class _Check:
                 try:
                     blob.decode()
                 except UnicodeDecodeError:
-                    return sql.shown(f"X'{blob[: sql.MAX_SHOWN].hex().upper()}'".encode())
+                    return sql.excerpt(f"X'{blob[: sql.MAX_SHOWN].hex().upper()}'".encode())
         return None
 
     def _refuse_postgresql_using(self) -> None:
         """Raise unless the revision is for SQLite, or the table is empty as in an installation."""
         problem = f"postgresql_using={self._step.postgresql_using!r} has no effect on dqlite"
-        remedy = "Add dqlite_using, with the same conversion in SQLite's SQL"
+        hint = "Add dqlite_using, with the same conversion in SQLite's SQL"
         if follows_sqlite(self._dialect):
             if self._catalog.connection is None or self._first("1"):
-                log.warning("%s: %s, as on SQLite", self._place, problem)
+                log.warning("%s: %s, as on SQLite", self._label, problem)
             return
-        found = self._first("v IS NOT NULL") or self._first("1")
-        if found is not None or self._catalog.connection is None:
-            example = "" if found is None else f", which has the value {found}"
-            refuse(self._dialect, f"cannot convert {self._place}{example}: {problem}", remedy)
+        sample = self._first("v IS NOT NULL") or self._first("1")
+        if sample is not None or self._catalog.connection is None:
+            example = "" if sample is None else f", which has the value {sample}"
+            refuse(self._dialect, f"cannot convert {self._label}{example}: {problem}", hint)
             return
-        log.warning("%s: %s, so this fails if the table has rows. %s", self._place, problem, remedy)
+        log.warning("%s: %s, so this fails if the table has rows. %s", self._label, problem, hint)
 
-    def _warn(self) -> None:
-        """Log what the new type is meant to do, with a value."""
-        stores = self._step.after.stores
+    def _warn_of_uuids(self) -> None:
+        """Warn if UUIDs become text without hyphens, with an example."""
+        impl = self._step.after.impl
         if self._kinds == (Kind.UUID, Kind.TEXT):
-            has_room = (getattr(stores, "length", None) or _UUID_LENGTH) >= _UUID_LENGTH
-            if has_room and (found := self._first("length(v) = 32")) is not None:
+            fits_hyphens = (getattr(impl, "length", None) or _UUID_LENGTH) >= _UUID_LENGTH
+            if fits_hyphens and (sample := self._first("length(v) = 32")) is not None:
                 log.warning(
                     "%s keeps UUIDs such as %s without hyphens. If the program looks them up"
                     " with hyphens, add those with dqlite_using or an UPDATE",
-                    self._place,
-                    found,
+                    self._label,
+                    sample,
                 )
 
     def warn_of_new_keys(self) -> None:
         """Log that SQLite makes up a key where an INTEGER PRIMARY KEY gets NULL."""
         if self._first("v IS NULL") is not None:
-            log.warning("%s gets a new number in each row where it would be NULL", self._place)
+            log.warning("%s gets a new number in each row where it would be NULL", self._label)
 
 
 def _is_cast(using: str, column: Column, before: ColumnType, after: ColumnType) -> bool:
@@ -292,14 +290,14 @@ def _expression(dialect: Dialect, using: object) -> str:
     if isinstance(using, sa.ClauseElement):
         using = str(using.compile(dialect=dialect, compile_kwargs={"literal_binds": True}))
     tokens = single_tokens(using) if isinstance(using, str) else []
-    signs = [token.text for token in tokens]
+    texts = [token.text for token in tokens]
     is_list = any(token.text == "," and token.depth == 0 for token in tokens)
     if (
         not isinstance(using, str)
         or not tokens
-        or ";" in signs
+        or ";" in texts
         or is_list
-        or signs.count("(") != signs.count(")")
+        or texts.count("(") != texts.count(")")
     ):
         raise CommandError(
             f'dqlite_using must be one SQL expression, such as "price * 100", not {using!r}'
@@ -315,7 +313,7 @@ def _expression(dialect: Dialect, using: object) -> str:
 def _in_row(using: str, table: Definition, renames: Mapping[str, str]) -> str:
     """Return `using` for each row of the table; it may also call a column by its old name.
 
-    The subquery makes SQLite evaluate it anew for each row, and GROUP BY refuses aggregates.
+    The subquery makes SQLite evaluate it again for each row, and GROUP BY refuses aggregates.
     """
     rowids = () if "WITHOUT ROWID" in table.option_set else ROWID_NAMES
     names = {fold(name): name for name in (*rowids, *(column.name for column in table.columns))}
@@ -330,5 +328,5 @@ def _convert_default(column: Column, kind: TypeEngine[Any]) -> None:
     """Give the default the new type's form; a Boolean would read 'false' as True."""
     for clause in column.find("DEFAULT"):
         before = clause.text_from(1)
-        if (after := translated(before, kind)) != before:
+        if (after := translate_default(before, kind)) != before:
             column.put("DEFAULT", [Clause(f"DEFAULT {after}")])

@@ -39,15 +39,15 @@ _KINDS: dict[type[TypeEngine[Any]], Kind] = {
     sa.BINARY: Kind.BINARY, sa.VARBINARY: Kind.BINARY, sa.JSON: Kind.JSON, sa.Uuid: Kind.UUID,
     sa.Date: Kind.DATE, sa.Time: Kind.TIME, sa.DateTime: Kind.DATETIME,
 }  # fmt: skip
-_MOMENT = datetime.datetime(2001, 2, 3, 4, 5, 6, 7)
+_SAMPLE = datetime.datetime(2001, 2, 3, 4, 5, 6, 7)
 #: For each kind, a value that shows whether a type has a `storage_format` of its own.
-_SAMPLES = {Kind.DATE: _MOMENT.date(), Kind.TIME: _MOMENT.time(), Kind.DATETIME: _MOMENT}
-_TO = {
+_SAMPLES = {Kind.DATE: _SAMPLE.date(), Kind.TIME: _SAMPLE.time(), Kind.DATETIME: _SAMPLE}
+_BY_TARGET = {
     Kind.BOOLEAN: sql.BOOLEAN, Kind.INTEGER: sql.INTEGER, Kind.NUMBER: sql.FLOAT,
     Kind.TEXT: sql.TEXT, Kind.BINARY: sql.BINARY, Kind.JSON: sql.JSON, Kind.UUID: sql.UUID,
     Kind.DATE: sql.DATE, Kind.TIME: sql.TIME, Kind.DATETIME: sql.DATETIME,
 }  # fmt: skip
-_BETWEEN = {
+_BY_PAIR = {
     (Kind.BOOLEAN, Kind.JSON): sql.JSON_OF_BOOLEAN,
     (Kind.UUID, Kind.TEXT): sql.TEXT_OF_UUID,
     (Kind.UUID, Kind.BINARY): sql.BINARY_OF_UUID,
@@ -57,22 +57,22 @@ _BETWEEN = {
 
 
 class ColumnType(NamedTuple):
-    """A type as it is `declared` in a table, and SQLAlchemy's type that `stores` its values."""
+    """A column's declared type, and the SQLAlchemy type that stores its values."""
 
     declared: str
-    stores: TypeEngine[Any]
+    impl: TypeEngine[Any]
     kind: Kind
 
     @classmethod
-    def of(cls, dialect: Dialect, declared: str, given: TypeEngine[Any]) -> ColumnType:
-        """Look through variants and decorators."""
-        stores = stored_type(given, dialect)
-        kind = next((k for base, k in _KINDS.items() if isinstance(stores, base)), Kind.OTHER)
+    def of(cls, dialect: Dialect, declared: str, type_: TypeEngine[Any]) -> ColumnType:
+        """Classify a type, after resolving its variants and decorators."""
+        impl = stored_type(type_, dialect)
+        kind = next((k for base, k in _KINDS.items() if isinstance(impl, base)), Kind.OTHER)
         if kind in _SAMPLES:
-            bind = stores.bind_processor(dialect)
+            bind = impl.bind_processor(dialect)
             if bind is not None and str(bind(_SAMPLES[kind])) != str(_SAMPLES[kind]):
                 kind = Kind.OTHER
-        return cls(declared, stores, kind)
+        return cls(declared, impl, kind)
 
     @property
     def scale(self) -> int | None:
@@ -82,17 +82,17 @@ class ColumnType(NamedTuple):
 
 
 def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) -> str | None:
-    """Return SQL as in `conversion_sql`; None if values stay as they are.
+    """Return SQL as in `conversion.sql`; None if values stay as they are.
 
     `before` is None for the result of an expression. `to_utc`: convert times that have an offset.
     """
     old, new = before.kind if before else None, after.kind
-    had = before.scale if before else None
-    if after.scale is not None and (had is None or had > after.scale) and old is not Kind.UUID:
+    scale = before.scale if before else None
+    if after.scale is not None and (scale is None or scale > after.scale) and old is not Kind.UUID:
         return sql.decimal(after.scale)
     # A column that is declared UUID may have made numbers of some values already. One that is
     # declared otherwise than the new type may have hyphens or bytes, whatever `existing_type` says.
-    is_suspect = (
+    needs_check = (
         before
         and old is Kind.UUID
         and (
@@ -100,25 +100,25 @@ def rule(before: ColumnType | None, after: ColumnType, *, to_utc: bool = False) 
             or normalized(before.declared) != normalized(after.declared)
         )
     )
-    if new is Kind.OTHER or (new is old and not is_suspect):
+    if new is Kind.OTHER or (new is old and not needs_check):
         return by_affinity(before.declared if before else None, after.declared)
     if new is Kind.DATETIME and to_utc:
         return sql.DATETIME_IN_UTC
-    found = _BETWEEN.get((old, new), _TO[new]) if old else _TO[new]
+    expression = _BY_PAIR.get((old, new), _BY_TARGET[new]) if old else _BY_TARGET[new]
     if new in (Kind.TEXT, Kind.JSON, Kind.UUID) and affinity(after.declared) != "TEXT":
-        return sql.given(sql.AFFINITY[affinity(after.declared)], v=found)
-    return found
+        return sql.let(sql.AFFINITY[affinity(after.declared)], v=expression)
+    return expression
 
 
 def lossless_copy(before: ColumnType | None, after: ColumnType) -> str | None:
-    """Return the rule for the values that Alembic's own rebuild copies unharmed, fitting or not."""
+    """Return the rule for the values that Alembic's own rebuild copies intact, valid or not."""
     if before is None or before.kind is Kind.UUID:
         return None
     is_cast = after.kind not in (Kind.JSON, Kind.OTHER, before.kind)
     return (sql.LOSSLESS_CAST if is_cast else sql.AFFINITY)[affinity(after.declared)]
 
 
-def forced(after: ColumnType) -> str:
+def lossy_cast(after: ColumnType) -> str:
     """Return SQL for a value that does not survive: mostly the CAST of Alembic's own rebuild.
 
     That would leave only the year of a date.

@@ -1,8 +1,8 @@
 """SQL that converts a value to the form in which SQLAlchemy stores each type.
 
-Each expression is about the value `v`, and is NULL if the value would not survive. They use only
+Each expression converts the value `v`, and is NULL if that would lose information. They use only
 SQLite's own functions, so that an offline script runs anywhere. CAST alone is of no use: it never
-fails, and makes 0 of 'n/a' and 19 of 19.99.
+fails, and turns 'n/a' into 0 and 19.99 into 19.
 """
 
 # ruff: noqa: S608 - only constants are put into SQL
@@ -13,17 +13,17 @@ from dqlite_dbapi.sql.identifiers import literal
 from ...server_defaults import FALSE_WORDS, TRUE_WORDS
 
 MAX_SHOWN = 80  # bytes of a value in a message
-#: The argument for `shown`.
-SHOWN = f"substr(CAST(quote(v) AS BLOB), 1, {MAX_SHOWN + 1})"
+#: The argument for `excerpt`.
+EXCERPT = f"substr(CAST(quote(v) AS BLOB), 1, {MAX_SHOWN + 1})"
 
 
-def shown(value: bytes) -> str:
+def excerpt(value: bytes) -> str:
     """Return the beginning of a quoted value, for a message."""
     return value[:MAX_SHOWN].decode(errors="replace") + ("..." if len(value) > MAX_SHOWN else "")
 
 
-def given(body: str, **values: str) -> str:
-    """Return the expression `body`, in which each keyword stands for its value."""
+def let(body: str, **values: str) -> str:
+    """Return SQL that evaluates `body` with each keyword bound to its value."""
     columns = ", ".join(f"{value} AS {name}" for name, value in values.items())
     return f"(SELECT {body} FROM (SELECT {columns}))"
 
@@ -34,7 +34,7 @@ def _digits(number: str) -> str:
     return f"trim(replace({mantissa}, '.', ''), '+-0 ' || char(9, 10, 13))"
 
 
-def _among(words: tuple[str, ...]) -> str:
+def _in_list(words: tuple[str, ...]) -> str:
     return f"IN ({', '.join(map(literal, words))})"
 
 
@@ -59,22 +59,22 @@ _IS_OFF_BY_ONE = (
     f" AND abs(substr({_PRINTED} || '{'0' * 16}', 1, length(digits)) - digits) <= 1"
 )
 #: The number in a text, if SQLite keeps all its digits.
-_PARSED = given(
+_PARSED = let(
     f"CASE WHEN {_PRINTED} = digits OR {_IS_OFF_BY_ONE} THEN n END",
     n="+CAST(v AS NUMERIC)",
     digits=_digits("v"),
 )
 _NUMBER = (
     "CASE WHEN typeof(v) IN ('integer', 'real') THEN v"
-    f" ELSE {given(f'CASE WHEN {_IS_NUMERAL} THEN {_PARSED} END', v=f'+{TEXT}')} END"
+    f" ELSE {let(f'CASE WHEN {_IS_NUMERAL} THEN {_PARSED} END', v=f'+{TEXT}')} END"
 )
-INTEGER = given("CASE WHEN CAST(v AS INTEGER) = v THEN CAST(v AS INTEGER) END", v=_NUMBER)
+INTEGER = let("CASE WHEN CAST(v AS INTEGER) = v THEN CAST(v AS INTEGER) END", v=_NUMBER)
 #: For decimals too, which SQLAlchemy reads by way of a float.
-FLOAT = given("CASE WHEN v + 0.0 = v THEN v END", v=_NUMBER)
+FLOAT = let("CASE WHEN v + 0.0 = v THEN v END", v=_NUMBER)
 BOOLEAN = (
     "CASE WHEN typeof(v) IN ('integer', 'real') THEN CASE v WHEN 0 THEN 0 WHEN 1 THEN 1 END ELSE "
-    + given(
-        f"CASE WHEN v {_among(TRUE_WORDS)} THEN 1 WHEN v {_among(FALSE_WORDS)} THEN 0 END",
+    + let(
+        f"CASE WHEN v {_in_list(TRUE_WORDS)} THEN 1 WHEN v {_in_list(FALSE_WORDS)} THEN 0 END",
         v=f"lower(trim({TEXT}))",
     )
     + " END"
@@ -84,7 +84,7 @@ BOOLEAN = (
 def decimal(scale: int) -> str:
     """Return `FLOAT` for at most `scale` decimal places. Rounding errors of floats do not count."""
     fits = f"abs(round(v, {scale}) - v) <= abs(v + 0.0) * 1e-14"
-    return given(f"CASE WHEN {fits} THEN v END", v=FLOAT)
+    return let(f"CASE WHEN {fits} THEN v END", v=FLOAT)
 
 
 #: What a column of each affinity does to a value by itself, where that loses nothing.
@@ -97,9 +97,7 @@ AFFINITY = {
     "TEXT": f"iif(typeof(v) = 'real', {TEXT}, v)",
     "INTEGER": _NUMERIC_AFFINITY,
     "NUMERIC": _NUMERIC_AFFINITY,
-    "REAL": given(
-        "CASE WHEN typeof(v) != 'integer' OR v + 0.0 = v THEN v END", v=_NUMERIC_AFFINITY
-    ),
+    "REAL": let("CASE WHEN typeof(v) != 'integer' OR v + 0.0 = v THEN v END", v=_NUMERIC_AFFINITY),
 }
 
 #: What a CAST to each affinity gives, where that loses nothing.
@@ -113,7 +111,7 @@ LOSSLESS_CAST = {
 
 #: Python also writes and reads NaN and Infinity.
 _IS_JSON = "json_valid(v) OR json_valid(replace(replace(v, 'NaN', '[]'), 'Infinity', '0'))"
-JSON = given(f"CASE WHEN {_IS_JSON} THEN v END", v=TEXT)
+JSON = let(f"CASE WHEN {_IS_JSON} THEN v END", v=TEXT)
 JSON_OF_BOOLEAN = f"CASE {BOOLEAN} WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
 #: What a string or a null of JSON stands for. Here, NULL is no failure.
 JSON_SCALAR = (
@@ -121,7 +119,7 @@ JSON_SCALAR = (
     " WHEN json_type(v) IN ('text', 'null') THEN json_extract(v, '$') ELSE v END"
 )
 
-UUID = given(
+UUID = let(
     "CASE WHEN length(v) = 32 AND v NOT GLOB '*[^0-9a-f]*' THEN v END",
     v="CASE WHEN typeof(v) = 'blob' AND length(v) = 16 THEN lower(hex(v))"
     f" ELSE trim(replace(replace(lower({TEXT}), 'urn:uuid:', ''), '-', ''), '{{}}') END",
@@ -135,8 +133,8 @@ _MIDNIGHT = "00:00:00.000000"
 _CLOCK = "[0-2][0-9]:[0-5][0-9]:[0-5][0-9]." + "[0-9]" * 6
 _OFFSET = "iif(v GLOB '*[+-][0-1][0-9]:[0-5][0-9]', substr(v, -6), '')"
 #: Seconds and their fraction may be missing. An offset stays at the end.
-_TIME = given(
-    given(
+_TIME = let(
+    let(
         f"CASE WHEN padded GLOB '{_CLOCK}' AND padded < '24' AND is_whole THEN padded || zone END",
         padded=f"substr(clock || substr('{_MIDNIGHT}', length(clock) + 1), 1, 15)",
         is_whole="(length(clock) IN (5, 8) OR length(clock) > 9)"
@@ -150,9 +148,9 @@ _ISO_TEXT = f"replace({TEXT}, 'Z', '+00:00')"
 _WITHOUT_OFFSET = (
     f"CASE WHEN v GLOB '*[+-]00:00' THEN substr(v, 1, length(v) - 6) WHEN {_OFFSET} = '' THEN v END"
 )
-TIME = given(_WITHOUT_OFFSET, v=given(_TIME, v=_ISO_TEXT))
-_DATETIME = given(
-    given(
+TIME = let(_WITHOUT_OFFSET, v=let(_TIME, v=_ISO_TEXT))
+_DATETIME = let(
+    let(
         "CASE WHEN date(day, '+0 days') = day AND day GLOB '[0-9]*' AND day >= '0001'"
         f" THEN day || ' ' || {_TIME} END",
         day="substr(v, 1, 10)",
@@ -161,11 +159,11 @@ _DATETIME = given(
     ),
     v=_ISO_TEXT,
 )
-DATETIME = given(_WITHOUT_OFFSET, v=_DATETIME)
+DATETIME = let(_WITHOUT_OFFSET, v=_DATETIME)
 #: The fraction stays out of `datetime()`, which would round it.
-DATETIME_IN_UTC = given(
+DATETIME_IN_UTC = let(
     "CASE WHEN v >= '0001' THEN v END",
-    v=given("datetime(substr(v, 1, 19) || substr(v, 27)) || substr(v, 20, 7)", v=_DATETIME),
+    v=let("datetime(substr(v, 1, 19) || substr(v, 27)) || substr(v, 20, 7)", v=_DATETIME),
 )
 DAY = f"substr({_DATETIME}, 1, 10)"
-DATE = given(f"CASE WHEN substr(v, 12) = '{_MIDNIGHT}' THEN substr(v, 1, 10) END", v=DATETIME)
+DATE = let(f"CASE WHEN substr(v, 12) = '{_MIDNIGHT}' THEN substr(v, 1, 10) END", v=DATETIME)

@@ -1,4 +1,4 @@
-"""Warns of what a column's new type cannot read, and a later step of the revision may mend."""
+"""Warns about values that a column's new type cannot read; the revision may still fix them."""
 
 # ruff: noqa: S608 - names are quoted
 from __future__ import annotations
@@ -20,21 +20,21 @@ from .rules import ColumnType, Kind, rule
 
 
 def warn_of_values(
-    catalog: Catalog, table: str, column: Column, given: TypeEngine[Any], after: ColumnType
+    catalog: Catalog, table: str, column: Column, type_: TypeEngine[Any], after: ColumnType
 ) -> None:
     """Warn of a value that an `Enum` does not list, or that is no pickle."""
     # For PostgreSQL, a revision may give only the name of an Enum.
-    if isinstance(after.stores, sa.Enum) and after.stores.enums:
-        listed = ", ".join(map(literal, after.stores.enums))
+    if isinstance(after.impl, sa.Enum) and after.impl.enums:
+        listed = ", ".join(map(literal, after.impl.enums))
         name, condition = "Enum", f"v COLLATE BINARY NOT IN ({listed})"
-    elif isinstance(given, sa.PickleType) and given.pickler is pickle:
+    elif isinstance(type_, sa.PickleType) and type_.pickler is pickle:
         name, condition = "PickleType", "substr(v, -1) != x'2e'"  # each pickle ends with a dot
     else:
         return
     values = f"SELECT {quoted(column.name)} AS v FROM {catalog.qualified(table)}"
-    for (found,) in catalog.rows(f"SELECT {sql.SHOWN} FROM ({values}) WHERE {condition} LIMIT 1"):
+    for (bad,) in catalog.rows(f"SELECT {sql.EXCERPT} FROM ({values}) WHERE {condition} LIMIT 1"):
         message = "%s.%s has values that its %s cannot read, such as %s; update them"
-        log.warning(message, table, column.name, name, sql.shown(found))
+        log.warning(message, table, column.name, name, sql.excerpt(bad))
 
 
 def warn_of_default(catalog: Catalog, table: str, column: Column, after: ColumnType) -> None:
@@ -47,7 +47,7 @@ def warn_of_default(catalog: Catalog, table: str, column: Column, after: ColumnT
         converted = rule(None, after)
         # A Date cannot read a time, not even midnight.
         fits = f"{converted} = v" if after.kind is Kind.DATE else f"{converted} IS NOT NULL"
-        if catalog.rows(f"SELECT 1 WHERE {sql.given(fits, v=default)} IS NOT TRUE"):
+        if catalog.rows(f"SELECT 1 WHERE {sql.let(fits, v=default)} IS NOT TRUE"):
             message = (
                 "%s.%s has the default %s, which is not a valid %s; give it another server_default"
             )

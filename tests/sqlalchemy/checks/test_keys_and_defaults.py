@@ -29,7 +29,7 @@ def count_warnings(caplog):
     return sum(record.name == KEYS for record in caplog.records)
 
 
-def test_foreign_keys_that_are_off_are_told_once(make_engine, caplog):
+def test_foreign_keys_that_are_off_are_reported_once(make_engine, caplog):
     """A program switches them on only if the connection is one of `sqlite3`."""
 
     def enforce(connection, _record):
@@ -59,7 +59,7 @@ def test_foreign_keys_that_somebody_has_chosen(make_engine, caplog, chosen):
     assert count_warnings(caplog) == 0
 
 
-def test_the_look_for_foreign_keys_takes_no_lock(make_engine, caplog):
+def test_the_check_for_foreign_keys_takes_no_lock(make_engine, caplog):
     make_family(make_engine("&foreign_keys=false"))
     with make_engine("&foreign_keys=false").begin() as writer:
         writer.exec_driver_sql("INSERT INTO parent VALUES (1)")

@@ -91,7 +91,7 @@ def test_a_full_text_table_needs_its_content(connection):
         dependents.check()
 
 
-def test_what_was_broken_or_is_dropped_or_mended_is_no_error(connection):
+def test_what_was_broken_or_is_dropped_or_repaired_is_no_error(connection):
     connection.executescript(
         "CREATE VIEW old AS SELECT b FROM t, nowhere; CREATE VIEW gone AS SELECT b FROM t;"
         'CREATE VIEW mended AS SELECT "b" FROM t; CREATE VIEW text AS SELECT a, "c" FROM t'

@@ -179,7 +179,7 @@ def test_a_view_that_is_broken_already_is_in_nobodys_way(site):
     assert site.rows("SELECT id, z, b FROM t") == site.rows("SELECT * FROM t")
 
 
-def test_a_revision_may_mend_a_view_afterwards(site):
+def test_a_revision_may_repair_a_view_afterwards(site):
     site.script("CREATE VIEW v AS SELECT a, b FROM t")
 
     def upgrade(op):

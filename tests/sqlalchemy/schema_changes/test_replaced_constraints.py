@@ -92,7 +92,7 @@ def test_the_log_names_repeated_keys_and_the_order_of_an_index(site, caplog):
 
 
 @pytest.mark.parametrize("scheme", ["dqlite", "dqlite+aio"])
-def test_a_create_that_fails_leaves_its_namesake(site, caplog):
+def test_a_create_that_fails_leaves_the_old_object(site, caplog):
     site.script("CREATE TABLE t (a); CREATE INDEX ix ON t (a + 1); INSERT INTO t VALUES (1), (1)")
 
     def upgrade(op):

@@ -234,7 +234,7 @@ def test_a_number_that_would_lose_digits_is_refused(site, numeral):
             alter(site, kind)
 
 
-def test_the_error_names_table_column_value_and_remedy(site):
+def test_the_error_names_table_column_value_and_hint(site):
     fill(site, sa.Numeric(10, 2), 20, 19.99)
     message = r"cannot convert t\.c to INTEGER: it has the value 19\.99, .* dqlite_using"
     with pytest.raises(CommandError, match=message):
