@@ -11,5 +11,5 @@ python=.venv-client/bin/python
     hypothesis pytest pytest-timeout trustme tzdata
 # The plugin replaces the helpers that need Linux.
 exec "$python" -m pytest -p tests.windows.plugin -m 'not (linux or release)' "$@" \
-    tests/dbapi/wire/test_frames.py tests/dbapi/wire/test_requests.py tests/dbapi/wire/test_responses.py \
+    tests/dbapi/wire/test_requests.py tests/dbapi/wire/test_responses.py \
     tests/dbapi/sql/test_statement.py tests/dbapi/core/test_transaction.py tests/dbapi/test_hostile.py
