@@ -258,6 +258,9 @@ class Options:
         "what follows if the answer to a commit is lost. outcome: the driver asks the leader"
         " whether it was applied; raise: CommitUnknown at once",
     )
+    # The first release had these two. They have no effect, since members now check statements.
+    guard: str = field(default="strict", repr=False, compare=False)
+    vacuum: bool = field(default=False, repr=False, compare=False)
 
     @property
     def given(self) -> frozenset[str]:

@@ -190,7 +190,16 @@ def test_the_page_lists_the_options_that_there_are():
     page = Path(__file__).parents[2] / "docs" / "reference" / "options.md"
     first_cells = re.findall(r"^\| (`.+?) \|", page.read_text(encoding="utf-8"), re.MULTILINE)
     listed = set(re.findall(r"`(\w+)`", " ".join(first_cells)))
-    assert listed == {field.name for field in dataclasses.fields(Options)}
+    assert listed == {field.name for field in dataclasses.fields(Options)} - {"guard", "vacuum"}
+
+
+def test_the_fields_of_the_first_release_exist_and_have_no_effect():
+    plain, options = parse("h:9"), Options(("h:9",), guard="off", vacuum=True)
+    assert (plain.guard, plain.vacuum) == ("strict", False)
+    assert (options.guard, options.vacuum) == ("off", True)
+    assert parse(options) == options == plain
+    names = [field.name for field in dataclasses.fields(Options)]
+    assert names.index("guard") > names.index("failover")  # positional arguments of 0.3.0
 
 
 def test_the_page_has_the_declared_defaults_and_help():
