@@ -30,10 +30,10 @@ class Signal:
         self._is_set = True
         waiter = self._waiter
         if waiter is not None and asyncio._get_running_loop() is waiter.get_loop():
-            _wake(waiter)
+            set_done(waiter)
         elif waiter is not None:
             with suppress(RuntimeError):  # the loop has closed
-                waiter.get_loop().call_soon_threadsafe(_wake, waiter)
+                waiter.get_loop().call_soon_threadsafe(set_done, waiter)
 
     async def wait(self, seconds: float) -> None:
         """Wait for at most `seconds`."""
@@ -41,7 +41,7 @@ class Signal:
         self._waiter = loop.create_future()
         if not self._is_set:
             # `asyncio.wait` would cost a second future, and another round of the event loop.
-            timer = loop.call_later(max(seconds, 0), _wake, self._waiter)
+            timer = loop.call_later(max(seconds, 0), set_done, self._waiter)
             try:
                 await self._waiter
             finally:
@@ -49,7 +49,8 @@ class Signal:
         self._is_set, self._waiter = False, None
 
 
-def _wake(waiter: asyncio.Future[None]) -> None:
+def set_done(waiter: asyncio.Future[None]) -> None:
+    """Complete a future, unless it is done already."""
     if not waiter.done():
         waiter.set_result(None)
 

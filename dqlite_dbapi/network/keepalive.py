@@ -65,6 +65,11 @@ def tune(connected: socket.socket, limit: float, idle: float | None = None) -> N
             connected.setsockopt(*option)
 
 
+def tune_client(connected: socket.socket, options: Options) -> None:
+    """Call `tune` with the times that a client's options give."""
+    tune(connected, client_limit(options), client_idle(options))
+
+
 def is_silent(connected: socket.socket, seconds: float) -> bool:
     """Whether the peer's machine owes an answer, and has sent nothing for `seconds`."""
     if not _IS_LINUX:

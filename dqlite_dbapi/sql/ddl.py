@@ -381,7 +381,7 @@ def _unambiguous(clause: Clause, columns: set[str]) -> Clause:
     changes = [
         (token.start, token.end, literal(unquoted(token)))
         for token in clause.references
-        if is_double_quoted(token) and fold(unquoted(token)) not in columns
+        if is_double_quoted(token) and token.name not in columns
     ]
     changes += [(name.start, dot.end, "") for name, dot in pairwise(clause.body) if dot.text == "."]
     return replace(clause, text=replaced(clause.text, changes)) if changes else clause

@@ -36,7 +36,7 @@ def is_double_quoted(token: Token) -> bool:
 def names_in(sql: str) -> set[str]:
     """Return all that may be a name in `sql`, folded."""
     kinds = ("word", "quoted", "string")
-    return {fold(unquoted(token)) for token in single_tokens(sql) if token.kind in kinds}
+    return {token.name for token in single_tokens(sql) if token.kind in kinds}
 
 
 def tables_in(sql: str, views: Mapping[str, str]) -> set[str]:
@@ -68,8 +68,7 @@ def tables_in(sql: str, views: Mapping[str, str]) -> set[str]:
 def normalized(sql: str) -> tuple[str, ...]:
     """Return a value that is equal for texts that differ only in layout, quotes and case."""
     return tuple(
-        token.text if token.kind == "string" else fold(unquoted(token))
-        for token in single_tokens(sql)
+        token.text if token.kind == "string" else token.name for token in single_tokens(sql)
     )
 
 
@@ -134,12 +133,5 @@ def operands(tokens: Sequence[Token]) -> Iterator[Token]:
 
 def with_names(sql: str, columns: Iterable[Token], names: Mapping[str, str]) -> str:
     """Return `sql` with other names for some `columns`; the keys of `names` are folded."""
-    found = ((token, names.get(fold(unquoted(token)))) for token in columns)
-    return replaced(
-        sql,
-        [
-            (token.start, token.end, quoted(name))
-            for token, name in found
-            if name is not None and name != unquoted(token)
-        ],
-    )
+    changed = (each for each in columns if names.get(each.name) not in (None, unquoted(each)))
+    return replaced(sql, ((each.start, each.end, quoted(names[each.name])) for each in changed))

@@ -19,13 +19,7 @@ Slow = Callable[[Any, int, Any], tuple[int, bytes]]
 
 _NULL_WORD = b"\0" * 8
 _PADDING = tuple(b"\0" * count for count in range(1, 9))
-_INTEGER, _FLOAT, _TEXT, _BLOB, _NULL = (
-    int(ValueType.INTEGER),
-    int(ValueType.FLOAT),
-    int(ValueType.TEXT),
-    int(ValueType.BLOB),
-    int(ValueType.NULL),
-)
+_INTEGER, _FLOAT, _TEXT, _BLOB, _NULL, *_ = map(int, ValueType)
 
 
 def encode_params(

@@ -14,7 +14,8 @@ from dqlite_dbapi.wire.schema import REQUESTS
 from dqlite_dbapi.wire.values import U32, U64, encode_text
 
 HANDSHAKE = U64.pack(PROTOCOL_VERSION)
-HEADER = Struct("<IBBH")  #: body size in words, type, schema version, unused
+HEADER = Struct("<IBBH")  #: body size in words, type, schema version, serial or 0
+_NUMBERED = 0x8000  # in the last field of a header; the other bits are the lowest of the serial
 #: Largest body in bytes: libdqlite computes sizes with 32 bits.
 MAX_BODY = (1 << 31) - 8
 
@@ -23,6 +24,12 @@ def frame(kind: int, body: bytes, schema: int = 0) -> bytes:
     """Put the header before `body`. Raises `DataError` for a message of 2 GiB or more."""
     _check_size(len(body))
     return HEADER.pack(len(body) >> 3, kind, schema, 0) + body
+
+
+def with_serial(message: bytes, serial: int) -> bytes:
+    """Return a request with `serial` in its header."""
+    number = (_NUMBERED | serial % _NUMBERED).to_bytes(2, "little")
+    return message[:6] + number + memoryview(message)[8:]
 
 
 def _check_size(size: int) -> None:

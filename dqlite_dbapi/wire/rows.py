@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from struct import error
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from dqlite_dbapi.errors import DataError, ProtocolViolation
 from dqlite_dbapi.wire._accel import decode, decode_answer, decode_parts
 from dqlite_dbapi.wire.constants import ValueType
-from dqlite_dbapi.wire.pyrows import Blob, WholeResult
+from dqlite_dbapi.wire.pyrows import Blob, Row, WholeResult
 from dqlite_dbapi.wire.values import decode_text, decode_u64
 
 __all__ = [
@@ -24,7 +24,6 @@ __all__ = [
     "type_codes",
 ]
 
-Row = tuple[Any, ...]
 _TEXTS = frozenset({ValueType.TEXT, ValueType.ISO8601})
 _MAX_COLUMNS = 32767  # the highest value that SQLite allows for its limit
 
