@@ -1,1 +1,1 @@
-"""The only files with a socket: they run the flows of `protocol` and `core`."""
+"""Socket I/O, blocking and for asyncio: runs the flows of `protocol` and `core`."""

@@ -1,4 +1,4 @@
-"""What a pool needs of asyncio; `sync_tasks` has the same names for threads."""
+"""Concurrency primitives for asyncio; `sync_tasks` has the same names for threads."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from dqlite_dbapi.errors import InterfaceError
 #: An object can be made before an event loop runs, so its worker begins with its first use.
 BEGINS_AT_ONCE = False
 Worker = asyncio.Task[None]
-#: Tasks change only while they wait, so they need no lock.
+#: Tasks switch only at an `await`, so they need no lock.
 new_lock = nullcontext
 
 
 class Signal:
-    """Ends one `wait`, now or later, however often it was set. Any thread may set it."""
+    """An auto-reset event: `set` ends the current or next `wait`. Any thread may set it."""
 
     def __init__(self) -> None:
         self._is_set = False
@@ -62,7 +62,7 @@ class Home:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def enter(self) -> bool:
-        """Take the running loop; True if there was another one before.
+        """Bind to the running loop; return True if it replaces another one.
 
         `InterfaceError` if that one is still in use.
         """
@@ -81,7 +81,7 @@ def begin(function: Callable[..., Coroutine[Any, Any, None]], name: str, *argume
 async def run_together(
     function: Callable[[], Coroutine[Any, Any, None]], name: str, count: int
 ) -> None:
-    """Call a function `count` times at once, and wait for all calls."""
+    """Call a function `count` times concurrently, and wait for all calls."""
     others = [begin(function, name) for _ in range(count - 1)]
     try:
         await function()
@@ -123,9 +123,9 @@ async def end(worker: Worker | None, timeout: float) -> None:
 
 
 def close_if_forgotten(owner: Any, unless: Callable[[], bool] = lambda: False) -> None:
-    """Close the socket of `owner` when the program drops it: the event loop would keep it.
+    """Close the socket when `owner` is garbage collected; the event loop would keep it open.
 
-    With it, the member would keep an open transaction, and nobody else could write.
+    The member would then keep an open transaction, and nobody else could write.
     """
     weakref.finalize(owner, _close, owner._io, unless).atexit = False
 

@@ -1,4 +1,4 @@
-"""Keeps the connections of a cluster client from one call to the next, which saves their logins.
+"""Caches a cluster client's connections between calls, to avoid repeated logins.
 
 A call has a connection to itself, and opens another one if none is idle. So it never waits for
 another call, whose member may hang.
@@ -28,11 +28,11 @@ MAX_IDLE = 4  #: connections to one member
 class _Idle(NamedTuple):
     io: SyncIO
     session: Session
-    trust: object  #: `_trust` before it was opened
+    credentials: object  #: `_credentials` before it was opened
 
 
 class KeptConnections:
-    """The idle connections to some addresses; for any thread."""
+    """Idle connections by address. Thread safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -72,7 +72,7 @@ def _close(groups: Iterable[list[_Idle]]) -> None:
             connection.io.close()
 
 
-def _trust(tls: TLS | None) -> object:
+def _credentials(tls: TLS | None) -> object:
     """Return what changes when certificates or the secret are rotated."""
     if tls is None or tls.is_off:
         return None
@@ -80,29 +80,29 @@ def _trust(tls: TLS | None) -> object:
 
 
 class KeepingIO(SyncIO):
-    """Takes connections from `kept`, and returns those on which no answer is due."""
+    """A runner that reuses connections from `cache`, and puts them back if they are idle."""
 
     def __init__(
         self,
-        kept: KeptConnections,
+        cache: KeptConnections,
         options: Options,
         tls: TLS | None,
         is_stopped: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__(options, tls, is_stopped=is_stopped)
-        self._kept = kept
-        self._trust = _trust(tls)
+        self._cache = cache
+        self._credentials = _credentials(tls)
         self._session: Session | None = None
 
     def resume(self, address: str, timeout: float, *, for_files: bool = False) -> Session | None:
         """Take over an idle connection to a member, and return its session; None without one.
 
-        One to a waiting room serves only `for_files`, which a damaged member gives there.
+        A connection to a stub server is used only `for_files`, which a damaged member serves.
         """
         self.drop()
         self._raise_if_stopped()
-        while idle := self._kept.take(address):
-            if idle.trust != self._trust:  # the peer has proved itself with what may be revoked now
+        while idle := self._cache.take(address):
+            if idle.credentials != self._credentials:  # the old ones may have been revoked
                 idle.io.close()
                 continue
             self._adopt(idle.io)
@@ -110,7 +110,7 @@ class KeepingIO(SyncIO):
             self._set_limit(timeout)
             with suppress(ConnectionLost):
                 self._check()
-                if for_files or idle.session.members or not self._is_waiting_room(idle.session):
+                if for_files or idle.session.members or not self._is_stub_server(idle.session):
                     self._session = idle.session
                     return idle.session
         self.drop()
@@ -124,44 +124,44 @@ class KeepingIO(SyncIO):
             if session and is_idle and self._socket is not None:
                 holder = SyncIO(self._options, self._tls)
                 holder._adopt(self)
-                self._kept.put(_Idle(holder, session, self._trust))
+                self._cache.put(_Idle(holder, session, self._credentials))
             super().drop()
 
     def close(self) -> None:
-        """Do as `drop`. The loser of a race does that itself, after the answer that is due."""
+        """Like `drop`. The loser of a race drops its own connection, after the pending response."""
         if self.running:
             self._wake_up.set()
         else:
             self.drop()
 
-    def _is_waiting_room(self, session: Session) -> bool:
-        """Such a connection goes on answering that the member waits, even when it runs."""
+    def _is_stub_server(self, session: Session) -> bool:
+        """Whether a stub server answers: it keeps its connections after the member has started."""
         return self.run(membership.describe(session)).weight >> WEIGHT_BITS in list(Mark)
 
     def _perform(self, effect: Effect) -> Any:
         if not isinstance(effect, Open) or effect.session is None:
             return super()._perform(effect)
-        is_kept = self.resume(effect.address, effect.timeout)
+        is_cached = self.resume(effect.address, effect.timeout)
         self._session = None
-        if is_kept and self._socket and dns_cache.leads_to(effect.address, self._socket):
+        if is_cached and self._socket and dns_cache.resolves_to(effect.address, self._socket):
             effect.session.skip_handshake()
         else:
             self._open(effect.address, effect.timeout)
         self._session = effect.session
         return dns_cache.is_stale(effect.address)
 
-    def _exchange(self, message: Any, room: memoryview | None = None) -> Any:
+    def _exchange(self, message: Any, buffer: memoryview | None = None) -> Any:
         if message:
             self._raise_if_stopped()
-        return super()._exchange(message, room)
+        return super()._exchange(message, buffer)
 
     def _failed(self, error: OSError) -> Exception:
-        while idle := self._kept.take(self._address):  # or each would fail a call of its own
+        while idle := self._cache.take(self._address):  # or each would fail a call of its own
             idle.io.close()
         return super()._failed(error)
 
-    def _sibling(self, is_stopped: Callable[[], bool] = lambda: False) -> SyncIO:
-        return KeepingIO(self._kept, self._options, self._tls, is_stopped)
+    def _new_runner(self, is_stopped: Callable[[], bool] = lambda: False) -> SyncIO:
+        return KeepingIO(self._cache, self._options, self._tls, is_stopped)
 
     def _adopt(self, winner: SyncIO) -> None:
         super()._adopt(winner)

@@ -17,8 +17,8 @@ from typing import NamedTuple
 from dqlite_dbapi.errors import Timeout
 from dqlite_dbapi.network.dns_cache import (
     GRACE,
-    LookUp,
-    Name,
+    HostName,
+    Lookup,
     Target,
     literal,
     name_of,
@@ -34,16 +34,16 @@ from dqlite_dbapi.network.sockets import (
 )
 from dqlite_dbapi.protocol.effects import timed_out
 
-#: Seconds for one address, before the next one is tried beside it.
+#: Seconds for one address, before the next one is tried in parallel.
 HEAD_START = 0.25
 #: Seconds between two calls of the `check` of `connect`.
-_GLANCE = 0.05
+_POLL_INTERVAL = 0.05
 #: The address of a private member, with the user id of its owner.
 _PRIVATE = re.compile(r"@dqlite-(\d+)-[0-9a-f]{8}-[0-9a-f]{12}")
 
 
 class SocketFile(NamedTuple):
-    """The way to a private member in another container, whose process has the user id `uid`."""
+    """The socket of a private member in another container, whose process runs as `uid`."""
 
     path: str
     uid: int
@@ -62,20 +62,20 @@ class Dial:
     def __init__(self, address: str, timeout: float, wake: Callable[[], None]) -> None:
         """`timeout`: seconds for all of it, with the look-up. Any thread may call `wake`."""
         now = time.monotonic()
-        self._address, self._timeout, self._give_up = address, timeout, now + timeout
+        self._address, self._timeout, self._deadline = address, timeout, now + timeout
         self._wake = wake
         self._waiting = list(literal(address))
         self._tried: list[Target] = []
         self._pending: dict[socket.socket, Target] = {}
         self._next_at = now  # when another address may be tried
-        self._problem: Exception | None = None
-        self._name: Name | None = None
-        self._look_up: LookUp | None = None  # until its answer is taken
+        self._error: Exception | None = None
+        self._name: HostName | None = None
+        self._lookup: Lookup | None = None  # until its answer is taken
         if not self._waiting:
             self._name = name_of(address)
-            self._look_up = self._name.look_up()
-            self._look_up.waiters.append(wake)
-            self._next_at = now if self._name.is_slow else self._look_up.began + GRACE
+            self._lookup = self._name.look_up()
+            self._lookup.waiters.append(wake)
+            self._next_at = now if self._name.is_slow else self._lookup.began + GRACE
 
     @property
     def sockets(self) -> list[socket.socket]:
@@ -86,14 +86,14 @@ class Dial:
     def pause(self) -> float:
         """Seconds until `advance` has to be called again, at the latest."""
         due = self._next_at if self._waiting else math.inf
-        return max(min(due, self._give_up) - time.monotonic(), 0)
+        return max(min(due, self._deadline) - time.monotonic(), 0)
 
     def advance(self) -> socket.socket | None:
         """Return a connected socket, which does not block; None if there is none yet.
 
         `ConnectionLost` if all addresses have failed, `Timeout` when the time is over.
         """
-        self._take_addresses()
+        self._queue_addresses()
         while True:
             if (winner := self._winner()) is not None:
                 return winner
@@ -101,15 +101,15 @@ class Dial:
                 break
             self._begin(self._waiting.pop(0))
         # If the last known addresses refuse, the next attempt gets what the look-up finds.
-        if not (self._pending or self._waiting) and (self._tried or self._look_up is None):
-            raise unreachable(self._problem, self._address)
-        if time.monotonic() >= self._give_up:
+        if not (self._pending or self._waiting) and (self._tried or self._lookup is None):
+            raise unreachable(self._error, self._address)
+        if time.monotonic() >= self._deadline:
             raise self.timed_out()
         return None
 
     def timed_out(self) -> Timeout:
-        """Return the error for the end of the time, which says what was slow."""
-        if self._tried or self._look_up is None:
+        """Return the timeout error, which says whether the lookup or the connection was slow."""
+        if self._tried or self._lookup is None:
             return timed_out(f"no connection within {self._timeout:.3g} s", self._address)
         return Timeout(
             f"the host name was not resolved within {self._timeout:.3g} s",
@@ -119,23 +119,23 @@ class Dial:
 
     def close(self) -> None:
         """End the attempts that have not won."""
-        self._leave_look_up()
+        self._leave_lookup()
         while self._pending:
             self._pending.popitem()[0].close()
 
-    def _leave_look_up(self) -> None:
-        look_up, self._look_up = self._look_up, None
-        if look_up is not None:
-            look_up.waiters.remove(self._wake)
+    def _leave_lookup(self) -> None:
+        lookup, self._lookup = self._lookup, None
+        if lookup is not None:
+            lookup.waiters.remove(self._wake)
 
-    def _take_addresses(self) -> None:
-        """Queue the last known addresses; and the new ones in their place, when they have come."""
-        if self._name is None or self._look_up is None:
+    def _queue_addresses(self) -> None:
+        """Queue the cached addresses, or the new ones once the lookup has finished."""
+        if self._name is None or self._lookup is None:
             return
-        if self._look_up.is_done:
-            self._problem = self._problem or self._look_up.error
+        if self._lookup.is_done:
+            self._error = self._error or self._lookup.error
             self._next_at = self._next_at if self._pending else 0
-            self._leave_look_up()
+            self._leave_lookup()
         self._waiting = [each for each in self._name.targets() if each not in self._tried]
 
     def _begin(self, target: Target) -> None:
@@ -176,14 +176,14 @@ class Dial:
         if connecting is not None:
             del self._pending[connecting]
             connecting.close()
-        # A host that refuses says more than a family without a route.
-        if not isinstance(self._problem, ConnectionRefusedError):
-            self._problem = error.with_traceback(None)
+        # A refusal is more informative than an address family without a route.
+        if not isinstance(self._error, ConnectionRefusedError):
+            self._error = error.with_traceback(None)
         self._next_at = 0
 
 
 def _check_owner(connected: socket.socket, owner: int) -> None:
-    """Raise PermissionError if a stranger listens in the place of a private member.
+    """Raise PermissionError if another user listens at a private member's address.
 
     Any user can take the name of an abstract socket while the member is down.
     """
@@ -203,8 +203,8 @@ def connect(
         while (connected := dial.advance()) is None:
             check()
             if dial.sockets:
-                settled(dial.sockets, min(dial.pause, _GLANCE))
+                settled(dial.sockets, min(dial.pause, _POLL_INTERVAL))
             else:
-                resolved.wait(min(dial.pause, _GLANCE))
+                resolved.wait(min(dial.pause, _POLL_INTERVAL))
     connected.settimeout(None)
     return connected

@@ -1,7 +1,7 @@
-"""The addresses of host names, and what this process has learnt about them.
+"""Resolves host names, and caches their addresses for the whole process.
 
 Each connection looks its name up again, in a thread, so that a member may move. While the name
-servers are slow or down, the last known addresses serve. They also do if the name seems to be
+servers are slow or down, the last known addresses are used. The same holds if the name seems to be
 unknown, because many systems report name servers that are down in that way. Such an address may be
 another machine's by now, so clients and members check which cluster answers there.
 
@@ -28,7 +28,7 @@ from dqlite_dbapi.options import split_address
 #: Seconds for the name servers to answer, before the last known addresses are tried.
 GRACE = 0.1
 #: Seconds after which nobody waits for a look-up any more: its greenlet may never run again.
-_STALLED = 60.0
+_MAX_LOOKUP_AGE = 60.0
 
 
 class Target(NamedTuple):
@@ -53,8 +53,8 @@ def literal(address: str) -> tuple[Target, ...]:
     return ()
 
 
-class LookUp:
-    """One question to the name servers, whose answer all who connect meanwhile share."""
+class Lookup:
+    """One DNS query, shared by all connections that are opened while it runs."""
 
     def __init__(self) -> None:
         self.began = time.monotonic()
@@ -64,103 +64,103 @@ class LookUp:
         self.waiters: list[Callable[[], None]] = []  #: called at the end, in the look-up's thread
 
 
-class Name:
-    """A host name with a port."""
+class HostName:
+    """A host name and port, with its cached addresses."""
 
     def __init__(self, address: str) -> None:
         self._host, self._port = split_address(address)
         self._known: tuple[Target, ...] = ()
         self._failed: frozenset[Target] = frozenset()
         self._winner: Target | None = None  # the address that worked last
-        self._passed_over: tuple[Target, ...] = ()  # the most recent one at the end
-        self._look_up: LookUp | None = None
+        self._demoted: tuple[Target, ...] = ()  # the most recent one at the end
+        self._lookup: Lookup | None = None
         self.is_slow = False  #: whether the last look-up took longer than `GRACE`
         self.is_stale = False  #: whether the last look-up failed
 
     def targets(self) -> list[Target]:
         """Return the last known addresses, in the order in which to try them.
 
-        The families take turns, first the one that worked last; addresses that failed come at the
+        The families alternate, first the one that worked last; addresses that failed come at the
         end. Otherwise the name servers' order holds, since they may use it to spread the load.
         """
-        usual = self._winner and self._winner.family
+        preferred = self._winner and self._winner.family
         families: dict[int, list[Target]] = {}
-        for target in sorted(self._known, key=lambda each: each.family != usual):
+        for target in sorted(self._known, key=lambda each: each.family != preferred):
             families.setdefault(target.family, []).append(target)
-        in_turns = filter(None, chain.from_iterable(zip_longest(*families.values())))
-        ranks = {target: rank for rank, target in enumerate(self._passed_over, 1)}
-        return sorted(in_turns, key=lambda each: (each in self._failed, ranks.get(each, 0)))
+        interleaved = filter(None, chain.from_iterable(zip_longest(*families.values())))
+        ranks = {target: rank for rank, target in enumerate(self._demoted, 1)}
+        return sorted(interleaved, key=lambda each: (each in self._failed, ranks.get(each, 0)))
 
     def remember(self, winner: Target, losers: Iterable[Target]) -> None:
         """Record the address that accepted a connection, and those that were tried before it."""
         self._winner = winner
         self._failed = self._failed.union(losers).intersection(self._known) - {winner}
 
-    def pass_over(self) -> None:
-        """Give the other addresses their turn: the last one accepted, but was of no use.
+    def demote(self) -> None:
+        """Try the other addresses first: the last one accepted a connection, but was of no use.
 
         One name may stand for all members, of which one hangs or has not joined yet.
         """
         if (winner := self._winner) is not None:
-            others = (each for each in self._passed_over if each != winner and each in self._known)
-            self._passed_over = (*others, winner)
+            others = (each for each in self._demoted if each != winner and each in self._known)
+            self._demoted = (*others, winner)
 
-    def look_up(self) -> LookUp:
+    def look_up(self) -> Lookup:
         """Begin to look the name up, unless that is under way."""
-        current = self._look_up
+        current = self._lookup
         if (
             current is None
             or current.is_done
             or current.process != os.getpid()
-            or time.monotonic() > current.began + _STALLED
+            or time.monotonic() > current.began + _MAX_LOOKUP_AGE
         ):
-            current = self._look_up = LookUp()
+            current = self._lookup = Lookup()
             try:
-                begin(self.ask, "dqlite-names", current)
+                begin(self.query, "dqlite-names", current)
             except RuntimeError:  # no more threads can be started, as when Python exits
-                self.ask(current)
+                self.query(current)
         return current
 
-    def ask(self, look_up: LookUp) -> None:
+    def query(self, lookup: Lookup) -> None:
         """Ask the name servers, and wait for them."""
         try:
-            found = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-            self._known = tuple(dict.fromkeys(Target(each[0], each[4]) for each in found))
+            records = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+            self._known = tuple(dict.fromkeys(Target(each[0], each[4]) for each in records))
         except Exception as error:  # also ValueError: a member has sent an impossible name
-            look_up.error = error.with_traceback(None)
-        self.is_stale = look_up.error is not None
-        self.is_slow = time.monotonic() > look_up.began + GRACE
-        look_up.is_done = True
-        for wake in tuple(look_up.waiters):
+            lookup.error = error.with_traceback(None)
+        self.is_stale = lookup.error is not None
+        self.is_slow = time.monotonic() > lookup.began + GRACE
+        lookup.is_done = True
+        for wake in tuple(lookup.waiters):
             wake()
 
 
 @lru_cache(maxsize=1024)
-def name_of(address: str) -> Name:
+def name_of(address: str) -> HostName:
     """Return what this process knows about `host:port`."""
-    return Name(address)
+    return HostName(address)
 
 
-def pass_over(address: str) -> None:
-    """Do `Name.pass_over`, if `address` has a name; call it before you connect there again."""
+def demote(address: str) -> None:
+    """Call `HostName.demote`, if `address` has a host name, before connecting again."""
     if not literal(address):
-        name_of(address).pass_over()
+        name_of(address).demote()
 
 
 def is_stale(address: str) -> bool:
-    """Whether `address` has a name that does not resolve now, so that old addresses serve."""
+    """Whether `address` has a name that does not resolve now, so that cached addresses are used."""
     return not literal(address) and name_of(address).is_stale
 
 
-def leads_to(address: str, connected: socket.socket) -> bool:
-    """Whether `address` still stands for the peer of a socket; waits for at most `GRACE`."""
+def resolves_to(address: str, connected: socket.socket) -> bool:
+    """Whether `address` still resolves to the peer of a socket; waits for at most `GRACE`."""
     if literal(address):
         return True
     name, is_done = name_of(address), threading.Event()
-    look_up = name.look_up()
+    lookup = name.look_up()
     if not name.is_slow:
-        look_up.waiters.append(is_done.set)
-        is_done.wait(0 if look_up.is_done else look_up.began + GRACE - time.monotonic())
+        lookup.waiters.append(is_done.set)
+        is_done.wait(0 if lookup.is_done else lookup.began + GRACE - time.monotonic())
     with suppress(OSError):
         return connected.getpeername()[:2] in [each.place[:2] for each in name.targets()]
     return False
@@ -173,11 +173,11 @@ def resolve(address: str) -> list[Target]:
     """
     if numeric := literal(address):
         return list(numeric)
-    name, look_up = name_of(address), LookUp()
-    name.ask(look_up)
+    name, lookup = name_of(address), Lookup()
+    name.query(lookup)
     if targets := name.targets():
         return targets
-    raise unreachable(look_up.error, address)
+    raise unreachable(lookup.error, address)
 
 
 def unreachable(error: Exception | None, address: str) -> ConnectionLost:

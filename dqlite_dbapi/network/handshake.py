@@ -19,11 +19,11 @@ def tunnel_to(address: str, tls: TLS) -> Tunnel:
 
 
 def shake_hands(
-    tunnel: Tunnel, address: str, tls: TLS, give_up: float
+    tunnel: Tunnel, address: str, tls: TLS, deadline: float
 ) -> Generator[bytes, bytes, None]:
-    """Do the handshake before `give_up` (monotonic); a flow of exchanges outside the tunnel."""
+    """Do the handshake before `deadline` (monotonic); a flow of exchanges outside the tunnel."""
     try:
-        yield from tunnel.shake_hands(give_up)
+        yield from tunnel.shake_hands(deadline)
         tls.check_version(tunnel.tls)
     except OSError as error:
         raise tls.failure(error, address) from None

@@ -1,4 +1,4 @@
-"""Notices a peer that has gone without closing its connection; for clients and members alike.
+"""Detects a peer that has died without closing its connection; for clients and members.
 
 On an idle connection the system does that, with keep-alive probes. It sends none while data waits,
 so the owner of such a socket asks `is_silent` once a second; `native/member/server/liveness.c`
@@ -20,14 +20,14 @@ from math import ceil, inf
 
 from dqlite_dbapi.options import Options
 
-#: Part of `peer_timeout` after which a member connects to another one again. Nothing is lost by
+#: Fraction of `peer_timeout` after which a member reconnects to another one. Nothing is lost by
 #: that, and an election may have to follow.
 BETWEEN_MEMBERS = 0.5
 _IS_LINUX = sys.platform == "linux"
 _MAX_SECONDS, _MAX_PROBES = 32767, 127  # Linux refuses more
 #: TCP_RTO_MAX_MS (Linux 6.15) limits the pause between two retransmissions, and between two probes
 #: of a peer that does not read. Without it, the pauses double up to two minutes.
-_RTO_MAX, _SHORTEST_PAUSE, _LONGEST_PAUSE = 44, 2, 120
+_RTO_MAX, _MIN_PAUSE, _MAX_PAUSE = 44, 2, 120
 #: Of `struct tcp_info`: unanswered retransmissions and probes; ms since data, and an ACK, came.
 _INFO = struct.Struct("2xBB48xII")
 _UNANSWERED = 2  # the answer to a single packet may be on its way
@@ -40,7 +40,7 @@ def socket_options(limit: float, idle: float | None = None) -> tuple[tuple[int, 
     `idle`: seconds before the first probe, by default a quarter of `limit`; 0 for no probes. A
     `limit` of 0 leaves it to the system how long data may stay unacknowledged.
     """
-    found = []
+    options = []
     if idle != 0:
         first = max(int(min(idle or limit / 4 or Options.keepalive, _MAX_SECONDS)), 1)
         interval = max(first // 3, ceil(min(limit / _MAX_PROBES, _MAX_SECONDS)), 1)
@@ -49,12 +49,12 @@ def socket_options(limit: float, idle: float | None = None) -> tuple[tuple[int, 
         wanted = {"KEEPIDLE": first, "KEEPALIVE": first, "KEEPINTVL": interval, "KEEPCNT": count}
         for name, value in wanted.items():
             if hasattr(socket, f"TCP_{name}"):
-                found.append((socket.IPPROTO_TCP, getattr(socket, f"TCP_{name}"), value))
-        found.append((socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1))
+                options.append((socket.IPPROTO_TCP, getattr(socket, f"TCP_{name}"), value))
+        options.append((socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1))
     if limit and _IS_LINUX:
-        pause = min(max(limit / 4, _SHORTEST_PAUSE), _LONGEST_PAUSE)
-        found.append((socket.IPPROTO_TCP, _RTO_MAX, int(pause * 1000)))
-    return tuple(found)
+        pause = min(max(limit / 4, _MIN_PAUSE), _MAX_PAUSE)
+        options.append((socket.IPPROTO_TCP, _RTO_MAX, int(pause * 1000)))
+    return tuple(options)
 
 
 def tune(connected: socket.socket, limit: float, idle: float | None = None) -> None:
@@ -71,7 +71,7 @@ def tune_client(connected: socket.socket, options: Options) -> None:
 
 
 def is_silent(connected: socket.socket, seconds: float) -> bool:
-    """Whether the peer's machine owes an answer, and has sent nothing for `seconds`."""
+    """Whether packets are unacknowledged, and the peer has sent nothing for `seconds`."""
     if not _IS_LINUX:
         return False
     try:
@@ -98,14 +98,14 @@ def client_idle(options: Options) -> float | None:
     return options.keepalive if "keepalive" in options.given else None
 
 
-def why_gone(
-    connected: socket.socket, options: Options, waited: float, hurry: float = inf
+def why_dead(
+    connected: socket.socket, options: Options, waited: float, max_silence: float = inf
 ) -> str | None:
-    """Return why a client gives up a connection after it has `waited`; None if it goes on.
+    """Return why a client that has `waited` so many seconds should disconnect, or None.
 
-    `hurry`: seconds of silence that are enough, if they are fewer than the options allow.
+    `max_silence`: seconds; replaces the limit of the options if it is lower.
     """
-    limit = min(client_limit(options), hurry)
+    limit = min(client_limit(options), max_silence)
     # Without frequent probes, the silence before the call means nothing.
     is_early = client_idle(options) is not None and waited < limit
     if not limit or is_early or not is_silent(connected, limit):

@@ -1,4 +1,4 @@
-"""What a pool needs of threads; `async_tasks` has the same names for asyncio."""
+"""Concurrency primitives for threads; `async_tasks` has the same names for asyncio."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Signal = AutoResetEvent
 
 
 def new_lock() -> threading.RLock:
-    """Return a lock that its holder may take again, as a signal handler or a destructor does."""
+    """Return a reentrant lock, since a signal handler or a destructor may acquire it again."""
     return threading.RLock()
 
 
@@ -42,7 +42,7 @@ def begin(function: Callable[..., None], name: str, *arguments: Any) -> Worker:
 
 
 def run_together(function: Callable[[], None], name: str, count: int) -> None:
-    """Call a function `count` times at once, and wait for all calls."""
+    """Call a function `count` times concurrently, and wait for all calls."""
     others = [begin(function, name) for _ in range(count - 1)]
     function()
     for other in others:
@@ -70,7 +70,7 @@ def end(worker: Worker | None, timeout: float) -> None:
 
 
 def close_if_forgotten(owner: Any) -> None:
-    """Do nothing: a forgotten socket closes itself."""
+    """Do nothing: a socket closes itself when it is garbage collected."""
 
 
 def drop(connections: list[Any]) -> None:

@@ -46,11 +46,12 @@ def _option(
     return field(default=default, metadata={"option": Option(default, kind, text, needs)}, **flags)
 
 
-def _recording(cls: type[T]) -> type[T]:
+def _records_arguments(cls: type[T]) -> type[T]:
     """Make the constructor of a dataclass record the names of its arguments in `_given`.
 
     `dataclasses.replace` passes its changes first, and then copies the other fields in their order.
     So the keywords before `_given` are the caller's, and `_given` has the record for the rest.
+    Only this order distinguishes `replace(options, create=True)` from `replace(options)`.
     """
     construct = cls.__init__
     names = [each.name for each in fields(cls)]  # type: ignore[arg-type]
@@ -76,7 +77,7 @@ def _changed_fields(options: Options) -> frozenset[str]:
     )
 
 
-@_recording
+@_records_arguments
 @dataclass(frozen=True)
 class Options:
     """The options of a connection, as `parse_options` returns them; times are in seconds.

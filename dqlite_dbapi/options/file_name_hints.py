@@ -1,4 +1,4 @@
-"""Advice for those who name a database as they would name a SQLite file."""
+"""Hints for users who name a database as if it were a SQLite file."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ def unreachable_hint(options: Options) -> str | None:
     """Return advice for when no member answers, if the program may have meant no host at all."""
     if options.addresses and "addresses" not in options.given:
         return f"no host was given: {DIR_HINT}; for a cluster, dqlite://host:port/app"
-    if len(options.addresses) == 1 and (found := _FILE_AS_HOST.fullmatch(options.addresses[0])):
-        return f"{found[1]!r} is read as a host, not as a file: {DIR_HINT}"
+    if len(options.addresses) == 1 and (match := _FILE_AS_HOST.fullmatch(options.addresses[0])):
+        return f"{match[1]!r} is read as a host, not as a file: {DIR_HINT}"
     return None
 
 

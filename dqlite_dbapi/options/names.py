@@ -1,4 +1,4 @@
-"""Addresses of members, and names of databases."""
+"""Parses and checks members' addresses and database names."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ DEFAULT_PORT = 9001
 DEFAULT_DATABASE = "main"
 #: A database of every cluster, in which members check that their copies are up to date.
 MEMBERS_DATABASE = "dqlite-members"
-#: The database with the users of a cluster, and what members keep of their passwords.
+#: The database with the users of a cluster, and their password hashes.
 USERS_DATABASE = "dqlite-users"
-#: What stands in the place of a removed database in a member's list of files. No client can open
+#: The placeholder for a removed database in a member's list of files. No client can open
 #: this name, and members of older versions, which copy the files, can load it.
 FREE_PLACE = "file:dqlite-free-place"
 #: Hints for those who name a database as they would for SQLite.
@@ -26,7 +26,7 @@ _ADDRESS = re.compile(r"[^\s:]+:[0-9]{2,5}")
 MAX_NAME = 255
 _MAX_PORT = 65535
 #: Characters that no host name contains. They show, for example, a list where one host is expected.
-_NO_HOST = frozenset(" ,;/?#@[]\\\"'")
+_NOT_IN_HOST = frozenset(" ,;/?#@[]\\\"'")
 #: A pattern for hosts in one pair of brackets; IPv6 addresses among them have their own.
 BRACKETED = r"\[((?:[^\[\]]|\[[^\[\]]*\])+)\]"
 _IPV6 = re.compile("[0-9a-fA-F:.]+(%.+)?")
@@ -34,8 +34,8 @@ _IPV6 = re.compile("[0-9a-fA-F:.]+(%.+)?")
 
 def split_list(text: str) -> list[str]:
     """Split `h1:p,h2:p`, which may stand in brackets."""
-    if "," in text and (found := re.fullmatch(BRACKETED, text)):
-        text = found[1]
+    if "," in text and (match := re.fullmatch(BRACKETED, text)):
+        text = match[1]
     return [part.strip() for part in text.split(",") if part.strip()]
 
 
@@ -76,7 +76,7 @@ def split_address(text: str) -> tuple[str, int]:
         host, _, port = text.partition(":")
         valid = True
     port = port or str(DEFAULT_PORT)
-    valid = valid and _NO_HOST.isdisjoint(host) and host.isprintable()
+    valid = valid and _NOT_IN_HOST.isdisjoint(host) and host.isprintable()
     # A port alone would be taken for a host: 9001 is the IP address 0.0.35.41.
     if not (valid and host and _is_port(port) and not _is_port(host)):
         raise InterfaceError(

@@ -22,7 +22,7 @@ from dqlite_dbapi.options.url import Target, interpret, split_url
 from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given
 from dqlite_dbapi.util.redaction import HIDDEN, shown_url
 
-_PLAIN = frozenset({str, int, float, DefaultSeconds, bool, type(None)})
+_CACHEABLE = frozenset({str, int, float, DefaultSeconds, bool, type(None)})
 _SECRET = frozenset(name for name, option in DECLARED.items() if option.type.is_secret)
 _PASSWORDS, _SECRETS = ("password", "password_file"), ("secret", "secret_file")
 #: With `dir`, the member reads the environment, and tells its connections how to log in.
@@ -35,8 +35,8 @@ _REPLACES = {
     **dict.fromkeys(_PASSWORDS, _PASSWORDS),
     **dict.fromkeys(_SECRETS, ("user", *_PASSWORDS, *_SECRETS)),
 }
-#: Keywords of `App` for which there are options, and these options.
-_NO_MEMBER_OPTIONS = {
+#: Keywords of `App` that `member_options` may not have, and the options to use instead.
+_RESERVED_KEYWORDS = {
     **{name: name for name in ("address", "bind_address", "cluster", "functions")},
     "data_dir": "dir",
     **{name: name for name in _SECRETS},
@@ -49,7 +49,7 @@ _IGNORED = frozenset({
     "cached_statements", "check_same_thread", "factory", "uri", "guard", "vacuum",
 })  # fmt: skip
 #: Arguments of other drivers, and what to use instead.
-_ELSEWHERE = {
+_OPTION_HINTS = {
     **dict.fromkeys(
         ("addresses", "host", "hostname", "port", "server"), "the first argument is host:port"
     ),
@@ -88,21 +88,21 @@ def parse(
     `InterfaceError` for an unknown option, a wrong value, a user without a password, or a target
     without an address. No member is started.
     """
-    addresses, database, given, *_, for_sqlite = _read_target(target, database, keywords)
-    given = _overridden(given, keywords)
-    given.update(_login_of_environment(given))
-    for name in given.keys() & PATH_OPTIONS:  # the cache does not know the working directory
-        given[name] = _convert(name, given[name])
-    if not addresses and _needs_address(given) and (listed := os.environ.get("DQLITE_CLUSTER")):
-        addresses = _listed(listed)
+    addresses, database, raw, *_, for_sqlite = _read_target(target, database, keywords)
+    raw = _overridden(raw, keywords)
+    raw.update(_environment_login(raw))
+    for name in raw.keys() & PATH_OPTIONS:  # the cache does not know the working directory
+        raw[name] = _convert(name, raw[name])
+    if not addresses and _needs_address(raw) and (listed := os.environ.get("DQLITE_CLUSTER")):
+        addresses = _address_list(listed)
     if isinstance(target, Options):
-        return _checked(tuple(addresses), database, given, keywords, for_sqlite)
+        return _build(tuple(addresses), database, raw, keywords, for_sqlite)
     # Pools and frameworks pass the same options again and again, so the result is cached; but not
     # passwords, and no values that cannot be compared.
-    choices = tuple((name, value.__class__, value) for name, value in given.items())
-    if _PLAIN.issuperset(kind for _, kind, _ in choices) and _SECRET.isdisjoint(given):
-        return _remembered(tuple(addresses), database, choices, for_sqlite)
-    return _checked(tuple(addresses), database, given, given, for_sqlite)
+    choices = tuple((name, value.__class__, value) for name, value in raw.items())
+    if _CACHEABLE.issuperset(kind for _, kind, _ in choices) and _SECRET.isdisjoint(raw):
+        return _build_cached(tuple(addresses), database, choices, for_sqlite)
+    return _build(tuple(addresses), database, raw, raw, for_sqlite)
 
 
 def _read_target(
@@ -112,16 +112,16 @@ def _read_target(
 ) -> Target:
     """Return what the first two arguments of `parse` ask for."""
     if isinstance(target, Options):
-        given = {name: getattr(target, name) for name in target.given}
-        addresses, name = given.pop("addresses", ()), given.pop("database", None)
+        raw = {name: getattr(target, name) for name in target.given}
+        addresses, name = raw.pop("addresses", ()), raw.pop("database", None)
         return Target(
-            list(addresses), database or name, given, has_sqlite_scheme=target.has_sqlite_scheme
+            list(addresses), database or name, raw, has_sqlite_scheme=target.has_sqlite_scheme
         )
     source = target
     if target is None and keywords.get("dir") is None:
         source = os.environ.get("DQLITE_URL") or None
     if not (isinstance(source, str) and "://" in source):
-        return Target([] if source is None else _listed(source), database, {})
+        return Target([] if source is None else _address_list(source), database, {})
     parts = split_url(source)
     url = interpret(parts, database)
     return url if parts.scheme == "dqlite" or target is None else with_default_url(url, keywords)
@@ -138,7 +138,7 @@ def with_default_url(url: Target, keywords: Mapping[str, object]) -> Target:
     return Target(base.addresses, base.database, options, timezone, strict, url.has_sqlite_scheme)
 
 
-def _listed(target: str | Iterable[str]) -> list[str]:
+def _address_list(target: str | Iterable[str]) -> list[str]:
     """Return the addresses of a list or of `h1:p,h2:p`; `InterfaceError` if there are none."""
     if isinstance(target, os.PathLike):  # a file, as for `sqlite3`
         target = str(target)
@@ -180,34 +180,34 @@ def _overridden(options: Mapping[str, object], keywords: Mapping[str, object]) -
     return {**keywords, **kept, **{key: each for key, each in keywords.items() if is_given(each)}}
 
 
-def _needs_address(given: Mapping[str, object]) -> bool:
-    return given.get("dir") is None and given.get("node_store") is None
+def _needs_address(raw: Mapping[str, object]) -> bool:
+    return raw.get("dir") is None and raw.get("node_store") is None
 
 
-def _login_of_environment(given: Mapping[str, object]) -> dict[str, str]:
-    """Return the password or the secret that the options lack, and variables have."""
-    chosen = {name for name, value in given.items() if value is not None}
+def _environment_login(raw: Mapping[str, object]) -> dict[str, str]:
+    """Return the password or the secret from the environment, if the options lack it."""
+    chosen = {name for name, value in raw.items() if value is not None}
     if "user" in chosen:
         return from_environment(*_PASSWORDS) if chosen.isdisjoint(_PASSWORDS) else {}
     return from_environment(*_SECRETS) if chosen.isdisjoint(_INSTEAD_OF_SECRET) else {}
 
 
 def from_environment(*names: str) -> dict[str, str]:
-    """Return the one of these options that has a variable, such as DQLITE_SECRET, if any has.
+    """Return whichever of these options is set by a variable, such as DQLITE_SECRET, if any.
 
     `InterfaceError` if several are set, or an empty one.
     """
-    found = {
+    values = {
         name: value for name in names if (value := os.environ.get(_variable(name))) is not None
     }
-    if len(found) > 1:
+    if len(values) > 1:
         raise InterfaceError(
-            f"{' and '.join(map(_variable, found))} are both set", hint="unset one"
+            f"{' and '.join(map(_variable, values))} are both set", hint="unset one"
         )
-    for name, value in found.items():
+    for name, value in values.items():
         if not value:
             raise InterfaceError(f"{_variable(name)} is empty", hint="give it a value, or unset it")
-    return found
+    return values
 
 
 def _variable(option: str) -> str:
@@ -215,21 +215,21 @@ def _variable(option: str) -> str:
 
 
 @lru_cache(maxsize=64)
-def _remembered(
+def _build_cached(
     addresses: tuple[str, ...],
     database: str | None,
     choices: tuple[tuple[str, type, Any], ...],
     for_sqlite: bool,
 ) -> Options:
-    """Do the same as `_checked`. The cache also compares types, since `True` equals 1."""
-    given = {name: value for name, _, value in choices}
-    return _checked(addresses, database, given, given, for_sqlite)
+    """Like `_build`, with a cache. The key includes the types, since `True` equals 1."""
+    raw = {name: value for name, _, value in choices}
+    return _build(addresses, database, raw, raw, for_sqlite)
 
 
-def _checked(
+def _build(
     addresses: tuple[str, ...],
     database: str | None,
-    given: Mapping[str, object],
+    raw: Mapping[str, object],
     explicit: Mapping[str, object],
     for_sqlite: bool,
 ) -> Options:
@@ -237,8 +237,8 @@ def _checked(
 
     `explicit`: the options that the caller has set, unlike those taken from other `Options`.
     """
-    values = {name: _convert(name, value) for name, value in given.items() if name not in _IGNORED}
-    _settle_transactions(values, explicit)
+    values = {name: _convert(name, value) for name, value in raw.items() if name not in _IGNORED}
+    _apply_isolation_level(values, explicit)
     if addresses:
         values["addresses"] = tuple(dict.fromkeys(map(parse_address, addresses)))
     if database:
@@ -307,8 +307,8 @@ def _member_problems(options: Options) -> Iterator[tuple[str, str]]:
     if options.uses_tls and not (options.tls_ca and options.tls_cert):
         yield "with dir, TLS needs tls_ca and tls_cert", "the member uses these files, too"
     for name in options.member_options or ():
-        if name in _NO_MEMBER_OPTIONS:
-            yield f"member_options cannot have {name}", f"use {_NO_MEMBER_OPTIONS[name]} beside it"
+        if name in _RESERVED_KEYWORDS:
+            yield f"member_options cannot have {name}", f"use {_RESERVED_KEYWORDS[name]} beside it"
 
 
 def _convert(name: str, value: object) -> Any:
@@ -317,9 +317,9 @@ def _convert(name: str, value: object) -> Any:
         known = ["database", *DECLARED]
         import difflib
 
-        near = difflib.get_close_matches(name, known, 1)
-        similar = f"did you mean {near[0]!r}?" if near else f"options are {', '.join(known)}"
-        raise InterfaceError(f"unknown option {name!r}", hint=_ELSEWHERE.get(name, similar))
+        matches = difflib.get_close_matches(name, known, 1)
+        similar = f"did you mean {matches[0]!r}?" if matches else f"options are {', '.join(known)}"
+        raise InterfaceError(f"unknown option {name!r}", hint=_OPTION_HINTS.get(name, similar))
     option = DECLARED[name]
     if value is None and option.default is None:
         return None
@@ -333,7 +333,7 @@ def _convert(name: str, value: object) -> Any:
         ) from None
 
 
-def _settle_transactions(values: dict[str, Any], explicit: Mapping[str, object]) -> None:
+def _apply_isolation_level(values: dict[str, Any], explicit: Mapping[str, object]) -> None:
     """Set `begin` and `autocommit` from `isolation_level`, unless they were set explicitly."""
     if "isolation_level" not in explicit:
         return

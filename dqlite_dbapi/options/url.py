@@ -1,6 +1,6 @@
-"""What a URL means, for the driver, the dialects, links and commands.
+"""Parses URLs, for the driver, the dialects, links and commands.
 
-`split_url` or SQLAlchemy cuts the text into `UrlParts`, and `interpret` gives them their meaning.
+`split_url` or SQLAlchemy splits the text into `UrlParts`, and `interpret` gives them their meaning.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ _START = re.compile(r"\s*\ufeff?(\w+\+)?(aio)?dqlite(\+\w+)?://", re.IGNORECASE)
 #: Hosts, and the one port that SQLAlchemy allows after them.
 _IN_BRACKETS = re.compile(rf"{BRACKETED}(?::([0-9]+))?")
 _WITH_ONE_PORT = re.compile(r"([^:]+):([0-9]+)")
-#: What a name has if something else follows a URL: a line end, a comment, an option, or what
+#: Signs in a name that other text follows the URL: a line end, a comment, an option, or what
 #: stands around it in a text, such as a quotation mark or an invisible blank of a web page.
-_NO_NAME = re.compile(r"[\x00-\x1f\x7f]|^\s|\s#|&\w+=|[\s/\"'`>,;\u200b\u2060\ufeff]$")
+_TRAILING_TEXT = re.compile(r"[\x00-\x1f\x7f]|^\s|\s#|&\w+=|[\s/\"'`>,;\u200b\u2060\ufeff]$")
 _ESCAPE = "in a password or a name, write / as %2F, ? as %3F, @ as %40 and % as %25"
 
 
 class UrlParts(NamedTuple):
-    """The pieces of a URL, without percent-encoding."""
+    """The parts of a URL, without percent-encoding."""
 
     scheme: str
     user: str | None
@@ -69,7 +69,7 @@ def is_url(text: str) -> bool:
 
 
 def split_url(text: str) -> UrlParts:
-    """Cut a URL into its pieces; `InterfaceError` if it is unclear where they end."""
+    """Split a URL into its parts; `InterfaceError` if it is unclear where they end."""
     scheme, _, rest = text.strip().removeprefix("\ufeff").partition("://")  # a byte order mark
     if scheme.lower() not in SCHEMES:
         raise InterfaceError(
@@ -85,12 +85,12 @@ def split_url(text: str) -> UrlParts:
     user, _, password = map(unquote, login.partition(":"))
     hosts, port = _split_port(unquote(hosts), scheme)
     items = parse_qs(query, keep_blank_values=True)
-    # Other errors would quote the pieces of a password that has a / or a ? in it.
+    # Other errors would quote the parts of a password that has a / or a ? in it.
     if user or password:
-        is_cut = "@" in path or any("@" in key for key in items)
+        is_split = "@" in path or any("@" in key for key in items)
     else:
-        is_cut = "@" in path + query and not all(map(_is_address, _addresses(hosts, port)))
-    if is_cut:
+        is_split = "@" in path + query and not all(map(_is_address, _addresses(hosts, port)))
+    if is_split:
         raise InterfaceError("the URL has no valid address before its database", hint=_ESCAPE)
     check_url_name(path)
     return UrlParts(scheme, user, password, hosts, port, unquote(path), items)
@@ -102,10 +102,10 @@ def _split_port(hosts: str, scheme: str) -> tuple[str, str | None]:
     For SQLAlchemy, and so in its own schemes, that of `h1,h2:9002` is one. In `dqlite://`, programs
     rely on the driver to give `h1` the default port.
     """
-    found = _IN_BRACKETS.fullmatch(hosts)
-    if found is None and scheme != "dqlite":
-        found = _WITH_ONE_PORT.fullmatch(hosts)
-    return (hosts, None) if found is None else (found[1], found[2])
+    match = _IN_BRACKETS.fullmatch(hosts)
+    if match is None and scheme != "dqlite":
+        match = _WITH_ONE_PORT.fullmatch(hosts)
+    return (hosts, None) if match is None else (match[1], match[2])
 
 
 def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = False) -> Target:
@@ -116,7 +116,7 @@ def interpret(url: UrlParts, database: str | None = None, *, for_engine: bool = 
     """
     query = dict(url.query)
     if "@" in str(query) and not all(re.fullmatch(r"[\w-]+", name) for name in query):
-        # The error for an unknown option would quote a piece of the password.
+        # The error for an unknown option would quote a part of the password.
         raise InterfaceError("the URL has an invalid option, or a ? in its password", hint=_ESCAPE)
     addresses = _addresses(url.hosts, url.port)
     for hosts in query.pop("host", ()):
@@ -170,10 +170,10 @@ def _database(path: str, names: list[str], for_engine: bool) -> str | None:
     where = f"what the driver and dqlite-py have written with this URL is in {used!r}"
     if not path:
         where += f", and what SQLAlchemy has written is in {other!r}"
-    remedy = f"remove database=, and make the URL's path /{quote(used)} or /{quote(other)}"
+    hint = f"remove database=, and make the URL's path /{quote(used)} or /{quote(other)}"
     raise InterfaceError(
         f"the URL is ambiguous: it has database={other}, but also means the database {used!r}",
-        hint=remedy if for_engine else f"{where}; {remedy}",
+        hint=hint if for_engine else f"{where}; {hint}",
     )
 
 
@@ -209,15 +209,15 @@ def _is_address(text: str) -> bool:
 
 
 def check_url_name(name: str) -> None:
-    """Raise `InterfaceError` if the last part of a URL can hardly be the name that is meant.
+    """Raise `InterfaceError` if the database name in a URL looks like a copy-and-paste mistake.
 
     Writing to it would make another database. Percent signs make any name possible.
     """
-    found = _NO_NAME.search(name)
-    if found is not None:
+    match = _TRAILING_TEXT.search(name)
+    if match is not None:
         raise InterfaceError(
             f"the URL ends with {shown_url(name)[:60]!r}, which is not a plain database name",
             hint="options follow a '?', as in dqlite://host:port/database?timeout=5"
-            if "&" in found[0]
-            else f"remove {found[0]!r}, or write it as {quote(found[0], safe='')}",
+            if "&" in match[0]
+            else f"remove {match[0]!r}, or write it as {quote(match[0], safe='')}",
         )

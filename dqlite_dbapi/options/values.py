@@ -13,7 +13,7 @@ from dqlite_dbapi.options.names import MAX_NAME, MEMORY_HINT, parse_address, spl
 BEGIN_MODES = ("deferred", "immediate", "exclusive", "concurrent")
 #: A value for `autocommit`: `isolation_level` decides how transactions begin (as in `sqlite3`).
 LEGACY_TRANSACTION_CONTROL = -1
-#: Consistencies of reads that a member's copy may answer, and all there are.
+#: The consistency levels that a replica may serve, and all levels.
 FROM_COPIES = ("session", "stale")
 CONSISTENCIES = ("leader", "linearizable", *FROM_COPIES)
 _MAX_SECONDS = 1e9

@@ -1,1 +1,1 @@
-"""Behaviour without input or output: generators that yield intents (see `effects`)."""
+"""The client's protocol logic, without I/O: flows, which are generators that yield `effects`."""

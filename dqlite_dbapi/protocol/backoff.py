@@ -1,4 +1,4 @@
-"""Delays between attempts: exponential, spread by chance, below a cap."""
+"""Retry policy: exponential backoff with jitter and a cap."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ from collections.abc import Callable, Iterator
 
 from dqlite_dbapi.errors import BusySnapshot, ConnectionLost, Error, NotLeader, Timeout
 
-#: A number in [0, 1). Never the `random` module's own generator: whoever seeds that one gets the
-#: numbers that they would get without a driver, whatever its threads draw meanwhile.
+#: A number in [0, 1). Not the global generator of `random`: a program that seeds it must get the
+#: same numbers as without the driver.
 draw = random.SystemRandom().random
 
 
-def delays(first: float, cap: float, chance: Callable[[], float]) -> Iterator[float]:
-    """Yield seconds to wait for ever: from half of the present step to all of it."""
+def delays(first: float, cap: float, jitter: Callable[[], float]) -> Iterator[float]:
+    """Yield delays in seconds forever, each between half of the current step and all of it."""
     step = first
     while True:
-        yield step * (0.5 + 0.5 * chance())
+        yield step * (0.5 + 0.5 * jitter())
         step = min(step * 2, cap)
 
 
-#: How many connections a piece of work may cost.
+#: An operation is not retried after it has lost this many connections.
 _MAX_LOSSES = 2
 #: After how many conflicts a concurrent transaction is repeated under the write lock.
 _MAX_CONFLICTS = 2
 
 
 class Losses:
-    """Counts the connections that a piece of work has cost: it may itself be what ends them."""
+    """Counts the connections lost during one operation, which may itself be the cause."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -53,22 +53,22 @@ class Retries:
         self,
         deadline: float,
         clock: Callable[[], float],
-        chance: Callable[[], float],
-        most: int | None = None,
+        jitter: Callable[[], float],
+        max_retries: int | None = None,
     ) -> None:
-        """`deadline`: in seconds of `clock`. `most`: maximum number of repetitions."""
+        """`deadline`: in seconds of `clock`. `max_retries`: maximum number of repetitions."""
         self.deadline = deadline
         self.failures = 0  #: so far
         self._clock = clock
-        self._most = most
-        self._pauses = delays(0.01, 0.25, chance)
+        self._max_retries = max_retries
+        self._pauses = delays(0.01, 0.25, jitter)
         self.losses = Losses()
         self._conflicts = 0
 
     @property
     def is_last(self) -> bool:
         """Whether the next attempt is the last one that the number of retries allows."""
-        return self.failures == self._most
+        return self.failures == self._max_retries
 
     @property
     def needs_lock(self) -> bool:
@@ -85,7 +85,7 @@ class Retries:
         is_repeatable = error.is_retryable or (is_harmless and error.is_ambiguous)
         if not (self.losses.allow(error) and is_repeatable):
             return None
-        if self._most is not None and self.failures > self._most:
+        if self._max_retries is not None and self.failures > self._max_retries:
             return None
         seconds = next(self._pauses)
         return seconds if self._clock() + seconds < self.deadline else None
@@ -100,14 +100,14 @@ class StatementRetries(Retries):
         deadline: float,
         busy_timeout: float,
         clock: Callable[[], float],
-        chance: Callable[[], float],
+        jitter: Callable[[], float],
     ) -> None:
         """All times are seconds of `clock`."""
-        super().__init__(deadline, clock, chance)
+        super().__init__(deadline, clock, jitter)
         self.started = started
         self.busy_timeout = busy_timeout
-        self._busy_pauses = delays(0.001, 0.05, chance)
-        self._give_up: float | None = None
+        self._busy_pauses = delays(0.001, 0.05, jitter)
+        self._busy_deadline: float | None = None
 
     def busy_pause(self, since: float) -> float | None:
         """Seconds to wait for the other writer, None when the busy timeout is over.
@@ -115,6 +115,7 @@ class StatementRetries(Retries):
         `since`: when the statement began to wait.
         """
         now = self._clock()
-        if self._give_up is None:
-            self._give_up = min(since + self.busy_timeout, self.deadline)
-        return None if now >= self._give_up else min(next(self._busy_pauses), self._give_up - now)
+        if self._busy_deadline is None:
+            self._busy_deadline = min(since + self.busy_timeout, self.deadline)
+        remaining = self._busy_deadline - now
+        return min(next(self._busy_pauses), remaining) if remaining > 0 else None

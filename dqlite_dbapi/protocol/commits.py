@@ -1,4 +1,4 @@
-"""How far the leader is with the COMMITs that it sends in parts (protocol.md, 2.5)."""
+"""Reads the progress of large COMMITs, which the leader sends in chunks (protocol.md, 2.5)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class LargeCommit(NamedTuple):
 
 
 def under_way(session: Session) -> Flow[tuple[LargeCommit, ...]]:
-    """The large COMMITs at the asked member; none if it cannot tell, as older versions."""
+    """Return the member's running large COMMITs; none if it is too old to report them."""
     try:
         listed = json.loads((yield from read_recent(session, _COMMITS)))
         return tuple(

@@ -1,4 +1,4 @@
-"""What the leader says about its concurrent transactions (protocol.md, 2.9)."""
+"""Reads the leader's statistics on concurrent transactions (protocol.md, 2.9)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Concurrency(NamedTuple):
 
 
 def read(session: Session) -> Flow[Concurrency | None]:
-    """The counts of the asked member; None if it has no concurrent transactions."""
+    """Return the member's counters; None if it does not support concurrent transactions."""
     what = "counts of concurrent transactions"
-    found = yield from read_counters(session, _COUNTS, Concurrency._fields, what)
-    return None if found is None else Concurrency(*found)
+    counters = yield from read_counters(session, _COUNTS, Concurrency._fields, what)
+    return None if counters is None else Concurrency(*counters)

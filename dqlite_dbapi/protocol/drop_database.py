@@ -1,4 +1,4 @@
-"""Whether the leader has a database, and its removal (protocol.md, 2.4)."""
+"""Checks whether the leader has a database, and drops it (protocol.md, 2.4)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import encode
 
-_REMOVES = '"delete_database": true'  #: in the description of a member
+_CAN_DROP = '"delete_database": true'  #: in the description of a member
 _BEGIN = encode(Request.EXEC_SQL, 0, "BEGIN IMMEDIATE", ())
 #: One request, since plain libdqlite aborts if the connection ends between the two statements.
 _REMOVE = encode(Request.EXEC_SQL, 0, "PRAGMA delete_database; COMMIT", ())
@@ -47,7 +47,7 @@ def lock(session: Session, database: str, patience: float, *, force: bool) -> Fl
         return False
     if is_ours:
         ((session.description,),) = (yield from session.query(_DESCRIBE)).rows
-        if _REMOVES not in session.description:
+        if _CAN_DROP not in session.description:
             raise _too_old(session)
     try:
         yield from session.call(_BEGIN)
@@ -77,7 +77,7 @@ def exists(session: Session, database: str) -> Flow[bool]:
 
     The session must have run a statement, before which a new leader applies its whole log.
     """
-    if _REMOVES in session.description:
+    if _CAN_DROP in session.description:
         return bool((yield from membership.size(session, database)))
     return bool((yield from session.query(_HAS_CONTENT)).rows[0][0])
 

@@ -1,21 +1,21 @@
-"""What a flow may yield, and what the runner sends back.
+"""The effects that a flow may yield, and the results that the runner sends back.
 
-- `bytes`: send them and give back the next chunk received; `b""` only receives.
-- `Into`: receive into the memory it holds; gives back how many bytes came.
-- `Open`: drop the present socket and dial a member; gives back None.
-- `Limit`: set how long one exchange may take; gives back None.
-- `Check`: see, without waiting, that the peer has not closed the socket; gives back None.
-- `Sleep`: wait; gives back None.
-- `GetWaiter`: gives back the runner's `Waiter`.
+- `bytes`: send them and return the next chunk received; `b""` only receives.
+- `Into`: receive into the memory it holds; returns the number of bytes.
+- `Open`: drop the current socket and dial a member.
+- `Limit`: set how long one exchange may take.
+- `Check`: see, without waiting, that the peer has not closed the socket.
+- `Sleep`: wait.
+- `GetWaiter`: returns the runner's `Waiter`.
 - `Wait`: as `Sleep`, but the `Waiter` can end it sooner.
-- `FetchPassword`: call the program's function for the password of the next `Open`; gives back None.
-- `Call`: call a function that may block, with asyncio in a thread; gives back None.
-- `Race`: run flows side by side, each with a socket of its own; gives back a `RaceResult`.
-- `Aside`: run a flow on another socket, and close that; gives back what the flow returns.
-- `Watch`: while a later exchange waits for long, run a flow aside now and then; gives back None.
+- `FetchPassword`: call the program's function for the password of the next `Open`.
+- `Call`: call a function that may block, with asyncio in a thread.
+- `Race`: run flows concurrently, each with a socket of its own; returns a `RaceResult`.
+- `Aside`: run a flow on another socket, and close that; returns what the flow returns.
+- `Watch`: during a long wait for a response, run a flow on another socket now and then.
 
-Failures come as exceptions raised at the `yield`: `ConnectionLost` for a refused, reset or closed
-socket, `Timeout` for a limit that passed.
+Failures are raised at the `yield`: `ConnectionLost` for a refused, reset or closed
+socket, `Timeout` for an expired time limit.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Into:
-    """Receive at least one byte and at most as many as `room` takes."""
+    """Receive into `room`: at least one byte, and at most as many as fit."""
 
     room: memoryview
 
@@ -64,7 +64,7 @@ def timed_out(reason: str, address: str | None, option: str = "timeout") -> Time
 
 @dataclass(frozen=True)
 class Check:
-    """Raise `ConnectionLost` if the peer has closed the socket: what was not sent is not lost."""
+    """Raise `ConnectionLost` if the peer has closed the socket, before a request is sent."""
 
 
 @dataclass(frozen=True)
@@ -82,7 +82,7 @@ class Wait:
 
 
 class Waiter(NamedTuple):
-    """What flows need to know of their runners to wait for each other."""
+    """A runner's handle, with which flows wait for and wake each other."""
 
     wake: Callable[[], None]  #: ends the `Wait` that the flow is in, or is about to yield
     scheduler: Hashable  #: flows can only wait for those with the same one, such as an event loop
@@ -111,7 +111,7 @@ class Call:
 
 @dataclass(frozen=True)
 class Race:
-    """Run `flows` side by side, at most `width` at once, until one returns without an error.
+    """Run `flows` concurrently, at most `width` at once, until one returns without an error.
 
     The winner's socket becomes the runner's; the losers' are closed.
     """
@@ -130,27 +130,27 @@ class RaceResult:
 
 @dataclass(frozen=True)
 class Aside:
-    """Run `flow` on a socket of its own, while the present one waits."""
+    """Run `flow` on a socket of its own, while the current one waits."""
 
     flow: Flow[Any]
 
 
 @dataclass(frozen=True)
 class Watch:
-    """Run `look()` on a socket of its own while the peer is silent; its error ends the exchange.
+    """Run `probe()` on another socket while the peer is silent; its error ends the exchange.
 
-    That is so after `SILENCE` seconds, and whenever the silence has doubled, until the next `Open`.
+    It runs after `SILENCE` seconds, and whenever the silence has doubled, until the next `Open`.
     """
 
-    look: Callable[[], Flow[None]]
+    probe: Callable[[], Flow[None]]
 
     @staticmethod
-    def is_due(turn: int) -> bool:
-        """Whether to look after `turn` times `SILENCE` seconds: at 1, 2, 4 and so on."""
-        return turn.bit_count() == 1
+    def is_due(ticks: int) -> bool:
+        """Whether to probe after `ticks` times `SILENCE` seconds: at 1, 2, 4 and so on."""
+        return ticks.bit_count() == 1
 
 
-#: Seconds between two looks of a runner at a connection that is silent.
+#: Seconds between a runner's checks of a silent connection.
 SILENCE = 1.0
 Effect: TypeAlias = (
     bytes | Into | Open | Limit | Check | Sleep | Wait | GetWaiter | FetchPassword | Call | Race
@@ -159,12 +159,12 @@ Effect: TypeAlias = (
 Flow: TypeAlias = Generator[Effect, Any, T]
 
 
-class Asking(Protocol[T]):
-    """A question to all members: flows to run side by side, whose results may lead to more."""
+class MemberPoll(Protocol[T]):
+    """A poll of all members: flows to run concurrently, whose results may lead to more flows."""
 
     @property
     def left(self) -> float:
-        """Seconds that are left for it."""
+        """Seconds until the poll times out."""
 
     def probes(self) -> list[Flow[T]]:
         """Return the flows that were not run yet."""

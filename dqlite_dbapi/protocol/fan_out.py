@@ -37,7 +37,7 @@ class _Member:
 
 
 class FanOut:
-    """For one `run`. A member at which a job fails is left out from then on."""
+    """Runs jobs at several members, for one `run`. A member is skipped once a job fails there."""
 
     def __init__(
         self,
@@ -64,10 +64,10 @@ class FanOut:
 
         flows: list[Callable[[], Flow[Any]]] = [outcome]
         flows += [partial(self._serve, address) for address in self._members]
-        found: T | Error = (yield Race(tuple(flows), len(flows))).value
-        if isinstance(found, Error):
-            raise found
-        return found
+        result: T | Error = (yield Race(tuple(flows), len(flows))).value
+        if isinstance(result, Error):
+            raise result
+        return result
 
     def ask(self, job: Job[T], is_enough: Callable[[set[str]], bool]) -> Flow[dict[str, T]]:
         """Run `job` at all members, and return the results by address.
@@ -77,19 +77,19 @@ class FanOut:
         pending = {at: each for at, each in self._members.items() if at not in self.errors}
         for member in pending.values():
             member.job = job
-        found: dict[str, T] = {}
-        began, give_up = self._clock(), math.inf
+        results: dict[str, T] = {}
+        began, deadline = self._clock(), math.inf
         while pending:
             yield poll_pause(self._clock() - began)
             for address, member in list(pending.items()):
                 if member.job is None:
-                    found[address] = pending.pop(address).result
-                elif member.error or self._clock() > give_up:
+                    results[address] = pending.pop(address).result
+                elif member.error or self._clock() > deadline:
                     self.errors[address] = member.error or Timeout("it is slower than the others")
                     del pending[address]
-            if is_enough({*found}):
-                give_up = min(give_up, self._clock() + _GRACE)
-        return found
+            if is_enough({*results}):
+                deadline = min(deadline, self._clock() + _GRACE)
+        return results
 
     def _serve(self, address: str) -> Flow[None]:
         member = self._members[address]

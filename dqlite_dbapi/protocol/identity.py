@@ -1,4 +1,4 @@
-"""Tells which cluster and which member answers at an address.
+"""Identifies the cluster and the member that answer at an address.
 
 An address is not an identity. A member's own address, such as `db1:9001`, may lead to another
 cluster from the client's network, and a forwarded port leads to a member that has another address.
@@ -34,7 +34,7 @@ class _Member(Protocol):
 
 
 def are_strangers(some: Iterable[_Member], others: Iterable[_Member]) -> bool:
-    """Whether two lists of members are those of two clusters: they have no member in common.
+    """Whether two member lists belong to different clusters: they have no member in common.
 
     A member keeps its id and its address. Both count, since members that were numbered by hand have
     the same ids in every cluster. An empty list says nothing.
@@ -74,7 +74,7 @@ def greet(address: str, clock: Callable[[], float], patience: float) -> Flow[Ses
 def greet_at(
     address: str, view: MemberView, clock: Callable[[], float], patience: float
 ) -> Flow[Session]:
-    """Greet `address`. If the seeds' cluster lists it, it stands for that member."""
+    """Connect to `address`; if the seeds' cluster lists it, check that this member answers."""
 
     def attempt(members: Sequence[ListedMember]) -> Flow[Session]:
         if any(each.address == address for each in members):
@@ -105,7 +105,7 @@ def greet_member(
     clock: Callable[[], float],
     patience: float,
 ) -> Flow[Session]:
-    """Greet the one of `members` whose own address is `address`: there, or through a seed.
+    """Connect to the member whose own address is `address`: directly, or through a seed.
 
     Raises the error of `address`, which is an `OperationalError` if another cluster answers there.
     """
@@ -115,7 +115,7 @@ def greet_member(
         session = yield from greet(target, clock, patience)
         if target == address and not are_strangers(members, session.members):
             return session
-        # A new member may have a list of long ago, which does not contain it yet.
+        # A new member may have an outdated list, which does not contain it yet.
         number = yield from membership.member_id(session)
         listed_at = [each.address for each in session.members if each.id == number]
         if number in ids and listed_at in ([], [address]):

@@ -35,14 +35,14 @@ from dqlite_dbapi.wire.responses import decode_failure
 MECHANISM = "SCRAM-SHA-256-PLUS"
 ITERATIONS = 4096
 LONGEST = 1024  #: bytes of one message
-#: With LOGIN_LATER: the member cannot judge any password. Older clients would take a code of its
+#: With LOGIN_LATER: the member cannot check any password. Older clients would take a code of its
 #: own for a final refusal.
 NO_USERS_YET = "the member has not received its cluster's users yet"
 #: A peer that has proved nothing yet must not choose how much work the client does.
 _MAX_ITERATIONS = 100_000
 _CHALLENGE = re.compile(r"r=[^,]+,s=[^,]+,i=([0-9]{4,6})(?:,[A-Za-z]=[^,]+)*")
-_CHECK = "check the user and password or the secret, and that no proxy terminates TLS on the way"
-_MASKED = "the password is ***, as in str(url): use url.render_as_string(hide_password=False)"
+_HINT = "check the user and password or the secret, and that no proxy terminates TLS on the way"
+_MASKED_HINT = "the password is ***, as in str(url): use url.render_as_string(hide_password=False)"
 _PUBLIC = "ScramClient", "ScramException", "ScramMechanism"  #: all that is used of scramp
 
 
@@ -81,12 +81,12 @@ def derive(password: str, salt: bytes, iterations: int = ITERATIONS) -> bytes:
     from stringprep import in_table_a1 as is_unassigned
 
     if any(map(is_unassigned, password)):  # scramp 1.4 accepts some that 1.5 refuses at the login
-        raise _unusable()
+        raise _invalid_characters()
     scram = load_scram()
     try:
         keys = scram.ScramMechanism(MECHANISM).make_auth_info(password, iterations, salt)
     except scram.ScramException:
-        raise _unusable() from None
+        raise _invalid_characters() from None
     return bytes(keys[1] + keys[2])
 
 
@@ -98,7 +98,7 @@ def normalized(password: str) -> str:
     return normalize("NFKC", "".join(each for each in password if not is_ignored(each)))
 
 
-def _unusable() -> Error:
+def _invalid_characters() -> Error:
     return NoPassword(
         "the user or the password has characters that a login cannot have (RFC 4013)",
         hint="remove control characters and those newer than Unicode 3.2, such as emoji or the"
@@ -115,11 +115,11 @@ def log_in(
     `NoLeader` if it needs a leader to learn of the users.
     `Timeout` if a message is incomplete while `is_late()`. Close the connection after any error.
     """
-    hint = _MASKED if password == HIDDEN else _CHECK
+    hint = _MASKED_HINT if password == HIDDEN else _HINT
 
     def ask(text: str) -> Generator[bytes, bytes, str]:
         data = yield pack(text)
-        while (answer := _answer(data, user, address, hint)) is None:
+        while (answer := _read_response(data, user, address, hint)) is None:
             if is_late():
                 raise timed_out("the login timed out", address)
             data += yield b""
@@ -129,17 +129,17 @@ def log_in(
     try:
         client = scram.ScramClient([MECHANISM], user, password, binding(certificate))
     except scram.ScramException:
-        raise _unusable() from None
+        raise _invalid_characters() from None
     try:
         challenge = yield from ask(client.get_client_first())
-        asked = _CHALLENGE.fullmatch(challenge)
-        if asked is None or not ITERATIONS <= int(asked[1]) <= _MAX_ITERATIONS:
+        match = _CHALLENGE.fullmatch(challenge)
+        if match is None or not ITERATIONS <= int(match[1]) <= _MAX_ITERATIONS:
             raise ValueError("the server's challenge is not valid")
         client.set_server_first(challenge)
         try:
             proof = client.get_client_final()
         except scram.ScramException:  # some releases look at the password only now
-            raise _unusable() from None
+            raise _invalid_characters() from None
         client.set_server_final((yield from ask(proof)))
     except (scram.ScramException, ProtocolViolation, ValueError, TypeError):
         raise AuthenticationError(
@@ -151,13 +151,13 @@ def log_in(
 
 
 def is_refusal(error: Error) -> bool:
-    """Whether a call has failed over a login or a certificate, so that the member may be well."""
+    """Whether a call failed on a login or a certificate, so that the member may be healthy."""
     kinds = AuthenticationError, CertificateError, NoPassword, PermissionDenied
     return isinstance(error, kinds) or error.code == LOGIN_LATER
 
 
-def _answer(data: bytes, user: str, address: str, hint: str) -> str | None:
-    """Do as `unpack`, and raise a FAILURE. Whatever code that has, it only ends this login."""
+def _read_response(data: bytes, user: str, address: str, hint: str) -> str | None:
+    """Like `unpack`, and raise a FAILURE. Whatever code that has, it only ends this login."""
     if len(data) < WORD or decode_header(data)[0] != Response.FAILURE:
         return unpack(data)
     if (body := _body(data, Response.FAILURE)) is None:
@@ -175,7 +175,7 @@ def _answer(data: bytes, user: str, address: str, hint: str) -> str | None:
 
 @once
 def load_scram() -> Any:
-    """Return scramp: if possible a copy of it that remembers the keys that it has derived.
+    """Return scramp: if possible a copy of it that caches derived keys.
 
     Deriving one takes longer than all the rest of a login, and scramp has no option for a cache.
     The copy relies on internal names, so it is used only after a login at plain scramp's server.
@@ -198,10 +198,10 @@ def _remembering_copy() -> Any:
     module: Any = module_from_spec(spec)
     spec.loader.exec_module(module)
     name = "hi" if hasattr(module, "hi") else "_make_salted_password"  # in 1.5, and in 1.4.17
-    remembered = lru_cache(maxsize=128)(getattr(module, name))
+    cached = lru_cache(maxsize=128)(getattr(module, name))
 
     def salted(digest: object, password: object, salt: Any, count: Any) -> Any:
-        return remembered(digest, password, bytes(salt), int(count))
+        return cached(digest, password, bytes(salt), int(count))
 
     setattr(module, name, salted)
     module.saslprep = lru_cache(maxsize=256)(module.saslprep)

@@ -1,4 +1,4 @@
-"""What flows know of a cluster's members; `nodestore` has the implementations."""
+"""The interface through which flows use a node store; `nodestore` implements it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dqlite_dbapi.wire.responses import ListedMember
 
 
 class MemberView(Protocol):
-    """What a search needs of a node store."""
+    """The known members of a cluster, and the order in which to try them."""
 
     seeds: tuple[str, ...]  #: the addresses that the program has named
     members: tuple[ListedMember, ...]
@@ -26,7 +26,7 @@ class MemberView(Protocol):
         """Addresses to ask, the likeliest leader first."""
 
     def learn(self, session: Session) -> None:
-        """Take over what a session to a leader told about the cluster."""
+        """Record the leader and the members that a session with the leader has reported."""
 
     def forget(self, address: str, *, is_slow: bool = False) -> None:
         """Stop asking `address` first; ask it last of all if it `is_slow`."""

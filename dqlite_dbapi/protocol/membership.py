@@ -28,13 +28,7 @@ from dqlite_dbapi.protocol.effects import Flow, Open, Sleep
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Request, Response, Role
 from dqlite_dbapi.wire.requests import encode, encode_transfer
-from dqlite_dbapi.wire.responses import (
-    ListedMember,
-    Metadata,
-    Server,
-    Servers,
-    decode,
-)
+from dqlite_dbapi.wire.responses import ListedMember, Metadata, Server, Servers, decode
 
 #: FAILURE code for a DUMP of an unknown database. Members before 1.18.3 send empty files.
 NOT_FOUND = 1002
@@ -43,16 +37,16 @@ UNKNOWN_REQUEST = 1005
 _EMPTY = int(Response.EMPTY)
 _PAUSE = 0.1
 _REFUSED = 1  # SQLITE_ERROR: Raft cannot do it
-#: A member that stands still for one election timeout, some tenths of a second, misses the first.
-_TRANSFERS = 3
+#: A member that stalls for one election timeout, some tenths of a second, misses the first.
+_MAX_TRANSFERS = 3
 
 
 def ask(session: Session, kind: Request, *values: Any) -> Flow[Any]:
     """Send one request and decode its answer; FAILURE is raised as its exception."""
-    return decode((yield from session.call(encode(kind, *values), _ANSWERS[kind])))
+    return decode((yield from session.call(encode(kind, *values), _RESPONSE_TYPES[kind])))
 
 
-_ANSWERS = {
+_RESPONSE_TYPES = {
     **dict.fromkeys(Request, Response.EMPTY),
     Request.LEADER: Response.SERVER,
     Request.CLUSTER: Response.SERVERS,
@@ -66,13 +60,13 @@ def leader(session: Session) -> Flow[Server]:
 
 
 def cluster(session: Session) -> Flow[Sequence[ListedMember]]:
-    """Members as the asked one sees them; a fresh or spare member sees none."""
+    """Return the member's list of members; that of a new or spare member is empty."""
     servers: Servers = yield from ask(session, Request.CLUSTER, 1)
     return servers.members
 
 
 def describe(session: Session) -> Flow[Metadata]:
-    """Failure domain and weight of the asked member. Another format than 0 crashes members."""
+    """Failure domain and weight of the member. Another format than 0 crashes members."""
     return ask(session, Request.DESCRIBE, 0)
 
 
@@ -128,30 +122,30 @@ _ARCHIVE = "SELECT dqlite_archive()"
 PROFILE = "SELECT dqlite_profile()"
 FILES = "SELECT dqlite_files()"
 PART = "SELECT dqlite_part(?, ?)"
-#: The names to read before and after a copy, with the id of a loan as offset: see `begin_loan`.
+#: The names to read before and after a copy, with the id of a lease as offset: see `begin_loan`.
 LOAN, DONE = "loan", ""
 #: The name to read at the leader, with a member's id as offset, to have its log kept for it.
 HOLD = "hold"
-#: Before the name of a file: the reader checks each page itself, so a withheld copy is lent, too.
+#: Before the name of a file: the reader checks each page itself, so a withheld copy is sent, too.
 REPAIR = "repair/"
-MARK = "base/mark"  #: the one file that is replaced as a whole, and so has to be read as a whole
-_FETCHING = 0.005  #: seconds until the member asks again for what its disk has yet to read
+MARK = "base/mark"  #: the only file that is replaced atomically, so it is read whole
+_DISK_POLL = 0.005  #: seconds before asking again for data that the member is still reading
 #: Databases whose sizes an older member is asked for at a time. Each keeps it busy for 0.3 ms or
 #: more; what takes 25 ms is refused.
-_AT_A_TIME = 10
+_SIZES_BATCH = 10
 #: Maximum ages in ms: any, also an unknown one; any that the member knows.
 _ANY_AGE, _KNOWN_AGE = 2**64 - 1, 2**62
 
 
 def inspect(session: Session) -> Flow[Inspection]:
-    """`Inspection` of the asked member; `NotSupportedError` if another program hosts it."""
+    """`Inspection` of the member; `NotSupportedError` if another program hosts it."""
     ((number, age, entries, statements),) = yield from _read(session, _INSPECT)
     running = [RunningStatement(who, ms / 1000, sql) for who, ms, sql in json.loads(statements)]
     return Inspection(number % 2**64, None if age is None else age / 1000, entries, running)
 
 
 def member_id(session: Session) -> Flow[int | None]:
-    """Return the id of the asked member; None if another program hosts it."""
+    """Return the id of the member; None if another program hosts it."""
     try:
         rows = yield from _read(session, _ID)
     except NotSupportedError:
@@ -176,9 +170,9 @@ def is_leader(session: Session) -> Flow[bool]:
 
 
 def archive_age(session: Session) -> Flow[float | None]:
-    """For how many seconds the archive has lacked something; the asked member has to lead.
+    """Return how many seconds the archive is behind; the member must be the leader.
 
-    None without an archive, and if the member cannot tell, as older versions.
+    None without an archive, and if the member is too old to report it.
     """
     try:
         ((age,),) = yield from _read(session, _ARCHIVE)
@@ -194,7 +188,7 @@ def profile(session: Session) -> Flow[Any]:
 
 
 def usage(session: Session) -> Flow[Usage | None]:
-    """`Usage` of the asked member; None if it cannot tell, as older versions."""
+    """`Usage` of the member; None if it is too old to report it."""
     try:
         return Usage(*json.loads((yield from read_recent(session, _USAGE))))
     except Error:
@@ -206,9 +200,9 @@ def databases(session: Session) -> Flow[dict[str, int]]:
     sizes: dict[str, int] = {}
     last = 0
     try:
-        while some := json.loads((yield from read_recent(session, _NEXT_SIZES, last))):
-            sizes.update((name, size) for _, size, name in some)
-            last = some[-1][0]
+        while batch := json.loads((yield from read_recent(session, _NEXT_SIZES, last))):
+            sizes.update((name, size) for _, size, name in batch)
+            last = batch[-1][0]
     except NotSupportedError:
         sizes = yield from _older_databases(session)
     hidden = {MEMBERS_DATABASE, USERS_DATABASE, FREE_PLACE}
@@ -219,16 +213,16 @@ def _older_databases(session: Session) -> Flow[dict[str, int]]:
     ((listed,),) = yield from _read(session, _DATABASES)
     known = json.loads(listed)
     sizes: dict[str, int] = {}
-    for start in range(0, len(known), _AT_A_TIME):
-        some = json.dumps(known[start : start + _AT_A_TIME])
-        sizes.update((name, size or 0) for name, size in (yield from _read(session, _SIZES, some)))
+    for start in range(0, len(known), _SIZES_BATCH):
+        batch = json.dumps(known[start : start + _SIZES_BATCH])
+        sizes.update((name, size or 0) for name, size in (yield from _read(session, _SIZES, batch)))
     return sizes
 
 
 def size(session: Session, database: str) -> Flow[int]:
     """Size in bytes of a member's database, 0 without it; `NotSupportedError` like `inspect`."""
-    ((found,),) = yield from _read(session, _SIZE, database)
-    return found or 0
+    ((total,),) = yield from _read(session, _SIZE, database)
+    return total or 0
 
 
 def applied(session: Session, database: str) -> Flow[tuple[int, int]]:
@@ -261,13 +255,13 @@ def files(session: Session) -> Flow[dict[str, int]]:
 def read_file(
     session: Session, name: str, start: int, end: int, write: Callable[[bytes], object]
 ) -> Flow[int]:
-    """Pass a part of one of these files to `write`; return where it ended.
+    """Pass a range of one of these files to `write`; return where it ended.
 
-    That is `end` or a little later, or earlier if the file ends there. MARK comes in one piece.
+    That is `end` or a little later, or earlier if the file ends there. `MARK` comes whole.
     """
     if name != MARK:
-        return (yield from _read_parts(session, name, start, end, write))
-    if content := (yield from _read_mark(session))[start:]:
+        return (yield from _read_chunks(session, name, start, end, write))
+    if content := (yield from _read_checkpoint(session))[start:]:
         write(content)
     return start + len(content)
 
@@ -277,57 +271,57 @@ def new_loan() -> int:
     return int.from_bytes(os.urandom(7), "little") + 1
 
 
-def begin_loan(session: Session, loan: int) -> Flow[None]:
-    """Let the member keep its log for a copy of its files, within limits of size and disk space.
+def begin_loan(session: Session, lease: int) -> Flow[None]:
+    """Prevent log compaction while the member's files are copied, within size and disk limits.
 
     That lasts until `end_loan`, or until no file was read for 20 seconds. It may be repeated.
     """
-    yield from _read(session, PART, LOAN, loan)
+    yield from _read(session, PART, LOAN, lease)
 
 
-def end_loan(session: Session, loan: int) -> Flow[None]:
-    """Let the member cut its log again, unless others have loans; older members end those too."""
-    yield from _read(session, PART, DONE, loan)
+def end_loan(session: Session, lease: int) -> Flow[None]:
+    """Allow log compaction again, unless others hold leases; older members end those too."""
+    yield from _read(session, PART, DONE, lease)
 
 
-def _read_mark(session: Session) -> Flow[bytes]:
-    """Read one version of the file: another one may take its place between two requests."""
+def _read_checkpoint(session: Session) -> Flow[bytes]:
+    """Read one version of the checkpoint record, which may be replaced between two requests."""
     before = None
     while True:
-        parts: list[bytes] = []
-        size = yield from _read_parts(session, MARK, 0, 1, parts.append)
+        chunks: list[bytes] = []
+        size = yield from _read_chunks(session, MARK, 0, 1, chunks.append)
         with suppress(ValueError):
-            json.loads(b"".join(parts))
-            return parts[0]
-        # It is longer than a part, or damaged, or not there.
-        yield from _read_parts(session, MARK, size, sys.maxsize, parts.append)
-        if (content := b"".join(parts)) == before or not content:
+            json.loads(b"".join(chunks))
+            return chunks[0]
+        # It is longer than a chunk, or damaged, or not there.
+        yield from _read_chunks(session, MARK, size, sys.maxsize, chunks.append)
+        if (content := b"".join(chunks)) == before or not content:
             return content
         before = content
 
 
-def _read_parts(
+def _read_chunks(
     session: Session, name: str, start: int, end: int, write: Callable[[bytes], object]
 ) -> Flow[int]:
     while start < end:
-        ((part,),) = yield from _read(session, PART, name, start)
-        if part == 0:
-            yield Sleep(_FETCHING)
+        ((chunk,),) = yield from _read(session, PART, name, start)
+        if chunk == 0:
+            yield Sleep(_DISK_POLL)
             continue
-        if not part:
+        if not chunk:
             break
-        write(part)
-        start += len(part)
+        write(chunk)
+        start += len(chunk)
     return start
 
 
 def cancel(session: Session, number: int) -> Flow[None]:
-    """End the statement that the connection with this number runs at the asked member, if any."""
+    """End the statement that the connection with this number runs at the member, if any."""
     yield from _read(session, _CANCEL, number)
 
 
 def disconnect(session: Session, database: str) -> Flow[None]:
-    """Close the connections of all clients that have a database open at the asked member."""
+    """Close the connections of all clients that have a database open at the member."""
     yield from _read(session, _DISCONNECT, database)
 
 
@@ -342,15 +336,15 @@ def end_statement(running: Session, clock: Callable[[], float], patience: float)
 def _read(
     session: Session, sql: str, *values: str | int, age: int = _ANY_AGE, entries: int = 0
 ) -> Flow[Sequence[tuple[Any, ...]]]:
-    """Ask a member about itself, if its copies have this age in ms and this part of the log."""
+    """Query a member about itself, if its copies are at most `age` ms old and have `entries`."""
     try:
-        part = yield from session.query(encode(Request.READ, age, entries, "", sql, values))
+        chunk = yield from session.query(encode(Request.READ, age, entries, "", sql, values))
     except InternalError as error:
         if error.code != UNKNOWN_REQUEST:
             raise
         reason = "this call needs a member that runs with dqlite_node"
         raise NotSupportedError(reason, address=session.address) from None
-    return part.rows
+    return chunk.rows
 
 
 def read_recent(session: Session, sql: str, *values: str | int) -> Flow[Any]:
@@ -373,8 +367,8 @@ def read_counters(
     `ProtocolViolation`, which names `what`, for any other answer.
     """
     try:
-        found = json.loads((yield from read_recent(session, sql)))
-        return [int(found[name]) for name in fields]
+        counters = json.loads((yield from read_recent(session, sql)))
+        return [int(counters[name]) for name in fields]
     except NotSupportedError:
         return None
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
@@ -383,7 +377,7 @@ def read_counters(
 
 
 def weight(session: Session, value: int) -> Flow[None]:
-    """Set the weight of the asked member until it restarts."""
+    """Set the weight of the member until it restarts."""
     yield from ask(session, Request.WEIGHT, value)
 
 
@@ -419,15 +413,15 @@ def add(session: Session, member_id: int, address: str, role: Role = Role.VOTER)
 def assign(session: Session, member_id: int, role: Role) -> Flow[None]:
     """Give a member a role; nothing to do when it has it. The last voter stays one."""
     members = yield from cluster(session)
-    member = _named(member_id, members)
+    member = _by_id(member_id, members)
     if member.role != role:
-        _keep_a_voter(member, members)
+        _refuse_last_voter(member, members)
         try:
             yield from _change(session, encode(Request.ASSIGN, member_id, int(role)))
         except OperationalError as error:
             # Somebody else may have done it meanwhile.
             is_refused = error.code == _REFUSED
-            if not is_refused or _named(member_id, (yield from cluster(session))).role != role:
+            if not is_refused or _by_id(member_id, (yield from cluster(session))).role != role:
                 raise
 
 
@@ -439,7 +433,7 @@ def remove(session: Session, member_id: int) -> Flow[None]:
     members = yield from cluster(session)
     for member in members:
         if member.id == member_id:
-            _keep_a_voter(member, members)
+            _refuse_last_voter(member, members)
             yield from _change(session, encode(Request.REMOVE, member_id))
 
 
@@ -452,7 +446,7 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
             "there is no other voter that could become the leader", address=session.address
         )
     if member_id:
-        member = _named(member_id, members)
+        member = _by_id(member_id, members)
         if member.address == session.leader:
             return
         if member.role != Role.VOTER:
@@ -462,7 +456,7 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
                 address=session.address,
                 hint="assign it the role voter first",
             )
-    for tries_left in reversed(range(_TRANSFERS)):
+    for tries_left in reversed(range(_MAX_TRANSFERS)):
         try:
             yield from _change(session, encode_transfer(member_id, session.patience))
             return
@@ -471,7 +465,7 @@ def transfer(session: Session, member_id: int) -> Flow[None]:
                 raise
 
 
-def _named(member_id: int, members: Sequence[ListedMember]) -> ListedMember:
+def _by_id(member_id: int, members: Sequence[ListedMember]) -> ListedMember:
     for member in members:
         if member.id == member_id:
             return member
@@ -479,7 +473,7 @@ def _named(member_id: int, members: Sequence[ListedMember]) -> ListedMember:
     raise OperationalError(f"there is no member {member_id}; the members are {known}")
 
 
-def _keep_a_voter(member: ListedMember, members: Sequence[ListedMember]) -> None:
+def _refuse_last_voter(member: ListedMember, members: Sequence[ListedMember]) -> None:
     if [other for other in members if other.role == Role.VOTER] == [member]:
         raise NotSupportedError(
             f"cannot remove or demote the last voter, member {member.id} at {member.address}"
@@ -504,7 +498,7 @@ def greet(session: Session) -> Flow[None]:
     """Open a session without a database, if the member itself leads; else `NotLeader`."""
     yield from session.open(None)
     if not (yield from is_leader(session)):
-        known = (
+        reason = (
             f"it reports {session.leader} as the leader" if session.leader else "it knows no leader"
         )
-        raise NotLeader(known, address=session.address)
+        raise NotLeader(reason, address=session.address)

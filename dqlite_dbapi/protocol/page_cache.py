@@ -1,4 +1,4 @@
-"""What a member says about its cache of database pages (protocol.md, 2.5)."""
+"""Reads the statistics of a member's page cache (protocol.md, 2.5)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class PageCache(NamedTuple):
 
 
 def read(session: Session) -> Flow[PageCache | None]:
-    """The cache of the asked member; None if it cannot tell, as older versions."""
+    """Return the member's cache statistics; None if it is too old to report them."""
     what = "cache statistics"
-    found = yield from read_counters(session, _CACHE, PageCache._fields, what)
-    return None if found is None else PageCache(*found)
+    counters = yield from read_counters(session, _CACHE, PageCache._fields, what)
+    return None if counters is None else PageCache(*counters)

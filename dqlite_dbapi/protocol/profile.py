@@ -1,4 +1,4 @@
-"""What a member says about its settings and its cluster, and how the settings are compared."""
+"""Reads a member's profile, which has its settings and state, and compares members' settings."""
 
 from __future__ import annotations
 
@@ -146,25 +146,25 @@ class Profile:
 def read(session: Session) -> Flow[Profile]:
     """Ask the member of an open session for its profile."""
     greeting = Profile(session.leader, session.members)
-    text = yield from _if_known(session, membership.profile(session))
+    text = yield from _optional(session, membership.profile(session))
     try:
-        found = json.loads(text or "{}")
-        values = {name: kind(found[name]) for name, kind in _TYPES.items() if name in found}
+        reported = json.loads(text or "{}")
+        values = {name: kind(reported[name]) for name, kind in _TYPES.items() if name in reported}
         settings = {name: str(value) for name, value in values.get("settings", {}).items()}
     except (ValueError, TypeError, OverflowError, RecursionError):
         reason = "the member sent a profile that cannot be read"
         raise ProtocolViolation(reason, address=session.address) from None
     if settings and SQLITE not in settings:  # a member of an earlier release
-        version = yield from _if_known(session, membership.read_recent(session, _SQLITE_VERSION))
+        version = yield from _optional(session, membership.read_recent(session, _SQLITE_VERSION))
         if version is not None:
             settings[SQLITE] = str(version)
     return replace(greeting, **{**values, "settings": settings})
 
 
-def _if_known(session: Session, question: Flow[Any]) -> Flow[Any]:
-    """Return the answer to a question; None if the member refuses it."""
+def _optional(session: Session, query: Flow[Any]) -> Flow[Any]:
+    """Return the result of a query; None if the member refuses it."""
     try:
-        return (yield from question)
+        return (yield from query)
     except Error:
         if not session.is_connected or session.is_unfinished:
             raise
@@ -174,7 +174,7 @@ def _if_known(session: Session, question: Flow[Any]) -> Flow[Any]:
 def differences(settings: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
     """Compare the settings of members, given by address; return a warning for each that differs.
 
-    A member that does not tell a setting is left out.
+    A member that does not report a setting is left out.
     """
     holders: dict[str, dict[str, list[str]]] = {}
     for address, own in sorted(settings.items()):

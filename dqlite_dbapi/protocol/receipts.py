@@ -1,6 +1,6 @@
-"""Asks a leader what became of a numbered request of an earlier session.
+"""Asks a leader for the outcome of a numbered request from an earlier session.
 
-`Session` enrols, and numbers its requests. `core.outcome` decides what follows from the answer.
+`Session` enrols, and numbers its requests. `core.commit_outcome` acts on the answer.
 """
 
 from __future__ import annotations

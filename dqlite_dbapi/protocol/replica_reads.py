@@ -29,16 +29,16 @@ from dqlite_dbapi.wire.constants import MAX_NARROW_PARAMS, Request
 from dqlite_dbapi.wire.requests import encode_sql
 from dqlite_dbapi.wire.values import U64, encode_text
 
-#: Seconds by which a less wanted member is held back in a race.
-_HANDICAP_LEADER = 0.05
-_HANDICAP_ALONE = 0.5
+#: Seconds by which a less preferred member is held back in a race.
+_LEADER_DELAY = 0.05
+_ISOLATED_DELAY = 0.5
 #: Seconds for a greeting, and for a read, which takes a member 25 ms at most.
-_GREETING, _ANSWER = 2.0, 1.0
+_CONNECT_TIMEOUT, _READ_TIMEOUT = 2.0, 1.0
 #: Seconds for which no member is asked after one gave this reason, and none could answer.
-_RESTS = {COPY_TOO_OLD: 1.0, LOGIN_REFUSED: 1.0, UNKNOWN_REQUEST: 60.0}
+_COOLDOWNS = {COPY_TOO_OLD: 1.0, LOGIN_REFUSED: 1.0, UNKNOWN_REQUEST: 60.0}
 #: Seconds for which a statement runs at the leader after a member has refused it, and the number of
 #: long statements that are remembered.
-_REFUSED, _MAX_LONG = 60.0, 256
+_REFUSAL_TTL, _MAX_LONG = 60.0, 256
 _READ, _LONG_READ = int(Request.READ), int(Request.LONG_READ)
 _NO_LIMIT = 2**64 - 1
 
@@ -55,7 +55,7 @@ def no_member_error(errors: dict[str, Error]) -> Error:
 
 
 class NearestMember:
-    """Races the members: a follower comes before the leader, and one in touch before one alone.
+    """Races the members: prefers followers, then the leader, then members that know no leader.
 
     A follower that names a leader has heard from it within an election timeout. `errors` has the
     members that are left out, and why.
@@ -74,32 +74,29 @@ class NearestMember:
         """
         candidates = [each for each in self._view.candidates() if each not in self.errors]
         greetings = tuple(partial(self._compete, each, deadline) for each in candidates)
-        found = (yield Race(greetings, WIDTH)) if greetings else None
-        if found is None or found.value is None:
-            self.errors.update(zip(candidates, found.errors if found else (), strict=True))
+        race = (yield Race(greetings, WIDTH)) if greetings else None
+        if race is None or race.value is None:
+            self.errors.update(zip(candidates, race.errors if race else (), strict=True))
             raise no_member_error(self.errors)
-        session: Session = found.value
+        session: Session = race.value
         return session
 
     def _compete(self, address: str, deadline: float) -> Flow[Session]:
-        left = max(deadline - self._clock(), 0.01)
-        session = yield from greet(address, self._clock, min(left, _GREETING))
+        remaining = max(deadline - self._clock(), 0.01)
+        session = yield from greet(address, self._clock, min(remaining, _CONNECT_TIMEOUT))
         if are_strangers(self._view.members, session.members):
             raise NotLeader(OTHER_CLUSTER, address=address)
         if leads := (yield from is_leader(session)):
             self._view.learn(session)
         if not session.leader:
-            yield Sleep(min(_HANDICAP_ALONE, left))
+            yield Sleep(min(_ISOLATED_DELAY, remaining))
         elif leads and len(session.members) > 1:
-            yield Sleep(_HANDICAP_LEADER)
+            yield Sleep(_LEADER_DELAY)
         return session
 
 
 class Wish(NamedTuple):
-    """How new the rows have to be.
-
-    At most `age` seconds old, and with all that the first `entries` of the log have changed.
-    """
+    """How fresh rows must be: at most `age` seconds old, with `entries` log entries applied."""
 
     age: float
     entries: int = 0
@@ -117,7 +114,7 @@ class CopySession:
         self._clock = clock
         self._only = address
         self._session: Session | None = None
-        self._rests_until = 0.0
+        self._retry_at = 0.0
         # Statements for which a member needs a thread, and until when they run at the leader.
         self._long: dict[bytes, float] = {}
 
@@ -131,7 +128,7 @@ class CopySession:
         self,
         statement: Statement,
         values: Sequence[object],
-        wish: Wish,
+        freshness: Wish,
         deadline: float,
         *,
         is_typed: bool = False,
@@ -141,10 +138,10 @@ class CopySession:
         `is_typed`: each row ends with the type codes of its values.
         """
         schema, text = int(len(values) > MAX_NARROW_PARAMS), statement.encoded
-        if self._clock() < max(self._rests_until, self._long.get(text, 0.0)):
+        if self._clock() < max(self._retry_at, self._long.get(text, 0.0)):
             return None
-        age = _NO_LIMIT if math.isinf(wish.age) else int(wish.age * 1000)
-        start = U64.pack(age) + U64.pack(wish.entries) + self._database
+        age = _NO_LIMIT if math.isinf(freshness.age) else int(freshness.age * 1000)
+        start = U64.pack(age) + U64.pack(freshness.entries) + self._database
         nearest = NearestMember(self._view, self._clock)
         while True:
             try:
@@ -153,13 +150,13 @@ class CopySession:
                 raise
             except Error:
                 codes = {error.code for error in nearest.errors.values()}
-                rest = min((_RESTS[code] for code in _RESTS if code in codes), default=0.0)
-                self._rests_until = self._clock() + rest
+                pause = min((_COOLDOWNS[each] for each in _COOLDOWNS if each in codes), default=0.0)
+                self._retry_at = self._clock() + pause
                 return None
             is_long = text in self._long
             kind = _LONG_READ if is_long else _READ
-            left = max(deadline - self._clock(), 0.01)
-            session.patience = left if is_long else min(left, _ANSWER)
+            remaining = max(deadline - self._clock(), 0.01)
+            session.patience = remaining if is_long else min(remaining, _READ_TIMEOUT)
             yield Limit(session.patience)
             message = encode_sql(kind, text, values, schema, start=start)
             try:
@@ -169,15 +166,15 @@ class CopySession:
                 if is_refused or (is_long and error.code == UNKNOWN_REQUEST):
                     if len(self._long) >= _MAX_LONG:
                         self._long.clear()
-                    self._long[text] = self._clock() + _REFUSED if is_long else 0.0
+                    self._long[text] = self._clock() + _REFUSAL_TTL if is_long else 0.0
                     if is_long:
                         return None
                     continue
-                is_elsewhere = error.code in (COPY_TOO_OLD, NOT_FOUND, UNKNOWN_REQUEST)
+                can_try_other = error.code in (COPY_TOO_OLD, NOT_FOUND, UNKNOWN_REQUEST)
                 is_final = (
                     isinstance(error, (Interrupted, MemberCrashed)) or self._clock() >= deadline
                 )
-                if is_final or not (is_elsewhere or error.is_disconnect):
+                if is_final or not (can_try_other or error.is_disconnect):
                     raise
                 nearest.errors[session.address] = error
                 session.drop()
@@ -187,7 +184,7 @@ class CopySession:
         if session is None or session.state is not SessionState.READY:
             if self._only and self._only in nearest.errors:
                 raise NoLeader
-            left = min(max(deadline - self._clock(), 0.01), _ANSWER)
-            found = greet(self._only, self._clock, left) if self._only else nearest.find(deadline)
-            session = self._session = yield from found
+            timeout = min(max(deadline - self._clock(), 0.01), _READ_TIMEOUT)
+            flow = greet(self._only, self._clock, timeout) if self._only else nearest.find(deadline)
+            session = self._session = yield from flow
         return session

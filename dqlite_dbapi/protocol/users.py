@@ -28,11 +28,11 @@ from dqlite_dbapi.wire.constants import Request, Response
 from dqlite_dbapi.wire.requests import encode
 
 ROLES = ("reader", "client", "operator")
-SHORTEST_PASSWORD = 16  #: characters; a false member could try passwords on one failed login
+MIN_PASSWORD = 16  #: characters; an impostor could guess passwords offline after one login
 MAX_DATABASES = 500
 _NAME = re.compile(r"(?!dqlite-)[a-z0-9_.-]{1,63}")
-_PAUSE = 0.05  # seconds between two questions to a member
-_ANSWER = 2.0  # seconds for a member to answer one
+_POLL_INTERVAL = 0.05  # seconds
+_ANSWER = 2.0  # seconds
 _OLDER = "it runs an older release, which lets its clients read and change the users: upgrade it"
 _TABLES = (
     "CREATE TABLE IF NOT EXISTS user (name TEXT PRIMARY KEY, role TEXT NOT NULL,"
@@ -88,9 +88,9 @@ def new_password(password: str | None) -> str:
     """Return `password` if it is long enough, and for None a random one of 128 bits."""
     if password is None:
         return os.urandom(16).hex()
-    if not isinstance(password, str) or len(login.normalized(password)) < SHORTEST_PASSWORD:
+    if not isinstance(password, str) or len(login.normalized(password)) < MIN_PASSWORD:
         raise InterfaceError(
-            f"a password needs {SHORTEST_PASSWORD} characters or more",
+            f"a password needs {MIN_PASSWORD} characters or more",
             hint="leave it out to get a random one",
         )
     return password
@@ -102,7 +102,7 @@ def _check_role(role: str) -> str:
     return role
 
 
-def _listed(databases: Iterable[str], role: str | None) -> str:
+def _encode_databases(databases: Iterable[str], role: str | None) -> str:
     """Check the names of a user's databases, and return them as the table has them."""
     names = sorted(map(check_database, {databases} if isinstance(databases, str) else {*databases}))
     if role == "operator":
@@ -131,7 +131,7 @@ def addition(name: str, password: str, role: str, databases: Iterable[str] | Non
             f"{name[:80]!r} cannot be the name of a user",
             hint="use 1 to 63 of a-z, 0-9, '_', '.' and '-', and do not begin with dqlite-",
         )
-    names, salt = "[]" if databases is None else _listed(databases, role), os.urandom(16)
+    names, salt = "[]" if databases is None else _encode_databases(databases, role), os.urandom(16)
     keys = login.derive(password, salt, login.ITERATIONS).hex()
     new = Row(name, _check_role(role), names, salt.hex(), login.ITERATIONS, keys, None)
 
@@ -146,8 +146,8 @@ def addition(name: str, password: str, role: str, databases: Iterable[str] | Non
 def rotation(name: str, password: str, *, keep_old: bool) -> Edit:
     """Return the change that gives a user a new password. Both share the salt of the challenge."""
 
-    def edit(found: Row | None, _: bool) -> Row:
-        row = _existing(name, found)
+    def edit(stored: Row | None, _: bool) -> Row:
+        row = _existing(name, stored)
         keys = login.derive(password, bytes.fromhex(row.salt), row.iterations).hex()
         if not keep_old:
             return row._replace(keys=keys, old_keys=None)
@@ -166,8 +166,8 @@ def rotation(name: str, password: str, *, keep_old: bool) -> Edit:
 def end_of_rotation(name: str, *, undo: bool) -> Edit:
     """Return the change that ends a user's previous password, or with `undo` the new one."""
 
-    def edit(found: Row | None, is_repeated: bool) -> Row:
-        row = _existing(name, found)
+    def edit(stored: Row | None, is_repeated: bool) -> Row:
+        row = _existing(name, stored)
         if undo and row.old_keys is None and not is_repeated:
             raise OperationalError(f"the user {name!r} has no previous password any more")
         return row._replace(keys=(undo and row.old_keys) or row.keys, old_keys=None)
@@ -187,11 +187,11 @@ def change_of_rights(
         _check_role(role)
     wanted = databases if databases is None or isinstance(databases, str) else list(databases)
 
-    def edit(found: Row | None, _: bool) -> Row:
-        row = _existing(name, found)
+    def edit(stored: Row | None, _: bool) -> Row:
+        row = _existing(name, stored)
         row = row._replace(role=role or row.role)
         if wanted is not None:
-            return row._replace(databases=_listed(wanted, row.role))
+            return row._replace(databases=_encode_databases(wanted, row.role))
         # An operator's list has no effect, but applies again with another role.
         return row._replace(databases="[]") if all_databases else row
 
@@ -213,11 +213,11 @@ def _execute(session: Session, sql: str, *values: Any) -> Flow[None]:
 
 
 def _select(session: Session, sql: str, *values: Any) -> Flow[list[Any]]:
-    part = yield from session.query(encode(Request.QUERY_SQL, 0, sql, values))
-    rows = list(part.rows)
-    while part.more:
-        part = yield from session.next_part()
-        rows += part.rows
+    chunk = yield from session.query(encode(Request.QUERY_SQL, 0, sql, values))
+    rows = list(chunk.rows)
+    while chunk.more:
+        chunk = yield from session.next_part()
+        rows += chunk.rows
     return rows
 
 
@@ -254,11 +254,11 @@ class Change:
         yield from _open(session)
         for sql in ("BEGIN IMMEDIATE", *_TABLES):
             yield from _execute(session, sql)
-        found = [Row(*each) for each in (yield from _select(session, _SELECT, self._name))]
-        row = self._edit(found[0] if found else None, self.may_be_applied)
+        stored = [Row(*each) for each in (yield from _select(session, _SELECT, self._name))]
+        row = self._edit(stored[0] if stored else None, self.may_be_applied)
         if row is None:
             yield from _execute(session, "DELETE FROM user WHERE name = ?", self._name)
-        elif found or has_secret:
+        elif stored or has_secret:
             yield from _execute(session, _REPLACE, *row)
         else:
             raise NotSupportedError(
@@ -292,7 +292,7 @@ def await_revision(
     while True:
         try:
             session = session or (yield from greet(_ANSWER))
-            told = yield from profile.read(session)
+            report = yield from profile.read(session)
         except (AuthenticationError, PermissionDenied) as error:
             return "" if is_own else error.message
         except Error as error:
@@ -301,10 +301,10 @@ def await_revision(
                 return error.message
             session, has_failed = None, True
             continue
-        if told.users_revision is None:
-            return "it has no secret" if told.access else _OLDER
-        if told.users_revision >= revision:
+        if report.users_revision is None:
+            return "it has no secret" if report.access else _OLDER
+        if report.users_revision >= revision:
             return ""
         if clock() >= deadline:
             return "it has lost contact with the leader"
-        yield Sleep(_PAUSE)
+        yield Sleep(_POLL_INTERVAL)

@@ -78,8 +78,8 @@ class Verification:
         """Return a sentence about the `undecided` databases that says what to do."""
         groups = next(iter(self.undecided.values()))
         holders = "; ".join(", ".join(group) for group in groups)
-        remedy = f"bring back or upgrade {', '.join(self.skipped)}, or " if self.skipped else ""
-        remedy += (
+        hint = f"bring back or upgrade {', '.join(self.skipped)}, or " if self.skipped else ""
+        hint += (
             "compare their rows and choose the copy to keep. For the leader's, take a member that"
             " differs from it. If the others have no quorum without it, use `dqlite-py cluster"
             " remove` on any lost members and then on it. Then stop it, move its directory away and"
@@ -88,15 +88,15 @@ class Verification:
         )
         return (
             f"the copies differ in {name_databases(self.undecided)} ({holders}), and no majority of"
-            f" two or more voters agrees, so nothing is replaced: {remedy}"
+            f" two or more voters agrees, so nothing is replaced: {hint}"
         )
 
 
 def name_databases(names: Iterable[str]) -> str:
     """Return for example `database 'app'`, or `databases 'a', 'b'`."""
-    found = list(names)
-    more = f" and {len(found) - _MAX_NAMED:,} more" if len(found) > _MAX_NAMED else ""
-    return f"database{'s' * (len(found) > 1)} {', '.join(map(repr, found[:_MAX_NAMED]))}{more}"
+    listed = list(names)
+    more = f" and {len(listed) - _MAX_NAMED:,} more" if len(listed) > _MAX_NAMED else ""
+    return f"database{'s' * (len(listed) > 1)} {', '.join(map(repr, listed[:_MAX_NAMED]))}{more}"
 
 
 def is_majority(addresses: Iterable[str], voters: Collection[str]) -> bool:
@@ -109,12 +109,12 @@ def judge(
     checksums: Checksums,
     voters: Sequence[str],
     skipped: Mapping[str, str],
-    has_say: Callable[[str, str], bool] = lambda address, database: True,
+    has_vote: Callable[[str, str], bool] = lambda address, database: True,
 ) -> Verification:
     """Find out, database by database, who differs from a majority of all `voters`.
 
     A member that lacks a database differs from those that have it. A voter counts towards a
-    majority only where it `has_say`.
+    majority only where it `has_vote`.
     """
     differing: dict[str, list[str]] = {}
     undecided = {}
@@ -127,7 +127,7 @@ def judge(
         agreed = [
             group
             for group in groups.values()
-            if is_majority((each for each in group if has_say(each, name)), voters)
+            if is_majority((each for each in group if has_vote(each, name)), voters)
         ]
         if not agreed:
             undecided[name] = tuple(map(tuple, groups.values()))
@@ -139,7 +139,7 @@ def judge(
 
 
 class _State(NamedTuple):
-    """How far a member is with the checksums at `entry`: passed, waiting, working or done."""
+    """A member's progress with the checksums at `entry`: passed, waiting, working or done."""
 
     state: str
     entry: int
@@ -226,8 +226,8 @@ class Comparison:
             self._is_reached = applied == entry
             if applied > entry:
                 margin = 2 * (applied - last)
-            elif (found := (yield from self._collect(entry, wait, lists_all))) is not None:
-                return entry, found
+            elif (checksums := (yield from self._collect(entry, wait, lists_all))) is not None:
+                return entry, checksums
             elif not self._is_reached:  # the writers have paused, or slowed down
                 margin, wait = 0, 2 * wait
             self._check_time()
@@ -248,17 +248,17 @@ class Comparison:
         if not lists_all and len(set(totals.values())) <= 1:
             return {address: {} for address in totals}
         lists = yield from self._ask(self._databases)
-        found = {address: each for address, each in lists.items() if each is not None}
-        return found if len(found) == len(lists) else None
+        checksums = {address: each for address, each in lists.items() if each is not None}
+        return checksums if len(checksums) == len(lists) else None
 
     def _ask(self, job: Job[T]) -> Flow[dict[str, T]]:
         """Run `job` at all members. One at which it fails is skipped from now on."""
-        found = yield from self._fan_out.ask(partial(_checked, job), self._is_enough)
+        results = yield from self._fan_out.ask(partial(_checked, job), self._is_enough)
         for error in self._fan_out.errors.values():
             if isinstance(error, PermissionDenied):
                 raise error
             self._check_time()
-        return found
+        return results
 
     def _is_enough(self, answered: set[str]) -> bool:
         return self._majority_with in answered and is_majority(answered, self._voters)
@@ -297,7 +297,7 @@ class Comparison:
         return int((yield from membership.read_recent(session, _REQUEST, *values)))
 
     def _state(self, session: Session) -> Flow[_State]:
-        """Ask how far the member is. Without such questions it would drop the request."""
+        """Poll the member's progress. Without polls it would drop the request."""
         text = yield from membership.read_recent(session, _STATE, self._token)
         return _State(**json.loads(text))
 
@@ -305,32 +305,32 @@ class Comparison:
         """Wait for the checksum of all databases; None as for `_collect`."""
         applied = -1
         began = moved_at = self._clock()
-        give_up = began + wait + min(_MAX_LAG, (self._deadline - began) / 2)
+        deadline = began + wait + min(_MAX_LAG, (self._deadline - began) / 2)
         while True:
-            found = yield from self._state(session)
-            if found.state == "passed" or found.entry != entry:
+            progress = yield from self._state(session)
+            if progress.state == "passed" or progress.entry != entry:
                 return None
-            if found.state != "waiting":
+            if progress.state != "waiting":
                 self._is_reached = True
-            if found.state == "done":
-                return str(found.checksum)
+            if progress.state == "done":
+                return str(progress.checksum)
             self._check_time()
-            if found.state == "waiting":
+            if progress.state == "waiting":
                 now = self._clock()
-                if found.applied != applied or not self._is_reached:
-                    applied, moved_at = found.applied, now
+                if progress.applied != applied or not self._is_reached:
+                    applied, moved_at = progress.applied, now
                 if not self._is_reached and now > began + wait:
                     return None
-                if now > min(moved_at + _LAG_TIMEOUT, give_up):
+                if now > min(moved_at + _LAG_TIMEOUT, deadline):
                     raise Error("it is behind the other members", address=session.address)
                 yield poll_pause(now - began)
 
     def _databases(self, session: Session) -> Flow[dict[str, str] | None]:
-        found: list[tuple[str, str]] = []
-        while text := (yield from membership.read_recent(session, _LIST, self._token, len(found))):
-            if not (some := json.loads(text)):
-                return dict(found)
-            found += [(str(name), str(checksum)) for name, checksum in some]
+        pairs: list[tuple[str, str]] = []
+        while text := (yield from membership.read_recent(session, _LIST, self._token, len(pairs))):
+            if not (batch := json.loads(text)):
+                return dict(pairs)
+            pairs += [(str(name), str(checksum)) for name, checksum in batch]
             self._check_time()
         return None
 

@@ -1,4 +1,4 @@
-"""Who holds the write locks of the leader's databases, and ending them (protocol.md, 2.5)."""
+"""Lists and terminates the holders of the leader's write locks (protocol.md, 2.5)."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from dqlite_dbapi.protocol.membership import read_recent
 from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.sql import without_values
 
-_KNOWS = '"writers": true'  #: in the description of a member
+_CAPABILITY = '"writers": true'  #: in the description of a member
 _ALL, _OF_ONE = "SELECT dqlite_writers()", "SELECT dqlite_writers(?)"
 _TERMINATE = "SELECT dqlite_terminate(?)"
-_PAUSE, _LASTING = 0.02, 0.1  # seconds
-_TURNS = (
+_PAUSE, _MIN_AGE = 0.02, 0.1  # seconds
+_CONFLICT_HINT = (
     "no other session has the write lock now, but writers with begin=concurrent take turns after a"
     " conflict over keys; shorten their transactions, or raise `busy_timeout`"
 )
-_ADVICE = (
+_CONCURRENT_HINT = (
     "with begin=concurrent, idle transactions let others write, but must be retried after a"
     " conflict, as run_transaction does"
 )
@@ -61,19 +61,19 @@ def holders(session: Session, database: str | None = None) -> Flow[list[WriteLoc
 
     `NotSupportedError` if another program or an older version hosts the member.
     """
-    question = (_ALL,) if database is None else (_OF_ONE, database)
-    return [_lock_of(each) for each in json.loads((yield from read_recent(session, *question)))]
+    query = (_ALL,) if database is None else (_OF_ONE, database)
+    return [_lock_of(each) for each in json.loads((yield from read_recent(session, *query)))]
 
 
-def _lock_of(found: dict[str, Any]) -> WriteLock:
+def _lock_of(holder: dict[str, Any]) -> WriteLock:
     return WriteLock(
-        found["database"],
-        found["session"],
-        found["address"],
-        found["ms"] / 1000,
-        None if found["idle_ms"] is None else found["idle_ms"] / 1000,
-        found["waiting"],
-        found["sql"],
+        holder["database"],
+        holder["session"],
+        holder["address"],
+        holder["ms"] / 1000,
+        None if holder["idle_ms"] is None else holder["idle_ms"] / 1000,
+        holder["waiting"],
+        holder["sql"],
     )
 
 
@@ -83,17 +83,17 @@ def name_holder(error: Busy, session: Session, database: str, is_concurrent: boo
     Errors reach logs and end users, so the holder's statement is left out. `is_concurrent`: the
     caller has that option already.
     """
-    if _KNOWS not in session.description:
+    if _CAPABILITY not in session.description:
         return
-    for found in json.loads((yield from read_recent(session, _OF_ONE, database))):
-        if found["session"] != session.number:
-            error.hint = _lock_of(found).describe()
-            if reason := found.get("keeps_lock"):
+    for holder in json.loads((yield from read_recent(session, _OF_ONE, database))):
+        if holder["session"] != session.number:
+            error.hint = _lock_of(holder).describe()
+            if reason := holder.get("keeps_lock"):
                 error.hint += f"; its transaction cannot be parked, since {reason}"
             elif session.has_concurrent and not is_concurrent:
-                error.hint += f"; {_ADVICE}"
+                error.hint += f"; {_CONCURRENT_HINT}"
     if error.hint is None and is_concurrent and session.has_concurrent:
-        error.hint = _TURNS
+        error.hint = _CONFLICT_HINT
 
 
 def terminate(session: Session, number: int) -> Flow[bool]:
@@ -112,14 +112,14 @@ def terminate(session: Session, number: int) -> Flow[bool]:
 
 
 def lasting(session: Session) -> Flow[tuple[WriteLock, ...]]:
-    """The locks that are held for more than 0.1 s; none if the member cannot tell.
+    """Return the locks held for more than 0.1 s; none if the member cannot report them.
 
     Their statements have no values, since status pages and metrics show them to everybody.
     """
     try:
-        found = yield from holders(session)
+        locks = yield from holders(session)
     except Error:
         return ()
     return tuple(
-        lock._replace(sql=without_values(lock.sql)) for lock in found if lock.seconds > _LASTING
+        lock._replace(sql=without_values(lock.sql)) for lock in locks if lock.seconds > _MIN_AGE
     )

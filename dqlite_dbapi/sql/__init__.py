@@ -1,4 +1,4 @@
-"""Analyses SQL text: the kind of a statement, its parameters, and whether it may harm a member."""
+"""Analyses SQL text: tokens, statements and their parameters, scripts, and table definitions."""
 
 from dqlite_dbapi.sql.script import (
     Line,

@@ -1,4 +1,4 @@
-"""The text of CREATE TABLE and CREATE INDEX, taken apart so that single parts can be changed.
+"""Parses CREATE TABLE and CREATE INDEX, so that single clauses can be changed.
 
 Each part keeps its text, with the comments around it. So what a migration does not name stays as
 it was written, including all that SQLAlchemy does not reflect.
@@ -41,10 +41,7 @@ _OF_TABLE = frozenset({"CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN"})
 _OF_COLUMN = _OF_TABLE | {"NOT", "NULL", "DEFAULT", "COLLATE", "REFERENCES", "GENERATED", "AS"}
 #: Pairs of words of which the second begins no clause.
 _JOINED = frozenset(
-    {
-        *(("NOT", "NULL"), ("SET", "NULL"), ("SET", "DEFAULT"), ("DEFAULT", "NULL")),
-        ("ALWAYS", "AS"),
-    }
+    {("NOT", "NULL"), ("SET", "NULL"), ("SET", "DEFAULT"), ("DEFAULT", "NULL"), ("ALWAYS", "AS")}
 )
 _KINDS = {"REFERENCES": "FOREIGN", "GENERATED": "AS", "NOT": "NOT NULL"}
 _REST_OF_LINE = re.compile(r"(?:[ \t]*/\*.*?\*/)*[ \t]*(?:--[^\n]*)?(?=\r?\n)")
@@ -167,7 +164,7 @@ class Definition:
 
     @classmethod
     def parse(cls, name: str, sql: str) -> Definition:
-        """Take apart a CREATE TABLE that SQLite accepts."""
+        """Parse a CREATE TABLE that SQLite accepts."""
         tokens = single_tokens(sql)
         opening = next(n for n, token in enumerate(tokens) if token.text == "(")
         end = tokens[closing(tokens, opening)]
@@ -175,7 +172,7 @@ class Definition:
         parts = [part for item in items(next(parentheses(tokens))) for part in _elements(item)]
         lead = sql[tokens[opening].end : parts[0][0].start]
         for part, following in pairwise([*parts, [end]]):
-            trail, next_lead = _share(sql[part[-1].end : following[0].start], following[0] is end)
+            trail, next_lead = _divide(sql[part[-1].end : following[0].start], following[0] is end)
             if part[0].upper in _OF_TABLE:
                 table.constraints.append(Clause(sql[part[0].start : part[-1].end], lead, trail))
             else:
@@ -220,9 +217,9 @@ class Definition:
         The constraints in `beside` may share its name.
         """
         for old, _ in list(self.clauses(clause.kind)):
-            is_namesake = old.name is not None and fold(old.name) == fold(clause.name or "")
-            is_restated = old.meaning == clause.meaning and (is_namesake or old.name is None)
-            if is_restated or (is_namesake and old not in beside) or clause.kind == "PRIMARY":
+            same_name = old.name is not None and fold(old.name) == fold(clause.name or "")
+            is_restated = old.meaning == clause.meaning and (same_name or old.name is None)
+            if is_restated or (same_name and old not in beside) or clause.kind == "PRIMARY":
                 self.exchange(old)
         self.constraints.append(clause)
 
@@ -246,7 +243,7 @@ class Definition:
     @property
     def primary_key(self) -> list[str]:
         """The names of the columns of the primary key."""
-        return next((columns_of(*found) for found in self.clauses("PRIMARY")), [])
+        return next((columns_of(*pair) for pair in self.clauses("PRIMARY")), [])
 
     @property
     def rowid_column(self) -> Column | None:
@@ -311,7 +308,7 @@ class Index:
 
 
 def affinity(declared: str) -> str:
-    """Return what a type makes of values: INTEGER, TEXT, BLOB for nothing, REAL or NUMERIC."""
+    """Return the affinity of a declared type: INTEGER, TEXT, BLOB, REAL or NUMERIC."""
     return next(name for name, rule in _AFFINITIES.items() if re.search(rule, declared.upper()))
 
 
@@ -323,7 +320,7 @@ def columns_of(clause: Clause, column: Column | None) -> list[str]:
 
 
 def parse_column(sql: str) -> Column:
-    """Take apart the definition of a new column."""
+    """Parse the definition of a new column."""
     return replace(_column(sql, single_tokens(sql)), source=None)
 
 
@@ -359,8 +356,8 @@ def _elements(item: list[Token]) -> list[list[Token]]:
     return [item[start:end] for start, end in pairwise([0, *starts, len(item)])]
 
 
-def _share(between: str, is_last: bool) -> tuple[str, str]:
-    """Share the comments between two parts: those on the line of the first belong to it."""
+def _divide(between: str, is_last: bool) -> tuple[str, str]:
+    """Divide the comments between two parts: those on the line of the first belong to it."""
     if is_last:
         return between.rstrip(), ""
     before, after = "", between

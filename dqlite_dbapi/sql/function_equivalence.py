@@ -1,7 +1,7 @@
-"""Tells whether a program's SQL function does what SQLite's of the same name does.
+"""Checks whether a program's SQL function behaves like SQLite's function of the same name.
 
-Many programs bring functions that SQLite has got since, such as `sqrt` or `median`. Where that
-cannot be known from the function's name, it is tried with samples.
+Many programs define functions that SQLite has since added, such as `sqrt` or `median`. If the name
+does not decide, the function is tested on samples.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ _SAME_NAME = (
     *("exp", "floor", "log10", "log2", "pow", "radians", "sin", "sinh", "sqrt", "tan", "tanh"),
     "trunc",
 )
-#: Python's functions that SQLite's stand for, by the names of those.
+#: The Python equivalents of SQLite's functions, by SQL name.
 _EQUIVALENTS: dict[str, object] = {
     **{name: getattr(math, name) for name in _SAME_NAME},
     **{"abs": math.fabs, "ceiling": math.ceil, "ln": math.log, "mod": math.fmod, "power": math.pow},
     **{"log": math.log10, "max": max, "min": min},
 }
 #: Patterns and texts for which the functions that programs call `regexp` differ, and whether the
-#: members' finds: some take the text first, look at its beginning only, or ignore case.
+#: members' one matches: some take the text first, match at its beginning only, or ignore case.
 SEARCHES = {("a.c", "abc"): True, ("b", "abc"): True, ("B", "abc"): False}
 #: The same for those that differ in texts of several lines only.
 SEARCHES_IN_LINES = {("^b", "a\nb"): False, ("a.b", "a\nb"): False}
@@ -38,13 +38,13 @@ _SECOND_ARGUMENTS = (0.5, 0.25, 25, 50, "; ")
 _LETTERS = f"{string.ascii_letters} "
 _ASCII = "".join(map(chr, range(1, 128)))
 #: Stands for all other characters in an alphabet; their order among each other is never known.
-_FOREIGN = "Äé²Жω東Ａ"
-#: Characters for which a program's NOCASE may be SQLite's, the most first. One that compares upper
-#: case has the six signs between Z and a in another place.
+_NON_ASCII = "Äé²Жω東Ａ"
+#: Characters for which a program's NOCASE may be SQLite's, largest set first. One that compares
+#: upper case has the six signs between Z and a in another place.
 _ALPHABETS = (_ASCII, _ASCII[:90] + _ASCII[96:], _LETTERS + string.digits, _LETTERS)
 _WORDS = ("", "a", "A", "ab", "aB", "b", "a b", "a ", "aa", "ch", "ci", "d", "z", "the b", "Ab c")
 _NUMBERED = ("2", "10", "a2", "a10", "a02")
-_SQLITES: dict[str, Callable[[str], bytes]] = {
+_SORT_KEYS: dict[str, Callable[[str], bytes]] = {
     "binary": str.encode,
     "nocase": lambda text: text.encode().lower(),
     "rtrim": lambda text: text.encode().rstrip(b" "),
@@ -59,17 +59,17 @@ def is_equivalent(name: str, function: object) -> bool:
 def finds(regexp: Any, searches: dict[tuple[str, str], bool]) -> bool:
     """Whether a program's `regexp` gives the results of `searches`."""
     try:
-        return all(bool(regexp(*each)) is found for each, found in searches.items())
-    except Exception:  # it takes something else
+        return all(bool(regexp(*each)) is expected for each, expected in searches.items())
+    except Exception:  # it expects other arguments
         return False
 
 
 def aggregated(aggregate: Any, parameters: int) -> Iterator[tuple[list[tuple[Any, ...]], Any]]:
     """Yield samples: rows of arguments, and what the program's class makes of them."""
-    seconds: list[tuple[object, ...]] = [()] if parameters in (1, -1) else []
-    seconds += [(each,) for each in _SECOND_ARGUMENTS] if parameters in (2, -1) else []
-    for group, second in product(_GROUPS, seconds):
-        rows = [(value, *second) for value in group]
+    extras: list[tuple[object, ...]] = [()] if parameters in (1, -1) else []
+    extras += [(each,) for each in _SECOND_ARGUMENTS] if parameters in (2, -1) else []
+    for group, extra in product(_GROUPS, extras):
+        rows = [(value, *extra) for value in group]
         try:
             state = aggregate()
             for row in rows:
@@ -88,28 +88,28 @@ def is_same_value(one: object, other: object, *, is_exact: bool) -> bool:
 
 def is_same_order(name: str, compare: Any) -> bool:
     """Whether a program's collation orders all texts as SQLite's of that name does."""
-    others = (*_FOREIGN, *_FOREIGN.swapcase(), "ß", "ss", "é", "e\u0301")
-    return _orders(name, compare, (*_ASCII, *_WORDS, *_NUMBERED, *others))
+    others = (*_NON_ASCII, *_NON_ASCII.swapcase(), "ß", "ss", "é", "e\u0301")
+    return _sorts_alike(name, compare, (*_ASCII, *_WORDS, *_NUMBERED, *others))
 
 
 def known_alphabet(name: str, compare: Any) -> str:
     """Return the characters that a program's NOCASE orders as SQLite's does; "" for others."""
     for alphabet in _ALPHABETS if name == "nocase" else ():
         words = (*alphabet, *_WORDS, *(_NUMBERED if "0" in alphabet else ()))
-        if _orders(name, compare, words):
-            is_after = all(_orders(name, compare, ("z", "~", each)) for each in _FOREIGN)
-            return alphabet + (_FOREIGN[0] if is_after else "")
+        if _sorts_alike(name, compare, words):
+            is_after = all(_sorts_alike(name, compare, ("z", "~", each)) for each in _NON_ASCII)
+            return alphabet + (_NON_ASCII[0] if is_after else "")
     return ""
 
 
-def _orders(name: str, compare: Any, texts: Sequence[str]) -> bool:
+def _sorts_alike(name: str, compare: Any, texts: Sequence[str]) -> bool:
     """Whether `compare` puts each of the texts before or beside the next, as SQLite does."""
-    key = _SQLITES[name]
+    key = _SORT_KEYS[name]
     texts = sorted(texts, key=key)
     try:
         return all(
             compare(one, other) == 0 if key(one) == key(other) else compare(one, other) < 0
             for one, other in pairwise(texts)
         )
-    except Exception:  # it takes something else
+    except Exception:  # it expects other arguments
         return False

@@ -96,13 +96,13 @@ def parentheses(tokens: Sequence[Token]) -> Iterator[Sequence[Token]]:
 
 def items(tokens: Sequence[Token]) -> list[list[Token]]:
     """Split the tokens of a list at its commas."""
-    found: list[list[Token]] = [[]]
+    groups: list[list[Token]] = [[]]
     for token in tokens:
         if token.text == "," and token.depth == tokens[0].depth:
-            found.append([])
+            groups.append([])
         else:
-            found[-1].append(token)
-    return found
+            groups[-1].append(token)
+    return groups
 
 
 def operands(tokens: Sequence[Token]) -> Iterator[Token]:

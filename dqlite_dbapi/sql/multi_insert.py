@@ -26,7 +26,7 @@ _PLAIN = re.compile(
     re.VERBOSE | re.IGNORECASE,
 )
 #: Text of a table's definition for which the rewrite could make a difference.
-_REVEALING = re.compile(r"\A\s*create\s+virtual|\bconflict\b|changes\b", re.IGNORECASE)
+_UNSAFE = re.compile(r"\A\s*create\s+virtual|\bconflict\b|changes\b", re.IGNORECASE)
 
 #: One row: the CREATE TABLE text (NULL for no such table), and whether a trigger or a foreign key
 #: of another table refers to the table.
@@ -53,15 +53,15 @@ class Template(NamedTuple):
 
 
 def find_template(statement: Statement) -> Template | None:
-    """Cut `statement`; None if its text does not allow many rows."""
-    found = _PLAIN.fullmatch(statement.text)
-    # With a name that repeats, there are more places than parameters.
-    if found is None or found["row"].count(",") + 1 != statement.slots:
+    """Return the template of `statement`; None if it cannot be extended to many rows."""
+    match = _PLAIN.fullmatch(statement.text)
+    # With a name that repeats, there are more placeholders than parameters.
+    if match is None or match["row"].count(",") + 1 != statement.slots:
         return None
-    return Template(fold(found["quoted"] or found["name"]), found["start"], statement.slots)
+    return Template(fold(match["quoted"] or match["name"]), match["start"], statement.slots)
 
 
 def is_plain(facts: Sequence[object]) -> bool:
     """Say whether the table allows many rows in one INSERT; `facts` is the row of `FACTS`."""
-    sql, is_watched = facts
-    return isinstance(sql, str) and not is_watched and not _REVEALING.search(sql)
+    sql, is_referenced = facts
+    return isinstance(sql, str) and not is_referenced and not _UNSAFE.search(sql)

@@ -1,4 +1,4 @@
-"""Splits scripts into their statements, and tells in which line each begins."""
+"""Splits scripts into statements, with their line numbers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 from dqlite_dbapi.sql.statement import PARAMETER_STYLE
 from dqlite_dbapi.sql.tokenizer import BLANK, statements, tokens
 
-#: What a write without comments has up to its semicolon, or a part of that: with more repetitions,
+#: The text of a write without comments, up to its semicolon, or a prefix: with more repetitions,
 #: `re` would need much memory for an INSERT of many rows.
 _VALUES = r"""
     [^;'"`\[\ufeff/-]*
@@ -25,9 +25,9 @@ _WRITE = re.compile(
 
 
 #: Blanks and comments, which end no statement.
-_NOTHING = re.compile(r"(?:[\s;]|--[^\n]*(?:\n|$)|/\*(?:[^*]|\*(?!/))*\*/)*")
+_BLANKS = re.compile(r"(?:[\s;]|--[^\n]*(?:\n|$)|/\*(?:[^*]|\*(?!/))*\*/)*")
 #: Characters that web pages and word processors put in the place of blanks and quotation marks.
-_COPIED = re.compile("[\xa0\u2000-\u200b\u202f\u205f\u2060\u3000\u2018\u2019\u201c\u201d]")
+_LOOKALIKE = re.compile("[\xa0\u2000-\u200b\u202f\u205f\u2060\u3000\u2018\u2019\u201c\u201d]")
 _DEFINITION = re.compile(r"(?:CREATE|ALTER)\s", re.IGNORECASE)
 
 #: A row of values, with parentheses three deep, that reads no table.
@@ -68,8 +68,8 @@ def numbered(sql: str, first: int = 1) -> Iterator[Line]:
 
 def is_begun(text: str) -> bool:
     """Whether a statement begins in a text: it has more than blanks and comments."""
-    found = _NOTHING.match(text)
-    return found is None or found.end() < len(text)
+    match = _BLANKS.match(text)
+    return match is None or match.end() < len(text)
 
 
 def shown(statement: str) -> str:
@@ -90,8 +90,8 @@ def advice(message: str) -> str | None:
         return "for concurrent write transactions, use the option begin=concurrent and a BEGIN"
     if message == "Recursion limit":
         return "the statement is nested too deeply: compute a part of it in a table of its own"
-    found = _COPIED.search(message)
-    return None if found is None else f"the statement has {_described(found[0])}"
+    match = _LOOKALIKE.search(message)
+    return None if match is None else f"the statement has {_described(match[0])}"
 
 
 def misleading_name(line: Line) -> str | None:
@@ -100,10 +100,10 @@ def misleading_name(line: Line) -> str | None:
     if statement.isascii() or not _DEFINITION.match(statement):
         return None
     for token in tokens(statement):
-        if token.kind == "word" and (found := _COPIED.search(token.text)):
+        if token.kind == "word" and (match := _LOOKALIKE.search(token.text)):
             number = line.number + statement.count("\n", 0, token.start)
             return (
-                f"line {number} has {_described(found[0])}; SQLite reads it as part of a name,"
+                f"line {number} has {_described(match[0])}; SQLite reads it as part of a name,"
                 f" {token.text[:40]!r}, so replace it in the script"
             )
     return None
@@ -126,8 +126,8 @@ def in_parts(statement: str) -> Iterator[str]:
     if head:
         rows = re.compile(rf"(?:\s*{_ROW}\s*(?:,|\Z)){{1,200}}", re.IGNORECASE)
         ends = [head.end()]
-        while found := rows.match(statement, ends[-1]):
-            ends.append(found.end())
+        while match := rows.match(statement, ends[-1]):
+            ends.append(match.end())
         if ends[-1] == len(statement) and not statement.endswith(",") and len(ends) > 1:
             for start, end in pairwise(ends):
                 yield head[0] + statement[start:end].removesuffix(",")
@@ -144,11 +144,11 @@ def _spans(sql: str) -> Iterator[tuple[int, int]]:
             position = write[1]
             if _END(sql, position):  # as in each line of a dump
                 return
-        found = next(statements(sql, position, in_outline=True), None)
-        if found is None:
+        outline = next(statements(sql, position, in_outline=True), None)
+        if outline is None:
             return
-        yield found[0].start, found[-1].end
-        position = found[-1].end
+        yield outline[0].start, outline[-1].end
+        position = outline[-1].end
 
 
 def _find_write(sql: str, position: int) -> tuple[int, int] | None:
@@ -157,10 +157,10 @@ def _find_write(sql: str, position: int) -> tuple[int, int] | None:
     This is much faster than the tokenizer, and covers most of a dump. None if there is none, or if
     it has comments.
     """
-    found = _WRITE.match(sql, position)
-    if found is None:
+    match = _WRITE.match(sql, position)
+    if match is None:
         return None
-    start, end = found.span(1)
+    start, end = match.span(1)
     while end < len(sql) and sql[end] != ";":
         position, end = end, _MORE.match(sql, end).end()  # type: ignore[union-attr]
         if end == position:

@@ -37,10 +37,10 @@ def pieces(
         if "\0" in line:
             number += line.count("\n", 0, line.index("\0"))
             raise DataError(f"the script contains a NUL character in line {number}")
-        is_own = not (has_begun or closer) and (ignored.match(line) or line.startswith(commands))
-        if is_own and not ignored.match(line):
+        is_meta = not (has_begun or closer) and (ignored.match(line) or line.startswith(commands))
+        if is_meta and not ignored.match(line):
             yield Line(number, line.strip())
-        elif not is_own:
+        elif not is_meta:
             pending.append(line)
             code, closer = _code(line, closer)
             has_words = is_begun(code) or closer not in ("", "\n", "*/")
@@ -48,7 +48,7 @@ def pieces(
             may_end = complete_statement(code) or (may_end and not has_words)
         number += line.count("\n")
         # Within a trigger a semicolon ends nothing, which only all lines together show.
-        if is_own or (
+        if is_meta or (
             may_end and not closer and (len(pending) == 1 or complete_statement("".join(pending)))
         ):
             text, pending = "".join(pending), []

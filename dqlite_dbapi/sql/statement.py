@@ -80,7 +80,7 @@ class Statement(NamedTuple):
         return self.verb in ("INSERT", "REPLACE")
 
 
-#: If a query begins with this comment, our members tell the declared type of each column behind its
+#: If a query begins with this comment, our members send the declared type of each column after its
 #: name (native/member/statements/types.c). Others ignore it.
 ASKS_TYPES = "/*types*/"
 _BEFORE_TYPE = "\x1f"
@@ -122,7 +122,7 @@ _ROWS_WITH_VALUE = frozenset(
 #: PRAGMAs without a value that return no rows.
 _NEVER_ROWS = frozenset({"shrink_memory", "incremental_vacuum", "delete_database"})
 _LAST_WRITE_FUNCTIONS = frozenset({"last_insert_rowid", "changes", "total_changes"})
-_MAY_CALL_THEM = re.compile(r"(changes|last_insert_rowid)\W*\(")  # faster than the tokenizer
+_LAST_WRITE_CALL = re.compile(r"(changes|last_insert_rowid)\W*\(")  # faster than the tokenizer
 _STORES_CODE = re.compile(r"create\s+(temp\w*\s+)?(trigger|view)\b")
 #: Members let no SELECT write, so this one is sent as the PRAGMA that it stands for.
 _SELECTS_OPTIMIZE = re.compile(
@@ -139,11 +139,11 @@ def classify(sql: str) -> Statement:
     """
     if "\0" in sql:
         encode_text(sql, "the SQL text")  # raises the error
-    found = statements(sql)
-    tokens = next(found, None)
+    parsed = statements(sql)
+    tokens = next(parsed, None)
     if tokens is None:
         raise ProgrammingError("the SQL text contains no statement")
-    if next(found, None) is not None:
+    if next(parsed, None) is not None:
         raise ProgrammingError(
             "You can only execute one statement at a time.",
             hint="call execute() for each statement, or use executescript()",
@@ -160,7 +160,7 @@ def classify(sql: str) -> Statement:
     )
     pragma = _pragma(tokens[main:]) if kind is Kind.PRAGMA else None
     slots, names = _parameters(tokens)
-    returns_rows = kind is Kind.READ or returning or (pragma is not None and _yields(pragma))
+    returns_rows = kind is Kind.READ or returning or (pragma is not None and _returns_rows(pragma))
     encoded = encode_text(text, "the SQL text")
     lowered = encoded.lower()
     if kind is Kind.READ and b"pragma_data_version" in lowered:
@@ -189,7 +189,7 @@ def classify(sql: str) -> Statement:
 def last_write_calls(sql: str) -> frozenset[str]:
     """Return the functions that a statement calls to learn of its session's last write."""
     lowered = sql.lower()
-    if not _MAY_CALL_THEM.search(lowered) or _STORES_CODE.match(lowered):
+    if not _LAST_WRITE_CALL.search(lowered) or _STORES_CODE.match(lowered):
         return frozenset()
     return _LAST_WRITE_FUNCTIONS.intersection(used_names(sql)[0])
 
@@ -223,7 +223,7 @@ def _pragma(tokens: Tokens) -> Pragma:
     return Pragma(rest[0].name, value if len(rest) > 1 else None, schema)
 
 
-def _yields(pragma: Pragma) -> bool:
+def _returns_rows(pragma: Pragma) -> bool:
     """True if the PRAGMA returns rows."""
     if pragma.value is None:
         return pragma.name not in _NEVER_ROWS
@@ -305,7 +305,7 @@ def _bind_names(statement: Statement, params: Mapping[str, object]) -> list[obje
 
 
 #: Longer texts are not cached, to save memory. Most of them are generated and used once.
-_LONGEST = 16_384
+_MAX_CACHED = 16_384
 _cached = lru_cache(maxsize=1024)(classify)
 
 
@@ -313,7 +313,7 @@ def lookup(sql: str) -> Statement:
     """Classify `sql` as `classify` does; the result is cached for all connections."""
     if not isinstance(sql, str):
         raise TypeError(f"the SQL text must be a str, not {type(sql).__name__}")
-    return _cached(sql) if len(sql) <= _LONGEST else classify(sql)
+    return _cached(sql) if len(sql) <= _MAX_CACHED else classify(sql)
 
 
 def lookup_typed(sql: str) -> Statement:
@@ -321,7 +321,7 @@ def lookup_typed(sql: str) -> Statement:
     statement = lookup(sql)
     if not statement.returns_rows:
         return statement
-    return _typed(statement) if len(sql) <= _LONGEST else _typed.__wrapped__(statement)
+    return _typed(statement) if len(sql) <= _MAX_CACHED else _typed.__wrapped__(statement)
 
 
 @lru_cache(maxsize=1024)
@@ -334,9 +334,9 @@ def split_types(names: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...
     """Split the columns of a result into names and declared types.
 
     A type is in lower case and ends before its first blank or parenthesis; "" for an expression.
-    None in place of the types if the member did not tell them.
+    None in place of the types if the member did not send them.
     """
     parts = [name.rpartition(_BEFORE_TYPE) for name in names]
-    if not all(mark for _, mark, _ in parts):
+    if not all(separator for _, separator, _ in parts):
         return names, None
     return tuple(name for name, _, _ in parts), tuple(kind.lower() for _, _, kind in parts)

@@ -93,9 +93,9 @@ def without_values(sql: str) -> str:
 def used_names(sql: str) -> tuple[set[str], set[str]]:
     """Return the names of the functions that `sql` may call, and those of its collations."""
     functions, collations = set(), set()
-    found = single_tokens(sql)
-    words = ["", "", "", *(token.upper or token.text for token in found), ""]
-    for at, token in enumerate(found):
+    parsed = single_tokens(sql)
+    words = ["", "", "", *(token.upper or token.text for token in parsed), ""]
+    for at, token in enumerate(parsed):
         third, _, last, word, following = words[at : at + 5]
         is_table = last in _BEFORE_TABLE or (last == "ON" and third in ("INDEX", "EXISTS"))
         if last == "COLLATE":

@@ -1,4 +1,4 @@
-"""What the definition of a virtual table says about where its rows are stored."""
+"""Parses the definitions of virtual tables, and identifies their shadow tables."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dqlite_dbapi.sql.tokenizer import fold, quoted, single_tokens
 
 #: Modules of virtual tables without rows of their own.
 _LIKE_VIEWS = ("dbstat", "fts3tokenize", "fts4aux", "fts5vocab")
-#: What known modules add to the name of a table, for its shadow tables. `PRAGMA table_list` tells
+#: What known modules add to the name of a table, for its shadow tables. `PRAGMA table_list` lists
 #: those only where the module is loaded, and only if it declares them all, as sqlite-vec does not.
 _SHADOWS = {
     **dict.fromkeys(_LIKE_VIEWS, "(?!)"),
@@ -21,7 +21,7 @@ _SHADOWS = {
     "vec0": r"auxiliary|chunks|info|rowids|(?:metadatachunks|metadatatext|vector_chunks)\d+",
 }
 #: Modules whose list above is complete; later versions of others may make more tables.
-_OF_SQLITE = frozenset(_SHADOWS) - {"vec0"}
+_BUILT_IN = frozenset(_SHADOWS) - {"vec0"}
 
 
 class VirtualTable(NamedTuple):
@@ -87,7 +87,7 @@ class VirtualTable(NamedTuple):
             return False  # the index makes none, so it is the program's
         if re.fullmatch(_SHADOWS.get(self.module, "(?!)"), ending):
             return True
-        return False if self.module in _OF_SQLITE else None
+        return False if self.module in _BUILT_IN else None
 
     @property
     def text(self) -> str | None:
@@ -126,14 +126,14 @@ class TableKinds(NamedTuple):
 
         `table_list` returns the rows of that PRAGMA; it is called only if a table is virtual.
         """
-        found = {fold(name): (name, sql) for name, sql in tables}
+        by_name = {fold(name): (name, sql) for name, sql in tables}
         virtual = {
-            key: VirtualTable.of(*each) for key, each in found.items() if is_virtual(each[1])
+            key: VirtualTable.of(*each) for key, each in by_name.items() if is_virtual(each[1])
         }
         listed = table_list() if virtual else ()
         named = {fold(name) for _, name, kind, *_ in listed if kind == "shadow"}
         shadows, possible = set(), set()
-        for name in found.keys() - virtual.keys():
+        for name in by_name.keys() - virtual.keys():
             answers = [table.owns(name) for table in virtual.values()]
             if True in answers or (None in answers and name in named):
                 shadows.add(name)

@@ -10,13 +10,13 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class DefaultText(str):
-    """A default that gives way to an option of the connection."""
+    """A default string, which an option of the connection overrides."""
 
     __slots__ = ()
 
 
 class DefaultSeconds(float):
-    """The same for a time."""
+    """A default duration, which an option of the connection overrides."""
 
 
 def is_given(argument: object) -> bool:

@@ -1,4 +1,4 @@
-"""Where a data directory has its member's files: in itself, or in one subfolder."""
+"""Locates a member's files: in the data directory itself, or in its subfolder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes of files and folders that are on disk when the call returns; all raise OSError.
+"""File and folder operations that are on disk when they return; all raise OSError.
 
 After a power cut, a file system has what was synced, and any part of the rest, in any order. The
 content of a file and its name in a folder are synced separately.

@@ -1,4 +1,4 @@
-"""Keeps users' text from being taken for something else by a terminal, a shell or a log.
+"""Escapes users' text for terminals, shells and logs.
 
 Names, paths, statements and values can contain anything. Files with data get them unchanged.
 """
@@ -12,7 +12,7 @@ import shlex
 from pathlib import PurePath
 from urllib.parse import quote
 
-#: What a terminal obeys or draws elsewhere: control characters, line and paragraph separators,
+#: Characters that a terminal interprets: control characters, line and paragraph separators,
 #: marks that reverse the direction of text, and the surrogates of bytes that are not UTF-8.
 #: Joiners and blanks of all widths are text: Persian, French, Japanese and emoji need them.
 CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -26,7 +26,7 @@ def printable(text: str, keep: str = "") -> str:
     if text.isprintable():
         return text
     return CONTROL.sub(
-        lambda found: found[0] if found[0] in keep else found[0].encode("unicode_escape").decode(),
+        lambda match: match[0] if match[0] in keep else match[0].encode("unicode_escape").decode(),
         text,
     )
 
@@ -55,9 +55,9 @@ def _shell_word(word: str | os.PathLike[str]) -> str:
     return f"$'{CONTROL.sub(_octal, text)}'"
 
 
-def _octal(found: re.Match[str]) -> str:
-    is_byte = "\udc80" <= found[0] <= "\udcff"
-    data = found[0].encode(errors="surrogateescape" if is_byte else "surrogatepass")
+def _octal(match: re.Match[str]) -> str:
+    is_byte = "\udc80" <= match[0] <= "\udcff"
+    data = match[0].encode(errors="surrogateescape" if is_byte else "surrogatepass")
     return "".join(f"\\{byte:03o}" for byte in data)
 
 

@@ -1,4 +1,4 @@
-"""Has FastAPI commit the work of `Depends(pool)` before it sends the response.
+"""Makes FastAPI commit the work of `Depends(pool)` before it sends the response.
 
 FastAPI ends a generator only after the response and its background tasks, which may still use the
 connection. So the pool declares a dependency of its own, which ends with the handler and commits.
@@ -18,7 +18,7 @@ from dqlite_dbapi.util.escaping import get_logger
 
 F = TypeVar("F", bound=Callable[..., Any])
 _log = get_logger("dqlite_dbapi.pool")
-#: Releases of FastAPI from which on dependencies have a `scope`.
+#: The first release of FastAPI in which dependencies have a `scope`.
 _HAS_SCOPES = (0, 121)
 #: From the first of these releases to before the second, all dependencies end before the response.
 _ENDS_EARLY = ((0, 106), (0, 118))

@@ -1,4 +1,4 @@
-"""Lets a forked child give up what belongs to its parent.
+"""Detects forks, so that the child can drop its parent's sockets and locks.
 
 Python reports the forks of `os.fork` at once. Servers such as uWSGI fork in C and report nothing,
 so code that may use an inherited socket or lock calls `notice_fork` first.
@@ -33,7 +33,7 @@ def notice_fork() -> None:
 
 
 def once(function: Callable[[], T]) -> Callable[[], T]:
-    """As `functools.cache`, but threads that call at the same time wait for the first one."""
+    """Like `functools.cache`, but threads that call at the same time wait for the first one."""
     cached = cache(function)
     locks: dict[int, threading.RLock] = {}  # by process, as `_locks`
 

@@ -14,7 +14,7 @@ _USER = re.compile(r"[^:/?\[]*:(?!\d{1,5}(?:,[^@/?]*)?[/?])")
 def shown_url(text: str) -> str:
     """Return a URL with `***` for its passwords and secrets. It may be mistyped, or a part of one.
 
-    Use it for every URL, and every piece of a URL, in a message or a log.
+    Use it for every URL, and every part of a URL, in a message or a log.
     """
     text = _IN_QUERY.sub(rf"\1{HIDDEN}", text)
     scheme = _SCHEME.match(text)

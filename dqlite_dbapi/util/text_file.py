@@ -1,4 +1,4 @@
-"""Reads text files in the encoding that their first bytes tell, and UTF-8 if these tell nothing."""
+"""Reads text files in the encoding of their byte order mark, or in UTF-8 without one."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import BinaryIO, TextIO
 from dqlite_dbapi.errors import DataError, InterfaceError
 
 #: Byte-order marks. That of UTF-32 begins with that of UTF-16, so it comes first.
-_MARKS = {
+_BOMS = {
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
@@ -23,7 +23,7 @@ _MARKS = {
 }
 _DATABASE = b"SQLite format 3\0"
 #: The beginnings of files that are no text: what they are, and what to do with them.
-_OTHERS = {
+_SIGNATURES = {
     _DATABASE: ("a SQLite file", "use restore"),
     b"\x1f\x8b": ("compressed", "decompress it first, with gunzip"),
     b"BZh": ("compressed", "decompress it first, with bunzip2"),
@@ -48,7 +48,7 @@ _OTHER_TEXTS = {
         "export the data as CSV",
     ),
 }
-_HEAD = 1 << 16
+_HEAD_SIZE = 1 << 16
 _HINT = (
     "name its encoding, such as encoding='cp1252' (Windows in Western Europe), encoding='cp932'"
     " (Japan) or encoding='utf-16-le'"
@@ -58,13 +58,13 @@ _HINT = (
 def require_database(path: Path) -> None:
     """Raise `DataError`, which says what the file is, unless it is a SQLite file or empty."""
     with path.open("rb") as file:
-        head = file.read(_HEAD)
+        head = file.read(_HEAD_SIZE)
     if not head or head.startswith(_DATABASE):
         return
-    for begin, (kind, advice) in _OTHERS.items():
-        if head.startswith(begin):
-            raise DataError(f"{path} is {kind}, not a SQLite file", hint=advice)
-    is_text = head.startswith(tuple(_MARKS)) or b"\0" not in head
+    for prefix, (kind, hint) in _SIGNATURES.items():
+        if head.startswith(prefix):
+            raise DataError(f"{path} is {kind}, not a SQLite file", hint=hint)
+    is_text = head.startswith(tuple(_BOMS)) or b"\0" not in head
     raise DataError(
         f"{path} is not a SQLite file",
         hint="use load for SQL scripts and CSV files"
@@ -74,18 +74,18 @@ def require_database(path: Path) -> None:
 
 
 def encoding_of(head: bytes, name: str, wanted: str | None = None) -> str:
-    """Return the encoding of a text that begins with `head`: its mark's, else `wanted` or UTF-8.
+    """Return the encoding of a text that begins with `head`: its BOM's, else `wanted` or UTF-8.
 
-    `DataError` if it is no text, or in UTF-16 without a mark. `name` stands for it in the message.
+    `DataError` if it is no text, or in UTF-16 without a BOM. `name` stands for it in the message.
     """
-    for mark, encoding in _MARKS.items():
-        if head.startswith(mark):
+    for bom, encoding in _BOMS.items():
+        if head.startswith(bom):
             return encoding
     if wanted is not None:
         return wanted
-    for begin, (kind, advice) in _OTHERS.items():
-        if head.startswith(begin):
-            raise DataError(f"{name} is {kind}", hint=advice)
+    for prefix, (kind, hint) in _SIGNATURES.items():
+        if head.startswith(prefix):
+            raise DataError(f"{name} is {kind}", hint=hint)
     if head.count(0) > len(head) / 8:
         raise DataError(f"{name} contains many NUL bytes, so it is not in UTF-8", hint=_HINT)
     return "utf-8"
@@ -93,12 +93,12 @@ def encoding_of(head: bytes, name: str, wanted: str | None = None) -> str:
 
 def refuse_other_kinds(text: str, name: str) -> None:
     """Raise `DataError` if the beginning of a text shows that it is neither SQL nor CSV."""
-    head = text[:_HEAD].lstrip()
+    head = text[:_HEAD_SIZE].lstrip()
     if _JSON.match(head) and (kind := _kind_of_json(head)):
         raise DataError(f"{name} is {kind}, not SQL or CSV", hint="convert it to CSV first")
-    for begin, (kind, advice) in _OTHER_TEXTS.items():
-        if re.match(begin, head):
-            raise DataError(f"{name} is {kind}, not SQL or CSV", hint=advice)
+    for prefix, (kind, hint) in _OTHER_TEXTS.items():
+        if re.match(prefix, head):
+            raise DataError(f"{name} is {kind}, not SQL or CSV", hint=hint)
 
 
 def _kind_of_json(head: str) -> str | None:
@@ -116,48 +116,48 @@ def _kind_of_json(head: str) -> str | None:
 
 @contextmanager
 def opened_text(path: str | os.PathLike[str], encoding: str | None = None) -> Iterator[TextIO]:
-    """Open a text file; None: in the encoding that its first bytes tell.
+    """Open a text file; without `encoding`, detect it from the first bytes.
 
     Line ends stay as they are, since some belong to values. Within the block, `DataError` names the
     first line that is not in this encoding.
     """
-    with io.BufferedReader(io.FileIO(path), _HEAD) as file:
+    with io.BufferedReader(io.FileIO(path), _HEAD_SIZE) as file:
         head = file.peek()  # a pipe can be read only once
         chosen = encoding_of(head, str(path), encoding)
         try:
-            text = io.TextIOWrapper(file, chosen, newline=None if _is_of_old_mac(head) else "")
+            text = io.TextIOWrapper(file, chosen, newline=None if _has_cr_endings(head) else "")
         except LookupError:
             raise InterfaceError(f"there is no encoding {encoding!r}", hint=_HINT) from None
         try:
             yield text
         except UnicodeError as error:
-            raise _undecoded(str(path), chosen, _bad_line(file, chosen), error) from error
+            raise _decode_error(str(path), chosen, _bad_line(file, chosen), error) from error
 
 
 def decoded(data: bytes, name: str, encoding: str | None = None) -> str:
     """Decode a whole text, as `opened_text` does. `name` stands for it in messages."""
-    chosen = encoding_of(data[:_HEAD], name, encoding)
+    chosen = encoding_of(data[:_HEAD_SIZE], name, encoding)
     try:
         text = data.decode(chosen)
     except LookupError:
         raise InterfaceError(f"there is no encoding {encoding!r}", hint=_HINT) from None
     except UnicodeError as error:
-        raise _undecoded(name, chosen, _bad_line(io.BytesIO(data), chosen), error) from error
+        raise _decode_error(name, chosen, _bad_line(io.BytesIO(data), chosen), error) from error
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise DataError(f"{name} contains a NUL character in line {line}")
-    return text.replace("\r", "\n") if _is_of_old_mac(data[:_HEAD]) else text
+    return text.replace("\r", "\n") if _has_cr_endings(data[:_HEAD_SIZE]) else text
 
 
-def _is_of_old_mac(head: bytes) -> bool:
+def _has_cr_endings(head: bytes) -> bool:
     """Whether lines end with CR only, which ends no comment in SQL."""
     return b"\r" in head and b"\n" not in head
 
 
-def _undecoded(name: str, encoding: str, line: int | None, error: Exception) -> DataError:
-    place = f"{name}, line {line}" if line else name
+def _decode_error(name: str, encoding: str, line: int | None, error: Exception) -> DataError:
+    location = f"{name}, line {line}" if line else name
     shown = encoding.upper().removesuffix("-SIG")
-    return DataError(f"{place} is not in {shown}: {error}", hint=_HINT)
+    return DataError(f"{location} is not in {shown}: {error}", hint=_HINT)
 
 
 def _bad_line(file: BinaryIO, encoding: str) -> int | None:

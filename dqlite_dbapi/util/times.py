@@ -1,4 +1,4 @@
-"""Times in what commands print, and in errors."""
+"""Formats times for command output and errors."""
 
 from __future__ import annotations
 
@@ -6,5 +6,5 @@ from datetime import datetime
 
 
 def show_moment(seconds: float) -> str:
-    """Return a time as `restore --at` reads it: that of this machine's zone, with its offset."""
+    """Format a time as `restore --at` accepts it: in the local zone, with its offset."""
     return datetime.fromtimestamp(seconds).astimezone().isoformat(" ", "microseconds")

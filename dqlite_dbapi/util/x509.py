@@ -1,4 +1,4 @@
-"""Reads key and expiry of certificates that OpenSSL has accepted; `ssl` does not tell them."""
+"""Reads the key and expiry of certificates that OpenSSL has accepted, which `ssl` lacks."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Link(NamedTuple):
         return cls(fields[5], expires.timestamp())
 
 
-def verified_chain(shaken: Any) -> list[bytes]:
+def verified_chain(connection: Any) -> list[bytes]:
     """Return the chain of an `SSLSocket`'s or `SSLObject`'s peer in DER form, the authority last.
 
     It is empty for a resumed session.
@@ -42,18 +42,18 @@ def verified_chain(shaken: Any) -> list[bytes]:
     import _ssl
 
     # Public from Python 3.13 on; gevent's sockets have this one only.
-    chain = shaken._sslobj.get_verified_chain() or ()
+    chain = connection._sslobj.get_verified_chain() or ()
     return [each.public_bytes(_ssl.ENCODING_DER) for each in chain]
 
 
 def _elements(data: bytes) -> list[tuple[int, bytes]]:
     """Split DER into tags and contents."""
-    found, at = [], 0
+    elements, at = [], 0
     while at < len(data):
         tag, size, at = data[at], data[at + 1], at + 2
         if size & _LONG:
             digits = size - _LONG
             size, at = int.from_bytes(data[at : at + digits], "big"), at + digits
-        found.append((tag, data[at : at + size]))
+        elements.append((tag, data[at : at + size]))
         at += size
-    return found
+    return elements

@@ -1,4 +1,4 @@
-"""Cuts received bytes into messages (protocol.md, 1.1).
+"""Splits received bytes into messages (protocol.md, 1.1).
 
 A short message is cut out of the chunks in which it came. The body of a long one is received
 directly into its final memory, and a long BLOB of a result into memory of its own.
@@ -18,8 +18,8 @@ DEFAULT_LIMIT = 1 << 31  #: largest body that is accepted, in bytes
 #: Sizes in bytes. A body of _LONG or more is received in place. Its memory is allocated in steps,
 #: of _STEP at first, because a peer may announce more than it sends. Memory of up to _KEPT is used
 #: again for the next body.
-_LONG, _STEP, _KEPT = 1 << 20, 1 << 22, 1 << 24
-_PORTION = 1 << 17  #: most bytes of a blob in one receive, so that the member can go on sending
+_LONG, _STEP, _MAX_REUSED = 1 << 20, 1 << 22, 1 << 24
+_MAX_RECV = 1 << 17  #: bytes of a blob in one receive, so that the member can keep sending
 
 
 class Frame(NamedTuple):
@@ -42,29 +42,29 @@ class LongBlob:
         self.start = start
         self.space = (size + 7) & ~7  #: bytes in the message, with padding
         self._size = size
-        self._came = 0
-        self._memory = BytesIO(bytes(min(self.space, _KEPT)))
+        self._received = 0
+        self._memory = BytesIO(bytes(min(self.space, _MAX_REUSED)))
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """True when all bytes have come."""
-        return self._came == self.space
+        return self._received == self.space
 
     def room(self) -> memoryview:
         """Memory for the next bytes; not necessarily for all that are missing."""
         with self._memory.getbuffer() as memory:
-            if self._came < len(memory):
-                return memory[self._came : self._came + _PORTION]
-            # The first piece of memory is full, so the peer does send much: allocate all.
+            if self._received < len(memory):
+                return memory[self._received : self._received + _MAX_RECV]
+            # The first allocation is full, so the peer really sends this much: allocate it all.
             larger = BytesIO(bytes(self.space))
-            with larger.getbuffer() as room:
-                room[: self._came] = memory
+            with larger.getbuffer() as view:
+                view[: self._received] = memory
         self._memory = larger
         return self.room()
 
     def filled(self, count: int) -> None:
-        """Count bytes that were received into `room()`."""
-        self._came += count
+        """Count bytes that were received into `view()`."""
+        self._received += count
 
     def value(self) -> bytes:
         """The complete blob. BytesIO returns its own memory here, not a copy."""
@@ -126,8 +126,8 @@ class FrameBuffer:
         chunks = self._chunks
         # The header was read before, and the last chunk completes the message: join the chunks.
         if self._needed > HEADER.size and self._size - self._needed < len(chunks[-1]):
-            return self._gathered()
-        # Otherwise make one chunk of all, so that the header is in one piece.
+            return self._join_chunks()
+        # Otherwise make one chunk of all, so that the header is contiguous.
         if len(chunks) > 1:
             first = chunks[0]
             chunks[0] = first[self._offset :] if self._offset else first
@@ -159,7 +159,7 @@ class FrameBuffer:
 
     @property
     def ahead(self) -> tuple[bytes, int] | None:
-        """The received bytes and the offset of the next message; None if they are in pieces."""
+        """The received bytes and the offset of the next message; None if not contiguous."""
         if len(self._chunks) != 1 or self._needed != HEADER.size:
             return None
         return self._chunks[0], self._offset
@@ -171,62 +171,62 @@ class FrameBuffer:
         if not self._size:
             self._chunks, self._offset = [], 0
 
-    def _gathered(self) -> Frame:
+    def _join_chunks(self) -> Frame:
         """Join a message whose header is in the first chunk and whose end is in the last one."""
-        pieces = self._chunks
-        first, last = pieces[0], pieces[-1]
+        chunks = self._chunks
+        first, last = chunks[0], chunks[-1]
         _, kind, schema, _ = HEADER.unpack_from(first, self._offset)
-        pieces[0] = first[self._offset + HEADER.size :]
-        left = self._size - self._needed
+        chunks[0] = first[self._offset + HEADER.size :]
+        surplus = self._size - self._needed
         rest: list[bytes] = []
-        if left:
-            rest = [last[-left:]]
-            pieces[-1] = pieces[-1][:-left]
-        body = b"".join(pieces)
-        self._chunks, self._offset, self._size, self._needed = rest, 0, left, HEADER.size
+        if surplus:
+            rest = [last[-surplus:]]
+            chunks[-1] = chunks[-1][:-surplus]
+        body = b"".join(chunks)
+        self._chunks, self._offset, self._size, self._needed = rest, 0, surplus, HEADER.size
         return Frame(kind, schema, body)
 
-    def _begin(self, kind: int, schema: int, size: int, came: bytes) -> None:
-        """Start to receive a long body in place. `came`: the part of it that is here already."""
+    def _begin(self, kind: int, schema: int, size: int, received: bytes) -> None:
+        """Start to receive a long body in place. `received`: its first bytes."""
         self._chunks, self._offset, self._size, self._needed = [], 0, 0, HEADER.size
         self._filled = 0
-        found = find_blob(came, _LONG) if kind == Response.ROWS else None
+        span = find_blob(received, _LONG) if kind == Response.ROWS else None
         # A blob gets its own memory only if it ends behind what has come and inside the body.
-        if found is None or not len(came) < sum(found) < size:
+        if span is None or not len(received) < sum(span) < size:
             self._long = kind, schema, size
         else:
-            blob = LongBlob(*found)
+            blob = LongBlob(*span)
             self._long = kind, schema, size - blob.space
-            self._put(came[: blob.start])
-            self._blob, came = blob, came[blob.start :]
-        self._put(came)
+            self._put(received[: blob.start])
+            self._blob, received = blob, received[blob.start :]
+        self._put(received)
 
-    def _put(self, piece: bytes) -> None:
-        with self.room(len(piece)) as room:
-            room[: len(piece)] = piece
-        self.filled(len(piece))
+    def _put(self, chunk: bytes) -> None:
+        with self.room(len(chunk)) as view:
+            view[: len(chunk)] = chunk
+        self.filled(len(chunk))
 
     @property
     def is_long(self) -> bool:
-        """True while a long message is incomplete: receive into `room()` instead of `feed`."""
+        """True while a long message is incomplete: receive into `view()` instead of `feed`."""
         return self._long is not None
 
-    def room(self, least: int = 0) -> memoryview:
+    def room(self, min_size: int = 0) -> memoryview:
         """Memory for the next bytes of a long message. Release it, then call `filled`."""
         blob = self._pending
         if blob is not None:
             return blob.room()
         body, start = self._spare, self._filled
         size = self._long[2] if self._long is not None else 0
-        if len(body) < min(size, start + max(least, 1)):
-            body += bytes(min(size, max(start + least, start * 4, _STEP)) - len(body))
+        if len(body) < min(size, start + max(min_size, 1)):
+            body += bytes(min(size, max(start + min_size, start * 4, _STEP)) - len(body))
         elif len(body) > size:
             del body[size:]
         with memoryview(body) as whole:
             return whole[start:]
 
     def filled(self, count: int) -> None:
-        """Count bytes that were received into `room()`."""
+        """Count bytes that were received into `view()`."""
         blob = self._pending
         if blob is not None:
             blob.filled(count)
@@ -237,7 +237,7 @@ class FrameBuffer:
     def _pending(self) -> LongBlob | None:
         """The blob of the long message, if it is incomplete."""
         blob = self._blob
-        return None if blob is None or blob.is_whole else blob
+        return None if blob is None or blob.is_complete else blob
 
     def _completed(self, kind: int, schema: int, size: int) -> Frame | None:
         """The long message, or None if bytes are missing."""
@@ -253,5 +253,5 @@ class FrameBuffer:
         New memory would take more time than copying does. Very long bodies are not kept.
         """
         self._spare = bytearray()
-        if isinstance(body, bytearray) and len(body) <= _KEPT:
+        if isinstance(body, bytearray) and len(body) <= _MAX_REUSED:
             self._spare = body

@@ -58,20 +58,20 @@ def encode_rows(
     start: int,
     slots: int,
     out: list[bytes],
-    most: int,
-    room: int,
+    max_rows: int,
+    max_bytes: int,
     /,
 ) -> tuple[int, int]:
     """Encode `items` from number `start` on, as `encode_row` does, and append them to `out`.
 
-    Stops at an item that is not a tuple or list of `slots` plain values, when `out` has `most`
-    rows, or when more than `room` bytes were appended. Returns the number of the first item that is
-    not encoded, and how many bytes were appended.
+    Stops at an item that is not a tuple or list of `slots` plain values, when `out` has `max_rows`
+    rows, or when more than `max_bytes` bytes were appended. Returns the number of the first item
+    that is not encoded, and how many bytes were appended.
     """
     size = 0
     for position in range(start, len(items)):
         item = items[position]
-        if len(out) >= most or size > room:
+        if len(out) >= max_rows or size > max_bytes:
             return position, size
         if not (type(item) is tuple or type(item) is list) or len(item) != slots:
             return position, size
@@ -107,8 +107,8 @@ def _encode(
     encoder_of = _ENCODERS.get
     for position, value in enumerate(values, 1):
         encoder = encoder_of(type(value))
-        found = encoder(value) if encoder is not None else None
-        code, raw = found or slow(value, position, adapters)
+        encoded = encoder(value) if encoder is not None else None
+        code, raw = encoded or slow(value, position, adapters)
         codes.append(code)
         parts.append(raw)
 

@@ -14,11 +14,11 @@ from dqlite_dbapi.wire.constants import ROWS_DONE, ROWS_PART, Response, ValueTyp
 from dqlite_dbapi.wire.values import F64, U32, U64
 
 Row = tuple[Any, ...]
-#: Column names, rows, whether another part follows, and the type codes of the first row.
+#: Column names, rows, whether another chunk follows, and the type codes of the first row.
 WholeResult = tuple[tuple[str, ...], list[Row], bool, bytes]
 #: A BLOB that was received apart from its message: the offset where it belongs, and its bytes.
 Blob = tuple[int, bytes]
-#: The markers at the end of a part, as the signed words that are unpacked here.
+#: The markers at the end of a chunk, as the signed words that are unpacked here.
 _SIGNED_DONE = ROWS_DONE - (1 << 64)
 _SIGNED_PART = ROWS_PART - (1 << 64)
 
@@ -37,7 +37,7 @@ def decode(
     is_typed: bool = False,
     /,
 ) -> bool:
-    """Append the rows from `offset` on to `out`. Returns True if another part follows.
+    """Append the rows from `offset` on to `out`. Returns True if another chunk follows.
 
     `blob`: a value that the body lacks, together with its padding. `is_typed`: add the type codes
     of its values, as bytes, to the end of each row. Raises ValueError (also UnicodeDecodeError),
@@ -60,9 +60,9 @@ def decode_parts(
 ) -> tuple[int, bool]:
     """Append the rows of all complete ROWS messages from `offset` on to `out`.
 
-    `header`: the bytes with which the body of each part begins, the names of its columns. Returns
-    the offset behind the parts that were decoded, and True if another part follows. Stops at a part
-    that is damaged or has no rows, so that `decode` reports it. `is_typed`: see `decode`.
+    `header`: the bytes with which the body of each chunk begins, the names of its columns. Returns
+    the offset behind the chunks that were decoded, and True if another chunk follows. Stops at a
+    chunk that is damaged or has no rows, so that `decode` reports it. `is_typed`: see `decode`.
     """
     more = True
     while more and len(data) - offset >= 8 + len(header):
@@ -84,13 +84,13 @@ def decode_parts(
 
 
 def decode_answer(chunk: bytes, /) -> WholeResult | None:
-    """Decode a chunk that is exactly one complete result; returns None for any other chunk."""
+    """Decode bytes that are exactly one complete result; return None for anything else."""
     if len(chunk) < 24 or chunk[4] != Response.ROWS:
         return None
     size, count = U32.unpack_from(chunk)[0] * 8, U64.unpack_from(chunk, 8)[0]
     if not 16 <= size <= len(chunk) - 8 or count > 32767 or count * 8 > size:
         return None
-    # The first part has the names; all parts must begin with the same ones.
+    # The first message has the names; all others must begin with the same ones.
     rows: list[Row] = []
     try:
         names, offset = _names(chunk[: size + 8], count)
@@ -113,7 +113,7 @@ def _names(chunk: bytes, count: int) -> tuple[tuple[str, ...], int]:
 
 
 def _marker(words: tuple[int, ...], index: int) -> bool:
-    """Read the last word of a part, which must be at `index`: True if another part follows."""
+    """Read the last word of a chunk, which must be at `index`: True if another chunk follows."""
     if index != len(words) - 1:
         raise ValueError("it has extra bytes after its last row")
     if words[index] == _SIGNED_DONE:

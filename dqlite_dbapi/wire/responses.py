@@ -140,7 +140,7 @@ def decode_failure(body: bytes | bytearray) -> Failure:
 
 
 class Progress(NamedTuple):
-    """How far an EXEC_MANY came: rows or statements that are done, and rows that these changed.
+    """The progress of an EXEC_MANY: rows or statements that are done, and rows that these changed.
 
     `failure`: why the next one failed; None if it did not.
     """

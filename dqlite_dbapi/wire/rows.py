@@ -1,4 +1,4 @@
-"""Decodes ROWS messages: column names, rows and the word that ends a part (protocol.md, 4.1)."""
+"""Decodes ROWS messages: column names, rows and the word that ends a chunk (protocol.md, 4.1)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _MAX_COLUMNS = 32767  # the highest value that SQLite allows for its limit
 
 
 class RowsHeader(NamedTuple):
-    """The column names of a part, and the offset of its first row."""
+    """The column names of a chunk, and the offset of its first row."""
 
     names: tuple[str, ...]
     offset: int
@@ -58,7 +58,7 @@ def decode_rows(
     blob: Blob | None = None,
     is_typed: bool = False,
 ) -> bool:
-    """Append the rows from `offset` on to `out`. Returns True if another part follows.
+    """Append the rows from `offset` on to `out`. Returns True if another chunk follows.
 
     Values are int, float, str, bytes or None. `blob`: a value that was received apart from the
     body (see `Frame`). `is_typed`: add the type codes of its values, for `type_codes`, to the end
@@ -76,8 +76,8 @@ def decode_rows(
         raise ProtocolViolation(f"a ROWS message is damaged: {problem}") from None
 
 
-def find_blob(body: bytes, least: int) -> tuple[int, int] | None:
-    """Find the first blob of at least `least` bytes in `body`, the beginning of a ROWS body.
+def find_blob(body: bytes, min_size: int) -> tuple[int, int] | None:
+    """Find the first blob of at least `min_size` bytes in `body`, the beginning of a ROWS body.
 
     Returns its offset and its size; None if `body` ends before such a blob begins.
     """
@@ -94,7 +94,7 @@ def find_blob(body: bytes, least: int) -> tuple[int, int] | None:
                     continue
                 word, at = decode_u64(body, at)
                 if code == ValueType.BLOB:
-                    if word >= least:
+                    if word >= min_size:
                         return at, word
                     at += (word + 7) & ~7
     except ProtocolViolation:

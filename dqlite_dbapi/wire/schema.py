@@ -9,7 +9,7 @@ from __future__ import annotations
 from dqlite_dbapi.wire.constants import Request, Response
 
 _READ = (
-    *(("most_age", "u64"), ("least_index", "u64")),
+    *(("max_age", "u64"), ("min_index", "u64")),
     *(("database", "text"), ("sql", "text"), ("params", "params")),
 )
 REQUESTS: dict[Request, tuple[tuple[str, str], ...]] = {

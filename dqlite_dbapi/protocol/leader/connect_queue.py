@@ -1,4 +1,4 @@
-"""The queue in which a process's connections to one cluster, with one login, wait to connect.
+"""Queues a process's connection attempts to one cluster with one login.
 
 While one of them searches for the leader, all others wait. Otherwise the first few log in: more
 logins would only wait in the member, and time out there. But if the member's answers are
@@ -25,7 +25,7 @@ from dqlite_dbapi.protocol.effects import Flow, GetWaiter, Wait, Waiter
 from dqlite_dbapi.util.forks import after_fork, notice_fork
 
 #: Logins at a time. The window grows while they take at most `_SLOWDOWN` times as long as the
-#: member's fastest one, as on a long line, and shrinks otherwise.
+#: member's fastest one, as on a distant link, and shrinks otherwise.
 MIN_WINDOW, INITIAL_WINDOW, MAX_WINDOW = 2, 4, 64
 _SLOWDOWN = 1.5
 #: Seconds that a lease outlasts its step. On a busy machine, overtaking too soon adds to the load.
@@ -57,12 +57,12 @@ class Group(NamedTuple):
 
 
 class Queue:
-    """The connections that are connecting now. It is forgotten when the last one has left."""
+    """The connections that are connecting now. It is discarded when the last one has left."""
 
     def __init__(self, key: Hashable = None) -> None:
         self.key = key
         self.tickets: list[Ticket] = []
-        self.line: list[Ticket] = []  #: those that wait or log in, in order
+        self.pending: list[Ticket] = []  #: those that are waiting or logging in, in order
         self.searchers: list[Ticket] = []  #: the first one with a lease searches
         self.successes = 0  #: connections that have reached the leader
         self.login_time = 0.0  #: seconds of the last login
@@ -71,7 +71,7 @@ class Queue:
         self.explain: Callable[[], Error] | None = None
         self._fastest: dict[str, float] = {}  # by address: a follower may be much nearer
 
-    def note_login(self, address: str, seconds: float) -> None:
+    def record_login(self, address: str, seconds: float) -> None:
         """Adapt the window to the time that a login has taken."""
         self.login_time = seconds
         fastest = self._fastest[address] = min(seconds, self._fastest.get(address, math.inf))
@@ -93,7 +93,7 @@ class Ticket:
         self._waiter: Waiter | None = None
         self._expires = math.inf
         self._waiting_since = math.inf  # infinite while it does not wait
-        self._followers: list[Ticket] = []  # those that were queued when its search began
+        self._dependents: list[Ticket] = []  # those that were queued when its search began
         self._failure: tuple[Error, Group] | None = None  # of a search that it has waited for
 
     def join(self, group: Group | None) -> Flow[None]:
@@ -110,15 +110,15 @@ class Ticket:
         self.queue, self._group, self._waiter = queue, group, waiter
         self.renew(_POLL)
         queue.tickets.append(self)
-        queue.line.append(self)
+        queue.pending.append(self)
 
     def leave(self) -> None:
         """Give up the place; may be called again."""
         if self._waiter is None:
             return
-        queue, self._waiter, self._followers = self.queue, None, []
+        queue, self._waiter, self._dependents = self.queue, None, []
         has_searched = self in queue.searchers
-        for tickets in (queue.searchers, queue.line, queue.tickets):
+        for tickets in (queue.searchers, queue.pending, queue.tickets):
             _discard(tickets, self)
         if not queue.tickets:
             queue.explain = None
@@ -127,14 +127,14 @@ class Ticket:
         elif has_searched or self._group.is_secured:
             self._wake_next()
 
-    def give_up(self) -> None:
-        """Unless it has left already, leave and let the newest of the waiting ones go first.
+    def abandon(self) -> None:
+        """Leave after a failure, and let the newest waiters go first. Does nothing after `leave`.
 
         The oldest are about to time out as well. While new ones keep coming, each would get its
         turn too late to finish, and the outage would never end.
         """
         if self._waiter is not None:
-            self.queue.line.sort(key=attrgetter("_waiting_since"), reverse=True)
+            self.queue.pending.sort(key=attrgetter("_waiting_since"), reverse=True)
             self.leave()
             self._wake_next()
 
@@ -147,11 +147,11 @@ class Ticket:
 
         False at `deadline`. Raises the error of another's search, if its own would fail alike.
         """
-        if self._waiter is not None and self not in self.queue.line:
-            self.queue.line.insert(0, self)  # it has had its turn, in vain
+        if self._waiter is not None and self not in self.queue.pending:
+            self.queue.pending.insert(0, self)  # its attempt has failed
         self._waiting_since = self._clock()
         try:
-            while not self._may_go_on(needs_search):
+            while not self._may_proceed(needs_search):
                 is_next = self._is_next_in_line()
                 yield Wait(
                     min(_ANSWER_POLL if is_next else _POLL, max(deadline - self._clock(), 0))
@@ -172,7 +172,7 @@ class Ticket:
     def _widen_if_answered(self) -> None:
         """Double the window if the oldest logins wait for this process, and not for the member."""
         queue = self.queue
-        oldest = islice(self._leased(queue.line), MIN_WINDOW)
+        oldest = islice(self._leased(queue.pending), MIN_WINDOW)
         if all(each._has_answer() for each in oldest):
             queue.window = min(2 * queue.window, MAX_WINDOW)
             self._wake_next()
@@ -181,7 +181,7 @@ class Ticket:
         waiter = self._waiter
         return waiter is not None and not self._is_waiting and waiter.has_answer()
 
-    def _may_go_on(self, needs_search: Callable[[], bool]) -> bool:
+    def _may_proceed(self, needs_search: Callable[[], bool]) -> bool:
         if self._failure is not None:
             error, group = self._failure
             if group.credentials == self._group.credentials:
@@ -193,7 +193,7 @@ class Ticket:
         if self._searcher() is not None:
             return False
         if needs_search():
-            waiting = (each for each in self._leased(self.queue.line) if each._is_waiting)
+            waiting = (each for each in self._leased(self.queue.pending) if each._is_waiting)
             return next(waiting, self) is self and self.begin_search()
         return not self._group.is_secured or self in self._next()
 
@@ -210,14 +210,14 @@ class Ticket:
             _discard(self.queue.searchers, self)
             self._wake_next()  # the other one may have left, and taken this one for its successor
             return False
-        self._followers = self.queue.tickets[:]
+        self._dependents = self.queue.tickets[:]
         return True
 
     def end_login(self, address: str, seconds: float) -> None:
         """Let the next connection log in, however long this one's database takes to open."""
         if self._group.is_secured:
-            self.queue.note_login(address, seconds)
-            _discard(self.queue.line, self)
+            self.queue.record_login(address, seconds)
+            _discard(self.queue.pending, self)
             self._wake_next()
 
     def share(self, error: Error) -> None:
@@ -226,7 +226,7 @@ class Ticket:
         Later ones search again: their program may just have started a member, or added the user.
         """
         failure = copy.copy(error), self._group
-        for each in self._followers:
+        for each in self._dependents:
             each._failure = failure
             each._wake()
 
@@ -243,7 +243,7 @@ class Ticket:
 
     def _next(self, more: int = 0) -> Iterator[Ticket]:
         window = self.queue.window + more if self._group.is_secured else None
-        return islice(self._leased(self.queue.line), window)
+        return islice(self._leased(self.queue.pending), window)
 
     def _wake_next(self) -> None:
         if self._searcher() is None:

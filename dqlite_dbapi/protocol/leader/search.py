@@ -1,14 +1,14 @@
-"""Finding the leader: the last known one first, then all members side by side.
+"""Finds the leader: tries the last known one first, then all members concurrently.
 
-A member is believed only when it answers a leader-only request itself. Every member that is
+A member is trusted only when it answers a leader-only request itself. Every member that is
 raced is asked again every 50 to 100 ms, on a connection of its own that stays open, so that one
 that hangs delays none of the others. Of a process's connections, one searches for all
 (`connect_queue`).
 Standbys know no leader, but list the other members, which then take part in the race.
 
-A client stays with the cluster that it knows. It believes another one's leader only if the known
-one has none for a while, and the program's own addresses lead there (`identity`). Before it takes
-up a cluster, it checks that its addresses lead to no second one.
+A client stays with the cluster that it knows. It trusts another one's leader only if the known
+one has none for a while, and the program's own addresses lead there (`identity`). Before it adopts
+a cluster, it checks that its addresses lead to no second one.
 
 A refused login or certificate ends the search, unless another member lets the client in: then the
 first may have yet to learn of a change, or belong to another cluster.
@@ -53,29 +53,29 @@ from dqlite_dbapi.wire.responses import ListedMember
 #: The last known leader has this many seconds before the other members are asked as well.
 FIRST_ATTEMPT = 0.5
 #: If no address could ever be reached, the search ends after this many seconds.
-HOPELESS = 1.5
+FAIL_FAST = 1.5
 #: A raced member has this many seconds for one attempt; for a login after a timeout, twice as many.
 RACED_ATTEMPT = 3.0
-#: The known cluster has this many seconds to find a leader before another one is believed, and so
+#: The known cluster has this many seconds to find a leader before another one is trusted, and so
 #: many to answer at all.
-LOYALTY = 2.0
+ELECTION_GRACE = 2.0
 LAST_CHANCE = 0.3
 WIDTH = 16
 _MAX_HOPS = 3
 #: Only the leader refuses with the first two, and all would with the others: the search ends.
 _FINAL = (TOO_MANY_CONNECTIONS, TOO_MANY_DATABASES, PERMISSION_DENIED, NOT_AUTHORISED)
-#: After a member has refused the client, the others have so many seconds to let it in.
+#: After a member has refused the client, the others have this many seconds to let it in.
 SECOND_OPINION = 1.0
 #: Seconds for which members that may lag are asked again after a refused login, and the pause.
-CATCH_UP, _BETWEEN_LOGINS = 3.0, 0.5
+CATCH_UP, _LOGIN_PAUSE = 3.0, 0.5
 _REFUSALS = AuthenticationError, CertificateError
-_GLIMPSE = 0.01  # seconds between two looks at how the other members have answered
+_POLL_INTERVAL = 0.01  # seconds between checks of the other members' answers
 #: A connection to an address that is not a member's own is kept for as long as the search had
-#: lasted before, up to so many seconds.
+#: lasted before, up to this many seconds.
 _MAX_ALIAS_AGE = 3.0
 
 
-class _Link:
+class _SessionSlot:
     """The connection of a flow's last attempt. Asking on it again saves a handshake and a login."""
 
     session: Session | None = None
@@ -126,12 +126,12 @@ class LeaderSearch:
         self._has_answer = False  # whether one of them has answered in this search
         self._trusted = TrustedMembers(view.seeds, ())
         self._named_leaders: dict[str, str] = {}  # by the address of each member that has answered
-        self._told: tuple[ListedMember, ...] = ()  # the last list that a member has given
-        self._took = 0.0  # seconds of the attempt that has succeeded
+        self._latest_list: tuple[ListedMember, ...] = ()  # the last list that a member has given
+        self._elapsed = 0.0  # seconds of the attempt that has succeeded
         self._has_contact = False  # whether any address was ever reached
         self._outcomes: dict[str, Error] = {}  # of the last attempt at each address, in this search
         self._admitting: set[str] = set()  # the members that have let the client in
-        self._leads = ""  # the member that seems to lead, but has not opened the database
+        self._apparent_leader = ""  # the member that seems to lead, but has not opened the database
 
     def find(self, deadline: float, limit: float) -> Flow[Session]:
         """Return a READY session to the leader, its exchanges limited to `limit` seconds.
@@ -148,7 +148,7 @@ class LeaderSearch:
             is_new = not self._known or are_strangers(self._known, session.members)
             if is_new and session.members and len(self._view.candidates()) > 1:
                 ticket.renew(2 * LONGEST)
-                yield from require_one_cluster(session, self._view, self._took, self._clock)
+                yield from require_one_cluster(session, self._view, self._elapsed, self._clock)
             self._view.learn(session)
             ticket.queue.successes += 1
             ticket.queue.explain = None
@@ -158,7 +158,7 @@ class LeaderSearch:
                 ticket.share(error)
             raise
         finally:
-            ticket.give_up()
+            ticket.abandon()
         session.patience = limit
         yield Limit(limit)
         if session.leader:
@@ -171,13 +171,13 @@ class LeaderSearch:
         queue = ticket.queue
         while (yield from ticket.wait(deadline, lambda: not view.leader)):
             first, successes = view.candidates()[0], queue.successes
-            self._known = self._told = view.members
+            self._known = self._latest_list = view.members
             self._trusted, self._named_leaders = TrustedMembers(view.seeds, self._known), {}
             self._has_answer, self._has_contact = False, bool(self._known)
-            self._outcomes, self._admitting, self._leads = {}, set(), ""
+            self._outcomes, self._admitting, self._apparent_leader = {}, set(), ""
             try:
-                patience = self._first_patience(first, deadline)
-                return (yield from self._attempt(first, patience, frozenset(), _Link()))
+                timeout = self._first_timeout(first, deadline)
+                return (yield from self._attempt(first, timeout, frozenset(), _SessionSlot()))
             except Error as error:
                 if isinstance(error, Interrupted) or _is_final(error):
                     raise
@@ -189,7 +189,7 @@ class LeaderSearch:
                 break
         raise copy.copy((queue.explain or self._queue_timeout)())
 
-    def _first_patience(self, address: str, deadline: float) -> float:
+    def _first_timeout(self, address: str, deadline: float) -> float:
         """Seconds for the likeliest leader, before the others are asked.
 
         A member that has just answered gets more: giving up a login that is only queued there would
@@ -203,12 +203,12 @@ class LeaderSearch:
         """Ask all members, after the attempt at `first` has failed with `error`."""
         if isinstance(error, _REFUSALS):
             self._outcomes[error.address or first] = error
-        elif first != self._leads:
+        elif first != self._apparent_leader:
             self._view.forget(first, is_slow=isinstance(error, Timeout))
         if self._ticket in self._ticket.queue.searchers:
             self._ticket.queue.explain = lambda: self._failure({first: error, **self._outcomes})
         self._race_began = self._clock()
-        return self._race((*self._view.candidates(), *_named(error)), deadline)
+        return self._race((*self._view.candidates(), *_address_of(error)), deadline)
 
     def _queue_timeout(self) -> Error:
         return NoLeader(
@@ -218,13 +218,13 @@ class LeaderSearch:
         )
 
     def _race(self, known: tuple[str, ...], deadline: float) -> Flow[Session]:
-        """Ask the `known` addresses and all listed members side by side."""
+        """Ask the `known` addresses and all listed members concurrently."""
         candidates = known
         while True:
             candidates = tuple(dict.fromkeys((*candidates, *self._listed())))
             racing = frozenset(candidates)
-            pursuits = tuple(partial(self._pursue, each, deadline, racing) for each in candidates)
-            outcome = yield Race(pursuits, WIDTH)
+            polls = tuple(partial(self._poll, each, deadline, racing) for each in candidates)
+            outcome = yield Race(polls, WIDTH)
             if isinstance(outcome.value, Session):
                 return outcome.value
             if isinstance(outcome.value, Error):
@@ -234,7 +234,7 @@ class LeaderSearch:
 
     def _listed(self) -> tuple[str, ...]:
         """The members' addresses, voters first: one of them leads."""
-        ranked = sorted(self._told, key=lambda member: member.role != Role.VOTER)
+        ranked = sorted(self._latest_list, key=lambda member: member.role != Role.VOTER)
         return tuple(member.address for member in ranked)
 
     def _failure(self, errors: dict[str, Error]) -> Error:
@@ -245,18 +245,18 @@ class LeaderSearch:
         hints = (error.hint for error in errors.values() if not isinstance(error, Timeout))
         hint = next(filter(None, hints), None)
         if not self._has_contact:
-            usual = "check host and port, and that the member is running"
-            return NoLeader(reasons, hint="; ".join(filter(None, (self._hint, hint))) or usual)
-        usual = "check host, port and TLS; if they are right, check that most members are running"
+            default = "check host and port, and that the member is running"
+            return NoLeader(reasons, hint="; ".join(filter(None, (self._hint, hint))) or default)
+        default = "check host, port and TLS; if they are right, check that most members are running"
         named = self._named_leaders.copy()
         if hint != REACH_HINT and any(each and each not in named for each in named.values()):
             hint = "; ".join(filter(None, (hint, f"if the leader runs, {REACH_HINT}")))
-        return NoLeader(f"no leader found: {reasons}", hint=hint or usual)
+        return NoLeader(f"no leader found: {reasons}", hint=hint or default)
 
     def _remaining(self, deadline: float) -> float:
         return max(deadline - self._clock(), 0.01)
 
-    def _pursue(
+    def _poll(
         self, address: str, deadline: float, racing: frozenset[str]
     ) -> Flow[Session | Error | tuple[str, ...]]:
         """Ask `address` until it, or the member that it names, leads.
@@ -266,7 +266,7 @@ class LeaderSearch:
         """
         pauses = delays(0.05, 0.1, self._random)
         reason: Error | None = None
-        link = _Link()
+        slot = _SessionSlot()
         while True:
             last = self._outcomes.get(address)
             if isinstance(last, _REFUSALS) and not (
@@ -274,32 +274,32 @@ class LeaderSearch:
             ):
                 return refusal_among(self._outcomes.values()) or last
             is_busy = self._is_secured and isinstance(last, Timeout)
-            patience = min(RACED_ATTEMPT * (2 if is_busy else 1), self._remaining(deadline))
+            timeout = min(RACED_ATTEMPT * (2 if is_busy else 1), self._remaining(deadline))
             try:
-                return (yield from self._attempt(address, patience, racing, link))
+                return (yield from self._attempt(address, timeout, racing, slot))
             except Error as error:
                 if _is_final(error):
                     return error
                 self._outcomes[address] = error
                 if isinstance(error, _REFUSALS) and self._clock() < deadline:
                     continue
-                # The last attempt may have had no time: then the one before it tells more.
-                had_time = patience >= RACED_ATTEMPT or not isinstance(error, Timeout)
+                # The last attempt may have had no time: then the one before it is more informative.
+                had_time = timeout >= RACED_ATTEMPT or not isinstance(error, Timeout)
                 reason = error if reason is None or had_time else reason
-                if not error.is_retryable or self._is_hopeless(racing) or self._clock() >= deadline:
+                if not error.is_retryable or self._should_stop(racing) or self._clock() >= deadline:
                     raise reason from None
                 if not racing.issuperset(self._listed()):
                     return self._listed()
-                pause = _BETWEEN_LOGINS if error.code == LOGIN_LATER else next(pauses)
+                pause = _LOGIN_PAUSE if error.code == LOGIN_LATER else next(pauses)
                 yield Sleep(min(pause, self._remaining(deadline)))
 
-    def _is_hopeless(self, racing: frozenset[str]) -> bool:
+    def _should_stop(self, racing: frozenset[str]) -> bool:
         """Whether to stop before the deadline.
 
         All addresses are given up together: while one is silent, a member may start at another.
         """
         have_failed = not self._has_contact and len(self._outcomes) >= min(len(racing), WIDTH)
-        return self._has_moved() or (have_failed and self._clock() > self._race_began + HOPELESS)
+        return self._has_moved() or (have_failed and self._clock() > self._race_began + FAIL_FAST)
 
     def _await_change(self, refusal: Error, deadline: float, racing: frozenset[str]) -> Flow[bool]:
         """Wait until a member that has refused is worth asking again; False if it never is."""
@@ -307,11 +307,11 @@ class LeaderSearch:
         while not self._admitting and not racing.issubset(self._outcomes):
             if self._clock() >= min(began + SECOND_OPINION, deadline):
                 break
-            yield Sleep(_GLIMPSE)
+            yield Sleep(_POLL_INTERVAL)
         may_lag = bool(self._admitting) or refusal.code == LOGIN_LATER
         if self._is_refused() and not (may_lag and self._clock() < self._race_began + CATCH_UP):
             return False
-        yield Sleep(min(_BETWEEN_LOGINS, self._remaining(deadline)))
+        yield Sleep(min(_LOGIN_PAUSE, self._remaining(deadline)))
         return True
 
     def _is_refused(self) -> bool:
@@ -320,25 +320,25 @@ class LeaderSearch:
         return refusals > len(self._admitting)
 
     def _attempt(
-        self, address: str, patience: float, follow: frozenset[str], link: _Link
+        self, address: str, timeout: float, racing: frozenset[str], slot: _SessionSlot
     ) -> Flow[Session]:
-        """Open a session at `address` or at the leader it names, unless that is in `follow`.
+        """Open a session at `address` or at the leader it names, unless that is in `racing`.
 
-        A redirect to a racing member is left to that member's own pursuit.
+        A redirect to a racing member is left to that member's own `_poll`.
         """
         tried: set[str] = set()
         while True:
             tried.add(address)
             began = self._clock()
-            session = yield from self._reach(address, patience, link)
+            session = yield from self._get_session(address, timeout, slot)
             try:
                 yield from self._opening(session)
             except NotLeader:
                 self._require_trusted(session)
                 self._admitting.add(address)
-                self._note_list(session.members)
+                self._record_list(session.members)
                 target = self._named_leaders[address] = session.leader
-                if not target or target in tried or target in follow or len(tried) > _MAX_HOPS:
+                if not target or target in tried or target in racing or len(tried) > _MAX_HOPS:
                     raise
                 address = target
             except Error as error:
@@ -346,28 +346,28 @@ class LeaderSearch:
                     self._require_trusted(session)  # or its refusal would end the search
                 if session.leader and _is_about_database(error):
                     self._named_leaders[address] = session.leader
-                    self._step_aside(session)
+                    self._leave_queue(session)
                 if isinstance(error, NotSupportedError) and error.code == NOT_AUTHORISED:
                     raise _as_no_leader(error) from None
                 raise
             else:
                 self._require_trusted(session)
-                if self._is_stranger(session):
+                if self._is_other_cluster(session):
                     raise NotLeader("it leads another cluster", address=address)
-                self._took = self._clock() - began
+                self._elapsed = self._clock() - began
                 return session
 
-    def _reach(self, address: str, patience: float, link: _Link) -> Flow[Session]:
-        """Return a session to greet the member in: that of `link`, or on a new connection."""
-        self._ticket.renew(patience)
+    def _get_session(self, address: str, timeout: float, slot: _SessionSlot) -> Flow[Session]:
+        """Return a session to greet the member in: that of `slot`, or on a new connection."""
+        self._ticket.renew(timeout)
         began = self._clock()
-        if session := link.take(address, began):
-            session.patience = patience
-            yield Limit(patience)
+        if session := slot.take(address, began):
+            session.patience = timeout
+            yield Limit(timeout)
             return session
-        session = Session(address, self._clock, patience)
+        session = Session(address, self._clock, timeout)
         try:
-            session.is_stale = yield Open(address, patience, session)
+            session.is_stale = yield Open(address, timeout, session)
         except Error as error:
             # A host that is slow or has not started yet, or a member that waits for its users.
             if isinstance(error, Timeout) or error.code == LOGIN_LATER:
@@ -377,17 +377,17 @@ class LeaderSearch:
         self._ticket.end_login(address, self._clock() - began)
         if self._is_secured and self._ticket.queue.successes and not self._ticket.is_searcher:
             # One of many: the member has just answered, and no other connection waits for this one.
-            session.patience = max(patience, self._remaining(self._deadline) / 2)
+            session.patience = max(timeout, self._remaining(self._deadline) / 2)
             session.patience = min(session.patience, 2 * RACED_ATTEMPT)
             yield Limit(session.patience)
-        self._ticket.renew(patience)
-        link.session, link.expires = session, began + min(began - self._race_began, _MAX_ALIAS_AGE)
+        self._ticket.renew(timeout)
+        slot.session, slot.expires = session, began + min(began - self._race_began, _MAX_ALIAS_AGE)
         return session
 
-    def _step_aside(self, session: Session) -> None:
-        """Go on alone, so that trouble with one database does not hold up the whole queue."""
+    def _leave_queue(self, session: Session) -> None:
+        """Continue alone, so that trouble with one database does not hold up the whole queue."""
         if self._group is not None and not are_strangers(self._known, session.members):
-            self._leads = session.address
+            self._apparent_leader = session.address
             if not self._view.leader:
                 self._view.prefer(session.address)
             self._ticket.leave()
@@ -400,18 +400,18 @@ class LeaderSearch:
         if not self._trusted.accept(session.address, session.members):
             raise NotLeader(OTHER_CLUSTER, address=session.address, hint=REACH_HINT) from None
 
-    def _note_list(self, members: tuple[ListedMember, ...]) -> None:
-        """Let the members that a follower lists take part, unless there is a better list."""
+    def _record_list(self, members: tuple[ListedMember, ...]) -> None:
+        """Add the members that a follower lists to the search, unless there is a better list."""
         if members and not self._has_answer:
-            self._told = members
+            self._latest_list = members
             self._has_answer = not are_strangers(self._known, members)
 
-    def _is_stranger(self, session: Session) -> bool:
+    def _is_other_cluster(self, session: Session) -> bool:
         """Whether the leader belongs to another cluster, while the known one may still have one."""
         if not are_strangers(self._known, session.members):
             return False
-        loyalty = LOYALTY if self._has_answer else LAST_CHANCE
-        return self._clock() < self._race_began + loyalty
+        grace = ELECTION_GRACE if self._has_answer else LAST_CHANCE
+        return self._clock() < self._race_began + grace
 
 
 def refusal_among(errors: Iterable[Error]) -> Error | None:
@@ -422,7 +422,7 @@ def refusal_among(errors: Iterable[Error]) -> Error | None:
 
 
 def _as_no_leader(refusal: Error) -> NoLeader:
-    """Return the class that programs know for a refused certificate; no attempt can mend that."""
+    """Return the class that programs know for a refused certificate; a retry cannot help."""
     error = NoLeader(refusal.message, code=refusal.code, address=refusal.address, hint=refusal.hint)
     error.is_retryable = False
     return error
@@ -438,5 +438,5 @@ def _is_about_database(error: Error) -> bool:
     return is_refusal or isinstance(error, Timeout)
 
 
-def _named(error: Error) -> tuple[str, ...]:
+def _address_of(error: Error) -> tuple[str, ...]:
     return (error.address,) if error.address else ()

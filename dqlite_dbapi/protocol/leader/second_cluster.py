@@ -19,19 +19,19 @@ from dqlite_dbapi.protocol.session import Session
 from dqlite_dbapi.wire.constants import Role
 from dqlite_dbapi.wire.responses import ListedMember
 
-#: Seconds for which the other addresses may take longer than the leader did, and the most in all.
+#: Seconds for which the other addresses may take longer than the leader did, and the overall limit.
 GRACE, LONGEST = 0.1, 0.5
 _MAX_ASKED = 32  # addresses that are asked at a time
 
 
 def require_one_cluster(
-    leader: Session, view: MemberView, took: float, clock: Callable[[], float]
+    leader: Session, view: MemberView, elapsed: float, clock: Callable[[], float]
 ) -> Flow[None]:
     """Raise `ClusterConflict` if `view` also leads to another cluster than that of `leader`.
 
-    `took`: seconds that it took to open the session with the leader.
+    `elapsed`: seconds that it took to open the session with the leader.
     """
-    patience = min(took + GRACE, LONGEST)
+    timeout = min(elapsed + GRACE, LONGEST)
     asked, addresses = {leader.address}, view.candidates()
     trusted = TrustedMembers(view.seeds, view.members)
     listed = {member.address for member in leader.members}
@@ -42,8 +42,8 @@ def require_one_cluster(
         if not fresh:
             return
         asked.update(fresh)
-        answers = yield Aside(_greet_all(fresh, patience, clock))
-        for each in sorted(answers, key=lambda it: it.address not in view.seeds):  # seeds first
+        answers = yield Aside(_greet_all(fresh, timeout, clock))
+        for each in sorted(answers, key=lambda s: s.address not in view.seeds):  # seeds first
             is_trusted = trusted.accept(each.address, each.members)
             if is_trusted and are_strangers(leader.members, each.members):
                 foreign[each] = answers[each]
@@ -55,9 +55,9 @@ def require_one_cluster(
 
 
 def _greet_all(
-    addresses: Sequence[str], patience: float, clock: Callable[[], float]
+    addresses: Sequence[str], timeout: float, clock: Callable[[], float]
 ) -> Flow[dict[Session, bool]]:
-    """Return the sessions that open within `patience` seconds, and whether each member leads."""
+    """Return the sessions that open within `timeout` seconds, and whether each member leads."""
     answers: dict[Session, bool] = {}
     waiting = set(addresses)
 
@@ -72,12 +72,12 @@ def _greet_all(
             raise Error  # the race is over when one flow returns, so only the last one does
         return True
 
-    def give_up() -> Flow[bool]:
-        yield Sleep(patience)
+    def time_out() -> Flow[bool]:
+        yield Sleep(timeout)
         return True
 
     greetings = [partial(greet, each) for each in addresses]
-    yield Race((*greetings, give_up), len(greetings) + 1)
+    yield Race((*greetings, time_out), len(greetings) + 1)
     return answers.copy()
 
 

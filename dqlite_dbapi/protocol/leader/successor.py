@@ -1,7 +1,7 @@
-"""Finds out whether a leader that does not answer has a successor.
+"""Checks whether an unresponsive leader has been replaced.
 
 A machine that has lost its power or its network closes no connection. But a member that answers
-others is only busy, and ends a long SELECT even if it leads no more.
+others is only busy, and ends a long SELECT even if it no longer leads.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _results: WeakValueDictionary[Hashable, _Result] = WeakValueDictionary()
 
 
 class SuccessorSearch:
-    """Watches over the leader of `session`. In a `group`, one connection searches for all."""
+    """Monitors the leader of `session`. In a `group`, one connection searches for all."""
 
     def __init__(
         self,
@@ -54,13 +54,13 @@ class SuccessorSearch:
         """Raise `ConnectionLost` if the member hangs, and another one leads."""
         result, began, ticket = self._result, self._clock(), Ticket(self._clock)
         timeout = min(max(self._silent.patience / 10, _TIMEOUT), self._max_timeout)
-        longest = 3 * timeout  # two followers, and the silent member
+        total = 3 * timeout  # two followers, and the silent member
         try:
             yield from ticket.join(self._group)
-            if not (yield from ticket.wait(began + longest, lambda: result.expires < began)):
+            if not (yield from ticket.wait(began + total, lambda: result.expires < began)):
                 return
             if result.expires < began:
-                ticket.renew(longest)
+                ticket.renew(total)
                 result.successor = yield from self._find(timeout)
                 # A successor counts for all connections that were waiting when it was found.
                 result.expires = self._clock() + (SILENCE if result.successor else _MAX_AGE)

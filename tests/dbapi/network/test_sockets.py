@@ -42,6 +42,6 @@ def test_a_limit_for_a_socket_that_was_reset_is_no_error():
 
 
 def test_a_timeout_that_a_coarse_clock_lets_seem_early_is_the_sockets(monkeypatch):
-    monkeypatch.setattr(sockets, "_EARLY", 100)
-    assert not sockets.is_early(TimeoutError(), time.monotonic() + 50)
-    assert sockets.is_early(TimeoutError(), time.monotonic() + 1000)
+    monkeypatch.setattr(sockets, "_CLOCK_SLACK", 100)
+    assert not sockets.is_from_signal(TimeoutError(), time.monotonic() + 50)
+    assert sockets.is_from_signal(TimeoutError(), time.monotonic() + 1000)

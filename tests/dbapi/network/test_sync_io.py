@@ -167,7 +167,7 @@ def test_every_wait_can_be_ended(wrap, what, how, runner, full):
             runner.run(wrap(flows[what]))
 
 
-def test_a_look_at_a_member_that_hangs_ends_with_the_answer(runner, full):
+def test_a_probe_of_a_member_that_hangs_ends_with_the_answer(runner, full):
     looking = threading.Event()
 
     def look():
@@ -265,7 +265,7 @@ def test_no_leader_in_a_race_names_every_reason(database, full):
     assert full in str(caught.value)
 
 
-def test_cancel_while_short_parts_of_a_result_come(database):
+def test_cancel_while_short_chunks_of_a_result_come(database):
     """The C part gathers them, and must not take the end of the stream for a lost connection."""
     part = struct.pack("<Q", 1) + text("a") + b"\1".ljust(8, b"\0") + bytes(8) + b"\xee" * 8
 

@@ -85,7 +85,7 @@ def accept(peer, context):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_records_may_be_cut_anywhere_and_rooms_have_any_size(seed, run, trusted):
+def test_records_may_be_cut_anywhere_and_buffers_have_any_size(seed, run, trusted):
     cuts, rooms = random.Random(seed), random.Random(-seed - 1)
     plain, sizes = cuts.randbytes(5 * PIECE + seed), (1, 4, 5, 21, RECORD, RECORD + 22, PIECE)
 

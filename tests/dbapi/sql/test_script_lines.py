@@ -59,7 +59,7 @@ def rows_of(path, script):
         ("INSERT INTO t VALUES", "-- (it's\n(1, 2)", False),
     ],
 )
-def test_a_long_insert_in_parts(tmp_path, head, last, is_split):
+def test_a_long_insert_is_split(tmp_path, head, last, is_split):
     chance = random.Random(0)
     others = ["NULL", "-1.5e-3", "x'01'", "replace('a),(', 'a', char(10))"]
     texts = [text.replace("'", "''") for text in odd_texts(4000)]
@@ -89,7 +89,7 @@ def test_another_text_is_refused_by_its_first_lines(tmp_path):
 
 
 @pytest.mark.parametrize("blank", "\xa0\u200b\u3000", ids=ascii)
-def test_a_blank_that_becomes_part_of_a_name_is_told(tmp_path, own_log, blank):
+def test_a_blank_that_becomes_part_of_a_name_is_reported(tmp_path, own_log, blank):
     read_script(f"CREATE TABLE s (\"{blank}a\" DEFAULT '{blank}'); -- {blank}", tmp_path / "s.db")
     assert own_log.messages == []
     read_script(f"\nCREATE TABLE t (\n{blank}id INTEGER,\n{blank}name\n);", tmp_path / "t.db")

@@ -179,7 +179,7 @@ def test_a_whole_result_is_decoded():
         assert _rows.ask(ours.fileno(), b"?") == (("a",), [(1,), (2,)], False, b"\1")
 
 
-def test_parts_are_gathered_as_they_come():
+def test_chunks_are_gathered_as_they_come():
     def answer():
         peer.recv(99)
         for _ in range(50):
@@ -214,7 +214,7 @@ def test_what_is_no_whole_result_comes_as_bytes_and_soon(parts):
 
 
 @pytest.mark.parametrize("before", [0, 1 << 20], ids=["short as yet", "long"])
-def test_a_long_result_comes_in_pieces(before):
+def test_a_long_result_comes_in_chunks(before):
     stream = rows(PART, *range(200)) * 40 + rows(DONE, 1)
     came = b""
 

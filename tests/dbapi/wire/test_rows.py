@@ -140,7 +140,7 @@ def test_a_damaged_answer_is_left_to_others(rows, data):
 
 @settings(max_examples=100)
 @given(tables(), st.lists(st.integers(0, 3), max_size=6), st.booleans(), st.data())
-def test_parts_are_taken_as_far_as_they_are_whole(rows, sizes, is_typed, data):
+def test_chunks_are_taken_as_far_as_they_are_whole(rows, sizes, is_typed, data):
     columns = len(rows[0])
     parts = [answer(rows[: size + 1] if size else [], columns, PART) for size in sizes]
     stream = bytearray(b"".join(parts) + data.draw(st.sampled_from([b"", answer(rows, columns)])))
@@ -157,7 +157,7 @@ def test_parts_are_taken_as_far_as_they_are_whole(rows, sizes, is_typed, data):
     assert outcomes[0] == outcomes[1]
 
 
-def test_a_part_without_rows_is_left():
+def test_a_chunk_without_rows_is_left():
     parts = answer([[(1, 1)]], 1, PART), answer([], 1, PART)
     for twin in (_rows, pyrows):
         found = []
