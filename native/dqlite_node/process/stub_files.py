@@ -14,9 +14,9 @@ from dqlite_dbapi.protocol.membership import REPAIR
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.data.checkpoint.page_check import STRETCH, StoredDatabase
 from dqlite_node.data.copy_status import read_finding
+from dqlite_node.data.directory.state_files import BASE_AND_LOG
 from dqlite_node.data.log.reader import LocalFiles
 
-_LENT = re.compile(r"base/(?:mark|\d+|\d+\.sums)|\d+-\d+|open-\d+")
 _DATABASE = re.compile(r"base/\d+")
 _END = 1 << 43  #: of any file, in bytes
 _PART = (STRETCH - 1) * PAGE  #: bytes
@@ -31,15 +31,15 @@ class Lending:
     def files(self) -> str:
         """Return names and sizes, as `dqlite_files()` does."""
         sizes = LocalFiles(self._directory).names()
-        return json.dumps([each for each in sizes.items() if _LENT.fullmatch(each[0])])
+        return json.dumps([each for each in sizes.items() if BASE_AND_LOG.fullmatch(each[0])])
 
     def part(self, name: str, offset: int) -> bytes | None:
         """Return a part of a file, as `dqlite_part()` does; OperationalError for a damaged page."""
-        if _LENT.fullmatch(name) and read_finding(self._directory).is_withheld:
+        if BASE_AND_LOG.fullmatch(name) and read_finding(self._directory).is_withheld:
             raise OperationalError("this member's copy differs from those of the others")
         name = name.removeprefix(REPAIR)
         path, size = self._directory / name, _PART
-        if not _LENT.fullmatch(name) or offset >= _END or not path.exists():
+        if not BASE_AND_LOG.fullmatch(name) or offset >= _END or not path.exists():
             return None
         is_database = _DATABASE.fullmatch(name)
         damage = StoredDatabase(path, name).compare(offset // PAGE + 1) if is_database else None
