@@ -1,1 +1,1 @@
-"""What a member does about its cluster: joining, roles, handing over, catching up."""
+"""A member's work with its peers: the member list, membership, roles, and care of its copy."""

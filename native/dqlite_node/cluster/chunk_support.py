@@ -1,8 +1,8 @@
-"""Which members take large transactions in parts; a leader has to know it of those that are away.
+"""Records which members support chunked transactions; a leader must know it of offline ones too.
 
-Each member notes what it sees itself, keeps that in a file, and tells it to the others. A record is
-a number that grows by one whenever somebody finds that the member has changed: it is odd while the
-member takes parts. So the highest number is the newest, and no clock is needed.
+Each member records what it observes, stores that in a file, and gossips it to the others. A record
+is a counter that is incremented whenever a member's support is seen to change: it is odd while the
+member supports chunks. So the highest counter is the newest, and no clock is needed.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ MAX_RECORDS = 200  #: those of members that are no longer listed go first
 
 
 class Takers:
-    """The records of one member, by the ids of all. Methods may be called from any thread."""
+    """One member's records about all members, by id. The methods are thread-safe."""
 
     def __init__(self, directory: Path) -> None:
-        """Read what the directory has. A damaged file counts as empty: the others know as much."""
+        """Load the stored records. A damaged file counts as empty, since peers have them too."""
         self._path = directory / TAKERS_FILE
         self._lock = threading.Lock()
         self._records: dict[int, int] = {}
@@ -35,23 +35,23 @@ class Takers:
 
     @property
     def records(self) -> dict[int, int]:
-        """What `merge` takes."""
+        """A copy of the counters, in the form that `merge` accepts."""
         with self._lock:
             return dict(self._records)
 
     @property
     def known(self) -> dict[int, bool]:
-        """Whether each member takes parts."""
+        """Whether each member supports chunked transactions."""
         return {member: bool(record % 2) for member, record in self.records.items()}
 
-    def see(self, member: int, *, takes_parts: bool) -> None:
-        """Note what a member has just shown."""
+    def observe(self, member: int, *, is_supported: bool) -> None:
+        """Record whether a member has just been seen to support chunks."""
         with self._lock:
             record = self._records.get(member, 0)
-            self._records[member] = record + (record % 2 != takes_parts)
+            self._records[member] = record + (record % 2 != is_supported)
 
     def merge(self, records: object) -> None:
-        """Take over the newer ones of another member's `records`, as far as they can be read."""
+        """Adopt the newer ones of another member's `records`; skip malformed ones."""
         with self._lock:
             for key, record in records.items() if isinstance(records, Mapping) else ():
                 with suppress(TypeError, ValueError, OverflowError):

@@ -53,12 +53,12 @@ class Targets:
         """Return the target for a cluster of `size` members: 1 below 3 members, else odd."""
         if size < MIN_VOTERS:
             return 1
-        most = min(self.voters, size)
-        return most if most % 2 else most - 1
+        count = min(self.voters, size)
+        return count if count % 2 else count - 1
 
 
 class _View:
-    """The members sorted by role and by whether they are online, beside the target numbers."""
+    """The members grouped by role and by whether they are online, with the target numbers."""
 
     def __init__(self, members: Sequence[MemberState], targets: Targets) -> None:
         voters = [member for member in members if member.role == Role.VOTER]
@@ -99,10 +99,10 @@ def _surplus(holders: Sequence[MemberState]) -> MemberState | None:
 
     Never the leader.
     """
-    crowd = Counter(member.failure_domain for member in holders)
+    per_domain = Counter(member.failure_domain for member in holders)
     return max(
         (member for member in holders if not member.is_leader),
-        key=lambda each: (crowd[each.failure_domain], each.weight, each.id),
+        key=lambda each: (per_domain[each.failure_domain], each.weight, each.id),
         default=None,
     )
 
@@ -112,11 +112,11 @@ def _promote_voter(view: _View) -> Assignment | None:
 
     Four voters survive the loss of one member, as three do.
     """
-    found = _ranked([*view.standbys, *view.spares], view.voters)
-    reach = min(view.want_voters, len(view.voters) + len(found))
-    if reach % 2 == 0 and not view.dead_voters:
-        reach -= 1
-    return Assignment(found[0].id, Role.VOTER) if len(view.voters) < reach else None
+    candidates = _ranked([*view.standbys, *view.spares], view.voters)
+    target = min(view.want_voters, len(view.voters) + len(candidates))
+    if target % 2 == 0 and not view.dead_voters:
+        target -= 1
+    return Assignment(candidates[0].id, Role.VOTER) if len(view.voters) < target else None
 
 
 def _demote_dead_voter(view: _View) -> Assignment | None:
@@ -156,8 +156,8 @@ def _spread_voters(view: _View) -> Assignment | None:
 def _promote_standby(view: _View) -> Assignment | None:
     if len(view.standbys) >= view.want_standbys:
         return None
-    found = _ranked(view.spares, view.standbys)
-    return Assignment(found[0].id, Role.STANDBY) if found else None
+    candidates = _ranked(view.spares, view.standbys)
+    return Assignment(candidates[0].id, Role.STANDBY) if candidates else None
 
 
 def _demote_dead_standby(view: _View) -> Assignment | None:
@@ -204,11 +204,11 @@ def next_change(members: Sequence[MemberState], targets: Targets) -> Assignment 
 
 def changes(members: Sequence[MemberState], targets: Targets) -> list[Assignment]:
     """Return all changes up to the target, in order, if nothing else happens meanwhile."""
-    found: list[Assignment] = []
+    planned: list[Assignment] = []
     while change := next_change(members, targets):
-        found.append(change)
+        planned.append(change)
         members = apply(members, change)
-    return found
+    return planned
 
 
 def successors(members: Sequence[MemberState], member_id: int) -> list[Assignment]:
@@ -228,7 +228,7 @@ def successors(members: Sequence[MemberState], member_id: int) -> list[Assignmen
 def possible_leaders(members: Sequence[MemberState], member_id: int) -> list[int]:
     """Return ids of the voters that could lead instead of a member, the lowest weight first.
 
-    Only those that have heard from the leader: `hand_over` says why.
+    Only those that have heard from the leader: `handover.hand_over` explains why.
     """
     others = [
         member

@@ -1,7 +1,7 @@
-"""Keeps a secured member's copy of the cluster's users up to date.
+"""Keeps a secured member's cache of the cluster's user table up to date.
 
-The copy is in a file, too: spares have no databases, and operators have to get in while there is no
-leader.
+The cache is also stored in a file: spares have no databases, and operators have to log in while
+there is no leader.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from dqlite_node.settings import Settings
 
 INTERVAL = 0.4  #: seconds between two checks
 MAX_LAG = 0.8  #: seconds; an idle follower counts an election timeout, two heartbeats and a tick
-TIMEOUT = 2.0  #: seconds for a question to the leader
+TIMEOUT = 2.0  #: seconds for a query to the leader
 _REVISION = "SELECT number, decoy FROM revision"
 _ROWS = "SELECT name, role, databases, salt, iterations, keys, old_keys FROM user ORDER BY name"
 _FOREIGN = (
@@ -37,13 +37,13 @@ _FOREIGN = (
 _log = get_logger("dqlite_node")
 
 
-class UserCopy:
-    """Asks the leader for the users' revision, over one connection, and reads them if it is new."""
+class UserCache:
+    """Polls the user table's revision at the leader, and reloads the table when that changes."""
 
     def __init__(
         self, settings: Settings, members: MemberList, accounts: Accounts, stopping: threading.Event
     ) -> None:
-        """Give `accounts` the users in the directory. `stopping` ends the thread."""
+        """Load the stored users into `accounts`. `stopping` ends the thread."""
         self._members, self._accounts = members, accounts
         self._path = Path(settings.data_dir) / USERS_FILE
         self._connection: Connection[Any] | None = None
@@ -51,7 +51,7 @@ class UserCopy:
         self._task = PeriodicTask(
             "users",
             self._step,
-            self._begin_again,
+            self._disconnect,
             log_prefix=f"member {settings.address} cannot update its users",
             stopping=stopping,
         )
@@ -65,7 +65,7 @@ class UserCopy:
         self._stored = accounts.table
 
     def start(self) -> None:
-        """Begin to ask the leader, in a thread."""
+        """Start the thread that polls the leader."""
         self._task.start()
 
     def _step(self) -> float:
@@ -86,24 +86,24 @@ class UserCopy:
         return INTERVAL
 
     def _read(self) -> UserTable:
-        known = self._accounts.table
+        cached = self._accounts.table
         if self._connection is None:
             self._connection = self._members.connect(
                 USERS_DATABASE, timeout=TIMEOUT, connect_timeout=TIMEOUT
             )
         try:
             revision, decoy = self._connection.execute(_REVISION).fetchone() or (0, "")
-            if (revision, decoy) == (known.revision, known.decoy):
-                return known
+            if (revision, decoy) == (cached.revision, cached.decoy):
+                return cached
             # The rows are at least as new as the revision; the next step sees if they are newer.
             return UserTable(revision, decoy, self._connection.execute(_ROWS).fetchall())
         except Error as error:
             if not error.message.startswith("no such table"):
                 raise
-            return UserTable()  # the first user brings the tables
+            return UserTable()  # the tables are created with the first user
 
-    def _begin_again(self, _error: Exception) -> float:
-        """Connect again, to the members of that time."""
+    def _disconnect(self, _error: Exception) -> float:
+        """Drop the connection, so that the next poll connects to the current members."""
         connection, self._connection, self._read_at = self._connection, None, -1
         if connection is not None:
             with suppress(Error):

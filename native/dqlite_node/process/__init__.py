@@ -1,1 +1,1 @@
-"""What runs in a member's own process. It begins in `child`, and `member` decides."""
+"""The code of a member's own process: `child` is its entry point, `member` its state machine."""

@@ -1,4 +1,4 @@
-"""The member's side of its channels: admits users, informs them, and ends after the last one."""
+"""Accepts the processes that attach to a member, sends them its state, and stops after the last."""
 
 from __future__ import annotations
 
@@ -23,44 +23,44 @@ from dqlite_node.data.manifest import freeze
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinned_directory import with_real_path
 from dqlite_node.process.container import Rank, is_in_container, rank_of
-from dqlite_node.process.option_conflicts import Options, Standing, compare, is_unwanted
+from dqlite_node.process.option_conflicts import OptionMatch, Options, compare, needs_restart
 from dqlite_node.process.socket_files import SocketFiles
 
-PREPARE = "prepare"  #: the order to get ready for the end of the container, without a stop
-LINGER = 4.0  #: seconds that a shared member waits for a new user, after a kill or in a reload
-STOP_DEADLINE = 4.0  #: seconds that a member of one program may take to stop, when that is gone
-SHARED_DEADLINE = 30.0  #: the same for a shared member, after its hand-over
+PREPARE = "prepare"  #: the command to prepare for the container's exit, without stopping
+LINGER = 4.0  #: seconds that a shared member waits for a new process, after a kill or a reload
+STOP_TIMEOUT = 4.0  #: seconds that an unshared member may take to stop once its program is gone
+SHARED_STOP_TIMEOUT = 30.0  #: the same for a shared member, after its handover
 TICK = 0.1  #: seconds
-LOG = 2  #: the descriptor of a file in memory, which the users read
-#: Bytes after which the log is emptied: after QUIET seconds without a line, and at any moment.
-LONG_LOG, LONGEST_LOG, QUIET = 2**15, 2**23, 5.0
+LOG = 2  #: the descriptor of an in-memory file, which the attached processes read
+#: Sizes at which the log is truncated: after IDLE_TIME seconds without a line, and at any time.
+MAX_IDLE_LOG, MAX_LOG, IDLE_TIME = 2**15, 2**23, 5.0
 
 _log = get_logger("dqlite_node")
 
 
-class User:
-    """The channel to one user. Sending never waits, since a user may be frozen."""
+class Attachment:
+    """The channel to one attached process. Sending never blocks, as the process may be frozen."""
 
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
         self.socket = connection
         self.rank = rank_of(Peer.of(connection).pid)
-        self.order: Message = {}  #: by which it has asked to leave
-        self.ordered_at = 0.0
-        self.preparation = 0  #: the number of the order PREPARE that it waits for
-        self.standing: Standing | None = None  #: None until it is accepted
+        self.stop_request: Message = {}  #: set once it has asked to detach
+        self.requested_at = 0.0
+        self.prepare_number = 0  #: the number of the PREPARE command that it waits for
+        self.match: OptionMatch | None = None  #: None until it is accepted
         self.is_url = False  #: its connections follow the member to another address
-        self.is_behind = False  #: it lacks the newest state
+        self.is_stale = False  #: it lacks the newest state
         self._received = self._unsent = b""
 
     @property
     def may_return(self) -> bool:
-        """Whether Python has just freed its `App`, so that its program may make another one."""
-        is_freed = self.order.get("reason") == channel.FREED
-        return is_freed and time.monotonic() < self.ordered_at + LINGER
+        """Whether its `App` was just garbage-collected, so that it may create another one."""
+        is_freed = self.stop_request.get("reason") == channel.FREED
+        return is_freed and time.monotonic() < self.requested_at + LINGER
 
     def receive(self) -> list[Message] | None:
-        """Return the messages that have come; None at the end."""
+        """Return the messages that have arrived; None if the channel is closed."""
         try:
             data = self.socket.recv(channel.CHUNK)
             messages, self._received = channel.decode(self._received + data)
@@ -72,7 +72,7 @@ class User:
 
     def send(self, event: str, *descriptors: int, **details: Any) -> None:
         """Send a message, or keep it for `flush`. Only the first one may have descriptors."""
-        texts = {key: with_real_path(it) for key, it in details.items() if isinstance(it, str)}
+        texts = {k: with_real_path(v) for k, v in details.items() if isinstance(v, str)}
         self._unsent += channel.encode({"event": event, **details, **texts})
         if descriptors:
             with suppress(OSError):
@@ -81,29 +81,29 @@ class User:
         self.flush()
 
     def flush(self) -> bool:
-        """Send what is left; whether all has been sent."""
+        """Send buffered data; return whether the buffer is empty now."""
         if self._unsent:
             with suppress(OSError):
                 self._unsent = self._unsent[self.socket.send(self._unsent) :]
         return not self._unsent
 
 
-class Users:
-    """All users of this process's member; a thread serves them. Any thread may call the methods."""
+class Attachments:
+    """All processes attached to this member, served by one thread. The methods are thread-safe."""
 
     def __init__(self, starter: socket.socket, hello: Message, options: Options) -> None:
         """`hello`: the first message of the process that has started this one with `options`."""
-        #: What to give away before the stop, or another order; a signal handler may put one.
-        self.orders: queue.SimpleQueue[str] = queue.SimpleQueue()
-        self.handover_timeout: float | None = None  #: seconds, if the last user has set some
-        self.wants_restart = False  #: whether the users have to start a new process
-        self.prepared = 0  #: how many orders PREPARE the main thread has carried out
-        self._preparations = 0  # how many were given
+        #: For the main thread: what to hand over at a stop, or another command. Signal-safe.
+        self.commands: queue.SimpleQueue[str] = queue.SimpleQueue()
+        self.handover_timeout: float | None = None  #: seconds, if the last process has set it
+        self.wants_restart = False  #: whether the attached processes have to start a new member
+        self.prepared = 0  #: how many PREPARE commands the main thread has carried out
+        self._prepare_count = 0  # how many were queued
         self._options, self._hello = options, hello
         self._parent = os.getppid()
-        self._starter = User(starter)
+        self._starter = Attachment(starter)
         self._starter.is_url = hello.get("is_url", False)
-        self._users = [self._starter]
+        self._processes = [self._starter]
         self._socket_files: SocketFiles | None = None
         self._state: Message = {}
         self._lock = threading.RLock()
@@ -129,61 +129,61 @@ class Users:
         self._selector.register(self._listener, selectors.EVENT_READ, self._add_if_owner)
         self._socket_files = SocketFiles(pinned, owner, self._selector)
         self._selector.register(self._starter.socket, selectors.EVENT_READ, self._starter)
-        self._starter.standing = compare(self._hello, self._options, is_needed=True).standing
+        self._starter.match = compare(self._hello, self._options, is_needed=True).match
         self._starter.send("accepted", options=self._options)
         threading.Thread(target=self._serve, name="users", daemon=True).start()
 
-    def report(self, **news: Any) -> None:
-        """Change the state that the users see."""
+    def report(self, **changes: Any) -> None:
+        """Update the state that the attached processes see."""
         with self._lock:
-            self._state |= news
-            if "archiving" in news:  # the time limits of a stop begin again
+            self._state |= changes
+            if "archiving" in changes:  # progress resets the timeouts of a stop
                 self._last_used = time.monotonic()
-            for user in self._accepted:
-                user.is_behind = True
-            self._inform()
+            for process in self._accepted:
+                process.is_stale = True
+            self._send_state()
 
-    def end(self, giving: str, *, wants_restart: bool = False) -> None:
-        """Order the member to stop, unless it has been; new users wait for the next one."""
+    def end(self, handover: str, *, wants_restart: bool = False) -> None:
+        """Ask the member to stop, only once. New processes then wait for the next member."""
         with self._lock:
             if not self._is_ending:
                 self._is_ending, self.wants_restart = True, wants_restart
-                self.orders.put(giving)
+                self.commands.put(handover)
 
     def finish(self, event: str, **details: Any) -> None:
         """Send the last message."""
         with self._lock:
             self._is_ending = True
             self._close_socket_files()
-            for user in self._users:
-                if user.standing or user is self._starter:
-                    user.send(event, **details)
+            for process in self._processes:
+                if process.match or process is self._starter:
+                    process.send(event, **details)
 
     @property
-    def _accepted(self) -> list[User]:
-        return [user for user in self._users if user.standing]
+    def _accepted(self) -> list[Attachment]:
+        return [process for process in self._processes if process.match]
 
     def _serve(self) -> None:
         while True:
             ready = [key for key, _ in self._selector.select(TICK)]
-            users = [key.data for key in ready if isinstance(key.data, User)]
+            processes = [key.data for key in ready if isinstance(key.data, Attachment)]
             with self._lock:
-                # Those that leave come first: a newcomer may be their successor.
-                for user in sorted(users, key=lambda user: not user.standing):
-                    self._hear(user)
+                # Handle departures first: a new process may be replacing one that leaves.
+                for process in sorted(processes, key=lambda process: not process.match):
+                    self._receive(process)
                 self._tick()
             for key in ready:
-                if key.data not in users:
+                if key.data not in processes:
                     self._accept(cast(socket.socket, key.fileobj), key.data)
 
-    def _accept(self, listener: socket.socket, take: Callable[[socket.socket], None]) -> None:
+    def _accept(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
         try:
             connection, _ = listener.accept()
         except OSError:  # no descriptor is free
             time.sleep(TICK)
             return
         with self._lock:
-            take(connection)
+            handle(connection)
 
     def _add_if_owner(self, connection: socket.socket) -> None:
         """Check who has connected, since an abstract socket has no permissions."""
@@ -191,82 +191,82 @@ class Users:
             self._add(connection)
             return
         problem = f"the member in {self._options['data_dir']} belongs to user {self._owner}"
-        refusal = NodeStartError(problem, hint="run this program as that user, or as root")
-        User(connection).send("refused", **channel.describe(refusal))
+        error = NodeStartError(problem, hint="run this program as that user, or as root")
+        Attachment(connection).send("refused", **channel.describe(error))
         connection.close()
 
     def _add(self, connection: socket.socket) -> None:
-        self._users.append(User(connection))
-        self._selector.register(connection, selectors.EVENT_READ, self._users[-1])
+        self._processes.append(Attachment(connection))
+        self._selector.register(connection, selectors.EVENT_READ, self._processes[-1])
 
     def _add_client(self, connection: socket.socket) -> None:
-        """Pass on an SQL connection from another container; close it unless libdqlite runs."""
+        """Forward an SQL connection from another container; close it unless libdqlite runs."""
         is_serving = "facts" in self._state and self._state["phase"] == channel.SERVING
         with connection, suppress(OSError):
             if self._socket_files and is_serving:
-                self._socket_files.pass_on(connection, self._state["facts"].address)
+                self._socket_files.forward(connection, self._state["facts"].address)
 
     def _close_socket_files(self) -> None:
         if self._socket_files:
             self._socket_files.close()
 
-    def _hear(self, user: User) -> None:
-        messages = user.receive()
+    def _receive(self, process: Attachment) -> None:
+        messages = process.receive()
         if messages is None:
-            self._drop(user)
-            if user.standing and not self._accepted:
+            self._drop(process)
+            if process.match and not self._accepted:
                 self._end_if_private()
-            if user.standing and self._outranks_others(user):
+            if process.match and self._outranks_others(process):
                 self._prepare()  # nobody waits for it, so the container may end first
         for message in messages or ():
-            if user not in self._users:
+            if process not in self._processes:
                 return
-            if user.standing is None:
-                self._greet(user, message)
-            if user.standing and "stop" in message:
-                user.order, user.ordered_at = message, time.monotonic()
-                self._release(user)
+            if process.match is None:
+                self._handle_hello(process, message)
+            if process.match and "stop" in message:
+                process.stop_request, process.requested_at = message, time.monotonic()
+                self._release(process)
 
-    def _release(self, user: User) -> None:
-        """Let a user leave. If its container may end next, it waits until that does no harm.
+    def _release(self, process: Attachment) -> None:
+        """Let a process detach. If its container may exit next, delay it until that is safe.
 
-        A worker cannot know whether its server replaces it or ends. So a member with an address
-        prepares for the end, and goes on.
+        A worker cannot know whether its server is replacing it or exiting. So a member with an
+        address prepares to be killed, and keeps running.
         """
-        others = [each for each in self._accepted if each is not user]
+        others = [each for each in self._accepted if each is not process]
         has_address = bool(self._options["address"])
-        awaits_worker = has_address and user.order.get("reason") == channel.WORKER_EXIT
-        if not self._outranks_others(user):
-            self._dismiss(user)
-        elif self._is_ending or ((others or has_address) and user.may_return):
+        awaits_worker = has_address and process.stop_request.get("reason") == channel.WORKER_EXIT
+        if not self._outranks_others(process):
+            self._detach(process)
+        elif self._is_ending or ((others or has_address) and process.may_return):
             return
         elif awaits_worker or any(each.rank is not Rank.OUTSIDE for each in others):
-            user.preparation = user.preparation or self._prepare()
-            if user.preparation <= self.prepared:
-                self._dismiss(user)
+            process.prepare_number = process.prepare_number or self._prepare()
+            if process.prepare_number <= self.prepared:
+                self._detach(process)
         elif others:
             self.end(LEADERSHIP, wants_restart=True)
         else:
-            self.handover_timeout = user.order["seconds"]
-            self.end(user.order["stop"])
+            self.handover_timeout = process.stop_request["seconds"]
+            self.end(process.stop_request["stop"])
 
-    def _outranks_others(self, user: User) -> bool:
-        return all(each.rank < user.rank for each in self._accepted if each is not user)
+    def _outranks_others(self, process: Attachment) -> bool:
+        return all(each.rank < process.rank for each in self._accepted if each is not process)
 
     def _prepare(self) -> int:
-        """Give the order PREPARE, if the member runs in a container; return its number, or 0."""
+        """Queue a PREPARE command if the member runs in a container; return its number, or 0."""
         if not (is_in_container() and self._hello["is_shared"] and "facts" in self._state):
             return 0
-        self.orders.put(PREPARE)
-        self._preparations += 1
-        return self._preparations
+        self.commands.put(PREPARE)
+        self._prepare_count += 1
+        return self._prepare_count
 
-    def _dismiss(self, user: User) -> None:
-        user.send("left")
-        self._drop(user)
+    def _detach(self, process: Attachment) -> None:
+        process.send("left")
+        self._drop(process)
 
     def _end_if_private(self) -> None:
-        """End with a last user that was killed: its shell may be copying the directory already.
+        """Exit when the last process is killed: its shell may be copying the directory already.
 
         All commits are on disk, so the files stay as they are. The process goes on only if an
         archive needs the last commits, or root has to give the files to their owner.
@@ -279,60 +279,60 @@ class Users:
             os._exit(0)
         self.end(NOTHING)
 
-    def _drop(self, user: User) -> None:
-        self._selector.unregister(user.socket)
-        self._users.remove(user)
-        user.socket.close()
+    def _drop(self, process: Attachment) -> None:
+        self._selector.unregister(process.socket)
+        self._processes.remove(process)
+        process.socket.close()
 
-    def _greet(self, user: User, hello: Message) -> None:
-        """Accept a newcomer, refuse it, or stop so that it can start the member that it wants."""
+    def _handle_hello(self, process: Attachment, hello: Message) -> None:
+        """Accept a new process, refuse it, or stop so that it can start the member it wants."""
         try:
-            self._admit(user, hello)
+            self._admit(process, hello)
         except NodeError as error:
-            user.send("refused", **channel.describe(error))
+            process.send("refused", **channel.describe(error))
         except (KeyError, TypeError, ValueError) as error:
             problem = NodeError(f"the running member does not understand this process: {error!r}")
-            user.send("refused", **channel.describe(problem))
-        if user.standing is None:
-            self._drop(user)
+            process.send("refused", **channel.describe(problem))
+        if process.match is None:
+            self._drop(process)
 
-    def _admit(self, user: User, hello: Message) -> None:
+    def _admit(self, process: Attachment, hello: Message) -> None:
         if "stop" in hello:
             if self._hello["is_shared"]:
-                user.standing = Standing.TOLERATES
-                user.send("accepted", LOG, log=os.fstat(LOG).st_size)
+                process.match = OptionMatch.TOLERATES
+                process.send("accepted", LOG, log=os.fstat(LOG).st_size)
             return
-        others = {each.standing for each in self._accepted if not each.order}
+        others = {each.match for each in self._accepted if not each.stop_request}
         if not self._is_ending and not (hello["is_shared"] and self._hello["is_shared"]):
             if others:
                 raise channel.in_use(self._options["data_dir"])
             self.end(LEADERSHIP)
         if self._is_ending:
-            user.send("ending")
+            process.send("ending")
             return
         is_needed = bool(others or self._options["address"])
-        verdict = compare(hello, self._options, is_needed=is_needed)
-        if is_unwanted({verdict.standing, *others}) or self._yields_to(hello):
-            self._make_way()
-            user.send("ending", options=self._options if is_needed else None)
-        elif verdict.refusal:
-            raise verdict.refusal
+        result = compare(hello, self._options, is_needed=is_needed)
+        if needs_restart({result.match, *others}) or self._yields_to(hello):
+            self._stop_for_restart()
+            process.send("ending", options=self._options if is_needed else None)
+        elif result.refusal:
+            raise result.refusal
         else:
-            user.standing, user.is_behind = verdict.standing, True
-            user.is_url = hello.get("is_url", False)
+            process.match, process.is_stale = result.match, True
+            process.is_url = hello.get("is_url", False)
             start = os.fstat(LOG).st_size if "facts" in self._state else 0
-            level = logging.INFO if verdict.standing is Standing.TOLERATES else logging.WARNING
-            remark = {"remark": verdict.remark, "level": level}
-            archive = channel.archive_id(self._options)
-            user.send("accepted", LOG, options=self._options, log=start, archive=archive, **remark)
+            level = logging.INFO if result.match is OptionMatch.TOLERATES else logging.WARNING
+            details: Message = {"log": start, "archive": channel.archive_id(self._options)}
+            details |= {"remark": result.notice, "level": level}
+            process.send("accepted", LOG, options=self._options, **details)
 
     def _yields_to(self, hello: Message) -> bool:
         """Scripts with only `dir` must not keep out the application that has the full URL."""
         brings_address = hello["options"]["address"] and not self._options["address"]
-        can_follow = all(user.is_url for user in self._accepted)
+        can_follow = all(process.is_url for process in self._accepted)
         return bool(brings_address and can_follow and hello.get("has_waited"))
 
-    def _make_way(self) -> None:
+    def _stop_for_restart(self) -> None:
         if not self._is_ending:
             _log.info("it stops, to be started with other options or by another release")
             self.end(LEADERSHIP, wants_restart=True)
@@ -340,49 +340,50 @@ class Users:
     def _tick(self) -> None:
         self._check_directory()
         self._trim_log()
-        self._inform()
+        self._send_state()
         is_shared = self._hello["is_shared"]
         if self._socket_files and is_shared and not self._options["address"]:
             self._socket_files.open_on_request(self._add, self._add_client)
         # A process that was forked in C may keep the channel of a dead parent open.
-        if not is_shared and self._starter in self._users and os.getppid() != self._parent:
+        if not is_shared and self._starter in self._processes and os.getppid() != self._parent:
             self._drop(self._starter)
-        for user in self._accepted:
-            if user.order and not self._is_ending:
-                self._release(user)
-        standings = {user.standing for user in self._accepted}
-        if is_unwanted(standings):
-            self._make_way()
-        # A user that has ordered the stop limits its time; the others only wait.
-        is_awaited = is_shared and self._is_ending and self.handover_timeout is None
-        if (standings and not is_awaited) or (is_shared and "facts" not in self._state):
+        for process in self._accepted:
+            if process.stop_request and not self._is_ending:
+                self._release(process)
+        matches = {process.match for process in self._accepted}
+        if needs_restart(matches):
+            self._stop_for_restart()
+        # A process that has requested the stop enforces its own timeout; the others only wait.
+        needs_timeout = is_shared and self._is_ending and self.handover_timeout is None
+        if (matches and not needs_timeout) or (is_shared and "facts" not in self._state):
             self._last_used = time.monotonic()
             return
         unused = time.monotonic() - self._last_used
         linger = LINGER if is_shared else 0
-        limit = self._options["handover_timeout"] + SHARED_DEADLINE if is_shared else STOP_DEADLINE
+        handover = self._options["handover_timeout"]
+        limit = handover + SHARED_STOP_TIMEOUT if is_shared else STOP_TIMEOUT
         if unused > linger + limit:
             os._exit(1)
         if unused >= linger:
             self.end(ALL if is_shared else LEADERSHIP)
 
-    def _inform(self) -> None:
-        for user in self._accepted:
-            if user.flush() and user.is_behind:
-                user.is_behind = False
-                user.send("state", **self._state)
+    def _send_state(self) -> None:
+        for process in self._accepted:
+            if process.flush() and process.is_stale:
+                process.is_stale = False
+                process.send("state", **self._state)
 
     def _trim_log(self) -> None:
-        """Wake the users if the log has grown, and keep it short."""
+        """Wake the attached processes if the log has grown, and keep it short."""
         size = os.fstat(LOG).st_size
         if size != self._log_size:
             self._log_size, self._last_logged = size, time.monotonic()
             self.report()
-        if size > (LONG_LOG if time.monotonic() > self._last_logged + QUIET else LONGEST_LOG):
+        if size > (MAX_IDLE_LOG if time.monotonic() > self._last_logged + IDLE_TIME else MAX_LOG):
             os.ftruncate(LOG, 0)
 
     def _check_directory(self) -> None:
-        """End the process if the directory is gone: what it confirms from now on would be lost."""
+        """Exit if the directory is gone: whatever the member commits from now on would be lost."""
         if channel.is_replaced(self._state["folder"], self._state):
             _log.info("it was deleted, moved or copied over while the member ran")
             self._close_socket_files()

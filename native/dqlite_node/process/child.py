@@ -1,7 +1,7 @@
 """The process that hosts one member; its first argument is the descriptor of a `channel`.
 
-It hands over and stops when its last user asks for that or has gone, and on SIGTERM. On SIGHUP it
-reads its certificate again.
+It hands over and stops on SIGTERM, and when the last attached process asks for that or exits. On
+SIGHUP it reloads its certificate.
 """
 
 from __future__ import annotations
@@ -35,31 +35,31 @@ from dqlite_node.data.directory.subfolder import claim_folder
 from dqlite_node.data.manifest import directory_id
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.pinned_directory import pin
-from dqlite_node.process.attachments import PREPARE, Users
-from dqlite_node.process.directory_checks import check_return, disk_problem, open_directory
+from dqlite_node.process.attachments import PREPARE, Attachments
+from dqlite_node.process.directory_checks import check_restart, disk_problem, open_directory
 from dqlite_node.process.member import HostedMember
 from dqlite_node.process.memory_budget import DISK_THREADS, statement_threads
-from dqlite_node.process.option_conflicts import completed, read_options
+from dqlite_node.process.option_conflicts import read_options, with_inherited
 from dqlite_node.process.os_account import run_as_owner
-from dqlite_node.process.start_address import settle_address
+from dqlite_node.process.start_address import choose_address
 from dqlite_node.settings import Settings, layout_warnings
 
 T = TypeVar("T")
-RELOAD = "reload"  #: the order to read the certificate again
-LOCK_STEP = 0.05  #: seconds
+RELOAD = "reload"  #: the command to reload the certificate
+LOCK_POLL = 0.05  #: seconds
 SIGNAL_CHECK = 1.0  #: seconds; a signal for another thread does not wake the main one
 
 _log = get_logger("dqlite_node")
 
 
-def take(orders: queue.SimpleQueue[T], seconds: float) -> T | None:
-    """Return the next order, None after so long. A signal handler may put one at any moment."""
+def take(commands: queue.SimpleQueue[T], timeout: float) -> T | None:
+    """Return the next command, or None on timeout. A signal handler may queue one at any time."""
     # Before CPython 3.13 the first `get` with a timeout waits for ever if it begins after that
     # time, as can happen on a busy machine. A `get_nowait` before it prevents that.
     with suppress(queue.Empty):
-        return orders.get_nowait()
+        return commands.get_nowait()
     with suppress(queue.Empty):
-        return orders.get(timeout=seconds)
+        return commands.get(timeout=timeout)
     return None
 
 
@@ -75,23 +75,23 @@ def set_pool_threads(for_statements: int) -> None:
 
 
 def _lock(directory: Path) -> DirectoryLock | None:
-    """Lock the directory; None if a member has come first whose channel the user can try."""
+    """Lock the directory; None if another member won the race, and the starter can attach to it."""
     prepare_directory(directory)
     check_restore_finished(directory)
     deadline = time.monotonic() + channel.PREDECESSOR
     try:
         while True:
             try:
-                return DirectoryLock(directory, LOCK_STEP)
-            except IsADirectoryError:  # a rival has just chosen the subfolder
+                return DirectoryLock(directory, LOCK_POLL)
+            except IsADirectoryError:  # another member has just chosen the subfolder
                 return None
             except NodeStartError:
-                if (rival := channel.connect(directory)) is not None:
-                    rival.close()
+                if (holder := channel.connect(directory)) is not None:
+                    holder.close()
                     return None
                 if time.monotonic() > deadline:
                     raise
-            with suppress(OSError):  # the rival may be in another container
+            with suppress(OSError):  # the lock's holder may be in another container
                 (directory / SOCKET_REQUEST).touch(0o600, exist_ok=False)
     finally:
         with suppress(OSError):
@@ -99,7 +99,7 @@ def _lock(directory: Path) -> DirectoryLock | None:
 
 
 def _check_inherited(settings: Settings, hello: Message) -> None:
-    """Refuse to load code or write files as root, if another user's member has named them."""
+    """Refuse to load code or write files as root, if another account's member has named them."""
     for name in ("functions", "extensions", "archive"):
         if getattr(settings, name) and not hello["options"].get(name):
             raise NodeStartError(
@@ -122,10 +122,10 @@ def _warn_of_exposure(settings: Settings, bound: str, *, is_open: bool) -> None:
             _log.warning("other users of this machine can read %s: give it mode 0600", file)
 
 
-def _host(users: Users, settings: Settings, hello: Message) -> None:
+def _host(attachments: Attachments, settings: Settings, hello: Message) -> None:
     """Run the member until it is told to stop; NodeError, OSError."""
     if hello["returns"]:
-        check_return(settings)
+        check_restart(settings)
     is_shared, wants_subfolder = hello["is_shared"], hello.get("is_url", False)
     folder = str(claim_folder(settings, is_shared=is_shared, wants_subfolder=wants_subfolder))
     settings = replace(settings, data_dir=folder)
@@ -134,34 +134,34 @@ def _host(users: Users, settings: Settings, hello: Message) -> None:
         if account.keeps_root and hello["inherited"]:
             _check_inherited(settings, hello)
         if (lock := _lock(Path(settings.data_dir))) is None:
-            users.finish("ending")
+            attachments.finish("ending")
             return
-        if is_shared:  # it can outlive its users, who then take the directory to be at rest
+        if is_shared:  # it can outlive its processes, which assume that the directory is idle
             settings = replace(settings, data_dir=pin(folder))
-        users.listen(folder, Path(settings.data_dir), lock.fileno(), account.owner)
+        attachments.listen(folder, Path(settings.data_dir), lock.fileno(), account.owner)
         for warning in () if hello["returns"] else layout_warnings(settings):
             _log.warning("%s", warning)
         open_directory(settings)
-        settings = settle_address(settings, account.owner, hello.get("last_address", ""))
+        settings = choose_address(settings, account.owner, hello.get("last_address", ""))
         set_pool_threads(statement_threads(settings))
-        member = HostedMember(settings, users, returns=hello["returns"])
+        member = HostedMember(settings, attachments, is_restart=hello["returns"])
         facts = member.start()
         versions = f"dqlite-python {__version__}, libdqlite {engine_version()}"
         _log.info("member %s has started: %s", facts.address, versions)
         if not hello["returns"]:
             _warn_of_exposure(settings, facts.bind_address, is_open=member.is_open)
-        account.give_files()
-        users.report(facts=facts, directory_id=directory_id(Path(settings.data_dir)))
-        while (order := take(users.orders, SIGNAL_CHECK)) in (None, RELOAD, PREPARE):
-            if order == RELOAD:
+        account.chown_files()
+        attachments.report(facts=facts, directory_id=directory_id(Path(settings.data_dir)))
+        while (command := take(attachments.commands, SIGNAL_CHECK)) in (None, RELOAD, PREPARE):
+            if command == RELOAD:
                 member.reload_tls()
-            elif order == PREPARE:
+            elif command == PREPARE:
                 member.prepare_for_kill()
-                users.prepared += 1
-            account.give_files()  # in case it is killed
-        users.end(order)  # if a signal has given the order
-        member.stop(order, users.handover_timeout, restarts=users.wants_restart)
-    users.finish("stopped", wants_restart=users.wants_restart)
+                attachments.prepared += 1
+            account.chown_files()  # in case it is killed
+        attachments.end(command)  # if a signal has requested the stop
+        member.stop(command, attachments.handover_timeout, restarts=attachments.wants_restart)
+    attachments.finish("stopped", wants_restart=attachments.wants_restart)
 
 
 def main(descriptor: int) -> int:
@@ -173,7 +173,7 @@ def main(descriptor: int) -> int:
     starter = socket.socket(fileno=descriptor)
     starter.set_inheritable(False)
     starter.setblocking(True)
-    # Without a buffer: an order may follow.
+    # Unbuffered, since a stop request may follow.
     messages, _ = channel.decode(starter.makefile("rb", buffering=0).readline())
     if not messages:
         return 1
@@ -181,32 +181,32 @@ def main(descriptor: int) -> int:
     if hello.get("debug"):
         _log.setLevel(logging.DEBUG)
     try:
-        options = read_options(completed(hello["options"], hello["inherited"]))
+        options = read_options(with_inherited(hello["options"], hello["inherited"]))
     except NodeError as error:
         starter.sendall(channel.encode({"event": "failed", **channel.describe(error)}))
         return 1
     settings = replace(Settings.from_json(options), fresh_id=options["fresh_id"] or generate_id())
     for name in SECRET_VARIABLES:  # the options count, and SQL functions need no secret
         os.environ.pop(name, None)
-    users = Users(starter, hello, options)
+    attachments = Attachments(starter, hello, options)
     # SIGTERM gives away leadership and role before the stop, as a service manager wants it.
-    signal.signal(signal.SIGTERM, lambda *_: users.orders.put(ALL))
-    signal.signal(signal.SIGHUP, lambda *_: users.orders.put(RELOAD))
+    signal.signal(signal.SIGTERM, lambda *_: attachments.commands.put(ALL))
+    signal.signal(signal.SIGHUP, lambda *_: attachments.commands.put(RELOAD))
     try:
-        _host(users, settings, hello)
+        _host(attachments, settings, hello)
     except NodeError as error:
-        users.finish("failed", **channel.describe(error))
+        attachments.finish("failed", **channel.describe(error))
         return 1
     except OSError as error:
         problem, hint = disk_problem(settings, error), unreadable_hint(settings.data_dir)
         failure = NodeStartError(problem, address=settings.address or None, hint=hint)
-        users.finish("failed", **channel.describe(failure))
+        attachments.finish("failed", **channel.describe(failure))
         return 1
     return 0
 
 
 def run() -> None:
-    """Be the process of a member until it ends; `control.spawning` starts it so."""
+    """Entry point of a member's process, called by `control.spawning`. Does not return."""
     os.chdir("/")  # so that it keeps no file system in use
     status = main(int(sys.argv[1]))
     sys.stderr.flush()

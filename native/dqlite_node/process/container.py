@@ -1,4 +1,4 @@
-"""Where a process stands in the member's container, which ends with its main process."""
+"""Ranks a process by its place in the member's container, which exits with its main process."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _HOST_NAMESPACE = 0xEFFFFFFC  #: the kernel's fixed inode for its first PID name
 
 
 class Rank(IntEnum):
-    """How sure it is that the member's container goes on while a process runs."""
+    """How certain it is that the member's container keeps running as long as a process does."""
 
     OUTSIDE = 0
     ENTERED = 1  #: as by `docker exec`

@@ -1,4 +1,4 @@
-"""What a member checks in its data directory before it starts; `doctor` checks the same."""
+"""The checks of a data directory before a member starts; `doctor` runs them too."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def disk_problem(settings: Settings, error: OSError) -> str:
     return f"data directory {settings.data_dir} cannot be used: {type(error).__name__}: {error}"
 
 
-def check_return(settings: Settings) -> None:
-    """Raise NodeStartError if a member that has run before would begin in an empty directory."""
+def check_restart(settings: Settings) -> None:
+    """Raise NodeStartError if a member would restart in a directory that has lost its files."""
     directory = Path(settings.data_dir)
     if read_identity(member_folder(directory)) is None:
         raise NodeStartError(
@@ -71,9 +71,9 @@ def open_directory(settings: Settings) -> None:
 
 
 def check_directory(directory: Path) -> None:
-    """Raise what a start with default options would find: NodeError, OSError. Changes nothing.
+    """Raise the NodeError or OSError that a start with default options would. Changes nothing.
 
-    A start meets damage to the data only as it loads it, since other members may repair that.
+    A real start detects damaged data only while loading it, since other members may repair it.
     """
     folder = find_folder(directory)
     _check_state_files(folder)
@@ -84,10 +84,10 @@ def check_directory(directory: Path) -> None:
     check_has_identity(folder)
     _check_metadata(folder)
     base = Base(folder)
-    mark, (snapshot, _) = base.mark, newest_snapshot(folder) or (0, None)
-    if max(mark.begun, snapshot) <= mark.index:  # otherwise the start writes pages again
+    record, (snapshot, _) = base.mark, newest_snapshot(folder) or (0, None)
+    if max(record.begun, snapshot) <= record.index:  # otherwise the start writes pages again
         damage = next(compare_at_start(base), None)
-        if damage and base.mark == mark:  # a running member changes the mark before any page
+        if damage and base.mark == record:  # a running member updates it before any page
             raise NodeStartError(str(damage), hint=damage.hint)
     _check_log(folder, max(base.mark.index, snapshot), outdated)
 
@@ -104,8 +104,8 @@ def _check_state_files(directory: Path) -> None:
 
 
 def _check_metadata(directory: Path) -> None:
-    for path, found in read_metadata(directory).items():
-        if found.disk_format != 1 or not found.version or path.stat().st_size > METADATA.size:
+    for path, meta in read_metadata(directory).items():
+        if meta.disk_format != 1 or not meta.version or path.stat().st_size > METADATA.size:
             raise damaged(path, "it has no valid term and vote")
 
 

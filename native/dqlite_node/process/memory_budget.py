@@ -1,4 +1,4 @@
-"""Finds out how much memory a member has, and divides it among its cache and its statements."""
+"""Measures a member's memory, and divides it between its page cache and its statements."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ KIB, MIB = 2**10, 2**20
 CACHE_VARIABLE = "DQLITE_CACHE_SIZE"
 BESIDE_CACHE = 150 * 10**6  #: bytes that a member needs at most for all but its cache
 MAX_DEFAULT_CACHE = 2**30
-DISK_THREADS = 4  #: of the pool, which no statement gets
+DISK_THREADS = 4  #: threads of the pool that never run a statement
 STACK = 8 * MIB  #: of each thread of the pool; the limits of a process count it, used or not
-#: Parts of the memory: for the cache by default, one statement, and the cache with all statements.
-FOR_CACHE, FOR_STATEMENT, FOR_DATA = 0.125, 0.25, 0.8
-FOR_STACKS = 0.2  #: part of the limit of a process, by default
+#: Shares of the memory: for the cache by default, one statement, and the cache with all statements.
+CACHE_SHARE, STATEMENT_SHARE, DATA_SHARE = 0.125, 0.25, 0.8
+STACK_SHARE = 0.2  #: share of the process's limit, by default
 
 
 class Budget(NamedTuple):
@@ -35,24 +35,25 @@ class Budget(NamedTuple):
 
 def divide(total: int, cache_size: int | None, statement_memory: int | None) -> Budget:
     """Divide `total` bytes as the options say; NodeError if the cache cannot fit."""
-    usual = max(min(int(total * FOR_CACHE), MAX_DEFAULT_CACHE) // MIB * MIB, MIN_CACHE)
-    most = max(total - BESIDE_CACHE, usual)
-    size = cache_size or _cache_of_environment() or usual
-    if size > most:
+    default = max(min(int(total * CACHE_SHARE), MAX_DEFAULT_CACHE) // MIB * MIB, MIN_CACHE)
+    limit = max(total - BESIDE_CACHE, default)
+    size = cache_size or _cache_of_environment() or default
+    if size > limit:
         raise NodeError(
             f"cache_size is {size:,} bytes, but the member has {total:,} bytes of memory, of which"
-            f" the cache may take {most:,}",
+            f" the cache may take {limit:,}",
             hint=f"lower cache_size (--cache-size, {CACHE_VARIABLE}), or omit it for"
-            f" {usual // MIB:,} MiB; or raise the member's limit (MemoryMax, ulimit -d, ulimit -v)",
+            f" {default // MIB:,} MiB; or raise the member's limit (MemoryMax,"
+            " ulimit -d, ulimit -v)",
         )
-    for_data = min(int(total * FOR_DATA), total - BESIDE_CACHE)
-    statements = max(for_data - size, int(total * FOR_CACHE))
-    return Budget(size, statement_memory or int(total * FOR_STATEMENT), statements)
+    for_data = min(int(total * DATA_SHARE), total - BESIDE_CACHE)
+    statements = max(for_data - size, int(total * CACHE_SHARE))
+    return Budget(size, statement_memory or int(total * STATEMENT_SHARE), statements)
 
 
 def statement_threads(settings: Settings) -> int:
     """Return how many statements run at a time; by default fewer if the stacks would not fit."""
-    fit = max(int(process_limit() * FOR_STACKS) // STACK - DISK_THREADS, DISK_THREADS)
+    fit = max(int(process_limit() * STACK_SHARE) // STACK - DISK_THREADS, DISK_THREADS)
     wanted = settings.statement_threads
     return wanted if settings.pool_threads else min(wanted, fit)
 
@@ -93,7 +94,7 @@ def measure() -> Iterator[tuple[int, int]]:
 
 
 def _zfs_cache() -> int:
-    """Return the bytes that ZFS gives back when they are needed; Linux counts them as used."""
+    """Return the bytes of ZFS's cache that are reclaimable; Linux counts them as used."""
     with suppress(*_HIDDEN):
         lines = Path("/proc/spl/kstat/zfs/arcstats").read_text().splitlines()
         sizes = {words[0]: words[-1] for words in map(str.split, lines) if words}
@@ -104,33 +105,33 @@ def _zfs_cache() -> int:
 def _group_memory(groups: str, root: Path) -> Iterator[tuple[int, int]]:
     """Yield limit and free bytes of the control groups, of version 2 or 1, that have a limit.
 
-    The system's caches of files and their names count as free: they grow to any limit, and give way
-    when needed.
+    The system's caches of files and their names count as free: they grow to any limit, and are
+    reclaimed when needed.
     """
     for _, controllers, own in (line.split(":", 2) for line in groups.splitlines()):
         if not controllers:
-            below = Path(own.lstrip("/"))
-            for group in (below, *below.parents):  # such as a service, and its slice
-                yield from _version_2(root / group)
+            path = Path(own.lstrip("/"))
+            for group in (path, *path.parents):  # such as a service, and its slice
+                yield from _cgroup_v2(root / group)
         elif "memory" in controllers.split(","):
-            yield from _version_1(root / "memory" / _below(root / "memory", own))
+            yield from _cgroup_v1(root / "memory" / _group_path(root / "memory", own))
 
 
-def _below(mount: Path, group: str) -> Path:
-    """Return the folder of a control group, relative to the place where the groups are mounted.
+def _group_path(mount: Path, group: str) -> Path:
+    """Return the folder of a control group, relative to the mount point of the groups.
 
     A container has only its own part of the tree there: `/docker/ID/service` is then `service`.
     """
     names = group.strip("/").split("/")
-    ends = (Path(*names[start:]) for start in range(len(names)))
-    return next((each for each in ends if os.path.isdir(mount / each)), Path())
+    suffixes = (Path(*names[start:]) for start in range(len(names)))
+    return next((each for each in suffixes if os.path.isdir(mount / each)), Path())
 
 
 #: The root group has no limit, and a sandbox may show only some of the files and values.
 _HIDDEN = (FileNotFoundError, PermissionError, KeyError)
 
 
-def _version_2(group: Path) -> Iterator[tuple[int, int]]:
+def _cgroup_v2(group: Path) -> Iterator[tuple[int, int]]:
     for name in ("memory.max", "memory.high"):
         with suppress(*_HIDDEN):
             limit = (group / name).read_text().strip()
@@ -142,14 +143,14 @@ def _version_2(group: Path) -> Iterator[tuple[int, int]]:
                 yield int(limit), int(limit) - used + cached
 
 
-def _version_1(group: Path) -> Iterator[tuple[int, int]]:
+def _cgroup_v1(group: Path) -> Iterator[tuple[int, int]]:
     with suppress(*_HIDDEN):
         details = _statistics(group)
-        most = details["hierarchical_memory_limit"]  # huge if there is none
+        limit = details["hierarchical_memory_limit"]  # huge if there is none
         used = int((group / "memory.usage_in_bytes").read_text())
         with suppress(*_HIDDEN):  # mostly caches; version 1 does not say how much of it
             used -= int((group / "memory.kmem.usage_in_bytes").read_text())
-        yield most, most - used + details["total_inactive_file"] + details["total_active_file"]
+        yield limit, limit - used + details["total_inactive_file"] + details["total_active_file"]
 
 
 def _statistics(group: Path) -> dict[str, int]:

@@ -16,16 +16,16 @@ from dqlite_node.settings import Settings
 
 Options = dict[str, Any]
 
-#: Who the member is, and who can reach it. A process that asks for others cannot use the member.
+#: The member's identity and access. A process that asks for other values cannot attach.
 _STRICT = ("address", "bind_address", "tls", "secret", "secret_file", "node_id")
-#: A process without an address takes these as they are.
+#: A process without an address inherits these.
 _NETWORK = (*_STRICT, "cluster")
-#: They do not tell how a member runs.
+#: They do not affect how a member runs.
 _IGNORED = ("data_dir", "fresh_id", "bootstrap")
 
 
-class Standing(Enum):
-    """What a user thinks of the running member."""
+class OptionMatch(Enum):
+    """How an attached process's options compare with those of the running member."""
 
     AGREES = auto()  #: it would have started the same member
     TOLERATES = auto()  #: it has left out the address, or all options
@@ -33,31 +33,31 @@ class Standing(Enum):
     OBJECTS = auto()  #: it wants another member, and says which
 
 
-def is_unwanted(standings: Collection[Standing | None]) -> bool:
-    """Whether a member with these users has to be replaced; never so that they would take turns."""
-    if Standing.AGREES in standings:
+def needs_restart(matches: Collection[OptionMatch | None]) -> bool:
+    """Whether to restart the member for these processes. They never restart it back and forth."""
+    if OptionMatch.AGREES in matches:
         return False
-    is_outdated = Standing.DIFFERS in standings and Standing.TOLERATES not in standings
-    return is_outdated or Standing.OBJECTS in standings
+    is_outdated = OptionMatch.DIFFERS in matches and OptionMatch.TOLERATES not in matches
+    return is_outdated or OptionMatch.OBJECTS in matches
 
 
-class Verdict(NamedTuple):
-    """The result of `compare`; `remark` is for the user's log."""
+class MatchResult(NamedTuple):
+    """The result of `compare`; `notice` is for the log of the attached process."""
 
-    standing: Standing
-    remark: str = ""
+    match: OptionMatch
+    notice: str = ""
     refusal: NodeStartError | None = None
 
 
-def read_options(given: Options, release: str = __version__) -> Options:
-    """Check a user's options, and add the defaults; NodeError.
+def read_options(sent: Options, release: str = __version__) -> Options:
+    """Validate a process's options, and add the defaults; NodeError.
 
-    If the user is of another `release`, those that this one does not know are left out.
+    If the process runs another `release`, options that this one does not know are dropped.
     """
     known = {each.name for each in fields(Settings)}
-    if release == __version__ and (unknown := given.keys() - known):
+    if release == __version__ and (unknown := sent.keys() - known):
         raise NodeError(f"a member has no option {', '.join(sorted(unknown))}")
-    values = {name: value for name, value in given.items() if name in known}
+    values = {name: value for name, value in sent.items() if name in known}
     try:
         settings = Settings.from_json(values)
     except TypeError as error:
@@ -66,55 +66,55 @@ def read_options(given: Options, release: str = __version__) -> Options:
     return options
 
 
-def completed(sent: Options, running: Options | None, release: str = __version__) -> Options:
-    """Do as `read_options`, with the options of a running member for what a user leaves out.
+def with_inherited(sent: Options, running: Options | None, release: str = __version__) -> Options:
+    """Like `read_options`, but inherit omitted options from the running member.
 
-    A user without an address takes those for the network, and all if it has given none.
+    A process without an address inherits the network options, or all if it has given none.
     """
     options = read_options(sent, release)
     if running is None or options["address"]:
         return options
-    names = _NETWORK if _given(sent, options) else options.keys() - set(_IGNORED)
+    names = _NETWORK if _explicit(sent, options) else options.keys() - set(_IGNORED)
     return {**options, **{name: running[name] for name in names if name in running}}
 
 
-def _given(sent: Options, options: Options) -> Collection[str]:
-    """Return which `options` a user without an address has given, apart from the network's."""
+def _explicit(sent: Options, options: Options) -> Collection[str]:
+    """Return the options that a process without an address has set, except the network options."""
     if "tls" in sent:
-        # Up to 0.2.0 users also send options that were not given, and this one always.
-        place = {name: sent[name] for name in ("address", "bind_address", "data_dir")}
-        return _differences(options, read_options({**place, "roles": {}}))
+        # Up to 0.2.0 processes also send options that were not given, and this one always.
+        required = {name: sent[name] for name in ("address", "bind_address", "data_dir")}
+        return _differences(options, read_options({**required, "roles": {}}))
     return {*sent, *sent.get("roles", ())} - {*_NETWORK, *_IGNORED, "roles"}
 
 
-def compare(hello: Message, running: Options, *, is_needed: bool) -> Verdict:
-    """Judge the first message of a user; NodeError if one of its options is wrong.
+def compare(hello: Message, running: Options, *, is_needed: bool) -> MatchResult:
+    """Compare a process's first message with the `running` options; NodeError for a bad option.
 
-    is_needed: the member must keep what the user leaves out, for other users or its address.
+    is_needed: the member must keep the omitted options, for other processes or for its address.
     """
     asked = read_options(hello["options"], hello["release"])
-    wanted = completed(hello["options"], running, hello["release"]) if is_needed else asked
+    wanted = with_inherited(hello["options"], running, hello["release"]) if is_needed else asked
     names = _differences(wanted, running)
     if asked["bootstrap"] and not running["bootstrap"]:  # the member may wait for its cluster
         names.append("bootstrap")
-    found = [_describe(name, wanted, running) for name in names]
+    conflicts = [_describe(name, wanted, running) for name in names]
     if hello["release"] != __version__:
-        found.append(f"release {__version__}, not {hello['release']}")
-    problem = f"the member in {running['data_dir']} runs with {'; '.join(found)}"
-    standing = Standing.DIFFERS if _differences(asked, wanted) else Standing.OBJECTS
+        conflicts.append(f"release {__version__}, not {hello['release']}")
+    problem = f"the member in {running['data_dir']} runs with {'; '.join(conflicts)}"
+    match = OptionMatch.DIFFERS if _differences(asked, wanted) else OptionMatch.OBJECTS
     if any(name in _STRICT for name in names):
         hint = "give all processes the same options, or stop those that use it first"
-        return Verdict(standing, refusal=NodeStartError(problem, hint=hint))
-    if found:
+        return MatchResult(match, refusal=NodeStartError(problem, hint=hint))
+    if conflicts:
         later = "it is replaced once the processes that asked for these settings have exited"
-        return Verdict(standing, f"{problem}; {later}")
+        return MatchResult(match, f"{problem}; {later}")
     if omitted := ", ".join(_differences(asked, running)):
-        return Verdict(
-            Standing.TOLERATES,
+        return MatchResult(
+            OptionMatch.TOLERATES,
             f"the member in {running['data_dir']} runs with options that this process does not"
             f" give, and keeps them: {omitted}",
         )
-    return Verdict(Standing.AGREES)
+    return MatchResult(OptionMatch.AGREES)
 
 
 def _differences(one: Options, other: Options) -> list[str]:

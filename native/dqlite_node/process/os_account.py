@@ -26,8 +26,8 @@ class Account(NamedTuple):
         """Whether this process has more rights than the owner."""
         return self.owner != os.geteuid()
 
-    def give_files(self) -> None:
-        """Give the member's files, which root has written, to the owner of the directory."""
+    def chown_files(self) -> None:
+        """Make the directory's owner the owner of the files that root has written."""
         with suppress(OSError):  # a file was removed meanwhile, or the file system has no owners
             if self.keeps_root and self.owner == self.directory.stat().st_uid:
                 keep_owner(self.directory)
@@ -35,34 +35,34 @@ class Account(NamedTuple):
 
 @contextmanager
 def run_as_owner(settings: Settings, *, is_shared: bool) -> Iterator[Account]:
-    """Give up root's rights for those of the directory's owner, who can then use all new files.
+    """Drop root's privileges, and run as the directory's owner, who can then use all new files.
 
     If the owner may not read what the member needs, such as root's own Python, the process keeps
-    its rights, and gives the files away at the end.
+    its privileges, and changes the files' owner at the end.
     """
     directory = Path(settings.data_dir)
-    found = _owner(directory) if is_shared and not os.geteuid() else None
-    account = Account(found.st_uid if found else os.geteuid(), directory)
-    if found:
-        account.give_files()
+    status = _owner(directory) if is_shared and not os.geteuid() else None
+    account = Account(status.st_uid if status else os.geteuid(), directory)
+    if status:
+        account.chown_files()
         with suppress(PermissionError):  # a container without that capability
-            _become(found.st_uid, found.st_gid, _needed(settings))
+            _drop_privileges(status.st_uid, status.st_gid, _needed_paths(settings))
     try:
         yield account
     finally:
-        account.give_files()
+        account.chown_files()
 
 
 def _owner(directory: Path) -> os.stat_result | None:
     """Return the status of the member's file, or else of the directory, unless root owns it."""
     for path in (directory / INFO_FILE, directory):
         with suppress(OSError):
-            if (found := path.stat()).st_uid:
-                return found
+            if (status := path.stat()).st_uid:
+                return status
     return None
 
 
-def _needed(settings: Settings) -> list[tuple[str, int]]:
+def _needed_paths(settings: Settings) -> list[tuple[str, int]]:
     """Return the files and folders that the member uses, with the modes of `os.access`."""
     tls, archive = settings.tls, os.fspath(settings.archive or "")
     read = [sys.executable, os.__file__, __file__, settings.archive_key, settings.secret_file]
@@ -73,8 +73,8 @@ def _needed(settings: Settings) -> list[tuple[str, int]]:
     return [(os.fspath(path), mode) for path, mode in wanted if path and os.path.exists(path)]
 
 
-def _become(uid: int, gid: int, needed: list[tuple[str, int]]) -> None:
-    """Change to this account for good, if it can use what is `needed`."""
+def _drop_privileges(uid: int, gid: int, needed: list[tuple[str, int]]) -> None:
+    """Switch to this account permanently, if it has access to all `needed` paths."""
     own_groups, own_gid = os.getgroups(), os.getgid()
     try:
         entry = pwd.getpwuid(uid)

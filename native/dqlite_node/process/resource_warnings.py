@@ -9,13 +9,13 @@ import resource
 from dqlite_node.binding import libdqlite
 from dqlite_node.process.memory_budget import MIB, measure
 
-RESERVE = 0.05  #: the part that should be free
+RESERVE = 0.05  #: the share that should be free
 _DESCRIPTORS = "/proc/self/fd"
 
 
 def shortage() -> str:
-    """Return what this process is short of, "" for nothing; the same text while that lasts."""
-    limit = descriptors()
+    """Return a warning if a resource is low, else "". The text stays the same while it is low."""
+    limit = descriptor_limit()
     try:
         # The size is their number since Linux 6.2, and 0 before.
         used = os.stat(_DESCRIPTORS).st_size or len(os.listdir(_DESCRIPTORS))
@@ -29,8 +29,8 @@ def shortage() -> str:
         return (
             f"nearly all of its {limit} file descriptors are in use: raise the limit (LimitNOFILE)"
         )
-    clients, most = libdqlite.clients()
-    if clients > most * (1 - RESERVE):
+    clients, max_clients = libdqlite.clients()
+    if clients > max_clients * (1 - RESERVE):
         return (
             f"clients have nearly all connections that its {limit} file descriptors allow: close"
             " unused ones, or raise the limit (LimitNOFILE)"
@@ -41,6 +41,6 @@ def shortage() -> str:
     return ""
 
 
-def descriptors() -> int:
+def descriptor_limit() -> int:
     """Return how many file descriptors this process may have."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]

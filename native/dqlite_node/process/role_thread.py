@@ -1,4 +1,4 @@
-"""Keeps the members' roles from within a member's process, for `App`."""
+"""The thread in a member's process that manages the cluster's roles, for `App`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dqlite_dbapi import Client, NodeInfo
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.membership.role_manager import RoleKeeper
+from dqlite_node.cluster.membership.role_manager import RoleManager
 from dqlite_node.cluster.roles import Targets
 from dqlite_node.periodic import PeriodicTask
 from dqlite_node.settings import Settings
@@ -20,7 +20,7 @@ CALL_TIMEOUT = 5.0
 
 
 class RoleThread:
-    """Calls a `RoleKeeper` again and again, in a thread: a change of a role may take a minute."""
+    """Ticks a `RoleManager` in a thread of its own, since a role change may take a minute."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class RoleThread:
         self._is_serving = is_serving
         self._report = report
         self._reported: tuple[list[NodeInfo], bool] = ([], False)
-        self._keeper: RoleKeeper | None = None
+        self._manager: RoleManager | None = None
         self._client: Client | None = None
         self._position: tuple[int, int] | None = None  # as the leader, before the last tick
         self._member_id = 0
@@ -48,7 +48,7 @@ class RoleThread:
         )
 
     def start(self, member_id: int) -> None:
-        """Begin to look after the roles, if the member was told to do so."""
+        """Start managing roles, if the member's settings ask for that."""
         if self._settings.roles is not None:
             self._member_id = member_id
             self._task.start(TICK)
@@ -67,23 +67,23 @@ class RoleThread:
 
     def _tick(self, member_id: int) -> None:
         settings, roles = self._settings, self._settings.roles
-        assert roles is not None  # noqa: S101 - `start` has looked
-        if self._keeper is None:
+        assert roles is not None  # noqa: S101 - `start` has checked
+        if self._manager is None:
             known, targets = self._members.members, Targets(roles.voters, roles.standbys)
-            self._keeper = RoleKeeper(member_id, settings.address, known, targets, roles.interval)
-        keeper, position = self._keeper, libdqlite.led_position()
-        if position and position == self._position and keeper.may_rest:
+            self._manager = RoleManager(member_id, settings.address, known, targets, roles.interval)
+        manager, position = self._manager, libdqlite.led_position()
+        if position and position == self._position and manager.is_idle:
             return
         self._client = self._members.listed_client(CALL_TIMEOUT)
-        keeper.tick(self._client)
+        manager.tick(self._client)
         self._position = position
-        news = (keeper.members, keeper.is_settled)
-        if news != self._reported:
-            self._reported = news
-            self._report(*news)
+        state = (manager.members, manager.is_settled)
+        if state != self._reported:
+            self._reported = state
+            self._report(*state)
 
     def _pause(self) -> float:
-        keeper, roles = self._keeper, self._settings.roles
-        if keeper is None or roles is None or not keeper.is_settled:
+        manager, roles = self._manager, self._settings.roles
+        if manager is None or roles is None or not manager.is_settled:
             return TICK
-        return min(LEADER_TICK if keeper.leads else FOLLOWER_TICK, roles.interval)
+        return min(LEADER_TICK if manager.leads else FOLLOWER_TICK, roles.interval)

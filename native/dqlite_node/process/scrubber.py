@@ -1,4 +1,4 @@
-"""Compares the base of a running member with its checksums, slowly, and has damage mended."""
+"""Slowly checks a running member's database files against their checksums, and repairs damage."""
 
 from __future__ import annotations
 
@@ -17,38 +17,38 @@ from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
 from dqlite_node.data.checkpoint.page_check import STRETCH, StoredDatabase
 from dqlite_node.periodic import PeriodicTask
 
-TICK = 0.25  #: seconds for each stretch, which makes 4 MB a second
+TICK = 0.25  #: seconds for each range of pages, which makes 4 MB a second
 MIN_PAGES = STRETCH // 8  #: pages that a database counts for, however small it is
-#: The rest after a round: so many times as long as that has taken, within these bounds in seconds.
-REST, SHORTEST_REST, LONGEST_REST = 20, 30.0, 86_400.0
-FIRST_REST = 5.0  #: seconds, in which a member that has started has other things to do
+#: The pause after a round is this multiple of its duration, within these bounds in seconds.
+PAUSE_FACTOR, MIN_PAUSE, MAX_PAUSE = 20, 30.0, 86_400.0
+FIRST_PAUSE = 5.0  #: seconds; a member that has just started has more urgent work
 
 _log = get_logger("dqlite_node")
 
 
 class Scrubber:
-    """Works in a thread of its own, while `is_running` says that libdqlite runs.
+    """Runs in a thread of its own, while `is_running` reports that libdqlite runs.
 
-    It reads without the lock of the `BaseKeeper`, so the base never waits for it. Only what seems
-    damaged is compared again under that lock. A round that a comparison of the members' copies
-    has asked for runs without pauses.
+    It reads without the checkpointer's lock, so checkpoints never wait for it. Only pages that seem
+    damaged are checked again under that lock. A round that was requested by a comparison of the
+    members' copies runs without pauses.
     """
 
     def __init__(
         self,
-        keeper: BaseKeeper,
-        healer: Healer,
+        checkpointer: BaseKeeper,
+        repairer: Healer,
         is_running: Callable[[], bool],
         stopping: threading.Event,
     ) -> None:
-        self._lock = keeper.lock
-        self._base = Base(keeper.directory)
-        self._healer = healer
+        self._lock = checkpointer.lock
+        self._base = Base(checkpointer.directory)
+        self._repairer = repairer
         self._is_running = is_running
         self._round: Iterator[tuple[StoredDatabase, int, int]] | None = None
-        self._begun = 0.0  # monotonic, as the next one
-        self._next_round = time.monotonic() + FIRST_REST
-        self._requested = self._answered = 0  # the numbers of such requests
+        self._started = 0.0  # monotonic, like `_next_round`
+        self._next_round = time.monotonic() + FIRST_PAUSE
+        self._requested = self._answered = 0  # sequence numbers of requested rounds
         self._task = PeriodicTask(
             "scrubber",
             self._step,
@@ -75,36 +75,36 @@ class Scrubber:
             raise
         if self._round is None:
             self._answered = self._requested
-        libdqlite.note_scrub(self._answered, is_damaged=bool(self._healer.trouble))
+        libdqlite.note_scrub(self._answered, is_damaged=bool(self._repairer.trouble))
         return TICK if self._answered == requested else 0.0
 
     def tick(self, now: float) -> None:
-        """Compare what a copy has stumbled over and the next stretch, and mend what is known."""
+        """Check a page that failed during a copy, and the next range; repair known damage."""
         if suspect := libdqlite.take_suspect():
-            place, page = suspect
-            for name in self._base.mark.databases[place : place + 1]:
+            number, page = suspect
+            for name in self._base.mark.databases[number : number + 1]:
                 if self._confirm(name, [page]):
                     self._next_round = now  # damage seldom comes alone
         if self._round is None and now >= self._next_round:
-            self._round, self._begun = self._stretches(), now
+            self._round, self._started = self._page_ranges(), now
         if self._round is not None and not self._compare_next(self._round):
-            rest = min(max(SHORTEST_REST, REST * (now - self._begun)), LONGEST_REST)
-            self._round, self._next_round = None, now + rest
-        if self._healer.trouble:
+            pause = min(max(MIN_PAUSE, PAUSE_FACTOR * (now - self._started)), MAX_PAUSE)
+            self._round, self._next_round = None, now + pause
+        if self._repairer.trouble:
             with self._lock:
-                self._mend()
+                self._repair()
 
-    def _mend(self) -> None:
-        if not self._healer.is_alone and (lost := self._healer.lost_file()):
+    def _repair(self) -> None:
+        if not self._repairer.is_alone and (lost := self._repairer.lost_file()):
             # The store may still have the lost file open, and would not see a new one.
             _log.error("%s", lost)
             os._exit(os.EX_IOERR)
-        self._healer.mend()
+        self._repairer.repair()
 
-    def _compare_next(self, stretches: Iterator[tuple[StoredDatabase, int, int]]) -> bool:
-        """Do the work of one tick; whether the round goes on."""
+    def _compare_next(self, ranges: Iterator[tuple[StoredDatabase, int, int]]) -> bool:
+        """Check one tick's worth of pages; return whether the round continues."""
         left = STRETCH
-        for file, first, count in stretches:
+        for file, first, count in ranges:
             if damage := file.compare(first, count):
                 self._confirm(file.name, list(damage.pages))
             left -= max(count, MIN_PAGES)
@@ -114,14 +114,14 @@ class Scrubber:
 
     def _confirm(self, database: str, pages: list[int]) -> bool:
         with self._lock:
-            return self._healer.confirm(database, pages)
+            return self._repairer.confirm(database, pages)
 
-    def _stretches(self) -> Iterator[tuple[StoredDatabase, int, int]]:
-        """Yield file, first page and count; in no fixed order, or restarts would spare the end."""
-        places = list(self._base.mark.places.items())
-        random.shuffle(places)
-        for name, place in places:
-            file = StoredDatabase(self._base.folder / str(place), name)
+    def _page_ranges(self) -> Iterator[tuple[StoredDatabase, int, int]]:
+        """Yield file, first page and count, shuffled so that restarts do not starve the end."""
+        file_numbers = list(self._base.mark.places.items())
+        random.shuffle(file_numbers)
+        for name, number in file_numbers:
+            file = StoredDatabase(self._base.folder / str(number), name)
             total = file.page_count()
             firsts = range(1, total + 1, STRETCH)
             start = random.randrange(len(firsts))  # noqa: S311

@@ -1,4 +1,4 @@
-"""What serves a member's address over its life: libdqlite, the waiting room, or nothing."""
+"""Switches what listens at a member's address: libdqlite, the stub server, or nothing."""
 
 from __future__ import annotations
 
@@ -20,40 +20,40 @@ class Server:
     """Holds at most one `Engine`, and replaces it when the member needs the other kind.
 
     Hold `lock` from `close` to the next `run` to change the files in between. Take it before the
-    lock of the `BaseKeeper`, never after it.
+    checkpointer's lock, never after it.
     """
 
     def __init__(
-        self, new_engine: Callable[[bool], Engine], keeper: BaseKeeper, stopping: threading.Event
+        self, factory: Callable[[bool], Engine], checkpointer: BaseKeeper, stopping: threading.Event
     ) -> None:
-        """`new_engine(waits)` makes an engine, a waiting room if `waits`.
+        """`factory(as_stub)` creates an engine, which runs the stub server if `as_stub`.
 
         stopping: set when the member stops; `run` is refused from then on.
         """
         self.lock = threading.RLock()
         self.exits_on_failure = False  #: whether the process exits if libdqlite does not start
-        self._new_engine = new_engine
-        self._keeper = keeper
+        self._factory = factory
+        self._checkpointer = checkpointer
         self._stopping = stopping
         self._engine: Engine | None = None
 
-    def bind(self, *, waits: bool) -> str:
+    def bind(self, *, as_stub: bool) -> str:
         """Take the port for the first `run`; returns the numeric address. See `Engine.prepare`."""
-        self._engine = self._prepare(waits)
+        self._engine = self._prepare(as_stub)
         return self._engine.bound
 
-    def run(self, *, waits: bool = False) -> None:
-        """Let libdqlite run, or the waiting room if `waits`, unless it does already."""
+    def run(self, *, as_stub: bool = False) -> None:
+        """Start libdqlite, or the stub server if `as_stub`, unless it is running already."""
         with self.lock:
             if self._stopping.is_set():
                 raise NodeStartError("the member is being stopped")
-            if self._engine is not None and self._engine.is_waiting is not waits:
+            if self._engine is not None and self._engine.is_stub is not as_stub:
                 self.close()
             if self._engine is None:
-                self._engine = self._prepare(waits)
+                self._engine = self._prepare(as_stub)
             if not self._engine.is_running:
                 try:
-                    with self._keeper.lock:
+                    with self._checkpointer.lock:
                         self._engine.run()
                 except NodeStartError as error:
                     self._engine = None
@@ -71,11 +71,11 @@ class Server:
                 self._engine = None
 
     def finish(self) -> None:
-        """Leave whole files and stop for good; the process has to exit after that."""
+        """Leave consistent files, and stop permanently; the process has to exit after that."""
         if is_frozen():  # libdqlite would rename its open segments
             return
         with self.lock:
-            self._keeper.finish()
+            self._checkpointer.finish()
             if self._engine is not None:
                 self._engine.stop(exits=True)
 
@@ -86,11 +86,11 @@ class Server:
         return engine.keyring.trouble if engine and engine.keyring else ""
 
     def reload_tls(self) -> None:
-        """Read the files of the certificate and the secret again, if there are any."""
+        """Reload the certificate and the secret from their files, if there are any."""
         if engine := self._engine:
             engine.reload_tls()
 
-    def _prepare(self, waits: bool) -> Engine:
-        engine = self._new_engine(waits)
+    def _prepare(self, as_stub: bool) -> Engine:
+        engine = self._factory(as_stub)
         engine.prepare()
         return engine

@@ -1,6 +1,6 @@
-"""A private member's socket files, for users in other containers, who see no abstract socket.
+"""A private member's socket files, for other containers, which cannot see its abstract socket.
 
-The files exist only after such a user has asked for them, since `shutil.copytree` fails on them.
+The files exist only after a process has asked for them, since `shutil.copytree` fails on them.
 Like the member's other files they have mode 0600, so the kernel decides who may connect.
 """
 
@@ -31,7 +31,7 @@ class SocketFiles:
         self._remove()
 
     def open_on_request(
-        self, on_user: Callable[[socket.socket], None], on_client: Callable[[socket.socket], None]
+        self, on_attach: Callable[[socket.socket], None], on_client: Callable[[socket.socket], None]
     ) -> None:
         """Make the files if a process waits for them. The functions become the selector's data."""
         is_wanted = not self._is_closed and os.path.exists(self._folder / SOCKET_REQUEST)
@@ -39,17 +39,17 @@ class SocketFiles:
             self._remove()
             with suppress(OSError):  # a file system without sockets: the directory is "in use"
                 self._listen(SQL_SOCKET, on_client)
-                self._listen(CHANNEL_SOCKET, on_user)
+                self._listen(CHANNEL_SOCKET, on_attach)
 
-    def pass_on(self, client: socket.socket, address: str) -> None:
-        """Give a client to libdqlite, which listens at the abstract socket `address`; OSError."""
+    def forward(self, client: socket.socket, address: str) -> None:
+        """Forward a client to libdqlite, which listens at the abstract `address`; OSError."""
         self._clients = [each for each in self._clients if not each.has_ended()]
-        who = Admitted(rights=UNRESTRICTED.all_rights)
-        self._clients.append(NativeConnection(client, None, b"", who))
+        admitted = Admitted(rights=UNRESTRICTED.all_rights)
+        self._clients.append(NativeConnection(client, None, b"", admitted))
         self._clients[-1].connect(f"\0{address[1:]}", timeout=0)
 
     def close(self) -> None:
-        """Remove the files for good."""
+        """Remove the files, and do not create them again."""
         self._is_closed = True
         self._remove()
 

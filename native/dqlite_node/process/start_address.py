@@ -1,4 +1,4 @@
-"""Decides at which address a member starts: a private one without any, a new one if it is alone."""
+"""Chooses the address at which a member starts, and moves a sole member to a new one."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ PRIVATE_LOG = 4 << 20  #: bytes, by default: a private member has no followers t
 _log = get_logger("dqlite_node")
 
 
-def settle_address(settings: Settings, owner: int, last_address: str) -> Settings:
-    """Return the settings with an address, and let the directory's only member take it.
+def choose_address(settings: Settings, owner: int, last_address: str) -> Settings:
+    """Return the settings with an address; a cluster's only member is moved to that address.
 
-    `owner`: the user id that may connect to a private member. `last_address`: under which the
-    starter has used this very directory, perhaps through another container. Raises NodeError.
+    `owner`: the user id that may connect to a private member. `last_address`: the one at which the
+    starter last used this same directory, perhaps through another container. Raises NodeError.
     """
     directory = Path(settings.data_dir)
     identity = read_identity(directory)
@@ -65,8 +65,8 @@ def _private_address(directory: Path, owner: int, identity: Identity | None, las
 
     A copy of the directory gets another name, or clients could reach the wrong one.
     """
-    place = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:8]
-    prefix = f"{PRIVATE}{owner}-{place}-"
+    digest = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:8]
+    prefix = f"{PRIVATE}{owner}-{digest}-"
     stored = identity.address if identity else ""
     is_own = stored.startswith(f"{PRIVATE}{owner}-" if stored == last else prefix)
     if is_own and not bind_problem(stored):

@@ -17,43 +17,43 @@ from dqlite_node.cluster.membership.join import choose_identity
 from dqlite_node.cluster.replica.base_copy import lacks_log
 from dqlite_node.cluster.replica.catch_up import CatchUp
 from dqlite_node.cluster.replica.page_repair import Healer
-from dqlite_node.cluster.replica.resync import Replacer
+from dqlite_node.cluster.replica.resync import Resync
 from dqlite_node.data.directory.contents import Identity, put_aside
 from dqlite_node.data.resync_request import Replacement
 from dqlite_node.gate.accounts import Accounts
-from dqlite_node.process.peer_profiles import PeerWatch
+from dqlite_node.process.peer_profiles import PeerProfiles
 from dqlite_node.settings import Settings
 
 _log = get_logger("dqlite_node")
 
 
 class Stage(Enum):
-    """How far a member has come since its start. A full disk suspends it in any stage.
+    """A member's progress since its start. A full disk suspends it in any stage.
 
-    It starts in any stage but LISTED, and moves forward, unless it has to give up its data:
+    It starts in any stage but LISTED, and moves forward, unless it has to replace its data:
 
-        ENTERING --founds or joins--+
+        NEW --bootstraps or joins---+
         BEHIND --tries to copy------+--> RUNNING --is in the leader's list--> LISTED
         PENDING --finds no leader---+
-        DAMAGED --gets good pages---+ (or ENTERING, if it was joining)
+        DAMAGED --gets good pages---+ (or NEW, if it was joining)
 
         RUNNING or LISTED --has fetched a new copy--> DAMAGED
         any other stage --meets the successor of its cluster--> REPLACED
     """
 
-    #: It has yet to found or join its cluster. While it has no data, the waiting room answers.
-    ENTERING = auto()
-    #: The leader's log no longer has what it lacks. The waiting room answers while it copies.
+    #: It has yet to bootstrap or join its cluster. While it has no data, the stub server answers.
+    NEW = auto()
+    #: The leader has compacted entries that it lacks. The stub server answers while it copies.
     BEHIND = auto()
-    #: It was recovered or restored, and has never served. The waiting room answers.
+    #: It was recovered or restored, and has never served. The stub server answers.
     PENDING = auto()
-    #: Its files are damaged, or differ. The waiting room answers until it has those of the others.
+    #: Its files are damaged, or differ. The stub server answers until it has those of the others.
     DAMAGED = auto()
     #: libdqlite runs; the role in the directory may be out of date.
     RUNNING = auto()
     #: Its cluster has listed it at some time since its start.
     LISTED = auto()
-    #: Another cluster has replaced its own. The waiting room answers, for good.
+    #: Another cluster has replaced its own. The stub server answers, permanently.
     REPLACED = auto()
 
 
@@ -63,9 +63,9 @@ class StartState(NamedTuple):
     stage: Stage
     identity: Identity
     catch_up: CatchUp
-    peers: PeerWatch
-    healer: Healer
-    replacer: Replacer
+    peers: PeerProfiles
+    repairer: Healer
+    resync: Resync
     is_unconfirmed: bool = False  #: no leader has confirmed that it is still a member
 
 
@@ -80,46 +80,46 @@ def inspect_start(
 ) -> StartState:
     """Choose the identity and the stage. Moves the data aside if the member has to rejoin."""
 
-    def load(identity: Identity, enters: bool) -> StartState:
+    def load(identity: Identity, is_new: bool) -> StartState:
         return StartState(
-            Stage.ENTERING if enters else Stage.RUNNING,
+            Stage.NEW if is_new else Stage.RUNNING,
             identity,
             CatchUp(settings, members, identity.id, libdqlite.lag),
-            PeerWatch(settings, members, identity.id, stopping, accounts),
+            PeerProfiles(settings, members, identity.id, stopping, accounts),
             Healer(settings, members, abstain),
-            Replacer(settings, members, replace_data),
+            Resync(settings, members, replace_data),
         )
 
-    identity, enters = choose_identity(settings)
-    if enters and settings.node_id not in (None, identity.id):
+    identity, is_new = choose_identity(settings)
+    if is_new and settings.node_id not in (None, identity.id):
         text = "node_id=%d is replaced by the random id %d, so that clusters can be distinguished"
         _log.warning("member %s: %s", settings.address, text % (settings.node_id, identity.id))
-    state = load(identity, enters)
-    if state.peers.succession.is_pending:
-        state.healer.examine(is_alone=True)
+    state = load(identity, is_new)
+    if state.peers.fencing.is_pending:
+        state.repairer.examine(is_alone=True)
         return state._replace(stage=Stage.PENDING)
-    reason = "" if enters or state.peers.succession.is_replaced else _poll_peers(state)
-    if state.peers.succession.is_replaced:
+    reason = "" if is_new or state.peers.fencing.is_replaced else _poll_peers(state)
+    if state.peers.fencing.is_replaced:
         return state._replace(stage=Stage.REPLACED)
     if reason := reason or _damage_without_source(state):
         aside = put_aside(Path(settings.data_dir))  # the others have more than this directory
         text = "member %s joins as a new member: %s; its old data is now in %s"
         _log.warning(text, settings.address, reason, aside)
-        identity, enters = choose_identity(settings)
-        state = load(identity, enters)
+        identity, is_new = choose_identity(settings)
+        state = load(identity, is_new)
     stage, leader, is_spare = state.stage, state.catch_up.leader, identity.role == Role.SPARE
-    if state.healer.damage or state.replacer.pending:
+    if state.repairer.damage or state.resync.pending:
         stage = Stage.DAMAGED
-    elif not enters and leader and not is_spare and lacks_log(settings, members, leader):
+    elif not is_new and leader and not is_spare and lacks_log(settings, members, leader):
         stage = Stage.BEHIND
-    return state._replace(stage=stage, is_unconfirmed=not enters and not leader)
+    return state._replace(stage=stage, is_unconfirmed=not is_new and not leader)
 
 
 def _poll_peers(state: StartState) -> str:
     """Learn whether the cluster was replaced; return why the member must rejoin, if it must."""
     with ThreadPoolExecutor(1) as pool:  # in parallel, so that a silent peer costs one timeout
-        poll = pool.submit(state.peers.ask)
-        reason = state.catch_up.obstacle()
+        poll = pool.submit(state.peers.poll)
+        reason = state.catch_up.rejoin_reason()
         poll.result()
     return reason
 
@@ -129,8 +129,8 @@ def _damage_without_source(state: StartState) -> str:
 
     A member that another program hosts sends its data only to a member that has none.
     """
-    state.healer.examine()
-    damage = state.healer.damage
+    state.repairer.examine()
+    damage = state.repairer.damage
     is_certain = damage and not damage.is_unreadable
-    is_lost = is_certain and state.catch_up.leader and state.healer.has_only_other_programs()
+    is_lost = is_certain and state.catch_up.leader and state.repairer.has_only_other_programs()
     return str(damage) if is_lost else ""

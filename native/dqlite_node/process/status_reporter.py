@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.channel import NO_SPACE, SERVING
 from dqlite_node.pinned_directory import with_real_path
-from dqlite_node.process.peer_profiles import PeerWatch
+from dqlite_node.process.peer_profiles import PeerProfiles
 
 SEPARATOR = "; also, "  #: between the problems in a member's `trouble`
 
@@ -16,7 +16,7 @@ _log = get_logger("dqlite_node")
 class StatusReporter:
     """Holds `phase` (SERVING, JOINING, NO_SPACE or REPLACED) and `trouble` (all known problems)."""
 
-    def __init__(self, address: str, peers: PeerWatch, report: Callable[..., None]) -> None:
+    def __init__(self, address: str, peers: PeerProfiles, report: Callable[..., None]) -> None:
         self.phase, self.trouble = SERVING, ""  # assigning them reports nothing until `update`
         self._address, self._peers, self._report = address, peers, report
         self._reported = ("", "", False)
@@ -41,5 +41,5 @@ class StatusReporter:
                 level = logging.INFO if problem in routine else logging.WARNING
                 _log.log(level, "member %s, %s: %s", self._address, phase, problem)
         self._logged = set(problems)
-        self._peers.show_trouble(trouble)  # first: the parent may ask for the status at once
+        self._peers.set_trouble(trouble)  # first: the parent may ask for the status at once
         self._report(phase=phase, trouble=trouble, has_caught_up=caught_up, conflict=conflict)

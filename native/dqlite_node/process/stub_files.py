@@ -1,4 +1,4 @@
-"""Gives other members the files of one that waits for good pages; they may be damaged, too.
+"""Serves the files of a damaged member to its peers, which may need pages for repairs, too.
 
 It answers the two statements that native/member/replication/files.c answers while libdqlite runs.
 """
@@ -18,28 +18,28 @@ from dqlite_node.data.directory.state_files import BASE_AND_LOG
 from dqlite_node.data.log.reader import LocalFiles
 
 _DATABASE = re.compile(r"base/\d+")
-_END = 1 << 43  #: of any file, in bytes
-_PART = (STRETCH - 1) * PAGE  #: bytes
+_MAX_FILE_SIZE = 1 << 43  #: bytes
+_CHUNK_SIZE = (STRETCH - 1) * PAGE  #: bytes
 
 
 class Lending:
-    """The files of one directory. Methods raise OSError."""
+    """Read access to the files of one data directory. Methods raise OSError."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
-    def files(self) -> str:
+    def listing(self) -> str:
         """Return names and sizes, as `dqlite_files()` does."""
         sizes = LocalFiles(self._directory).names()
         return json.dumps([each for each in sizes.items() if BASE_AND_LOG.fullmatch(each[0])])
 
-    def part(self, name: str, offset: int) -> bytes | None:
-        """Return a part of a file, as `dqlite_part()` does; OperationalError for a damaged page."""
+    def chunk(self, name: str, offset: int) -> bytes | None:
+        """Return a chunk of a file, like `dqlite_part()`; OperationalError for a damaged page."""
         if BASE_AND_LOG.fullmatch(name) and read_finding(self._directory).is_withheld:
             raise OperationalError("this member's copy differs from those of the others")
         name = name.removeprefix(REPAIR)
-        path, size = self._directory / name, _PART
-        if not BASE_AND_LOG.fullmatch(name) or offset >= _END or not path.exists():
+        path, size = self._directory / name, _CHUNK_SIZE
+        if not BASE_AND_LOG.fullmatch(name) or offset >= _MAX_FILE_SIZE or not path.exists():
             return None
         is_database = _DATABASE.fullmatch(name)
         damage = StoredDatabase(path, name).compare(offset // PAGE + 1) if is_database else None

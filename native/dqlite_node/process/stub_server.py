@@ -1,9 +1,9 @@
 """Answers in place of libdqlite while a member waits for its cluster.
 
-With an empty log, a member must not vote, as it would under the id of one that lost its disk. So
-libdqlite does not run yet, and this tells those who ask that the member knows no cluster, and what
-it waits for (`cluster.join.waiting_mark`). It also answers for a member that must not serve its
-data, and says why (`cluster.succession`), and gives the files of one that is damaged (`lending`).
+A member with an empty log must not vote, as it would under the id of one that lost its disk. So
+libdqlite does not run yet, and the stub reports that the member has no cluster, and what it waits
+for (`join.waiting_weight`). It also answers for a member that must not serve its data, with the
+reason (`fencing`), and serves the files of one that is damaged (`stub_files`).
 """
 
 from __future__ import annotations
@@ -33,30 +33,30 @@ from dqlite_node.gate.blocking_connection import Blocking
 from dqlite_node.gate.rights import UNRESTRICTED, Right, failure, redacted
 from dqlite_node.process.stub_files import Lending
 
-PATIENCE = 5.0  #: seconds that a client may be silent
+IDLE_TIMEOUT = 5.0  #: seconds that a client may be silent
 CHUNK = 4096
 _TEXT, _BLOB, _NULL = 3, 4, 5  # the codes of the types
 _FAILED = 1  # SQLITE_ERROR
-_WAITS = "this member is waiting for its cluster"
+_WAITING = "this member is waiting for its cluster"
 POLL = 0.01  #: seconds until `stop` is noticed, at most
 
 
-class _Talk(BaseRequestHandler):
-    """One connection."""
+class _Handler(BaseRequestHandler):
+    """Handles one connection."""
 
     server: _Server
 
     def handle(self) -> None:
         """Answer a peer that has not come through a gate."""
-        _talk(self.server, self.request, UNRESTRICTED.all_rights)
+        _serve(self.server, self.request, UNRESTRICTED.all_rights)
 
 
-def _talk(server: _Server, peer: socket.socket | Blocking, rights: Right) -> None:
-    """Answer until the client is done, is silent, or wants more than an answer."""
+def _serve(server: _Server, peer: socket.socket | Blocking, rights: Right) -> None:
+    """Answer requests until the peer disconnects, times out, or sends a Raft request."""
     requests = FrameBuffer(CHUNK)
     is_new = True
     with closing(peer), suppress(OSError, Error):
-        peer.settimeout(PATIENCE)
+        peer.settimeout(IDLE_TIMEOUT)
         while data := peer.recv(CHUNK):
             requests.feed(data[WORD:] if is_new else data)
             is_new = False
@@ -76,16 +76,16 @@ def _one_value(value: str | bytes | None) -> bytes:
     return frame(Response.ROWS, count + encode_text("") + kind + encoded + end)
 
 
-def _lend(lending: Lending, body: bytes) -> bytes | None:
+def _read_files(files: Lending, body: bytes) -> bytes | None:
     """Return the response to a READ that asks for files; None for another one."""
-    _, at = decode_text(body, 2 * WORD)  # the database
-    sql, at = decode_text(body, at)
+    _, offset = decode_text(body, 2 * WORD)  # the database
+    sql, offset = decode_text(body, offset)
     try:
         if sql == FILES:
-            return _one_value(lending.files())
+            return _one_value(files.listing())
         if sql == PART:
-            name, at = decode_text(body, at + WORD)  # behind the types of the two values
-            return _one_value(lending.part(name, decode_u64(body, at)[0]))
+            name, offset = decode_text(body, offset + WORD)  # after the types of the two values
+            return _one_value(files.chunk(name, decode_u64(body, offset)[0]))
     except OperationalError as error:
         return failure(error.code or _FAILED, error.message)
     except OSError as error:
@@ -102,24 +102,24 @@ class _Server(ThreadingMixIn, TCPServer):
     def __init__(
         self,
         address: tuple[str, int] | str,
-        mark: int,
+        weight: int,
         failure_domain: int,
         profile: Callable[[], Profile],
-        lending: Lending | None,
+        files: Lending | None,
     ) -> None:
         self._profile = profile
-        self._lending = lending
-        known = {
+        self._files = files
+        fixed = {
             Request.LEADER: (Response.SERVER, bytes(2 * WORD)),
             Request.CLUSTER: (Response.SERVERS, bytes(WORD)),
-            Request.DESCRIBE: (Response.METADATA, struct.pack("<QQ", failure_domain, mark)),
+            Request.DESCRIBE: (Response.METADATA, struct.pack("<QQ", failure_domain, weight)),
         }
-        self._answers = {int(request): frame(*answer) for request, answer in known.items()}
+        self._answers = {int(request): frame(*answer) for request, answer in fixed.items()}
         if isinstance(address, str):
             self.address_family = socket.AF_UNIX
         elif ":" in address[0]:
             self.address_family = socket.AF_INET6
-        super().__init__(address, _Talk, bind_and_activate=False)  # type: ignore[arg-type]
+        super().__init__(address, _Handler, bind_and_activate=False)  # type: ignore[arg-type]
         try:
             self.server_bind()
         except BaseException:
@@ -140,35 +140,35 @@ class _Server(ThreadingMixIn, TCPServer):
     def answer(self, request: Frame, rights: Right) -> bytes:
         """Return the response to a request; after a refusal clients go on to another member.
 
-        That one also tells them which right they lack.
+        That member also reports which right they lack.
         """
         if Right.READ not in rights:
-            return failure(NOT_LEADER, _WAITS)
+            return failure(NOT_LEADER, _WAITING)
         if request.kind in self._answers:
             return self._answers[request.kind]
         profile = self._profile() if Right.ALL_DATABASES in rights else redacted(self._profile())
         if request.kind == Request.READ and PROFILE.encode() in bytes(request.body):
             return _one_value(profile.to_json())
-        lending = self._lending if request.kind == Request.READ and Right.BACKUP in rights else None
-        if lending and (lent := _lend(lending, bytes(request.body))):
-            return lent
-        return failure(NOT_LEADER, profile.halt.get("reason", _WAITS))
+        files = self._files if request.kind == Request.READ and Right.BACKUP in rights else None
+        if files and (response := _read_files(files, bytes(request.body))):
+            return response
+        return failure(NOT_LEADER, profile.halt.get("reason", _WAITING))
 
 
 class WaitingRoom:
-    """Has those methods of `binding.libdqlite.Handle` that bind an address, start and stop."""
+    """The stub server, with the bind, start and stop methods of `binding.libdqlite.Handle`."""
 
     def __init__(
         self,
-        mark: int,
+        weight: int,
         failure_domain: int,
         profile: Callable[[], Profile] = Profile,
-        lending: Lending | None = None,
+        files: Lending | None = None,
         *,
         is_damaged: bool = False,
     ) -> None:
-        """`mark` and `failure_domain` are the answer to DESCRIBE. `profile` gives the member's."""
-        self._facts = (mark, failure_domain, profile, lending)
+        """DESCRIBE returns `weight` and `failure_domain`. `profile` returns the member's."""
+        self._arguments = (weight, failure_domain, profile, files)
         self.is_damaged = is_damaged  #: the member waits for good pages, or for a new copy
         self._server: _Server | None = None
         self.bind_address = ""
@@ -177,8 +177,8 @@ class WaitingRoom:
         """Reserve a numeric address, or an abstract one (`@`: with a free name); NodeError."""
         try:
             is_abstract = address.startswith("@")
-            place = address[1:] and f"\0{address[1:]}" if is_abstract else split_address(address)
-            self._server = _Server(place, *self._facts)
+            target = address[1:] and f"\0{address[1:]}" if is_abstract else split_address(address)
+            self._server = _Server(target, *self._arguments)
         except OSError as error:
             raise bind_error(address, error) from error
         name = self._server.socket.getsockname()
@@ -195,7 +195,7 @@ class WaitingRoom:
 
     def serve(self, peer: Blocking, rights: Right) -> None:
         """Answer a peer that the gate has let in, in a thread."""
-        threading.Thread(target=_talk, args=[self._server, peer, rights], daemon=True).start()
+        threading.Thread(target=_serve, args=[self._server, peer, rights], daemon=True).start()
 
     def stop(self) -> None:
         """Accept no more connections."""

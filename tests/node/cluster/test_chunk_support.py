@@ -1,4 +1,4 @@
-"""What members know of each other's ability to take parts is kept, and the newest wins."""
+"""The records of which members support chunked transactions are stored, and the newest wins."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from dqlite_node.data.directory.state_files import TAKERS_FILE
 
 def test_an_old_record_does_not_undo_a_change(tmp_path):
     witness, absent = Takers(tmp_path), Takers(tmp_path)
-    for takes_parts in (False, True, False, True):
-        witness.see(7, takes_parts=takes_parts)
+    for is_supported in (False, True, False, True):
+        witness.observe(7, is_supported=is_supported)
         witness.merge(absent.records)
         absent.merge({str(member): each for member, each in witness.records.items()})
-        assert witness.known == absent.known == {7: takes_parts}
+        assert witness.known == absent.known == {7: is_supported}
 
 
 def test_those_that_are_listed_are_kept(tmp_path):
-    takers = Takers(tmp_path)
-    takers.merge(dict.fromkeys(range(1, 2 * MAX_RECORDS), 1))
-    takers.store({1})
+    support = Takers(tmp_path)
+    support.merge(dict.fromkeys(range(1, 2 * MAX_RECORDS), 1))
+    support.store({1})
     known = Takers(tmp_path).known
     assert (len(known), known[1]) == (MAX_RECORDS, True)
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff\0", b"[1]", b"{a: 1, 2: b, -1: 1}", b"{"])
-def test_a_damaged_file_tells_nothing(tmp_path, content):
+def test_a_damaged_file_counts_as_empty(tmp_path, content):
     (tmp_path / TAKERS_FILE).write_bytes(content)
     assert Takers(tmp_path).known == {}

@@ -111,29 +111,29 @@ def test_a_host_name_that_has_moved_is_followed(peer, listing, monkeypatch):
             client.inspect(address)
 
 
-def test_a_waiting_room_does_not_answer_for_the_running_member(make_node, listing):
-    node, room = make_node(), WaitingRoom(HALTED, 0)
+def test_a_stub_server_does_not_answer_for_the_running_member(make_node, listing):
+    node, stub = make_node(), WaitingRoom(HALTED, 0)
     client = listing(node.address).client(60)
-    room.bind(node.address)
-    room.start()
+    stub.bind(node.address)
+    stub.start()
     assert client.describe(node.address).weight == HALTED
-    room.stop()
-    room.close()
+    stub.stop()
+    stub.close()
     node.start()
     assert client.inspect(node.address).id == node.id
 
 
 def test_the_files_of_a_damaged_member_are_read_on_one_connection(listing, tmp_path, monkeypatch):
-    monkeypatch.setattr(stub_server, "PATIENCE", 60)
+    monkeypatch.setattr(stub_server, "IDLE_TIMEOUT", 60)
     address = f"@lending-{uuid.uuid4()}"
     client = listing(address).client(60)
     (tmp_path / "open-1").write_bytes(b"entry")
     with ExitStack() as stack:
-        room = WaitingRoom(Mark.BEHIND << WEIGHT_BITS, 0, lending=Lending(tmp_path))
-        room.bind(address)
-        stack.callback(room.close)
-        room.start()
-        stack.callback(room.stop)
+        stub = WaitingRoom(Mark.BEHIND << WEIGHT_BITS, 0, files=Lending(tmp_path))
+        stub.bind(address)
+        stack.callback(stub.close)
+        stub.start()
+        stack.callback(stub.stop)
         assert client.files(address) == {"open-1": 5}
         monkeypatch.delattr(dialing, "connect")
         parts = []

@@ -19,8 +19,8 @@ import os, sys
 from dqlite_node.cluster.replica import verifier
 from dqlite_node.process import member, peer_profiles, role_thread, scrubber
 verifier.FIRST_INTERVAL = verifier.INTERVAL = 0.3
-member.LOOK = peer_profiles.INTERVAL = role_thread.FOLLOWER_TICK = 0.5
-scrubber.FIRST_REST = scrubber.SHORTEST_REST = 0.5
+member.POLL_INTERVAL = peer_profiles.INTERVAL = role_thread.FOLLOWER_TICK = 0.5
+scrubber.FIRST_PAUSE = scrubber.MIN_PAUSE = 0.5
 journal = os.open(os.path.join({!r}, "journal-%d" % os.getpid()), os.O_WRONLY | os.O_CREAT)
 def record(event, values):
     is_write = event == "open" and values[2] & (os.O_WRONLY | os.O_RDWR)

@@ -92,7 +92,7 @@ def test_an_id_of_another_member_is_refused(make_node, addresses, tmp_path, even
         assert taken == 1
 
 
-def test_a_bootstrap_id_does_not_found_while_others_are_there(make_node, caplog):
+def test_a_bootstrap_id_does_not_bootstrap_while_others_are_there(make_node, caplog):
     """A script numbers its nodes; number 1 has lost its directory and runs again."""
     with LocalCluster(1) as cluster:
         listed = [make_node().address, *cluster.addresses]
@@ -153,7 +153,7 @@ def test_a_join_that_was_cut_short_goes_on(make_node):
             assert [each.role for each in client.cluster()] == [Role.VOTER] * 2
 
 
-def test_a_founder_may_have_any_id(make_node):
+def test_a_bootstrap_member_may_have_any_id(make_node):
     with make_node(node_id=7, bootstrap=True, cluster=[make_node().address, "127.0.0.1:1"]) as one:
         one.wait_ready()
         split = one.address.split(":")
@@ -174,7 +174,7 @@ def test_the_default_limit(size, limit):
     assert default_min_free(size) == limit
 
 
-def test_a_start_must_leave_enough_room(tmp_path):
+def test_a_start_must_leave_enough_space(tmp_path):
     assert DiskSpace(99, 100).is_low
     assert not DiskSpace(100, 100).is_low
     assert not DiskSpace(24 * MIB, 100).is_enough
@@ -244,7 +244,7 @@ def test_a_member_that_cannot_load_its_data_gets_another_chance(disk, make_node,
     eventually(lambda: node.status == "serving")
 
 
-def test_a_start_without_room_waits(make_node, eventually):
+def test_a_start_without_space_waits(make_node, eventually):
     member = make_node(min_free=2**60)
     member.start()
     assert member.status == "no space"

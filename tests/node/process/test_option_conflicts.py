@@ -7,7 +7,7 @@ import pytest
 from dqlite_dbapi import __version__
 from dqlite_node import App
 from dqlite_node.embedded_member import SharedMember
-from dqlite_node.process.option_conflicts import Standing, compare, read_options
+from dqlite_node.process.option_conflicts import OptionMatch, compare, read_options
 
 
 def of_app(**given):
@@ -18,20 +18,20 @@ def of_url(**given):
     return SharedMember("unused", **given)._wanted_options()
 
 
-def standing(sent):
+def match(sent):
     running = read_options(of_app(voters=5, statement_timeout=9, failure_domain=1))
-    return compare({"options": sent, "release": __version__}, running, is_needed=True).standing
+    return compare({"options": sent, "release": __version__}, running, is_needed=True).match
 
 
 @pytest.mark.parametrize("sent", [of_app, of_url])
 def test_an_option_counts_as_given_whatever_its_value(sent):
     for given in ({"voters": 3}, {"failure_domain": 0}, {"statement_timeout": None}):
-        assert standing(sent(**given)) is Standing.OBJECTS, given
+        assert match(sent(**given)) is OptionMatch.OBJECTS, given
     for given in ({}, {"restart": 1}, {"tls": None, "bootstrap": None, "secret": None}):
-        assert standing(sent(**given)) is Standing.TOLERATES, given
+        assert match(sent(**given)) is OptionMatch.TOLERATES, given
 
 
 def test_the_defaults_that_earlier_releases_send_were_not_given():
     for sent in (read_options(of_app()), of_url() | {"tls": None, "extensions": []}):
-        assert standing(sent) is Standing.TOLERATES
-        assert standing(sent | {"failure_domain": 2}) is Standing.OBJECTS
+        assert match(sent) is OptionMatch.TOLERATES
+        assert match(sent | {"failure_domain": 2}) is OptionMatch.OBJECTS

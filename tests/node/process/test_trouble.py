@@ -15,7 +15,7 @@ from dqlite_dbapi.cli.status import DEGRADED, HEALTHY, table_lines
 from dqlite_dbapi.cli.status_server.metrics import HealthGauges
 from dqlite_node.cli import doctor
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.process.peer_profiles import PeerWatch
+from dqlite_node.process.peer_profiles import PeerProfiles
 from dqlite_node.settings import Settings
 from tests.support.status_site import served, until
 
@@ -77,7 +77,7 @@ def test_two_troubles_from_their_start_to_their_end(make_node, tmp_path, eventua
         assert command("status", node.address).returncode == HEALTHY
 
 
-def test_a_member_that_waits_says_for_whom(machines, eventually):
+def test_a_member_that_waits_votes_for_whom(machines, eventually):
     here = machines(2)
     node = here.node(0)
     node.start()
@@ -91,8 +91,8 @@ def test_a_member_that_waits_says_for_whom(machines, eventually):
 
 def test_clients_see_no_credentials(tmp_path):
     settings = Settings("h0:1", "h0:1", str(tmp_path), None, 1, ())
-    peers = PeerWatch(settings, MemberList(settings), 1, threading.Event())
-    peers.show_trouble("the archive s3://key:secret@bucket/a?sig=secret lacks rows; what now?")
+    peers = PeerProfiles(settings, MemberList(settings), 1, threading.Event())
+    peers.set_trouble("the archive s3://key:secret@bucket/a?sig=secret lacks rows; what now?")
     assert peers.profile().trouble == "the archive s3://bucket/a lacks rows; what now?"
 
 

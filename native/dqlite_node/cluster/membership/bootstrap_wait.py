@@ -1,8 +1,8 @@
 """Makes applications wait until a new cluster has its voters.
 
-The founder is the only voter at first, so it would confirm commits that no other machine has. The
-others need not wait: one of them can lead only as a second voter, and then each commit has two
-copies.
+The bootstrap member is the only voter at first, so it would acknowledge commits that no other
+machine has. The others need not wait: one of them can lead only as a second voter, and then each
+commit has two copies.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ WARN_AFTER = 10.0  #: seconds
 
 
 def read_first_voters(directory: Path) -> tuple[int, int] | None:
-    """Return a waiting founder's id and its number of voters; NodeStartError for a damaged file."""
+    """Return the waiting member's id and voter target; NodeStartError if the file is damaged."""
     path = directory / FIRST_VOTERS_FILE
     try:
-        founder, voters = map(int, path.read_text().split())
+        stored_id, voters = map(int, path.read_text().split())
     except FileNotFoundError:
         return None
     except ValueError:
         hint = "delete it, once the other members have joined"
         raise NodeStartError(f"{path} is damaged", hint=hint) from None
-    return founder, voters
+    return stored_id, voters
 
 
-class FoundingWait:
-    """Whether the founder still waits, and for whom. A restart does not end that."""
+class BootstrapWait:
+    """Tracks which members the bootstrap member still waits for. The wait survives a restart."""
 
     def __init__(self, settings: Settings, members: MemberList) -> None:
         """`settings`: as given, since a shorter list or `bootstrap=True` ends the wait sooner."""
@@ -49,28 +49,28 @@ class FoundingWait:
         self._members = members
         self._path = Path(settings.data_dir, FIRST_VOTERS_FILE)
         self._voters = 0  # that it waits for
-        self._give_up = math.inf  # on members that are not needed as voters (monotonic)
+        self._deadline = math.inf  # for members that are not needed as voters (monotonic)
         self._since = 0.0
         self.reason = ""  #: for whom it waits; "" if it does not
         self.is_late = False  #: whether that takes longer than usual
 
     def load(self, member_id: int) -> None:
-        """Go on waiting if this member did at its last run; NodeStartError for a damaged file."""
+        """Resume the wait of this member's last run, if any; NodeStartError for a damaged file."""
         if (stored := read_first_voters(self._path.parent)) is None:
             return
-        founder, voters = stored
-        if founder != member_id or self._settings.bootstrap:  # a recovery gives a new id
+        stored_id, voters = stored
+        if stored_id != member_id or self._settings.bootstrap:  # a recovery gives a new id
             self._end()
         else:
             self._wait_for(min(voters, first_voters(self._settings) or voters))
 
-    def begin(self, member_id: int, ask_peers: Callable[[], Answers]) -> None:
-        """Call this before the member founds a cluster."""
+    def begin(self, member_id: int, poll_peers: Callable[[], Answers]) -> None:
+        """Call this before the member bootstraps a cluster."""
         if self._settings.bootstrap or not self._settings.others:
             return
         # A member that joins as a spare never becomes a voter by itself.
-        wishes = [each.first_voters for each in ask_peers().values() if isinstance(each, Profile)]
-        voters = min(filter(None, (first_voters(self._settings), *wishes)))
+        counts = [each.first_voters for each in poll_peers().values() if isinstance(each, Profile)]
+        voters = min(filter(None, (first_voters(self._settings), *counts)))
         write_file(self._path, f"{member_id} {voters}\n".encode())
         self._wait_for(voters)
 
@@ -83,12 +83,12 @@ class FoundingWait:
         others = self._settings.others
         missing = [a for a in others if not any(same(a, each.address) for each in members)]
         if voters >= self._voters:
-            self._give_up = min(self._give_up, time.monotonic() + MAX_JOIN_WAIT)
-        is_complete = voters >= self._voters and (not missing or time.monotonic() > self._give_up)
+            self._deadline = min(self._deadline, time.monotonic() + MAX_JOIN_WAIT)
+        is_complete = voters >= self._voters and (not missing or time.monotonic() > self._deadline)
         if is_complete or self._has_served(members):
             self._end()
         else:
-            self._explain(missing)
+            self._set_reason(missing)
 
     def _has_served(self, members: list[NodeInfo]) -> bool:
         """Whether another member has led, and so has let applications in."""
@@ -99,14 +99,14 @@ class FoundingWait:
 
     def _wait_for(self, voters: int) -> None:
         self._voters, self._since = voters, time.monotonic()
-        self._explain(list(self._settings.others))
+        self._set_reason(list(self._settings.others))
 
-    def _explain(self, missing: list[str]) -> None:
+    def _set_reason(self, missing: list[str]) -> None:
         awaited = f"{', '.join(missing)} to join" if missing else f"{self._voters} voters"
         self.is_late = time.monotonic() > self._since + WARN_AFTER
-        remedy = "; to serve without that, start this member once with bootstrap=True (--bootstrap)"
+        hint = "; to serve without that, start this member once with bootstrap=True (--bootstrap)"
         reason = f"{NOT_SERVING_YET}: it is waiting for {awaited}"
-        self.reason = reason + remedy if self.is_late else reason
+        self.reason = reason + hint if self.is_late else reason
 
     def _end(self) -> None:
         clear_flag(self._path)

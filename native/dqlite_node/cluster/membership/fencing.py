@@ -1,13 +1,13 @@
-"""Keeps a cluster and the one that was recovered or restored from its data from both serving.
+"""Prevents split brain between a cluster and one that was recovered or restored from its data.
 
-Both sides decide by what members say about themselves (`Profile`):
+Both sides decide by the members' profiles (`Profile`):
 
-- The founder of the new cluster asks the members that it lists before it serves for the first time.
+- The new cluster's first member polls the members that it lists before it first serves.
   If they have a leader it waits, and from then on their silence does not end the wait.
   It also waits while one of them refuses its login or certificate.
-- Otherwise it serves, and its members show its `Origin`: the ids of the predecessor's members, and
-  the addresses at which there was no leader.
-- A member that finds its own cluster in both, at an address that it lists, stops for good.
+- Otherwise it serves, and its members publish its `Origin`: the ids of the predecessor's members,
+  and the addresses at which there was no leader.
+- A member that finds its own cluster in both, at an address that it lists, stops permanently.
 
 So a copy for staging stops nothing: it has not asked the original, and the original does not list
 it. Two clusters that were made from the same one do not stop each other; clients refuse to choose.
@@ -33,21 +33,21 @@ from dqlite_node.cluster.member_list import PEER_TIMEOUT, MemberList
 from dqlite_node.data.lineage import Origin, Successor, read_origin, read_successor, write_lineage
 from dqlite_node.settings import Settings
 
-#: Seconds for which a founder asks again if a member is slow, or runs without a leader.
-PATIENCE = 5.0
-#: Seconds after which it asks again in any case. Another founder that has just decided to serve
-#: looks absent until libdqlite has taken over its port.
-TAKEOVER = 1.0
+#: Seconds for which a pending member keeps polling if a peer is slow, or runs without a leader.
+POLL_TIMEOUT = 5.0
+#: Seconds after which it polls again in any case. Another pending member that has just decided to
+#: serve looks absent until libdqlite has taken over its port.
+TAKEOVER_DELAY = 1.0
 _UNREADABLE = (KeyError, TypeError, ValueError, OverflowError)
 
 Answers = Mapping[str, Profile | Error]
 
 
-class Succession:
-    """Whether one member may serve its data. Methods may be called from any thread."""
+class Fencing:
+    """Decides whether one member may serve its data. The methods are thread-safe."""
 
     def __init__(self, settings: Settings, members: MemberList, member_id: int) -> None:
-        """Read what the directory has; NodeStartError if a file is damaged."""
+        """Load the stored lineage; NodeStartError if a file is damaged."""
         self._settings = settings
         self._directory = Path(settings.data_dir)
         self._members = members
@@ -58,7 +58,7 @@ class Succession:
         self._successor = read_successor(self._directory, member_id)
         self._is_stored = True  # what is known about the successor
         self._unopposed_since: float | None = None  # monotonic
-        self._awaited = "it is checking that the cluster that it replaces has no leader"
+        self._reason = "it is checking that the cluster that it replaces has no leader"
 
     @property
     def is_replaced(self) -> bool:
@@ -76,8 +76,8 @@ class Succession:
         if self._is_private:
             return []
         earlier = self._origin.addresses if self._origin and self.is_pending else ()
-        found = dict.fromkeys((*self._members.addresses, *self._settings.others, *earlier))
-        return [each for each in found if not same(each, self._settings.address)]
+        addresses = dict.fromkeys((*self._members.addresses, *self._settings.others, *earlier))
+        return [each for each in addresses if not same(each, self._settings.address)]
 
     @property
     def origin(self) -> dict[str, Any]:
@@ -94,7 +94,7 @@ class Succession:
             )
             return {"reason": reason, "successor": asdict(successor)}
         if self._origin and self.is_pending:
-            reason = f"it was {self._origin.how}, and has to wait: {self._awaited}"
+            reason = f"it was {self._origin.how}, and has to wait: {self._reason}"
             return {"reason": reason, "is_undecided": not self._origin.rivals}
         return {}
 
@@ -120,8 +120,8 @@ class Succession:
 
     # --- the old cluster, and later members of the new one ----------------------------------------
 
-    def hear(self, address: str, peer: Profile) -> None:
-        """Take note of what the member at a listed address says."""
+    def observe(self, address: str, peer: Profile) -> None:
+        """Learn the cluster's successor or origin from the profile of a listed peer."""
         with self._lock:
             if self.is_replaced or self.is_pending:
                 return
@@ -143,10 +143,10 @@ class Succession:
 
     def _successor_in(self, address: str, peer: Profile) -> Successor | None:
         """Return the cluster that has replaced this one, if the peer is in it or knows it."""
-        found = None
+        new = None
         if self._members.has(peer.id, address):
             if "successor" in peer.halt:
-                found = Successor.of(peer.halt["successor"])
+                new = Successor.of(peer.halt["successor"])
         elif peer.origin and self._members.is_other_cluster(peer.members):
             origin = Origin.of(peer.origin)
             has_asked = any(
@@ -156,18 +156,18 @@ class Succession:
             )
             if has_asked and not self._members.ids.isdisjoint(origin.ids):
                 addresses = tuple(member.address for member in peer.members)
-                found = Successor(origin.how, origin.at, origin.founder, addresses)
+                new = Successor(origin.how, origin.at, origin.founder, addresses)
         # Members that are numbered by hand may have the same ids in both clusters.
         own = {*self._members.ids, self._origin.founder if self._origin else 0}
-        return found if found and found.addresses and found.founder not in own else None
+        return new if new and new.addresses and new.founder not in own else None
 
-    # --- the founder of the new cluster -----------------------------------------------------------
+    # --- the first member of the new cluster ------------------------------------------------------
 
-    def decide(self, answers: Answers, objection: Callable[[Origin], str]) -> bool:
+    def decide(self, answers: Answers, veto: Callable[[Origin], str]) -> bool:
         """End the wait of a pending member, if the answers of all `addresses` allow that.
 
-        `objection` returns another reason to wait, or "".
-        Returns True if they only have to be the same after TAKEOVER. OSError for a full disk.
+        `veto` returns another reason to wait, or "".
+        Returns True if the same answers after TAKEOVER_DELAY would end it. OSError for a full disk.
         """
         origin = self._origin
         if origin is None or not origin.is_pending:
@@ -175,23 +175,23 @@ class Succession:
         peers = {address: each for address, each in answers.items() if isinstance(each, Profile)}
         running = {a: each for a, each in peers.items() if self._competes(origin, a, each)}
         if rivals := self._rivals(running, peers):
-            self._change(replace(origin, rivals=rivals))
+            self._set_origin(replace(origin, rivals=rivals))
         if rivals or self._must_wait(origin, running, answers):
             self._unopposed_since = None
             return False
-        if reason := objection(origin):
-            self._awaited, self._unopposed_since = reason, None
+        if reason := veto(origin):
+            self._reason, self._unopposed_since = reason, None
             return False
         now = time.monotonic()
         if self._unopposed_since is None:
             self._unopposed_since = now
         is_clear = not running and all(map(_is_definite, answers.values()))
-        if answers and now < self._unopposed_since + (TAKEOVER if is_clear else PATIENCE):
+        if answers and now < self._unopposed_since + (TAKEOVER_DELAY if is_clear else POLL_TIMEOUT):
             return is_clear
         # If the predecessor works, and has no member at this address, this is only a copy.
         is_copy = any(each.leader and _descends(origin, each) for each in peers.values())
         asked = () if is_copy else tuple(answers)
-        self._change(replace(origin, addresses=asked, is_pending=False, rivals=()))
+        self._set_origin(replace(origin, addresses=asked, is_pending=False, rivals=()))
         return False
 
     def _competes(self, origin: Origin, address: str, peer: Profile) -> bool:
@@ -207,12 +207,12 @@ class Succession:
         """Return the voters of a cluster that serves, or is about to, instead of this member."""
         for peer in running.values():
             if peer.leader:
-                self._awaited = f"the members that it lists have a leader, {peer.leader}"
+                self._reason = f"the members that it lists have a leader, {peer.leader}"
                 return _voters(peer)
         # Of several members that were restored at once, the one with the lowest address goes on.
         for address in _undecided(peers):
             if address.lower() < self._settings.address.lower():
-                self._awaited = f"{address} was recovered or restored, too"
+                self._reason = f"{address} was recovered or restored, too"
                 return (address,)
         return ()
 
@@ -225,7 +225,7 @@ class Succession:
         }
         if refusals:
             words = shell_words(",".join(refusals), self._directory)
-            self._awaited = (
+            self._reason = (
                 f"{'; '.join(refusals.values())}. Give all members the same secret or certificate"
                 " authority. If an unrelated cluster runs there now, stop this member, take that"
                 " cluster's addresses out of --cluster, and run"
@@ -235,7 +235,7 @@ class Succession:
         for peer in running.values():
             voters = _voters(peer)
             if 2 * len(running.keys() & voters) > len(voters):
-                self._awaited = (
+                self._reason = (
                     f"{', '.join(running)} are running, and can elect a leader: stop them"
                 )
                 return True
@@ -243,10 +243,10 @@ class Succession:
             left = [each for each in origin.rivals if not self._is_vacated(each)]
             if running or 2 * len(left) > len(origin.rivals):
                 names = ", ".join(dict.fromkeys((*left, *running)))
-                self._awaited = f"another cluster was running at {names}, and may come back"
+                self._reason = f"another cluster was running at {names}, and may come back"
                 return True
         if undecided := _undecided(answers):
-            self._awaited = f"{undecided[0]} was recovered or restored, too"
+            self._reason = f"{undecided[0]} was recovered or restored, too"
             return True
         return False
 
@@ -256,14 +256,14 @@ class Succession:
             return True
         try:
             client = self._members.client(PEER_TIMEOUT)
-            mark = client.describe(address).weight
-            if mark == HALTED:
+            weight = client.describe(address).weight
+            if weight == HALTED:
                 return "successor" in client.profile(address).halt
-            return mark >> WEIGHT_BITS in WAITING
+            return weight >> WEIGHT_BITS in WAITING
         except Error:
             return False
 
-    def _change(self, origin: Origin) -> None:
+    def _set_origin(self, origin: Origin) -> None:
         with self._lock:
             if origin != self._origin:
                 if not self._is_private:
@@ -281,7 +281,7 @@ def _voters(peer: Profile) -> tuple[str, ...]:
 
 
 def _undecided(answers: Answers) -> list[str]:
-    """Return the addresses of other founders that may begin to serve at any moment."""
+    """Return the addresses of other pending members that may begin to serve at any moment."""
     return [
         address
         for address, each in answers.items()
@@ -290,5 +290,5 @@ def _undecided(answers: Answers) -> list[str]:
 
 
 def _is_definite(answer: Profile | Error) -> bool:
-    """Whether a member has answered, or its machine has said that nothing listens there."""
+    """Whether a member has answered, or its machine has refused the connection."""
     return isinstance(answer, Profile) or "connection refused" in answer.message.lower()

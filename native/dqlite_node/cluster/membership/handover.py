@@ -1,4 +1,4 @@
-"""How a member gives leadership and its role to others before it stops."""
+"""Transfers a member's leadership and role to others before it stops."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from contextlib import suppress
 from dqlite_dbapi import Client, Error, Health, MemberHealth, Profile, Role
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_node.cluster import roles
-from dqlite_node.cluster.membership.role_manager import FailureDetector, has_to_wait
+from dqlite_node.cluster.membership.role_manager import FailureDetector, must_postpone
 from dqlite_node.cluster.replica.copy_rules import may_lead
 from dqlite_node.cluster.roles import Assignment, MemberState
 
 HEALTH_TIMEOUT = 1.0  #: seconds to answer: a member that takes longer is no good successor
-PATIENCE = 3.0  #: seconds to wait for a voter that has just been started
+VOTER_TIMEOUT = 3.0  #: seconds to wait for a voter that has just been started
 COMPARISON_TIMEOUT = 6.0  #: seconds to wait for the first comparison of a sole voter's successor
 TICK = 0.05
 
@@ -24,7 +24,7 @@ _log = get_logger("dqlite_node")
 def try_hand_over(
     client: Client, member_id: int, address: str, timeout: float, *, with_role: bool, is_app: bool
 ) -> None:
-    """Do `hand_over` in a thread, since one call can exceed `timeout`; a failure is logged."""
+    """Run `hand_over` in a thread, since one call can exceed `timeout`; a failure is logged."""
 
     def attempt() -> None:
         try:
@@ -56,17 +56,17 @@ def hand_over(client: Client, member_id: int, *, with_role: bool, is_app: bool) 
     has_successor = False
     # The role changes after leadership, unless nobody else could lead: then the vote comes first.
     if leads and not any(_is_other_voter(state, member_id) for state in states):
-        compared = (it for it in successors if _passes_comparison(client, it.id, members[it.id]))
-        has_successor = any(_try_assign(client, step) for step in compared)
+        compared = (s for s in successors if _passes_comparison(client, s.id, members[s.id]))
+        has_successor = any(_try_assign(client, change) for change in compared)
     if leads:
         new_leader = _find_new_leader(client, member_id)
         leads = new_leader is None or not _try_transfer(client, new_leader)
-    if not leads and (has_successor or any(_try_assign(client, step) for step in successors)):
+    if not leads and (has_successor or any(_try_assign(client, each) for each in successors)):
         client.assign(member_id, Role.SPARE)
     elif not leads and with_role and is_app and _is_one_of_two_voters(states, member_id):
-        step = Assignment(member_id, Role.STANDBY)  # the leader may not have got round to it
-        if not has_to_wait(client, client.health(HEALTH_TIMEOUT), step):
-            _try_assign(client, step)
+        change = Assignment(member_id, Role.STANDBY)  # the leader may not have got round to it
+        if not must_postpone(client, client.health(HEALTH_TIMEOUT), change):
+            _try_assign(client, change)
 
 
 def _states(health: Health) -> list[MemberState]:
@@ -74,7 +74,7 @@ def _states(health: Health) -> list[MemberState]:
 
 
 def _profile(client: Client, address: str) -> Profile:
-    """Ask a member about its copy; one that does not say is no successor."""
+    """Return a member's profile; one that does not answer counts as unfit to lead."""
     with suppress(Error):
         return client.profile(address)
     return Profile(is_withheld=True)
@@ -103,7 +103,7 @@ def _is_one_of_two_voters(states: list[MemberState], member_id: int) -> bool:
 
 def _find_new_leader(client: Client, member_id: int) -> int | None:
     """Return a voter that can lead; waits a little for one that has just been started."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + VOTER_TIMEOUT
     while True:
         health = client.health(HEALTH_TIMEOUT)
         states, addresses = _states(health), {each.id: each.address for each in health.members}
@@ -116,11 +116,11 @@ def _find_new_leader(client: Client, member_id: int) -> int | None:
         time.sleep(TICK)
 
 
-def _try_assign(client: Client, step: Assignment) -> bool:
+def _try_assign(client: Client, change: Assignment) -> bool:
     try:
-        client.assign(step.id, step.role)
+        client.assign(change.id, change.role)
     except Error as error:
-        _log.info("member %d did not take over the role: %s", step.id, error.details)
+        _log.info("member %d did not take over the role: %s", change.id, error.details)
         return False
     return True
 

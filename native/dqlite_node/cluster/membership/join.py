@@ -1,9 +1,9 @@
-"""How a member gets into a cluster: by being in it already, by founding it, or by joining it.
+"""Gets a member into a cluster: it resumes its membership, bootstraps a cluster, or joins one.
 
-A directory with libdqlite's data belongs to a member, which goes on. Without data the member waits
-under a new id, and libdqlite does not run (`process.waiting_room`). It joins as soon as a listed
-member has a leader. It founds a cluster only when every listed address says that it waits, too, and
-with the same list: silence never means that there is no cluster.
+A member whose directory has data resumes. Without data it waits under a new id, and libdqlite does
+not run (`process.stub_server`). It joins as soon as a listed member has a leader. It bootstraps
+only when every listed address reports that it waits too, and with the same list: silence never
+means that there is no cluster.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _log = get_logger("dqlite_node")
 
 
 def choose_identity(settings: Settings) -> tuple[Identity, bool]:
-    """Return the identity to start under, and whether the member has still to enter a cluster.
+    """Return the identity to start under, and whether the member has yet to join or bootstrap.
 
     NodeStartError if the directory belongs to another member, or has data but no identity.
     """
@@ -54,7 +54,7 @@ def choose_identity(settings: Settings) -> tuple[Identity, bool]:
             check_has_identity(directory)
     wanted = settings.node_id
     if wanted is not None and not settings.others:
-        # Numbered by hand: libdqlite founds a cluster under a bootstrap id, and under any other it
+        # Numbered by hand: libdqlite starts a cluster under a bootstrap id, and under any other it
         # waits until the member is added.
         role = Role.VOTER if wanted in BOOTSTRAP_IDS else Role.SPARE
         return Identity(wanted, settings.address, role), False
@@ -93,16 +93,16 @@ def _how_to_move(settings: Settings, identity: Identity) -> str:
     )
 
 
-def waiting_mark(settings: Settings) -> int:
-    """Return what a waiting member shows as its weight: its list, and whether it may found."""
+def waiting_weight(settings: Settings) -> int:
+    """Return a waiting member's weight: a hash of its list, and whether it may bootstrap."""
     listed = ",".join(sorted({each.lower() for each in (settings.address, *settings.cluster)}))
     digest = hashlib.sha256(listed.encode()).digest()
-    mark = {None: Mark.WILLING, False: Mark.UNWILLING, True: Mark.FOUNDER}[settings.bootstrap]
-    return mark << WEIGHT_BITS | int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
+    state = {None: Mark.WILLING, False: Mark.UNWILLING, True: Mark.FOUNDER}[settings.bootstrap]
+    return state << WEIGHT_BITS | int.from_bytes(digest[: WEIGHT_BITS // 8], "big")
 
 
-def may_found_now(settings: Settings, known: MemberList) -> bool:
-    """Ask the other listed members whether this one founds the cluster.
+def may_bootstrap(settings: Settings, peers: MemberList) -> bool:
+    """Poll the other listed members; return whether this one should bootstrap the cluster.
 
     False if they have a cluster, which has to be joined. ClusterJoinError if neither is certain, or
     if they have several; it says for whom the member waits.
@@ -110,19 +110,19 @@ def may_found_now(settings: Settings, known: MemberList) -> bool:
     if not settings.others:
         return True
     with ThreadPoolExecutor(len(settings.others)) as pool:
-        answers = list(pool.map(lambda each: _ask(known, each), settings.others))
+        answers = list(pool.map(lambda each: _probe(peers, each), settings.others))
     lists = [answer for answer in answers if isinstance(answer, list)]
     if lists:
         _check_is_one_cluster(settings, lists)
         return False
     for address, answer in zip(settings.others, answers, strict=True):
-        _check_not_refused(settings, known, address, answer)
+        _check_not_refused(settings, peers, address, answer)
     return bool(settings.bootstrap) or _is_first(settings, answers)
 
 
-def _check_not_refused(settings: Settings, known: MemberList, address: str, answer: object) -> None:
+def _check_not_refused(settings: Settings, peers: MemberList, address: str, answer: object) -> None:
     """Raise ClusterJoinError if a member runs at `address` that this one may not ask."""
-    if isinstance(answer, Error) and known.is_refused(address, answer):
+    if isinstance(answer, Error) and peers.is_refused(address, answer):
         raise ClusterJoinError(
             f"waiting for {address}, which is running, but cannot be asked ({answer.message})",
             address=settings.address,
@@ -148,19 +148,19 @@ def _check_is_one_cluster(settings: Settings, lists: list[list[NodeInfo]]) -> No
             )
 
 
-def _ask(known: MemberList, address: str) -> list[NodeInfo] | int | Error:
-    """Return the members if the asked one knows a cluster, else its mark, or why it is silent."""
+def _probe(peers: MemberList, address: str) -> list[NodeInfo] | int | Error:
+    """Return the peer's member list if it has a cluster, else its weight, or the error."""
     try:
-        client = known.client(ANSWER_TIMEOUT)
+        client = peers.client(ANSWER_TIMEOUT)
         return client.cluster(address) or client.describe(address).weight
     except Error as error:
         return error
 
 
 def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -> bool:
-    """Whether this member's address is the smallest of those that may found the cluster."""
-    own = waiting_mark(settings)
-    may_found = [] if settings.bootstrap is False else [settings.address]
+    """Whether this member's address is the smallest of those that may bootstrap the cluster."""
+    own = waiting_weight(settings)
+    candidates = [] if settings.bootstrap is False else [settings.address]
     missing = []
     for address, answer in zip(settings.others, answers, strict=True):
         if isinstance(answer, Error):
@@ -179,14 +179,14 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
                 address=settings.address,
             )
         elif answer >> WEIGHT_BITS == Mark.WILLING:
-            may_found.append(address)
+            candidates.append(address)
     if missing:
         problem = f"waiting for the other members of the new cluster: {'; '.join(missing)}"
         if not settings.is_listed:
             problem += f"; {settings.address}, this member's address, is not in its own list"
-    elif not may_found:
+    elif not candidates:
         problem = "no member may bootstrap the cluster: all have bootstrap=False (--no-bootstrap)"
-    elif (first := min(may_found, key=str.lower)) != settings.address:
+    elif (first := min(candidates, key=str.lower)) != settings.address:
         problem = f"waiting for {first} to bootstrap the cluster"
     else:
         return True
@@ -199,7 +199,7 @@ def _is_first(settings: Settings, answers: list[list[NodeInfo] | int | Error]) -
 
 def join(
     settings: Settings,
-    known: MemberList,
+    peers: MemberList,
     node_id: int,
     run: Callable[[list[NodeInfo]], None],
     *,
@@ -211,17 +211,17 @@ def join(
 
     `is_blank`: the member's log is empty. If the cluster lists a member at this address, that one's
     directory was lost. It is removed before libdqlite runs: with an empty log and the vote of the
-    lost member, this one could vote acknowledged rows away.
+    lost member, this one could elect a leader that lacks acknowledged rows.
 
     Raises NoLeader, other errors of the client, ClusterJoinError if id or address are taken.
     """
-    client = known.client(LEADER_TIMEOUT, settings.others)
+    client = peers.client(LEADER_TIMEOUT, settings.others)
     members = client.cluster()
     _check_id_is_free(settings, node_id, members)
     for member in members:
         if member.address == settings.address and (is_blank or member.id != node_id):
             if is_blank:
-                _check_address_is_free(settings, known, member)
+                _check_address_is_free(settings, peers, member)
             _log.warning(
                 "member %d at %s has lost its data: removing it, and joining as a new member",
                 *member[:2],
@@ -241,11 +241,11 @@ def _check_id_is_free(settings: Settings, node_id: int, members: list[NodeInfo])
             )
 
 
-def _check_address_is_free(settings: Settings, known: MemberList, member: NodeInfo) -> None:
+def _check_address_is_free(settings: Settings, peers: MemberList, member: NodeInfo) -> None:
     """Raise ClusterJoinError if another process than this one answers at the member's address."""
-    answer = _ask(known, settings.address)
-    _check_not_refused(settings, known, settings.address, answer)
-    if not isinstance(answer, Error) and answer != waiting_mark(settings):
+    answer = _probe(peers, settings.address)
+    _check_not_refused(settings, peers, settings.address, answer)
+    if not isinstance(answer, Error) and answer != waiting_weight(settings):
         raise ClusterJoinError(
             f"another process is running at {settings.address} as member {member.id}",
             address=settings.address,

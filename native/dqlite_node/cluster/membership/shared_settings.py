@@ -1,4 +1,4 @@
-"""The settings that all members of a cluster should share, as a member shows them to others.
+"""The settings that all members of a cluster should share, as published in their profiles.
 
 Every client can read them, so they contain no secret. `dqlite_dbapi.protocol.profile` compares
 them. Their text must stay the same in later versions, or an upgrade would look like a difference.
@@ -31,27 +31,27 @@ _URL = re.compile(r"\w+://\S+")
 
 
 def shared_settings(settings: Settings) -> dict[str, str]:
-    """Return them by name. Those without effect on this member are left out.
+    """Return the shared settings by name, except those without effect on this member.
 
     NodeError if the SQL functions cannot be loaded, ArchiveError for a bad key file.
     """
     functions, _ = start_functions(tuple(settings.functions))
     numbers = {name: getattr(settings, name) for name in _NUMBERS}
-    found = {
-        "archive": _place(str(settings.archive or "")),
+    texts = {
+        "archive": _public_location(str(settings.archive or "")),
         "extensions": ", ".join(libdqlite.extension_names(settings.extensions)),
         "functions": ", ".join(libdqlite.function_names(functions)),
         SQLITE: libdqlite.sqlite_version(),
     }
     if settings.archive:
-        found["archive_key"] = Seal(settings.archive_key).fingerprint
+        texts["archive_key"] = Seal(settings.archive_key).fingerprint
         numbers.update(
             archive_interval=settings.archive_interval, archive_keep=settings.archive_keep
         )
     if roles := settings.roles:
         numbers.update(voters=roles.voters, standbys=roles.standbys, adjust_interval=roles.interval)
-    found.update({name: "" if each is None else f"{each:.12g}" for name, each in numbers.items()})
-    return {name: value or NONE for name, value in found.items()}
+    texts.update({name: "" if each is None else f"{each:.12g}" for name, each in numbers.items()})
+    return {name: value or NONE for name, value in texts.items()}
 
 
 def wanted_voters(settings: Settings) -> int:
@@ -59,10 +59,10 @@ def wanted_voters(settings: Settings) -> int:
 
     The default counts only as far as there are machines: a single member is a cluster, too.
     """
-    usual = RoleOptions().voters
-    if settings.roles is not None and settings.roles.voters != usual:
+    default = RoleOptions().voters
+    if settings.roles is not None and settings.roles.voters != default:
         return settings.roles.voters
-    return min(usual, len(settings.others) + 1) if settings.others else 0
+    return min(default, len(settings.others) + 1) if settings.others else 0
 
 
 def first_voters(settings: Settings) -> int:
@@ -80,5 +80,5 @@ def without_credentials(text: str) -> str:
     return _URL.sub(lambda url: _CREDENTIALS.sub("", url[0]), text)
 
 
-def _place(location: str) -> str:
+def _public_location(location: str) -> str:
     return _CREDENTIALS.sub("", location).rstrip("/") if "://" in location else location

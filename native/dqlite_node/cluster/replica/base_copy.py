@@ -1,7 +1,7 @@
-"""Copies the data of another member, for one that lacks more of the log than the leader has.
+"""Copies another member's data, for a member that needs entries which the leader has compacted.
 
-Both go on running. Pages that change while they are copied are written again from the log since the
-first part: see `data.base`.
+Both keep running. Pages that change during the copy are rewritten from the log, starting at the
+checkpoint at which the copy began: see `data.checkpoint.apply`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.wire.log import Segment, Segments
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.replica.copy_rules import finding_of_copy, is_source, may_lead
+from dqlite_node.cluster.replica.copy_rules import is_source, may_lead, status_of_copy
 from dqlite_node.data.base.checkpoint_record import Mark
 from dqlite_node.data.base.reader import read_mark
 from dqlite_node.data.checkpoint.apply import Base
@@ -39,17 +39,17 @@ from dqlite_node.data.log.segments import closed_segments, encode_members
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
-AT_ONCE = 32 * MIB  #: that one call reads
-AGAIN = 64 * MIB  #: of the log, after which newer segments are copied as well
-SHORTER = 0.75  #: of the last round, at most, for another one to follow
-PATIENCE, PAUSE = 10.0, 0.05  #: seconds for which a log may stand still, and between looks at it
-REPORT = 1.0  #: seconds between reports
-TIMEOUT = 2.0  #: seconds for a member to tell what it has
+CHUNK = 32 * MIB  #: bytes that one call reads
+MIN_ROUND = 64 * MIB  #: bytes of log; after a larger round, newer segments are copied as well
+SHRINK_FACTOR = 0.75  #: another round follows only if this one was below this share of the last
+STALL_TIMEOUT, POLL = 10.0, 0.05  #: seconds that the source's log may stall; between polls
+REPORT_INTERVAL = 1.0  #: seconds between reports
+TIMEOUT = 2.0  #: seconds for a member to return its profile or list of files
 COMPARISON_TIMEOUT = 10.0  #: seconds to compare the source with the leader
 
 
 class BaseCopy:
-    """One copy, in the folder `copy` of a member's directory."""
+    """One copy of another member's data, made in the folder `copy` of the data directory."""
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class BaseCopy:
         Raises ClusterError if there is too little free disk space, and the last error if all fail.
         """
         check_not_foreign(self.folder)
-        problem = None
+        last_error = None
         roles = {
             each.address: each.role
             for each in members
@@ -97,8 +97,8 @@ class BaseCopy:
         }
         with ThreadPoolExecutor() as pool:
             profiles = dict(zip(roles, pool.map(self._profile, roles), strict=True))
-        leader = next((at for at, each in profiles.items() if each.leader == at), "")
-        for address in sorted(best_first(profiles, leader), key=lambda at: roles[at] == Role.SPARE):
+        leader = next((a for a, each in profiles.items() if each.leader == a), "")
+        for address in sorted(best_first(profiles, leader), key=lambda a: roles[a] == Role.SPARE):
             try:
                 if self._fetch(address, profiles.get(leader, Profile()), follower, is_verified):
                     return True
@@ -107,9 +107,9 @@ class BaseCopy:
             except ClusterError:
                 raise
             except Error as error:
-                problem = error
-        if problem is not None:
-            raise problem
+                last_error = error
+        if last_error is not None:
+            raise last_error
         return False
 
     def _profile(self, address: str) -> Profile:
@@ -130,28 +130,28 @@ class BaseCopy:
             raise _differs(address)
         base = Base(self.folder)
         with loan(client, address):
-            mark = read_mark(RemoteFiles(client, address))
-            files = _needed(client.files(address), mark)  # after the mark, which names all of them
+            record = read_mark(RemoteFiles(client, address))
+            files = _needed(client.files(address), record)  # second: the record names all files
             self._done, self._size = 0, sum(files.values())
-            self._make_room(replaces_aside=is_verified)
-            must_agree = mark.index and not is_verified and may_lead(leader)
+            self._ensure_space(replaces_aside=is_verified)
+            must_agree = record.index and not is_verified and may_lead(leader)
             if must_agree and self._differs_from_leader(address, members):
                 raise _differs(address)
-            self._tell(address)
+            self._report_progress(address)
             base.folder.mkdir(mode=0o700, parents=True)
             for name in files:
                 if name.removeprefix("base/").removesuffix(".sums").isdecimal():
-                    self._copy(client, address, name)
+                    self._copy_file(client, address, name)
             begun = read_mark(RemoteFiles(client, address)).begun
-            last = self._copy_log(client, address, mark, begun, follower)
-        if mark.index:
+            last = self._copy_log(client, address, record, begun, follower)
+        if record.index:
             # The files may have parts of entries up to `begun`, so they need the log again. The
-            # members are those of today: with a list of long ago, others would take this member for
+            # member list is the current one: with an old list, others would take this member for
             # one of another cluster.
             listed = encode_members(client.cluster(address)).hex()
-            found = replace(mark.up_to(begun), configuration=listed)
-            write_file(base.folder / "mark", found.to_json())
-            write_finding(self.folder, finding_of_copy(source, is_verified=is_verified))
+            updated = replace(record.up_to(begun), configuration=listed)
+            write_file(base.folder / "mark", updated.to_json())
+            write_finding(self.folder, status_of_copy(source, is_verified=is_verified))
         base.note_committed(min(self.committed, last))
         base.repair()
         if pages := base.accept_damage():  # the member has not read it, and so not noticed
@@ -168,90 +168,91 @@ class BaseCopy:
         return False
 
     def _copy_log(
-        self, client: Client, address: str, mark: Mark, begun: int, follower: int | None
+        self, client: Client, address: str, record: Mark, begun: int, follower: int | None
     ) -> int:
-        """Copy the log after `mark`, up to what the leader keeps; return its last entry.
+        """Copy the log after `record`, up to what the leader keeps; return its last entry.
 
         `begun`: the last entry of which the copied files may have parts.
         """
         files = RemoteFiles(client, address)
         # The leader has to keep the rest, so that should be little. But rounds that do not get
         # shorter would go on for as long as somebody writes.
-        longest = math.inf
+        limit = math.inf
         while True:
             before = self._done
-            self._copy_entries(files, address, mark, files.last_entry())
-            if not AGAIN < self._done - before < longest:
+            self._copy_entries(files, address, record, files.last_entry())
+            if not MIN_ROUND < self._done - before < limit:
                 break
-            longest = (self._done - before) * SHORTER
-        held = 0 if follower is None else self._hold(client, address, follower)
+            limit = (self._done - before) * SHRINK_FACTOR
+        held = 0 if follower is None else self._retain_log(client, address, follower)
         wanted = max(begun, held, self._min_entry)
-        until = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + STALL_TIMEOUT
         while (committed := files.last_entry()) < wanted:
-            _wait_for(wanted, until, address)
+            _wait_for(wanted, deadline, address)
         self.committed = committed
-        return self._copy_entries(files, address, mark, committed)
+        return self._copy_entries(files, address, record, committed)
 
-    def _hold(self, client: Client, address: str, follower: int) -> int:
-        """Let the leader keep its log from now on; return the entry that the copy has to reach."""
+    def _retain_log(self, client: Client, address: str, follower: int) -> int:
+        """Make the leader retain its log from now on; return the entry that the copy must reach."""
         with suppress(Error):  # the next leader tells the member to copy again, if need be
             for leader in (each.address for each in client.cluster(address) if each.is_leader):
                 client.read_file(leader, HOLD, follower, follower + 1, bytes)
                 return client.inspect(leader).entries
         return 0
 
-    def _copy_entries(self, files: Files, address: str, mark: Mark, committed: int) -> int:
-        """Go on with the log up to a committed entry, or beyond; return the copy's last entry."""
-        last = mark.index
-        for newest in closed_segments(self.folder)[-1:]:  # its end may have been taken back since
+    def _copy_entries(self, files: Files, address: str, record: Mark, committed: int) -> int:
+        """Extend the copied log to the entry `committed`, or beyond; return its last entry."""
+        last = record.index
+        for newest in closed_segments(self.folder)[-1:]:  # its end may have been truncated since
             newest.path.unlink()
             last = max(last, newest.first - 1)
-        until = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + STALL_TIMEOUT
         while last < committed:
-            self._tell(address)
-            piece = piece_of(files, last + 1, checksum=checksum)
-            if piece is None:
+            self._report_progress(address)
+            segment = piece_of(files, last + 1, checksum=checksum)
+            if segment is None:
                 text = (
                     "the member has already deleted log entries that were written during the copy"
                 )
                 raise OperationalError(text, address=address)
             try:
-                size, following = piece.end(checksum)
+                size, next_index = segment.end(checksum)
             except Damaged as error:
                 raise _damaged(f"the file {error.file}", address) from None
-            reached = following - 1
+            reached = next_index - 1
             if reached <= last:  # a leader commits what its own disk has yet to write
-                if time.monotonic() > until and piece.content[size:].strip(b"\0"):
-                    raise _damaged(f"the file {piece.name}", address)
-                _wait_for(committed, until, address)
+                if time.monotonic() > deadline and segment.content[size:].strip(b"\0"):
+                    raise _damaged(f"the file {segment.name}", address)
+                _wait_for(committed, deadline, address)
                 continue
-            (self.folder / Segment.name_of(piece.first, last)).unlink(missing_ok=True)  # has grown
-            write_file(self.folder / Segment.name_of(piece.first, reached), piece.content[:size])
-            last, until = reached, time.monotonic() + PATIENCE
+            old, new = (Segment.name_of(segment.first, end) for end in (last, reached))
+            (self.folder / old).unlink(missing_ok=True)  # it has grown
+            write_file(self.folder / new, segment.content[:size])
+            last, deadline = reached, time.monotonic() + STALL_TIMEOUT
             self._done += size
         return last
 
-    def _copy(self, client: Client, address: str, name: str) -> None:
+    def _copy_file(self, client: Client, address: str, name: str) -> None:
         """Copy one file of the base."""
-        at = 0
+        pos = 0
         with (self.folder / name).open("wb") as file:
-            while (end := client.read_file(address, name, at, at + AT_ONCE, file.write)) > at:
-                self._done += end - at
-                at = end
-                self._tell(address)
+            while (end := client.read_file(address, name, pos, pos + CHUNK, file.write)) > pos:
+                self._done += end - pos
+                pos = end
+                self._report_progress(address)
             file.flush()
             os.fsync(file.fileno())
 
-    def _tell(self, address: str) -> None:
-        if time.monotonic() > self._reported + REPORT:
+    def _report_progress(self, address: str) -> None:
+        if time.monotonic() > self._reported + REPORT_INTERVAL:
             self._reported = time.monotonic()
             done, size = self._done / MIB, max(self._size, self._done) / MIB
             self._report(f"copying the data of {address}: {done:,.0f} of {size:,.0f} MiB")
 
-    def _make_room(self, *, replaces_aside: bool) -> None:
-        """Raise ClusterError if the copy has no room beside the member's own data.
+    def _ensure_space(self, *, replaces_aside: bool) -> None:
+        """Raise ClusterError if the copy does not fit on the disk beside the member's own data.
 
-        The history gives way as the disk fills. `replaces_aside`: the data that was put aside
+        The history is deleted as the disk fills. `replaces_aside`: the data that was moved aside
         earlier is going to be deleted anyway, so that is done now if it helps.
         """
         directory = self.folder.parent
@@ -274,7 +275,7 @@ class BaseCopy:
 
 
 def lacks_log(settings: Settings, members: MemberList, leader: str) -> bool:
-    """Whether the leader no longer has what comes after the log of a member that does not run."""
+    """Whether the leader has compacted the entries that follow a stopped member's log."""
     base = Base(Path(settings.data_dir))
     closed = closed_segments(Path(settings.data_dir))
     try:
@@ -282,16 +283,16 @@ def lacks_log(settings: Settings, members: MemberList, leader: str) -> bool:
     except Error:
         return False
     first = theirs[0].first if theirs else 0
-    # The second one reads all that the open segments have.
+    # The second test is slower: it reads the open segments.
     return first > (closed[-1].last if closed else 0) + 1 and first > base.last_entry + 1
 
 
-def _wait_for(entry: int, until: float, address: str) -> None:
-    """Pause; OperationalError after the time `until` (monotonic)."""
-    if time.monotonic() > until:
+def _wait_for(entry: int, deadline: float, address: str) -> None:
+    """Sleep for one poll interval; OperationalError after `deadline` (monotonic)."""
+    if time.monotonic() > deadline:
         text = f"the member's log stays behind the leader's, which has the entry {entry}"
         raise OperationalError(text, address=address)
-    time.sleep(PAUSE)
+    time.sleep(POLL)
 
 
 def _differs(address: str) -> OperationalError:
@@ -307,9 +308,9 @@ def _damaged(what: str, address: str) -> OperationalError:
     )
 
 
-def _needed(files: dict[str, int], mark: Mark) -> dict[str, int]:
+def _needed(files: dict[str, int], record: Mark) -> dict[str, int]:
     """Leave out the history, and the segments whose entries are all in the databases."""
-    old = {each.name for each in Segments.of(files).closed if each.last <= mark.index}
+    old = {each.name for each in Segments.of(files).closed if each.last <= record.index}
     return {
         name: size
         for name, size in files.items()

@@ -1,9 +1,9 @@
-"""Finds out, again and again, whether a member takes part: it has what the leader wrote lately.
+"""Tracks whether a member is available, which means that it has the leader's recent entries.
 
-The member itself knows how old its copy of the databases can be. That it lives, answers and names a
-leader says less: its Raft may have stopped, or its log may be that of an older copy of the disk.
+The member itself knows how stale its copy can be. That it runs, answers and names a leader is not
+enough: its Raft may have stopped, or its log may come from an older copy of the disk.
 
-Such a copy is noticed before libdqlite runs, and could vote with an old log: each member keeps a
+Such a copy could vote with an old log, so it is detected before libdqlite runs: each member keeps a
 random token in its directory, and the same one in a small replicated database. If the cluster knows
 another token, the directory is older. The member also notices there that it was removed. Without a
 leader, the number in front of a token tells which of two copies is older.
@@ -34,13 +34,13 @@ from dqlite_node.data.directory.state_files import TOKENS_FILE
 from dqlite_node.errors import ClusterError
 from dqlite_node.settings import Settings
 
-VALIDITY = 3600.0  #: seconds until a new token is written, so that a later copy is told from others
-KEPT = 8  #: tokens of which the cluster may have the last, if writes ended without an answer
+TOKEN_INTERVAL = 3600.0  #: seconds until a new token is written, which outdates earlier copies
+MAX_TOKENS = 8  #: kept in the file: after writes without an answer, the cluster may have any
 TIMEOUT = 2.0  #: seconds for the leader, and for each other answer
-#: Seconds for which a member may lack what the leader writes, and as many elections.
-LONGEST_LAG, LONGEST_ELECTIONS = 5.0, 3
+#: How far a member may lag: in seconds, or in election timeouts if that is longer.
+LONGEST_LAG, MAX_LAG_ELECTIONS = 5.0, 3
 #: Seconds for which all voters have to answer without a leader, until an older copy may vote.
-PATIENCE = 10.0
+VOTE_DELAY = 10.0
 _OLDER = (
     "its directory is an older copy, so it waits until the others have a leader; if one of them is"
     " lost for good, see `python -m dqlite_node recover --help`"
@@ -51,7 +51,7 @@ _HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE name = 'token'"
 _TOKEN = "SELECT value FROM token WHERE member = ?"  # noqa: S105 - no password
 #: An archive has no list of members but this one, from which a restored member knows whom to ask.
 _ADDRESSES = "CREATE TABLE IF NOT EXISTS address (member TEXT PRIMARY KEY, value TEXT)"
-#: Stands in the file until the cluster is known to have one of the member's tokens.
+#: A placeholder in the file, until the cluster is known to have one of the member's tokens.
 NO_TOKEN = "0-" + "0" * 32
 _LIST = "INSERT OR REPLACE INTO address SELECT key, value FROM json_each(?)"
 
@@ -59,7 +59,7 @@ _log = get_logger("dqlite_node")
 
 
 class CatchUp:
-    """Watches one member. `is_done`: it takes part in its cluster, as far as that has one.
+    """Tracks one member's lag. `is_done`: it is available to its cluster, if it has one.
 
     The methods raise the client's errors, if they do not say otherwise.
     """
@@ -73,12 +73,12 @@ class CatchUp:
     ) -> None:
         """`settings` and `members` are those of the member.
 
-        `lag` tells for how many seconds it has neither led nor had what its leader wrote; None if
+        `lag` returns for how many seconds it has neither led nor had what its leader wrote; None if
         that is not known.
         """
         self.is_done = True
         self.trouble = ""
-        self.leader = ""  #: that of the member's cluster, if `obstacle` has found it
+        self.leader = ""  #: that of the member's cluster, if `rejoin_reason` has found it
         self._members = members
         self._id = member_id
         self._lag = lag
@@ -86,20 +86,20 @@ class CatchUp:
         self._address = settings.address
         self._options = settings.client_options
         self._token = ""
-        self._next_token = 0.0  # monotonic, as the next one
-        self._is_token_back = False
-        self._is_level = False  # it has caught up since its start
-        self._complete_since = math.inf  # for how long all members have answered without a leader
+        self._next_token = 0.0  # monotonic
+        self._has_own_token = False
+        self._has_caught_up = False  # it has caught up since its start
+        self._all_up_since = math.inf  # since when all members have answered without a leader
         election = 30 * settings.network_latency_ms / 1000
-        self._longest_lag = max(LONGEST_LAG, LONGEST_ELECTIONS * election)
-        self._level_at = time.monotonic()  # when the copy had everything
+        self._max_lag = max(LONGEST_LAG, MAX_LAG_ELECTIONS * election)
+        self._caught_up_at = time.monotonic()  # when the copy had everything
         # The member's own, while it shows that it is behind.
         self._weight = settings.roles.weight if settings.roles else 0
         self._keeps_weight = settings.roles is not None  # libdqlite forgets it at each start
-        self._is_shown: bool | None = None  # what others see: whether it is behind
+        self._shows_behind: bool | None = None  # what others see: whether it is behind
 
-    def obstacle(self) -> str:
-        """Return why the member cannot go on with its directory.
+    def rejoin_reason(self) -> str:
+        """Return why the member cannot keep its data, and has to join as a new member.
 
         "" if it can, and if there is no leader to ask: the cluster may need this member's vote.
         """
@@ -118,7 +118,7 @@ class CatchUp:
         except Error as error:
             _log.debug("member %s cannot ask for its token: %s", self._address, error.details)
             return ""
-        tokens = self._known()
+        tokens = self._stored_tokens()
         is_other = self._members.is_other_cluster(members)
         # A cluster that was made from a copy of this one has the token of that time. Only a later
         # one shows that this member was away while all others were replaced.
@@ -141,21 +141,21 @@ class CatchUp:
         it has caught up. If all voters are there, it may vote for the one with the newest copy.
         """
         self._members.check(address)
-        if self._is_level or self.leader or not self._is_older_than(address):
+        if self._has_caught_up or self.leader or not self._is_older_than(address):
             return
         health = self._members.client(only=self._members.addresses).health(TIMEOUT)
         voters = [each for each in health.members if each.role == Role.VOTER]
-        is_complete = bool(voters) and health.leader is None and all(v.reachable for v in voters)
+        are_all_up = bool(voters) and health.leader is None and all(v.reachable for v in voters)
         now = time.monotonic()
-        self._complete_since = min(self._complete_since, now) if is_complete else math.inf
-        may_vote = now - self._complete_since > PATIENCE and self._is_newest(address)
+        self._all_up_since = min(self._all_up_since, now) if are_all_up else math.inf
+        may_vote = now - self._all_up_since > VOTE_DELAY and self._is_newest(address)
         if health.leader != address and not may_vote:
             self.trouble = _OLDER
             raise ClusterError(_OLDER, address=self._address)
 
     def _is_older_than(self, address: str) -> bool:
         """Whether the copy of another member knows a later token of this one."""
-        token, own = self._tokens_at(address).get(str(self._id), ""), self._known()
+        token, own = self._tokens_at(address).get(str(self._id), ""), self._stored_tokens()
         return token not in own and _number(token) > _last_number(own)
 
     def _is_newest(self, address: str) -> bool:
@@ -171,96 +171,96 @@ class CatchUp:
         options = parse_options(address, MEMBERS_DATABASE, **self._options)
         with closing(CopyReader(options, address)) as reader:
             try:
-                found = reader.query("SELECT member, value FROM token", (), math.inf, TIMEOUT)
+                result = reader.query("SELECT member, value FROM token", (), math.inf, TIMEOUT)
             except Error:  # it has none, as at the beginning of a cluster
                 return {}
-        return {} if found is None else dict(found.take_all())
+        return {} if result is None else dict(result.take_all())
 
     def begin(self) -> None:
-        """Show others that the member, which has come back, is behind until it takes part."""
-        self._level_at = -math.inf
+        """Report a member that has restarted as behind, until it has caught up."""
+        self._caught_up_at = -math.inf
         self.is_done = False
-        with suppress(Error):  # a busy member is asked again by `look`
-            self._show(is_behind=True)
+        with suppress(Error):  # a busy member is asked again by `poll`
+            self._publish(is_behind=True)
 
-    def look(self, role: int, *, is_withheld: bool = False, is_awaited: bool = False) -> None:
-        """Find out whether the member, which has this role, takes part, and show it to others.
+    def poll(self, role: int, *, is_withheld: bool = False, awaits_check: bool = False) -> None:
+        """Check whether the member, which has this role, is available, and publish the result.
 
         `is_withheld`: its copy differs. It then shows as behind, so it gets no vote or leadership.
-        `is_awaited`: its copy has yet to be compared, so it does not begin to take part.
+        `awaits_check`: its copy has yet to be compared, so it does not become available.
         """
         try:
             self._measure(role)
         except Error as error:
             reason = error.details
             _log.debug("member %s cannot determine how old its copy is: %s", self._address, reason)
-        is_level = time.monotonic() - self._level_at <= self._longest_lag
-        is_done = is_level and (self.is_done or not is_awaited or role == Role.SPARE)
+        is_caught_up = time.monotonic() - self._caught_up_at <= self._max_lag
+        is_done = is_caught_up and (self.is_done or not awaits_check or role == Role.SPARE)
         if is_done or self.is_done:  # while it has not caught up since its start, nothing is wrong
             self.trouble = "" if is_done else _LAGS
         self.is_done, is_behind = is_done, is_withheld or not is_done
-        self._is_level = self._is_level or is_level
-        if is_behind is not self._is_shown:
-            self._show(is_behind=is_behind)
+        self._has_caught_up = self._has_caught_up or is_caught_up
+        if is_behind is not self._shows_behind:
+            self._publish(is_behind=is_behind)
 
     def has_log(self) -> bool:
-        """Whether the member has what the leader wrote lately; for any thread, and without I/O."""
+        """Whether the member has the leader's recent entries; thread-safe, and without I/O."""
         lag = self._lag()
-        since_look = time.monotonic() - self._level_at
-        return min(since_look, math.inf if lag is None else lag) <= self._longest_lag
+        age = time.monotonic() - self._caught_up_at
+        return min(age, math.inf if lag is None else lag) <= self._max_lag
 
     def _measure(self, role: int) -> None:
         """Update the time up to which the copy has everything."""
         now = time.monotonic()
         if role not in (Role.VOTER, Role.STANDBY):
-            self._level_at = now  # there is no copy that could be old
+            self._caught_up_at = now  # there is no copy that could be old
             return
         lag = self._lag()
-        if lag is None or lag > self._longest_lag:
+        if lag is None or lag > self._max_lag:
             client = self._members.client(TIMEOUT, [self._address])
             try:
                 client.inspect(client.leader())
-            except NotSupportedError:  # another program hosts the leader, which tells no times
+            except NotSupportedError:  # another program hosts the leader, which reports no times
                 is_alone = not self._members.addresses
-                lag = 0.0 if is_alone or self._has_token(client) else None
+                lag = 0.0 if is_alone or self._check_token(client) else None
         if lag is not None:
-            self._level_at = max(self._level_at, now - lag)
+            self._caught_up_at = max(self._caught_up_at, now - lag)
 
-    def _show(self, *, is_behind: bool) -> None:
-        """Show in the member's weight whether it is behind; later restore the weight."""
+    def _publish(self, *, is_behind: bool) -> None:
+        """Publish through the member's weight that it is behind, or restore the real weight."""
         client = self._members.client(TIMEOUT, [self._address])
         weight = client.describe(self._address).weight
-        is_shown = weight >> WEIGHT_BITS == Mark.BEHIND
-        if is_behind and not is_shown:
+        shows_behind = weight >> WEIGHT_BITS == Mark.BEHIND
+        if is_behind and not shows_behind:
             self._weight = self._weight if self._keeps_weight else weight
             client.weight(self._address, Mark.BEHIND << WEIGHT_BITS)
-        elif not is_behind and (is_shown or (self._keeps_weight and weight != self._weight)):
+        elif not is_behind and (shows_behind or (self._keeps_weight and weight != self._weight)):
             client.weight(self._address, self._weight)
-        self._is_shown = is_behind
+        self._shows_behind = is_behind
 
-    def _has_token(self, client: Client) -> bool:
+    def _check_token(self, client: Client) -> bool:
         """Whether the member's copy has the token that it has written through the leader."""
-        if self._token and not self._is_token_back:
+        if self._token and not self._has_own_token:
             copy = client.dump(MEMBERS_DATABASE, self._address)
-            self._is_token_back = any(self._token.encode() in part for _, part in copy)
-        return self._is_token_back
+            self._has_own_token = any(self._token.encode() in content for _, content in copy)
+        return self._has_own_token
 
     def note_join(self) -> None:
         """Note that the cluster may have none of the directory's tokens: they are an old id's."""
-        if (known := self._known()) and NO_TOKEN not in known:
+        if (tokens := self._stored_tokens()) and NO_TOKEN not in tokens:
             check_not_foreign(self._path)
-            write_yaml(self._path, [NO_TOKEN, *known])
+            write_yaml(self._path, [NO_TOKEN, *tokens])
 
-    def keep_token(self, role: int) -> None:
+    def renew_token(self, role: int) -> None:
         """Write a new token if it is time, and if the member has copies of the databases."""
         has_copies = role in (Role.VOTER, Role.STANDBY) and bool(self._members.addresses)
         if not has_copies or time.monotonic() < self._next_token:
             return
         check_not_foreign(self._path)
-        known = self._known() or [NO_TOKEN]
-        token = f"{_last_number(known) + 1}-{secrets.token_hex(16)}"
-        # First where it is needed to know the directory again.
-        write_yaml(self._path, [*known[1 - KEPT :], token])
+        tokens = self._stored_tokens() or [NO_TOKEN]
+        token = f"{_last_number(tokens) + 1}-{secrets.token_hex(16)}"
+        # The file first, or the directory would look outdated after a crash.
+        write_yaml(self._path, [*tokens[1 - MAX_TOKENS :], token])
         with closing(self._connect()) as connection:
             connection.execute(_ADDRESSES)
             listed = {each.id: each.address for each in self._members.members}
@@ -268,13 +268,13 @@ class CatchUp:
             connection.execute(_TABLE)
             connection.execute("INSERT OR REPLACE INTO token VALUES (?, ?)", [str(self._id), token])
         write_yaml(self._path, [token])
-        self._token, self._is_token_back = token, False
-        self._next_token = time.monotonic() + VALIDITY
+        self._token, self._has_own_token = token, False
+        self._next_token = time.monotonic() + TOKEN_INTERVAL
 
     def _connect(self, *addresses: str) -> Connection[Any]:
         return self._members.connect(MEMBERS_DATABASE, *addresses, connect_timeout=TIMEOUT)
 
-    def _known(self) -> list[str]:
+    def _stored_tokens(self) -> list[str]:
         """Return the tokens in the directory, the newest last."""
         try:
             return list(yaml.safe_load(self._path.read_text()) or [])

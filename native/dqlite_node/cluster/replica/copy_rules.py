@@ -1,4 +1,4 @@
-"""The rules for the members' copies, which all jobs of a member ask.
+"""The rules that decide which members' copies may lead, be copied, or have to be replaced.
 
 `protocol.profile.trust` ranks a copy, and `protocol.verification.judge` counts the votes.
 """
@@ -14,51 +14,51 @@ from dqlite_dbapi.protocol.verification import UNSUPPORTED, is_majority, name_da
 from dqlite_node.data.copy_status import Finding
 from dqlite_node.data.resync_request import Replacement
 
-MAX_OUTVOTED = 20  #: databases that a finding names; with more, the member has no say in any
+MAX_OUTVOTED = 20  #: databases that a status names; with more, the copy abstains for all
 _SPARE = (
     "its copy differed from others before it became a spare, and spares are not compared: make"
     " it a standby to have it compared again"
 )
-_STILL = "its copy was found to differ, and is not served"
+_WITHHELD = "its copy was found to differ, and is not served"
 
 
-def conclude(found: Verification, address: str, voters: set[str], before: Finding) -> Finding:
+def conclude(result: Verification, address: str, voters: set[str], before: Finding) -> Finding:
     """Return what a comparison means for the member at `address`; `before` if it shows nothing."""
-    if address not in found.compared:
+    if address not in result.compared:
         return before
-    if found.undecided or address in found.differing:
-        return _conclude_difference(found, address, voters, before)
-    has_all_voters = voters.isdisjoint(found.skipped)
-    others = {*found.compared} - {address, *found.differing}
+    if result.undecided or address in result.differing:
+        return _conclude_difference(result, address, voters, before)
+    has_all_voters = voters.isdisjoint(result.skipped)
+    others = {*result.compared} - {address, *result.differing}
     if before.is_withheld and not (is_majority(others, voters) or (others and has_all_voters)):
-        trouble = f"{_STILL}; too few other members can be compared with it: start all voters"
+        trouble = f"{_WITHHELD}; too few other members can be compared with it: start all voters"
         return before._replace(trouble=trouble, replacement=None)
-    if not found.skipped:
+    if not result.skipped:
         return Finding()
     # The voter that differed may be the one that is away, and the one that agrees only a new copy.
     is_open = before.is_undecided and not has_all_voters
-    is_confirmed = is_majority(found.compared, voters) and not is_open
+    is_confirmed = is_majority(result.compared, voters) and not is_open
     return Finding(abstains=before.abstains) if is_confirmed else before
 
 
 def _conclude_difference(
-    found: Verification, address: str, voters: set[str], before: Finding
+    result: Verification, address: str, voters: set[str], before: Finding
 ) -> Finding:
-    own = found.differing.get(address, ())
+    own = result.differing.get(address, ())
     reason = f"its copy differs from a majority of the voters in {name_databases(own)}"
-    sources = tuple(each for each in found.compared if each not in found.differing)
-    groups = (group for each in found.undecided.values() for group in each if address in group)
+    sources = tuple(each for each in result.compared if each not in result.differing)
+    groups = (group for each in result.undecided.values() for group in each if address in group)
     # Without a source all members would withhold their copies, and a backup would be impossible.
     is_withheld = before.is_withheld or bool(own and sources) or any(map(voters.isdisjoint, groups))
     outvoted = tuple(sorted({*own, *before.outvoted_in}))
-    finding = Finding(
+    status = Finding(
         is_withheld=is_withheld,
         abstains=before.abstains or len(outvoted) > MAX_OUTVOTED,
         outvoted_in=outvoted[:MAX_OUTVOTED],
         is_suspect=before.is_suspect,
     )
-    if found.undecided:  # a new copy would be a second vote for whatever its source has there
-        trouble = f"{_STILL}; " * is_withheld + found.describe_undecided()
+    if result.undecided:  # a new copy would be a second vote for whatever its source has there
+        trouble = f"{_WITHHELD}; " * is_withheld + result.describe_undecided()
     elif not sources:
         trouble = (
             f"{reason}, but every member's copy differs in some database, so nothing is replaced:"
@@ -66,12 +66,12 @@ def _conclude_difference(
             " directory to keep"
         )
     else:
-        return finding._replace(trouble=reason, replacement=Replacement(reason, sources))
-    return finding._replace(trouble=trouble, is_undecided=True)
+        return status._replace(trouble=reason, replacement=Replacement(reason, sources))
+    return status._replace(trouble=trouble, is_undecided=True)
 
 
 def conclude_as_spare(voters: set[str], before: Finding) -> Finding:
-    """Return the finding of a spare, which is not compared, and may have lost its role over it."""
+    """Return the status of a spare, which is not compared, and may have lost its role over it."""
     if before.replacement or not before.trouble:
         return before
     if before.outvoted_in and not before.is_undecided:
@@ -79,41 +79,41 @@ def conclude_as_spare(voters: set[str], before: Finding) -> Finding:
     return before._replace(trouble=_SPARE)
 
 
-def was_compared(found: Verification, address: str, voters: set[str]) -> bool:
+def was_compared(result: Verification, address: str, voters: set[str]) -> bool:
     """Whether the member's copy was compared with enough others to show a difference."""
-    if address not in found.compared:
+    if address not in result.compared:
         return False
-    has_all_voters = voters.isdisjoint(found.skipped) and len(found.compared) > 1
-    return not found.skipped or has_all_voters or is_majority(found.compared, voters)
+    has_all_voters = voters.isdisjoint(result.skipped) and len(result.compared) > 1
+    return not result.skipped or has_all_voters or is_majority(result.compared, voters)
 
 
-def ends_wait(found: Verification, address: str, voters: set[str]) -> bool:
+def ends_wait(result: Verification, address: str, voters: set[str]) -> bool:
     """Whether a member that has started would learn no more from the members that were skipped."""
-    missing = {each for each, reason in found.skipped.items() if reason != UNSUPPORTED}
-    if address not in found.compared:
+    missing = {each for each, reason in result.skipped.items() if reason != UNSUPPORTED}
+    if address not in result.compared:
         return False
-    is_decided = is_majority(found.compared, voters) and not found.undecided
+    is_decided = is_majority(result.compared, voters) and not result.undecided
     return is_decided or voters.isdisjoint(missing)
 
 
-def has_quorum_answered(found: Verification, voters: set[str]) -> bool:
+def has_quorum_answered(result: Verification, voters: set[str]) -> bool:
     """Whether most voters were compared, or have said that they cannot be.
 
     A leader has a running quorum. So if this is false, members are slow, and a retry may succeed.
     """
-    unable = {each for each, reason in found.skipped.items() if reason == UNSUPPORTED}
-    return 2 * len(voters & {*found.compared, *found.damaged, *unable}) > len(voters)
+    unable = {each for each, reason in result.skipped.items() if reason == UNSUPPORTED}
+    return 2 * len(voters & {*result.compared, *result.damaged, *unable}) > len(voters)
 
 
 def is_suspect(
-    found: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
+    result: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
 ) -> bool:
     """Whether a member whose dispute began with its start should let another voter lead.
 
     Disks lose writes in power cuts. That is no proof, so it never makes a member replace its copy.
     """
-    others = voters.intersection(found.compared) - {address}
-    is_alone = any((address,) in groups for groups in found.undecided.values())
+    others = voters.intersection(result.compared) - {address}
+    is_alone = any((address,) in groups for groups in result.undecided.values())
     return is_alone and any(may_lead(profile(each)) for each in others)
 
 
@@ -122,12 +122,12 @@ def may_lead(peer: Profile) -> bool:
     return trust(peer) <= Trust.DISPUTED
 
 
-def gains_say(
-    found: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
+def regains_vote(
+    result: Verification, address: str, voters: set[str], profile: Callable[[str], Profile]
 ) -> bool:
-    """Whether a second-hand copy agrees with a majority of confirmed ones, whoever is away."""
-    agreeing = {*found.compared} - {*found.differing}
-    if found.undecided or address not in agreeing:
+    """Whether an abstaining copy agrees with a majority of confirmed ones, whoever is offline."""
+    agreeing = {*result.compared} - {*result.differing}
+    if result.undecided or address not in agreeing:
         return False
     others = (agreeing & voters) - {address}
     return is_majority((a for a in others if trust(profile(a)) is Trust.CONFIRMED), voters)
@@ -141,6 +141,6 @@ def is_source(peer: Profile, address: str, leader: Profile | None = None) -> boo
     return trust(peer) <= Trust.UNCONFIRMED or bool(leader and can_replace_leader(peer, leader))
 
 
-def finding_of_copy(source: Profile, *, is_verified: bool) -> Finding:
-    """Return what is known about a new copy. `is_verified`: its source has just won a vote."""
+def status_of_copy(source: Profile, *, is_verified: bool) -> Finding:
+    """Return the status of a new copy. `is_verified`: its source has just won a vote."""
     return Finding(abstains=not is_verified or trust(source) is not Trust.CONFIRMED)

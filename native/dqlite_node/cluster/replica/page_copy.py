@@ -1,8 +1,8 @@
-"""Gets single pages from another member, as they were after a certain entry of the log.
+"""Fetches single pages from another member, as of a given entry of the log.
 
-The other member's files have the state of another entry, and change meanwhile. The log between the
-two tells what differs. If that member is behind, the log has the wanted version of such a page. If
-it is ahead, it has written over that version, and cannot help.
+The other member's files are at another entry, and keep changing. The log between the two entries
+shows which pages differ. If that member is behind, the log has the wanted version of such a page.
+If it is ahead, it has overwritten that version, and cannot help.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from dqlite_node.data.log.reader import Files, RemoteFiles, piece_of
 from dqlite_node.errors import FileDamaged, LogCut
 
 Pages = dict[int, bytes]
-_UNUSED = bytes(PAGE)  #: a page that was cut off, and that SQLite has not written since
+_UNUSED = bytes(PAGE)  #: a page that was truncated away, and that SQLite has not written since
 
 
 class PageCopy:
-    """Asks one member of the same cluster."""
+    """Fetches pages from one member of the same cluster."""
 
     def __init__(self, client: Client, address: str, own: Files) -> None:
         """`own`: the files of the member that needs the pages."""
@@ -34,7 +34,7 @@ class PageCopy:
         self._theirs = RemoteFiles(client, address)
 
     def fetch(self, database: str, numbers: Sequence[int], entry: int) -> Pages:
-        """Return those of these pages (ascending) that can be had as they were after `entry`.
+        """Return those of these pages (ascending) whose version as of `entry` is available.
 
         That entry is committed, and in the asking member's log. Raises the client's errors.
         """
@@ -43,13 +43,13 @@ class PageCopy:
 
     def _fetch(self, database: str, numbers: Sequence[int], entry: int) -> Pages:
         before = read_mark(self._theirs)
-        place = before.places.get(database)
-        pages = {} if place is None else self._stored(f"base/{place}", numbers)
+        file_number = before.places.get(database)
+        pages = {} if file_number is None else self._read_pages(f"base/{file_number}", numbers)
         after = read_mark(self._theirs)
         try:
             if before.index < entry:
                 pages |= self._written_since(before.index, database, numbers, entry)
-            for number in written(self._theirs, database, numbers, entry, after.begun):
+            for number in from_log(self._theirs, database, numbers, entry, after.begun):
                 pages.pop(number, None)
         except (FileDamaged, LogCut, MissingParts):
             pages = {}
@@ -57,47 +57,47 @@ class PageCopy:
 
     def _written_since(self, after: int, database: str, numbers: Sequence[int], last: int) -> Pages:
         try:
-            return written(self._own, database, numbers, after, last)
+            return from_log(self._own, database, numbers, after, last)
         except (FileDamaged, LogCut):
             # What the other member has not applied may be of a leader that was deposed.
             if self._theirs.last_entry() < last:
                 raise
-            return written(self._theirs, database, numbers, after, last)
+            return from_log(self._theirs, database, numbers, after, last)
 
-    def _stored(self, name: str, numbers: Sequence[int]) -> Pages:
-        """Return those pages of a file that fit their checksums."""
-        pages = self._items(name, PAGE, numbers)
-        sums = self._items(f"{name}.sums", SUM, list(pages))
-        return {at: page for at, page in pages.items() if page_sums(page) == sums.get(at)}
+    def _read_pages(self, name: str, numbers: Sequence[int]) -> Pages:
+        """Return those pages of a file that match their checksums."""
+        pages = self._read_items(name, PAGE, numbers)
+        sums = self._read_items(f"{name}.sums", SUM, list(pages))
+        return {n: page for n, page in pages.items() if page_sums(page) == sums.get(n)}
 
-    def _items(self, name: str, size: int, numbers: Sequence[int]) -> Pages:
-        """Read items of `size` bytes by their numbers. Each answer has many, which is used."""
-        found: Pages = {}
-        start, part = 0, b""
+    def _read_items(self, name: str, size: int, numbers: Sequence[int]) -> Pages:
+        """Read items of `size` bytes by their numbers. One response may serve many of them."""
+        items: Pages = {}
+        start, chunk = 0, b""
         for number in numbers:
-            at = (number - 1) * size
-            if at + size > start + len(part):
-                parts: list[bytes] = []
+            pos = (number - 1) * size
+            if pos + size > start + len(chunk):
+                chunks: list[bytes] = []
                 try:
-                    self._client.read_file(self._address, name, at, at + size, parts.append)
+                    self._client.read_file(self._address, name, pos, pos + size, chunks.append)
                 except Error as error:
                     if error.code != DAMAGED_PAGE:
                         raise
-                    continue  # there, too; the log or another member may have it
-                start, part = at, b"".join(parts)
-                if len(part) < size:  # the file ends
+                    continue  # damaged there too; the log or another member may have it
+                start, chunk = pos, b"".join(chunks)
+                if len(chunk) < size:  # the file ends
                     break
-            found[number] = part[at - start : at - start + size]
-        return found
+            items[number] = chunk[pos - start : pos - start + size]
+        return items
 
 
-def written(files: Files, database: str, numbers: Sequence[int], after: int, last: int) -> Pages:
-    """Return what the committed entries behind `after`, up to `last`, have made of some pages.
+def from_log(files: Files, database: str, numbers: Sequence[int], after: int, last: int) -> Pages:
+    """Return the versions of pages that the committed entries in (`after`, `last`] have written.
 
     Pages that they leave as they are do not appear. Errors as for `_entries`.
     """
-    found: Pages = {}
-    parts: dict[int, Pages] = {}  # by entry
+    pages: Pages = {}
+    chunks: dict[int, Pages] = {}  # by entry
     wanted, assembly = set(numbers), Assembly()
     for entry in _entries(files, after, last):
         assembly.note_term(entry.term)
@@ -106,25 +106,25 @@ def written(files: Files, database: str, numbers: Sequence[int], after: int, las
         completed = assembly.add(transaction)
         if transaction.database != database:
             continue
-        if transaction.place <= 1:  # earlier parts were abandoned
-            parts.clear()
-        parts[entry.index] = {
-            at: bytes(transaction.pages[at]) for at in wanted & {*transaction.pages}
+        if transaction.place <= 1:  # earlier chunks were abandoned
+            chunks.clear()
+        chunks[entry.index] = {
+            n: bytes(transaction.pages[n]) for n in wanted & {*transaction.pages}
         }
         if completed is not None:
             for index in (*completed.parts, entry.index):
-                found |= parts.pop(index)
+                pages |= chunks.pop(index)
             if (size := completed.last.size) is not None and size < numbers[-1]:
-                found |= {at: _UNUSED for at in numbers if at > size}
-    return found
+                pages |= {n: _UNUSED for n in numbers if n > size}
+    return pages
 
 
 def _entries(files: Files, after: int, last: int) -> Iterator[Entry]:
-    """Yield the entries behind `after`, up to `last`; LogCut or FileDamaged if one is lost."""
+    """Yield the entries in (`after`, `last`]; LogCut or FileDamaged if one is lost."""
     while after < last:
-        piece, before = piece_of(files, after + 1, checksum=checksum), after
+        segment, before = piece_of(files, after + 1, checksum=checksum), after
         try:
-            for entry in piece.entries(checksum) if piece else ():
+            for entry in segment.entries(checksum) if segment else ():
                 if entry.index > after:
                     yield entry
                     after = entry.index

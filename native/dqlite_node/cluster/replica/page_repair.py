@@ -1,8 +1,8 @@
-"""Knows what is damaged in a member's base, and writes good pages from the others over it.
+"""Tracks damaged pages in a member's base, and overwrites them with intact ones from its peers.
 
-The base is only a result of the log. Log, term and vote stay as they are, so the member forgets
-nothing that it has promised, and needs no leader: one member that has the page is enough, even if
-that one has other damage.
+The base is derived from the log. Log, term and vote stay as they are, so the member forgets nothing
+that it has promised, and needs no leader: one member that has the page is enough, even if that one
+has other damage.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ from dqlite_node.data.log.snapshots import newest_snapshot
 from dqlite_node.errors import NodeError, NodeStartError
 from dqlite_node.settings import Settings
 
-AT_ONCE = 4096  #: pages that are asked for, and held in memory
+BATCH_SIZE = 4096  #: pages that are asked for, and held in memory
 TIMEOUT = 5.0  #: seconds for each answer of another member
-PATIENCE = 10.0  #: seconds for an error of the disk to pass, before it counts as damage
-PAUSE = 0.5  #: seconds between two attempts, at least
-IDLE = 4  #: a pause is so many times as long as the attempt before it
-_NO_SUM = b"\xff" * SUM  #: see `_fit`
+IO_ERROR_GRACE = 10.0  #: seconds for an error of the disk to pass, before it counts as damage
+MIN_PAUSE = 0.5  #: seconds between two attempts, at least
+BACKOFF = 4  #: a pause is this multiple of the duration of the attempt before it
+_NO_SUM = b"\xff" * SUM  #: see `_resize`
 
 _log = get_logger("dqlite_node")
 
 
 class Healer:
-    """For one member. Hold the lock of its `BaseKeeper` during each call, once that runs.
+    """Repairs one member's pages. Hold the checkpointer's lock for each call, once that runs.
 
-    `trouble` says what is damaged and why it is not mended yet, or is "". `needs_copy`: the last
+    `trouble` says what is damaged and why it is not repaired yet, or is "". `needs_copy`: the last
     attempt has shown that single pages do not help.
     """
 
@@ -67,14 +67,14 @@ class Healer:
         self._members = members
         self._directory = Path(settings.data_dir)
         self._base = Base(self._directory, history=History.of(settings))
-        self._known: dict[str, Damage] = {}  # by database
-        self._obstacle = ""  # why the last attempt has failed
+        self._damaged: dict[str, Damage] = {}  # by database
+        self._failure = ""  # why the last attempt has failed
         self._since = self._next_attempt = 0.0  # monotonic
 
     @property
     def damage(self) -> Damage | None:
         """The first damage that is known."""
-        return next(iter(self._known.values()), None)
+        return next(iter(self._damaged.values()), None)
 
     @property
     def is_alone(self) -> bool:
@@ -82,21 +82,21 @@ class Healer:
         return not self._others()
 
     def examine(self, *, is_alone: bool = False) -> None:
-        """Compare the files before libdqlite runs; NodeStartError if nobody can mend the damage."""
+        """Check the files before libdqlite runs; NodeStartError for damage if it has no peers."""
         is_alone = is_alone or self.is_alone
-        self._known.clear()
+        self._damaged.clear()
         # The start itself names what else is wrong with the directory.
         with suppress(NodeError, OSError):
-            mark = self._base.mark
+            record = self._base.mark
             snapshot, _ = newest_snapshot(self._directory) or (0, None)
-            if max(mark.begun, snapshot) > mark.index and any(compare_at_start(self._base)):
+            if max(record.begun, snapshot) > record.index and any(compare_at_start(self._base)):
                 with self._base.shown():  # writes those pages again that a crash may have torn
                     pass
-            found = compare_at_start(self._base)
+            faults = compare_at_start(self._base)
             if is_alone:  # one fault decides, and the start may be repeated every few seconds
-                found = islice(chain(filter(None, [compare_doubted(self._base)]), found), 1)
-            for name, parts in groupby(found, lambda each: each.file.name):
-                self._keep(name, Damage.of(parts))
+                faults = islice(chain(filter(None, [compare_doubted(self._base)]), faults), 1)
+            for name, group in groupby(faults, lambda each: each.file.name):
+                self._set_damage(name, Damage.of(group))
             self._publish()
         if is_alone and (damage := self.damage):
             raise NodeStartError(
@@ -106,51 +106,53 @@ class Healer:
             )
 
     def confirm(self, database: str, pages: Iterable[int]) -> bool:
-        """Compare pages that seem damaged while the base stands still; whether one is damaged."""
-        mark = self._base.mark
-        if mark.begun > mark.index:  # a step has failed, and will be repeated
+        """Recheck suspect pages while no checkpoint runs; return whether one is damaged."""
+        record = self._base.mark
+        if record.begun > record.index:  # a checkpoint has failed, and will be repeated
             return False
-        file, known = StoredDatabase.at(self._base, database), self._known.get(database)
+        file, known = StoredDatabase.at(self._base, database), self._damaged.get(database)
         damage = file.compare_again(pages) if file else None
         if damage is None:
             return False
         if known is not None:
             damage = replace(known, pages=array("I", sorted({*known.pages, *damage.pages})))
-        self._keep(database, damage)
+        self._set_damage(database, damage)
         self._publish()
         return True
 
-    def mend(self) -> None:
-        """Try to mend all that is known, unless the last attempt was just now."""
-        begun, mark = time.monotonic(), self._base.mark
-        if begun < self._next_attempt or mark.begun > mark.index:
+    def repair(self) -> None:
+        """Try to repair all known damage, unless the last attempt was too recent."""
+        start, record = time.monotonic(), self._base.mark
+        if start < self._next_attempt or record.begun > record.index:
             return
         self.needs_copy = False
         try:
-            for name, known in list(self._known.items()):
-                # The disk may work again, or the base may have written over the pages.
+            for name, known in list(self._damaged.items()):
+                # The disk may work again, or a checkpoint may have overwritten the pages.
                 damage = self._compare_again(name, known.pages)
-                if damage and damage.is_unreadable and begun < self._since + PATIENCE:
-                    self._obstacle = "it is waiting to see whether the error is temporary"
+                if damage and damage.is_unreadable and start < self._since + IO_ERROR_GRACE:
+                    self._failure = "it is waiting to see whether the error is temporary"
                 elif damage and not self.is_alone:
-                    self._keep(name, self._mend(damage))
+                    self._set_damage(name, self._repair(damage))
         except OSError as error:
-            self._obstacle, self.needs_copy = f"it cannot write them: {error}", True
+            self._failure, self.needs_copy = f"it cannot write them: {error}", True
         finally:
             now = time.monotonic()
-            self._next_attempt = now + max(PAUSE, IDLE * (now - begun)) if self._known else 0.0
+            self._next_attempt = (
+                now + max(MIN_PAUSE, BACKOFF * (now - start)) if self._damaged else 0.0
+            )
             self._publish()
 
     def lost_file(self) -> Damage | None:
         """Return the damage of a database that lacks one of its two files."""
-        for name, damage in self._known.items():
+        for name, damage in self._damaged.items():
             file = StoredDatabase.at(self._base, name)
             if file is not None and not file.exists:
                 return damage
         return None
 
     def has_only_other_programs(self) -> bool:
-        """Whether members answer, but none of them gives its files."""
+        """Whether members answer, but none of them serves its files."""
         has_refused, refusals = False, list[str]()
         for client, address, _ in self._sources(refusals):
             try:
@@ -165,46 +167,46 @@ class Healer:
     def _compare_again(self, database: str, pages: Iterable[int]) -> Damage | None:
         file = StoredDatabase.at(self._base, database)
         damage = file.compare_again(pages) if file else None
-        self._keep(database, damage)
+        self._set_damage(database, damage)
         return damage
 
-    def _keep(self, database: str, damage: Damage | None) -> None:
+    def _set_damage(self, database: str, damage: Damage | None) -> None:
         if damage is None:
-            self._known.pop(database, None)
+            self._damaged.pop(database, None)
             return
-        if database not in self._known:
+        if database not in self._damaged:
             self._since = time.monotonic()
             _log.error("member %s has damaged pages: %s", self._settings.address, damage)
-        self._known[database] = damage
+        self._damaged[database] = damage
 
     def _publish(self) -> None:
         damage = self.damage
         note_doubt(self._base, damage)
         if damage is None:
-            self.trouble, self._obstacle, self.needs_copy = "", "", False
-        elif self._obstacle or self.is_alone:
-            obstacle = self._obstacle or "there is no other member"
-            self.trouble = f"it has damaged pages: {damage}; {obstacle}; {damage.hint}"
+            self.trouble, self._failure, self.needs_copy = "", "", False
+        elif self._failure or self.is_alone:
+            reason = self._failure or "there is no other member"
+            self.trouble = f"it has damaged pages: {damage}; {reason}; {damage.hint}"
         else:
             self.trouble = f"it has damaged pages: {damage}; it asks the other members for them"
 
-    def _mend(self, damage: Damage) -> Damage | None:
-        """Mend one database, and return what is left."""
+    def _repair(self, damage: Damage) -> Damage | None:
+        """Repair one database, and return the damage that remains."""
         file, pages = damage.file, damage.pages
         if 1 in pages[:1] and not self._replace(file, [1]):
             return damage
-        count = file.page_count()  # which only an intact first page tells
-        if _fit(file, count) or 1 in pages[:1]:
-            found = Damage.of(file.compare_all())
-            pages = found.pages if found else pages[:0]
-        for start in range(0, len(pages), AT_ONCE):
-            if not self._replace(file, pages[start : start + AT_ONCE]):
+        count = file.page_count()  # needs an intact first page
+        if _resize(file, count) or 1 in pages[:1]:
+            current = Damage.of(file.compare_all())
+            pages = current.pages if current else pages[:0]
+        for start in range(0, len(pages), BATCH_SIZE):
+            if not self._replace(file, pages[start : start + BATCH_SIZE]):
                 break
-        left = file.compare_again(pages)
-        if left is None:
+        remaining = file.compare_again(pages)
+        if remaining is None:
             text = "member %s has repaired %s (database %s) with pages of the other members"
             _log.warning(text, self._settings.address, file.path, file.name)
-        return left
+        return remaining
 
     def _replace(self, file: StoredDatabase, numbers: Sequence[int]) -> bool:
         """Write as many of these pages as the others have; whether all are good now."""
@@ -215,34 +217,34 @@ class Healer:
                     target.write(number, page)
         if len(pages) < len(numbers):
             return False
-        left = file.compare_again(numbers)
-        if left is not None and not set(left.pages).isdisjoint(numbers):
-            self._obstacle, self.needs_copy = "the disk does not keep what is written there", True
+        remaining = file.compare_again(numbers)
+        if remaining is not None and not set(remaining.pages).isdisjoint(numbers):
+            self._failure, self.needs_copy = "the disk does not keep what is written there", True
             return False
         return True
 
     def _fetch(self, file: StoredDatabase, numbers: Sequence[int]) -> Pages:
-        """Get pages, if possible such as equal the member's own page or fit its own checksum."""
+        """Fetch pages; prefer those that equal the member's own page or match its checksum."""
         pages: Pages = {}
         unproven: Pages = {}
         own = {number: file.read_both(number, 1) for number in numbers}
-        unprovable = {at for at, (_, stored) in own.items() if stored in (b"", _NO_SUM)}
+        unprovable = {n for n, (_, stored) in own.items() if stored in (b"", _NO_SUM)}
         has_answer, refusals = False, list[str]()
-        self._obstacle = "no other member answers"
+        self._failure = "no other member answers"
         missing = numbers
         for client, address, peer in self._sources(refusals):
             copy = PageCopy(client, address, LocalFiles(self._directory))
             try:
-                found = copy.fetch(file.name, missing, self._base.mark.index)
+                fetched = copy.fetch(file.name, missing, self._base.mark.index)
             except NotSupportedError:
-                self._obstacle = (
+                self._failure = (
                     f"another program hosts {address}, and does not support copying pages"
                 )
                 continue
             except Error as error:
-                self._obstacle = f"{address}: {error.message}"
+                self._failure = f"{address}: {error.message}"
                 continue
-            for number, page in found.items():
+            for number, page in fetched.items():
                 if page == own[number][0] or page_sums(page) == own[number][1]:
                     pages[number] = page
                 elif is_source(peer, address):
@@ -254,11 +256,11 @@ class Healer:
             self._abstain()
         pages = unproven | pages
         if len(pages) == len(numbers):
-            self._obstacle = ""
+            self._failure = ""
         elif has_answer:
-            self._obstacle, self.needs_copy = "the members that answer do not have them", True
+            self._failure, self.needs_copy = "the members that answer do not have them", True
         elif refusals:
-            self._obstacle = "; ".join(refusals)
+            self._failure = "; ".join(refusals)
         return pages
 
     def _others(self) -> list[str]:
@@ -277,7 +279,7 @@ class Healer:
                 if is_refusal(error):
                     refusals.append(f"{address}: {error.message}")
                 continue
-            # One that is damaged itself tells its id, but no members.
+            # One that is damaged itself reports its id, but no members.
             if peer.members:
                 is_ours = not members.is_other_cluster(peer.members)
             else:
@@ -287,10 +289,10 @@ class Healer:
                 yield client, address, peer
 
 
-def _fit(file: StoredDatabase, count: int) -> bool:
-    """Give both files the size of `count` pages; whether one had another.
+def _resize(file: StoredDatabase, count: int) -> bool:
+    """Resize the database and its checksums to `count` pages; return whether either changed.
 
-    New checksums are such that a hole does not pass for a page of zeros.
+    New checksums are invalid, so that a hole does not pass for a page of zeros.
     """
     missing = count * SUM - (file.sums_path.stat().st_size if file.sums_path.exists() else 0)
     if not missing and file.is_whole(count):

@@ -1,4 +1,4 @@
-"""Knows whether a member needs a new copy in place of its data, and when to try for one.
+"""Schedules a resync, which replaces all of a member's data with a copy from a peer.
 
 A running member copies while it goes on voting, as one that lags does, and stops only to exchange
 the files. So it needs no agreement with the other members.
@@ -24,68 +24,68 @@ from dqlite_node.periodic import reason_of
 from dqlite_node.settings import Settings
 
 MIN_PAUSE, MAX_PAUSE = 1.0, 60.0  #: seconds between two attempts
-DAMAGE_TIMEOUT = 5.0  #: seconds in which damage may pass, as when the base writes over it
+DAMAGE_TIMEOUT = 5.0  #: seconds in which damage may pass, as when a checkpoint overwrites it
 
 
-class Replacer:
-    """For one member.
+class Resync:
+    """Tracks whether one member needs a resync, and retries it with backoff.
 
-    `pending`: it has given up its data for this reason, and libdqlite must not run; else None.
+    `pending`: the request for which it has abandoned its data, so libdqlite must not run; or None.
     """
 
     def __init__(
         self, settings: Settings, members: MemberList, replace: Callable[[Replacement], None]
     ) -> None:
-        """`replace` makes one attempt, in which it calls `give_up_data` and `end`."""
+        """`replace` makes one attempt, in which it calls `abandon_data` and `end`."""
         self._directory = Path(settings.data_dir)
         self.pending = read_replacement(self._directory)
         if self.pending is None and members.addresses:
             self.pending = damaged_mark(self._directory)
         self._members = members
         self._replace = replace
-        self._obstacle = ""  # why the last attempt has failed
+        self._failure = ""  # why the last attempt has failed
         self._pause = MIN_PAUSE
-        self._next_attempt, self._wanted_since = 0.0, math.inf  # monotonic
+        self._next_attempt, self._needed_since = 0.0, math.inf  # monotonic
 
     @property
     def trouble(self) -> str:
-        """What the member does about its need for a copy; "" without one."""
+        """The state of the resync as a message; "" if none is needed."""
         if self.pending is None:
-            return self._obstacle and f"it is waiting to take a new copy: {self._obstacle}"
+            return self._failure and f"it is waiting to take a new copy: {self._failure}"
         sources = " or ".join(self.pending.sources) or "another member"
-        why = self._obstacle and f": {self._obstacle}"
-        return f"{self.pending.reason}; it serves nothing until it has a copy from {sources}{why}"
+        cause = self._failure and f": {self._failure}"
+        return f"{self.pending.reason}; it serves nothing until it has a copy from {sources}{cause}"
 
-    def tick(self, wanted: Replacement | None, *, is_serving: bool) -> None:
-        """Try to replace the member's data if that is pending or `wanted`, and it is time."""
-        now, wanted = time.monotonic(), self.pending or wanted
-        if wanted is None or not self._members.addresses:
-            if self.pending is None and self._wanted_since < now:  # the damage has passed
+    def tick(self, request: Replacement | None, *, is_serving: bool) -> None:
+        """Attempt a resync if one is pending or requested, and the backoff has expired."""
+        now, request = time.monotonic(), self.pending or request
+        if request is None or not self._members.addresses:
+            if self.pending is None and self._needed_since < now:  # the damage has passed
                 forget_replacement(self._directory)
-            self._obstacle, self._wanted_since = "", math.inf
+            self._failure, self._needed_since = "", math.inf
             if now > self._next_attempt + MAX_PAUSE:  # not sooner, or a bad disk copies nonstop
                 self._pause = MIN_PAUSE
             return
-        self._wanted_since = min(self._wanted_since, now)
-        may_pass = is_serving and not wanted.differs and now < self._wanted_since + DAMAGE_TIMEOUT
+        self._needed_since = min(self._needed_since, now)
+        may_pass = is_serving and not request.differs and now < self._needed_since + DAMAGE_TIMEOUT
         if may_pass or now < self._next_attempt:
             return
-        self._obstacle = ""
+        self._failure = ""
         try:
-            if is_serving and not wanted.differs:  # it could not start again with a damaged log
-                write_replacement(self._directory, wanted)
-            self._replace(wanted)
+            if is_serving and not request.differs:  # it could not start again with a damaged log
+                write_replacement(self._directory, request)
+            self._replace(request)
         except (Error, OSError) as error:
-            self._obstacle = reason_of(error)
+            self._failure = reason_of(error)
         finally:
             self._next_attempt = time.monotonic() + self._pause
             self._pause = min(2 * self._pause, MAX_PAUSE)
 
-    def give_up_data(self, why: Replacement) -> None:
+    def abandon_data(self, request: Replacement) -> None:
         """Keep libdqlite from running on the old data again, even after a restart; OSError."""
-        write_replacement(self._directory, why)
-        self.pending = why
+        write_replacement(self._directory, request)
+        self.pending = request
 
     def end(self) -> None:
         """Note that the member has its new copy."""
-        self.pending, self._wanted_since = None, math.inf
+        self.pending, self._needed_since = None, math.inf

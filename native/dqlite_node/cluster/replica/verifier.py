@@ -47,28 +47,28 @@ _log = get_logger("dqlite_node")
 class Verifier:
     """Compares in a thread of its own, and keeps clients from a copy that must not serve them.
 
-    `finding`: the last result. `is_awaited`: the member must not serve as leader before it has one.
+    `status`: the last result. `awaits_check`: it must not serve as leader before the first one.
     """
 
     def __init__(
         self,
         settings: Settings,
         members: MemberList,
-        is_level: Callable[[], bool],
+        is_caught_up: Callable[[], bool],
         publish: Callable[[Finding, bool, bool], None],
         stopping: threading.Event,
     ) -> None:
-        """`is_level`: whether the member runs and has caught up.
+        """`is_caught_up`: whether the member runs and has caught up.
 
-        `publish` gets each finding, with `is_unchecked` and `refuses_clients`.
+        `publish` gets each status, with `is_unchecked` and `refuses_clients`.
         """
         self._directory = Path(settings.data_dir)
         self._settings = settings
         self._members = members
-        self._is_level = is_level
+        self._is_caught_up = is_caught_up
         self._publish = publish
         self._lock = threading.Lock()
-        self._changes = 0  # of the member's data, other than by the log
+        self._version = 0  # counts changes of the member's data, other than by the log
         self._leads_since = math.inf  # monotonic
         self._task = PeriodicTask(
             "verifier",
@@ -81,16 +81,16 @@ class Verifier:
 
     def start(self) -> None:
         """Begin to compare."""
-        self._task.start(0.0 if self.is_awaited else self._pause())
+        self._task.start(0.0 if self.awaits_check else self._pause())
 
     @property
     def warning(self) -> str:
         """A sentence if the copy was not compared in time, else ""."""
-        if self.is_awaited or time.monotonic() < self._compared_at + MAX_AGE:
+        if self.awaits_check or time.monotonic() < self._compared_at + MAX_AGE:
             return ""
         when = "since its start" if self.is_unchecked else f"for over {MAX_AGE:g} s"
-        why = self._obstacle or "the comparison is still running"
-        return f"its copy has not been compared with the others {when}: {why}"
+        reason = self._failure or "the comparison is still running"
+        return f"its copy has not been compared with the others {when}: {reason}"
 
     @property
     def is_unchecked(self) -> bool:
@@ -100,7 +100,7 @@ class Verifier:
     @property
     def refuses_clients(self) -> bool:
         """Whether the member opens no database if it leads."""
-        return self.finding.is_withheld or self.is_awaited or self._is_in_doubt
+        return self.status.is_withheld or self.awaits_check or self._is_on_hold
 
     def review_leadership(self) -> bool:
         """Return whether the member should hand over its leadership now; call it regularly.
@@ -111,185 +111,186 @@ class Verifier:
         with self._lock:
             self._leads_since = min(self._leads_since, now) if leads else math.inf
             self._apply()
-            gives_way = self.finding.is_suspect and self._is_in_doubt
-            return leads and (self.finding.is_withheld or gives_way)
+            steps_down = self.status.is_suspect and self._is_on_hold
+            return leads and (self.status.is_withheld or steps_down)
 
     @property
-    def _is_in_doubt(self) -> bool:
-        has_reason = self.finding.is_suspect or self._lacks_answers
+    def _is_on_hold(self) -> bool:
+        has_reason = self.status.is_suspect or self._lacks_answers
         return has_reason and time.monotonic() < self._leads_since + MAX_REFUSAL
 
     @contextmanager
     def changing_data(self) -> Iterator[None]:
-        """Let the block replace the member's data, of which a running comparison says nothing."""
+        """Wrap a replacement of the member's data; a running comparison is then discarded."""
         with self._lock:
             try:
                 yield
             finally:
-                self._changes += 1
+                self._version += 1
                 self._load()
-        if self.is_awaited:
+        if self.awaits_check:
             self._task.wake()
 
     def abstain(self) -> None:
         """Note that the copy is about to get pages for which only their source vouches."""
         with self._lock:
-            self._changes += 1
-            self._store(self.finding._replace(abstains=True))
+            self._version += 1
+            self._store(self.status._replace(abstains=True))
 
     def _load(self) -> None:
-        self.finding = self._stored = read_finding(self._directory)
+        self.status = self._stored = read_finding(self._directory)
         # Without a base, all data comes from the log, whose entries Raft itself compares.
-        self.is_awaited = len(self._members.ids) > 1 and _has_base(self._directory)
-        self._compared_at = -math.inf if self.is_awaited else time.monotonic()
-        self._lacks_answers = self.is_awaited  # no quorum has answered a comparison yet
-        self._give_up = math.inf  # when the wait ends (monotonic)
-        self._obstacle = ""  # why the last attempt has not compared the copy
+        self.awaits_check = len(self._members.ids) > 1 and _has_base(self._directory)
+        self._compared_at = -math.inf if self.awaits_check else time.monotonic()
+        self._lacks_answers = self.awaits_check  # no quorum has answered a comparison yet
+        self._deadline = math.inf  # when the wait ends (monotonic)
+        self._failure = ""  # why the last attempt has not compared the copy
         self._scrubbed: object = None  # the difference that is known to be no damage
         self._interval = FIRST_INTERVAL
         self._apply()
 
     def _apply(self) -> None:
-        is_awaited = self.is_awaited or (self._is_in_doubt and not self.finding.is_withheld)
-        libdqlite.restrict_copy(is_withheld=self.finding.is_withheld, is_awaited=is_awaited)
-        self._publish(self.finding, self.is_unchecked, self.refuses_clients)
+        awaits_check = self.awaits_check or (self._is_on_hold and not self.status.is_withheld)
+        libdqlite.restrict_copy(is_withheld=self.status.is_withheld, is_awaited=awaits_check)
+        self._publish(self.status, self.is_unchecked, self.refuses_clients)
 
-    def _store(self, finding: Finding) -> None:
-        self.finding = finding
+    def _store(self, status: Finding) -> None:
+        self.status = status
         self._apply()  # even if the disk is full
-        if finding != self._stored:
-            write_finding(self._directory, finding)
-            self._stored = finding
+        if status != self._stored:
+            write_finding(self._directory, status)
+            self._stored = status
 
     def _step(self) -> float:
-        changes, leads = self._changes, libdqlite.leads()
+        version, leads = self._version, libdqlite.leads()
         roles = {each.address: each.role for each in self._members.members}
         # The stored role is seconds old, and a spare that was promoted may be about to lead.
-        has_log = leads or (self.is_awaited and libdqlite.lag() is not None)
+        has_log = leads or (self.awaits_check and libdqlite.lag() is not None)
         if not has_log and roles.get(self._settings.address) == Role.SPARE:
             voters = {address for address, role in roles.items() if role == Role.VOTER}
-            self._keep(copy_rules.conclude_as_spare(voters, self.finding), changes)
-            if not self.is_awaited:
+            self._record(copy_rules.conclude_as_spare(voters, self.status), version)
+            if not self.awaits_check:
                 self._compared_at = time.monotonic()  # no comparison is due
-        elif leads or self._is_level():
+        elif leads or self._is_caught_up():
             is_final = False
             try:
-                is_final = self._compare(changes)
+                is_final = self._compare(version)
             finally:
-                if is_final or time.monotonic() > self._give_up:
-                    self._end_wait(changes)
+                if is_final or time.monotonic() > self._deadline:
+                    self._end_wait(version)
         else:
-            self._obstacle = "it has no leader, or is behind the leader"
-            return POLL if self.is_awaited else FIRST_INTERVAL
+            self._failure = "it has no leader, or is behind the leader"
+            return POLL if self.awaits_check else FIRST_INTERVAL
         return self._pause()
 
     def _note_failure(self, error: Exception) -> float:
-        self._obstacle = reason_of(error)
+        self._failure = reason_of(error)
         return self._pause()
 
     def _pause(self) -> float:
-        return RETRY if self.is_awaited else self._interval * random.uniform(0.8, 1.2)  # noqa: S311
+        return RETRY if self.awaits_check else self._interval * random.uniform(0.8, 1.2)  # noqa: S311
 
-    def _end_wait(self, changes: int) -> None:
+    def _end_wait(self, version: int) -> None:
         with self._lock:
-            if self.is_awaited and changes == self._changes:
-                self.is_awaited = False
+            if self.awaits_check and version == self._version:
+                self.awaits_check = False
                 self._apply()
                 if warning := self.warning:
                     _log.warning("member %s: %s", self._settings.address, warning)
 
-    def _compare(self, changes: int) -> bool:
-        """Compare once and keep the finding; return whether another attempt would tell no more."""
+    def _compare(self, version: int) -> bool:
+        """Compare once and store the status; return whether a retry would show nothing new."""
         address, members = self._settings.address, self._members
-        found, voters = Verification(0, (address,)), {address}
-        before = self.finding
+        result, voters = Verification(0, (address,)), {address}
+        before = self.status
         if members.addresses:
-            is_hasty = self.is_awaited and math.isinf(self._give_up)
-            self._give_up = min(self._give_up, time.monotonic() + MAX_WAIT)
-            timeout = max(self._give_up - time.monotonic(), RETRY) if self.is_awaited else TIMEOUT
+            is_first = self.awaits_check and math.isinf(self._deadline)
+            self._deadline = min(self._deadline, time.monotonic() + MAX_WAIT)
+            left = self._deadline - time.monotonic()
+            timeout = max(left, RETRY) if self.awaits_check else TIMEOUT
             client = members.client(LEADER_TIMEOUT)
             if members.is_other_cluster(listed := client.cluster()):
                 raise ClusterError("another cluster answers at the members' addresses")
             voters = {each.address for each in listed if each.role == Role.VOTER}
-            found = client.compare(listed, timeout, majority_with=address if is_hasty else "")
-            found = self._rule_out_damage(client, listed, found)
-            before = self._weigh_peers(client, found, voters)
-        finding = copy_rules.conclude(found, address, voters, before)
-        is_certain = _difference(found, address) in (None, self._scrubbed)
-        finding = finding if is_certain else finding._replace(replacement=None)
-        is_compared = copy_rules.was_compared(found, address, voters)
-        self._keep(finding, changes, found.entry, is_compared=is_compared)
-        self._obstacle = "; ".join(f"{each}: {why}" for each, why in found.skipped.items())
+            result = client.compare(listed, timeout, majority_with=address if is_first else "")
+            result = self._rule_out_damage(client, listed, result)
+            before = self._consult_peers(client, result, voters)
+        status = copy_rules.conclude(result, address, voters, before)
+        is_certain = _difference(result, address) in (None, self._scrubbed)
+        status = status if is_certain else status._replace(replacement=None)
+        is_compared = copy_rules.was_compared(result, address, voters)
+        self._record(status, version, result.entry, is_compared=is_compared)
+        self._failure = "; ".join(f"{each}: {reason}" for each, reason in result.skipped.items())
         with self._lock:
-            if changes == self._changes and copy_rules.has_quorum_answered(found, voters):
+            if version == self._version and copy_rules.has_quorum_answered(result, voters):
                 self._lacks_answers = False
                 self._apply()
-        is_urgent = self.is_awaited or self._is_in_doubt or finding.is_suspect or not is_certain
+        is_urgent = self.awaits_check or self._is_on_hold or status.is_suspect or not is_certain
         self._interval = min(FIRST_INTERVAL if is_urgent else 2 * self._interval, INTERVAL)
-        return copy_rules.ends_wait(found, address, voters)
+        return copy_rules.ends_wait(result, address, voters)
 
-    def _weigh_peers(self, client: PeerClient, found: Verification, voters: set[str]) -> Finding:
-        """Return the last finding, updated where it depends on the states of the other copies."""
-        address, finding = self._settings.address, self.finding
-        if self.is_unchecked and found.undecided and not finding.is_undecided:
-            finding = finding._replace(is_suspect=True)
+    def _consult_peers(self, client: PeerClient, result: Verification, voters: set[str]) -> Finding:
+        """Return the last status, updated where it depends on the states of the other copies."""
+        address, status = self._settings.address, self.status
+        if self.is_unchecked and result.undecided and not status.is_undecided:
+            status = status._replace(is_suspect=True)
         with suppress(Error):  # the next comparison asks again
-            if finding.is_suspect and copy_rules.was_compared(found, address, voters):
-                is_still = copy_rules.is_suspect(found, address, voters, client.profile)
-                finding = finding._replace(is_suspect=is_still)
-            if finding.abstains and copy_rules.gains_say(found, address, voters, client.profile):
-                finding = finding._replace(abstains=False)
-        return finding
+            if status.is_suspect and copy_rules.was_compared(result, address, voters):
+                is_still = copy_rules.is_suspect(result, address, voters, client.profile)
+                status = status._replace(is_suspect=is_still)
+            if status.abstains and copy_rules.regains_vote(result, address, voters, client.profile):
+                status = status._replace(abstains=False)
+        return status
 
     def _rule_out_damage(
-        self, client: PeerClient, listed: list[NodeInfo], found: Verification
+        self, client: PeerClient, listed: list[NodeInfo], result: Verification
     ) -> Verification:
         """After a new difference, have the pages checked and repaired, and compare again.
 
         A comparison reads only the stored checksums, so a damaged one looks like other data.
         """
         address = self._settings.address
-        difference = _difference(found, address)
+        difference = _difference(result, address)
         if difference == self._scrubbed:
-            return found
+            return result
         self._scrubbed = None
         if difference is None:
-            return found
+            return result
         # A difference is acted on soon; only the replacement waits for all pages of a large copy.
-        is_known = self.finding.is_withheld or (self.finding.is_undecided and found.undecided)
-        limit = LONG_SCRUB if is_known and not self.is_awaited else SHORT_SCRUB
-        timeout = MAX_WAIT if self.is_awaited else limit + TIMEOUT
-        scrub = Scrub(found.compared if found.undecided else (address,), limit)
+        is_known = self.status.is_withheld or (self.status.is_undecided and result.undecided)
+        limit = LONG_SCRUB if is_known and not self.awaits_check else SHORT_SCRUB
+        timeout = MAX_WAIT if self.awaits_check else limit + TIMEOUT
+        scrub = Scrub(result.compared if result.undecided else (address,), limit)
         with suppress(Error):
-            found = client.compare(listed, timeout, quick=False, scrub=scrub)
-            if address not in found.unchecked:
-                self._scrubbed = _difference(found, address)
-        return found
+            result = client.compare(listed, timeout, quick=False, scrub=scrub)
+            if address not in result.unchecked:
+                self._scrubbed = _difference(result, address)
+        return result
 
-    def _keep(
-        self, finding: Finding, changes: int, entry: int = 0, *, is_compared: bool = False
+    def _record(
+        self, status: Finding, version: int, entry: int = 0, *, is_compared: bool = False
     ) -> None:
-        """Make `finding` the member's, unless its data has changed since it had `changes`.
+        """Store `status`, unless the member's data has changed since `version`.
 
         `entry`: where copies were compared, if they were; new trouble is logged then.
         """
         with self._lock:
-            if changes != self._changes:
+            if version != self._version:
                 return
             if is_compared:
                 self._compared_at = time.monotonic()
             address = self._settings.address
-            if self.finding.is_undecided and not finding.trouble:
+            if self.status.is_undecided and not status.trouble:
                 _log.warning("member %s, at entry %d: %s", address, entry, _DISPUTE_ENDED)
-            if entry and finding.trouble not in ("", self.finding.trouble):
-                _log.error("member %s, at entry %d: %s", address, entry, finding.trouble)
-            self._store(finding)
+            if entry and status.trouble not in ("", self.status.trouble):
+                _log.error("member %s, at entry %d: %s", address, entry, status.trouble)
+            self._store(status)
 
 
-def _difference(found: Verification, address: str) -> object:
+def _difference(result: Verification, address: str) -> object:
     """Return the differences that concern a member, to recognize them again; None without any."""
-    own = found.differing.get(address)
-    return (own, found.undecided) if own or found.undecided else None
+    own = result.differing.get(address)
+    return (own, result.undecided) if own or result.undecided else None
 
 
 def _has_base(directory: Path) -> bool:

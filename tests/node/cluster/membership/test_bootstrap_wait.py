@@ -10,7 +10,7 @@ import pytest
 from dqlite_dbapi import Client, NoLeader, Role, connect
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node import ClusterJoinError, Node
-from dqlite_node.cluster.membership.join import waiting_mark
+from dqlite_node.cluster.membership.join import waiting_weight
 from dqlite_node.data.directory.state_files import FIRST_VOTERS_FILE
 from dqlite_node.process.stub_server import WaitingRoom
 from dqlite_node.settings import Settings
@@ -48,7 +48,7 @@ def lacking_one(hosts, eventually):
     three.addresses.sort()  # the first one founds
     address = three.addresses[2]
     settings = Settings(address, address, "unused", None, 2, cluster=tuple(three.addresses))
-    with closing(WaitingRoom(waiting_mark(settings), 0, Profile)) as room:
+    with closing(WaitingRoom(waiting_weight(settings), 0, Profile)) as room:
         room.bind(address)
         room.start()
         for number in (0, 1):
@@ -69,7 +69,7 @@ def assert_refuses(app):
     wait_until(gives_reason)
 
 
-def test_the_first_commit_survives_the_founder(start_nodes, addresses):
+def test_the_first_commit_survives_the_bootstrap_member(start_nodes, addresses):
     nodes = start_nodes({}, {}, {})
     with closing(connect(addresses, "shop", connect_timeout=40, autocommit=True)) as db:
         db.execute("CREATE TABLE users AS SELECT 'Ada' AS name")

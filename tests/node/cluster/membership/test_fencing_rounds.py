@@ -10,7 +10,7 @@ from dqlite_dbapi import ConnectionLost
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.cluster.membership import fencing
-from dqlite_node.cluster.membership.fencing import PATIENCE, TAKEOVER, Succession
+from dqlite_node.cluster.membership.fencing import POLL_TIMEOUT, TAKEOVER_DELAY, Fencing
 from dqlite_node.data.lineage import RESTORED, Origin, write_lineage
 from dqlite_node.settings import Settings
 
@@ -28,7 +28,7 @@ def waits(tmp_path, monkeypatch):
     monkeypatch.setattr(fencing, "time", SimpleNamespace(monotonic=lambda: clock.now))
     settings = Settings(OWN, OWN, str(tmp_path), None, 1, (OWN, OTHER))
     write_lineage(tmp_path, 1, Origin.begin(RESTORED, 1, [7, 8], []))
-    member = Succession(settings, MemberList(settings), 1)
+    member = Fencing(settings, MemberList(settings), 1)
 
     def waits(seconds, answer):
         clock.now += seconds
@@ -41,18 +41,18 @@ def waits(tmp_path, monkeypatch):
 @pytest.mark.parametrize("answer", [REFUSED, DECIDED], ids=["refused", "decided"])
 def test_one_round_is_not_enough(waits, answer):
     assert waits(0, answer)
-    assert waits(TAKEOVER / 2, answer)
-    assert not waits(TAKEOVER / 2, answer)
+    assert waits(TAKEOVER_DELAY / 2, answer)
+    assert not waits(TAKEOVER_DELAY / 2, answer)
 
 
 def test_a_round_does_not_count_if_the_other_has_objected_since(waits):
     assert waits(0, REFUSED)
-    assert waits(PATIENCE, UNDECIDED)
-    assert waits(PATIENCE, REFUSED)
-    assert not waits(TAKEOVER, REFUSED)
+    assert waits(POLL_TIMEOUT, UNDECIDED)
+    assert waits(POLL_TIMEOUT, REFUSED)
+    assert not waits(TAKEOVER_DELAY, REFUSED)
 
 
 def test_a_silent_member_is_asked_for_longer(waits):
     assert waits(0, SILENT)
-    assert waits(TAKEOVER, SILENT)
-    assert not waits(PATIENCE - TAKEOVER, SILENT)
+    assert waits(TAKEOVER_DELAY, SILENT)
+    assert not waits(POLL_TIMEOUT - TAKEOVER_DELAY, SILENT)

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from dqlite_node import ClusterJoinError
-from dqlite_node.cluster.membership.join import waiting_mark
+from dqlite_node.cluster.membership.join import waiting_weight
 from dqlite_node.process.stub_server import WaitingRoom
 from dqlite_node.settings import Settings
 from tests.support.hosts import read, write
@@ -104,12 +104,12 @@ def test_a_second_cluster_that_is_forced_at_a_voters_address(hosts, managers, ev
     assert read(three.apps[2]) == ["more", "ours"]
 
 
-def test_a_member_that_founds_without_waiting(hosts):
+def test_a_member_that_bootstraps_without_waiting(hosts):
     """The others leave it to that member, which has not founded the cluster yet."""
     two = hosts(2)
     first, second = sorted(two.addresses)
     forced = Settings(second, second, "", None, 1, tuple(two.addresses), bootstrap=True)
-    room = WaitingRoom(waiting_mark(forced), failure_domain=0)
+    room = WaitingRoom(waiting_weight(forced), failure_domain=0)
     room.bind(second)
     room.start()
     other = two.make(two.addresses.index(first))

@@ -151,7 +151,7 @@ def test_a_handover_passes_over_a_voter_that_refuses(one_refuses, caplog):
 
 
 @pytest.mark.release
-def test_a_damaged_member_names_one_that_refuses_and_heals_later(hosts, access):
+def test_a_damaged_member_names_one_that_refuses_and_is_repaired_later(hosts, access):
     two = hosts(2, kept_log=1 << 20, **access["secret"])
     two.start()
 

@@ -8,7 +8,7 @@ from dqlite_dbapi import Health, MemberHealth, NodeInfo, Role
 from dqlite_dbapi.protocol.profile import Profile
 from dqlite_node.cluster.membership import role_manager
 from dqlite_node.cluster.membership.handover import hand_over
-from dqlite_node.cluster.membership.role_manager import RoleKeeper
+from dqlite_node.cluster.membership.role_manager import RoleManager
 from dqlite_node.cluster.roles import Targets
 
 GRACE = 10.0
@@ -71,15 +71,15 @@ def clock(monkeypatch):
 def test_a_killed_leader_keeps_its_vote_for_a_while(clock, was_silent_before):
     """The member that leads now did not watch the others before, except when it started."""
     cluster = PlayedCluster()
-    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
+    manager = RoleManager(1, OWN, [], Targets(), GRACE)
     cluster.silent = {"2"} if was_silent_before else set()
-    keeper.tick(cluster)
+    manager.tick(cluster)
     cluster.leader, cluster.silent = OWN, {"2"}
     for clock.now in (100.0, 102.5, 105.0, 109.0):
-        keeper.tick(cluster)
+        manager.tick(cluster)
         assert cluster.roles["2"] == Role.VOTER
     for clock.now in (111.0, 111.5):
-        keeper.tick(cluster)
+        manager.tick(cluster)
     assert (cluster.roles["2"], cluster.roles["4"]) == (Role.SPARE, Role.VOTER)
 
 
@@ -87,11 +87,11 @@ def test_a_member_that_returns_keeps_its_vote(clock):
     """Also if it is silent at each second check."""
     cluster = PlayedCluster()
     cluster.leader = OWN
-    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
+    manager = RoleManager(1, OWN, [], Targets(), GRACE)
     for number in range(20):
         clock.now = 4.0 * number
         cluster.silent = {"3"} if number % 2 else set()
-        keeper.tick(cluster)
+        manager.tick(cluster)
     assert cluster.roles["3"] == Role.VOTER
 
 
@@ -99,12 +99,12 @@ def test_a_member_that_only_answers_loses_its_vote(clock):
     """But not while it catches up after a restart."""
     cluster = PlayedCluster()
     cluster.leader, cluster.behind = OWN, {"3"}
-    keeper = RoleKeeper(1, OWN, [], Targets(), 1.0)
+    manager = RoleManager(1, OWN, [], Targets(), 1.0)
     for clock.now in (0.0, 5.0, 9.0):
-        keeper.tick(cluster)
+        manager.tick(cluster)
         assert cluster.roles["3"] == Role.VOTER
     for clock.now in (11.0, 11.5):
-        keeper.tick(cluster)
+        manager.tick(cluster)
     assert (cluster.roles["3"], cluster.roles["4"]) == (Role.SPARE, Role.VOTER)
 
 
@@ -117,43 +117,43 @@ def two_voters(leader, **profile):
 
 
 @pytest.mark.parametrize("doubt", ["is_unchecked", "is_undecided", "is_withheld"])
-def test_a_leader_in_doubt_does_not_become_the_sole_voter(clock, doubt):
+def test_an_unverified_leader_does_not_become_the_sole_voter(clock, doubt):
     cluster = two_voters(OWN, **{doubt: True})
-    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
-    keeper.tick(cluster)
+    manager = RoleManager(1, OWN, [], Targets(), GRACE)
+    manager.tick(cluster)
     assert cluster.roles["2"] == Role.VOTER
-    assert not keeper.may_rest
+    assert not manager.is_idle
     cluster.profiles.clear()
-    keeper.tick(cluster)
+    manager.tick(cluster)
     assert cluster.roles["2"] == Role.STANDBY
 
 
 def test_a_leader_does_not_wait_for_a_comparison_with_a_member_of_another_program(clock):
     cluster = two_voters(OWN, is_unchecked=True)
     cluster.release = None
-    RoleKeeper(1, OWN, [], Targets(), GRACE).tick(cluster)
+    RoleManager(1, OWN, [], Targets(), GRACE).tick(cluster)
     assert cluster.roles["2"] == Role.STANDBY
 
 
-def test_a_leader_in_doubt_still_gives_votes(clock):
+def test_an_unverified_leader_still_gives_votes(clock):
     cluster = two_voters(OWN, is_undecided=True)
     cluster.roles["3"] = Role.SPARE
-    RoleKeeper(1, OWN, [], Targets(), GRACE).tick(cluster)
+    RoleManager(1, OWN, [], Targets(), GRACE).tick(cluster)
     assert set(cluster.roles.values()) == {Role.VOTER}
 
 
 @pytest.mark.parametrize(("is_disputed", "role"), [(False, Role.STANDBY), (True, Role.VOTER)])
-def test_a_starting_member_gives_up_its_vote_unless_the_leader_is_in_doubt(
+def test_a_starting_member_gives_up_its_vote_unless_the_leader_is_unverified(
     clock, is_disputed, role
 ):
     cluster = two_voters("2", is_undecided=is_disputed)
-    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
-    keeper.tick(cluster)
-    assert not keeper.is_settled
+    manager = RoleManager(1, OWN, [], Targets(), GRACE)
+    manager.tick(cluster)
+    assert not manager.is_settled
     for clock.now in (role_manager.PATIENCE + 1, role_manager.PATIENCE + 2):
-        keeper.tick(cluster)
+        manager.tick(cluster)
     assert cluster.roles[OWN] == role
-    assert keeper.is_settled
+    assert manager.is_settled
 
 
 @pytest.mark.parametrize(
@@ -169,9 +169,9 @@ def test_one_of_two_voters_gives_up_its_vote_before_it_stops(is_app, is_disputed
 def test_a_spare_that_still_shows_as_behind_waits_for_its_role(clock):
     cluster = PlayedCluster()
     cluster.roles, cluster.behind = {"1": Role.SPARE, "2": Role.VOTER}, {OWN}
-    keeper = RoleKeeper(1, OWN, [], Targets(), GRACE)
-    keeper.tick(cluster)
-    assert not keeper.is_settled
+    manager = RoleManager(1, OWN, [], Targets(), GRACE)
+    manager.tick(cluster)
+    assert not manager.is_settled
     clock.now = role_manager.PATIENCE + 1
-    keeper.tick(cluster)
-    assert (keeper.is_settled, cluster.roles[OWN]) == (True, Role.SPARE)
+    manager.tick(cluster)
+    assert (manager.is_settled, cluster.roles[OWN]) == (True, Role.SPARE)

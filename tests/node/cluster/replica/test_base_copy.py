@@ -70,7 +70,7 @@ def begins_after(directory, entry):
     return bool(segments) and segments[0].first > entry + 1
 
 
-def test_a_member_that_was_away_until_the_log_was_cut(three, eventually):
+def test_a_member_that_was_away_until_the_log_was_compacted(three, eventually):
     """It comes back while others write, and keeps its id."""
     write_much(three.addresses[:3])
     wait_until_level(three.addresses[:3])

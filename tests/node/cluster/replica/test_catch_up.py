@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 ROWS = 150
 WITHOUT_TOKENS = """
 from dqlite_node.cluster.replica.catch_up import CatchUp
-CatchUp.keep_token = lambda *_: None
+CatchUp.renew_token = lambda *_: None
 """
 
 
@@ -144,7 +144,7 @@ def test_older_copies_of_all_members(hosts):
     for number, directory in enumerate(three.directories):
         shutil.rmtree(directory)
         directory.with_name(f"copy{number}").rename(directory)
-    three.start(launcher=with_constants({"cluster.replica.catch_up.PATIENCE": 2}))
+    three.start(launcher=with_constants({"cluster.replica.catch_up.VOTE_DELAY": 2}))
     assert read(three.apps[0]) == ["old"]
 
 
@@ -195,7 +195,7 @@ def test_a_member_that_answers_without_a_leader_is_behind(tmp_path, monkeypatch,
         )
 
         def takes_part():
-            watch.look(Role.VOTER)
+            watch.poll(Role.VOTER)
             return watch.is_done
 
         def is_behind():
@@ -218,7 +218,7 @@ def test_a_member_that_answers_without_a_leader_is_behind(tmp_path, monkeypatch,
 
 @pytest.mark.release
 @pytest.mark.parametrize("number", [0, 1], ids=["founder", "other"])
-def test_a_removed_member_says_so_and_joins_anew_when_it_is_restarted(number, hosts, eventually):
+def test_a_removed_member_says_so_and_rejoins_when_it_is_restarted(number, hosts, eventually):
     three = hosts(3)
     three.start([0], bootstrap=True)
     three.start([1, 2])
@@ -260,7 +260,7 @@ def test_a_removed_member_that_starts_without_a_leader_joins_once_there_is_one(
     assert second.crash is None
 
 
-def test_a_removed_member_whose_first_token_was_not_stored_joins_anew(hosts, eventually):
+def test_a_removed_member_whose_first_token_was_not_stored_rejoins(hosts, eventually):
     three = hosts(3)
     apps = three.start()
     for directory in three.directories:
@@ -278,7 +278,7 @@ def test_a_removed_member_whose_first_token_was_not_stored_joins_anew(hosts, eve
 
 
 @pytest.mark.parametrize("had_token", [False, True])
-def test_a_member_that_is_removed_before_it_writes_a_token_joins_anew(hosts, eventually, had_token):
+def test_a_member_that_is_removed_before_it_writes_a_token_rejoins(hosts, eventually, had_token):
     """`had_token`: under its previous id. Otherwise no member has written one yet."""
     two = hosts(2)
     tokenless = {"launcher": running_first(WITHOUT_TOKENS)}

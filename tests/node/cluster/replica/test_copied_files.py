@@ -129,7 +129,7 @@ def test_a_file_that_cannot_be_read_is_not_taken_for_a_short_one(copy, source, i
 
 
 @pytest.mark.parametrize("databases", [1, 5000], ids=["short", "longer than a part"])
-def test_the_mark_is_replaced_between_two_requests(make_node, monkeypatch, databases):
+def test_the_checkpoint_record_is_replaced_between_two_requests(make_node, monkeypatch, databases):
     names = tuple(f"{number:0200}" for number in range(databases))
     marks = [Mark(9, 1, 9, databases=names).to_json(), Mark(10, 1, 10, databases=names).to_json()]
     with make_node() as member, Client(member.address) as client:
@@ -202,7 +202,7 @@ def entries(content):
 
 
 def test_entries_are_taken_back_between_two_rounds(copy, segment, monkeypatch):
-    monkeypatch.setattr(base_copy, "AGAIN", 0)
+    monkeypatch.setattr(base_copy, "MIN_ROUND", 0)
     after = {name(1, 2): segment(1, 2), name(3, 4): segment(7, 8)}
     source = Scripted({name(1, 3): segment(1, 2, 3)}, 2, {name(1, 3): (after, 4)})
     assert copied(copy, source) == (list(after), entries(segment(1, 2, 7, 8)))
@@ -235,14 +235,14 @@ def test_a_list_misses_the_segment_that_is_being_closed(copy, segment):
 
 @pytest.mark.parametrize("file", [name(1, 3), "open-1"])
 def test_a_damaged_segment_is_named(copy, segment, monkeypatch, file):
-    monkeypatch.setattr(base_copy, "PATIENCE", 0)
+    monkeypatch.setattr(base_copy, "STALL_TIMEOUT", 0)
     content = segment(1, 2, 3)
     source = Scripted({file: content[:-1] + bytes([content[-1] ^ 1])}, 3, {})
     with pytest.raises(OperationalError, match=f"the file {file} is damaged"):
         copied(copy, source)
 
 
-def test_the_history_and_an_earlier_copy_count_as_room(copy, source, monkeypatch):
+def test_the_history_and_an_earlier_copy_count_as_free_space(copy, source, monkeypatch):
     monkeypatch.setattr(
         "dqlite_node.cluster.replica.base_copy.disk_space", lambda *_: DiskSpace(0, 0)
     )

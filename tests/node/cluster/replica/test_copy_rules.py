@@ -10,10 +10,10 @@ from dqlite_dbapi.protocol.verification import UNSUPPORTED, judge
 from dqlite_node.cluster.replica.copy_rules import (
     conclude,
     ends_wait,
-    finding_of_copy,
-    gains_say,
     is_source,
     is_suspect,
+    regains_vote,
+    status_of_copy,
 )
 from dqlite_node.data.copy_status import Finding, read_finding, write_finding
 from dqlite_node.data.resync_request import Replacement
@@ -57,7 +57,7 @@ def test_a_member_abstains_until_all_copies_are_equal(skipped, abstains):
     assert conclude(found, "a", {*"abc"}, Finding(abstains=True)).abstains is abstains
 
 
-def test_a_finding_is_stored_without_its_replacement(tmp_path):
+def test_a_copy_status_is_stored_without_its_replacement(tmp_path):
     write_finding(tmp_path, Finding("it differs", True, Replacement("it differs", ("b",))))
     assert read_finding(tmp_path) == Finding("it differs", True)
     (tmp_path / "base/finding").write_text("{")
@@ -106,9 +106,9 @@ def test_an_unconfirmed_or_outvoted_copy_outvotes_no_other(own, has_say):
 
 
 def test_a_new_copy_is_confirmed_only_if_its_source_has_just_won_a_vote():
-    assert finding_of_copy(Profile(), is_verified=True).state is CopyState.CONFIRMED
-    assert finding_of_copy(Profile(), is_verified=False).state is CopyState.UNCONFIRMED
-    assert finding_of_copy(Profile(abstains=True), is_verified=True).state is CopyState.UNCONFIRMED
+    assert status_of_copy(Profile(), is_verified=True).state is CopyState.CONFIRMED
+    assert status_of_copy(Profile(), is_verified=False).state is CopyState.UNCONFIRMED
+    assert status_of_copy(Profile(abstains=True), is_verified=True).state is CopyState.UNCONFIRMED
 
 
 def test_in_a_dispute_only_the_leader_is_a_source():
@@ -132,8 +132,8 @@ def test_a_started_member_is_suspect_only_if_it_is_alone_and_another_voter_may_l
     assert not is_suspect(compared(a="y", b="x", s="y"), "a", {*"abc"}, lambda _: Profile())
 
 
-def test_only_confirmed_copies_give_a_new_one_a_say_while_a_standby_is_away():
+def test_only_confirmed_copies_give_a_new_one_a_vote_while_a_standby_is_away():
     found = Verification(1, tuple("abc"), {"s": "it is down"})
-    assert gains_say(found, "a", {*"abc"}, lambda _: Profile())
-    assert not gains_say(found, "a", {*"abc"}, lambda at: Profile(abstains=at == "b"))
-    assert not gains_say(compared(a="y", b="x", c="x"), "a", {*"abc"}, lambda _: Profile())
+    assert regains_vote(found, "a", {*"abc"}, lambda _: Profile())
+    assert not regains_vote(found, "a", {*"abc"}, lambda at: Profile(abstains=at == "b"))
+    assert not regains_vote(compared(a="y", b="x", c="x"), "a", {*"abc"}, lambda _: Profile())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dqlite_dbapi import NodeInfo, Role
 from dqlite_node.cluster.member_list import MemberList
-from dqlite_node.cluster.replica.resync import Replacer
+from dqlite_node.cluster.replica.resync import Resync
 from dqlite_node.data.directory.contents import write_cluster
 from dqlite_node.data.resync_request import Replacement, read_replacement
 from dqlite_node.errors import ClusterError
@@ -20,22 +20,22 @@ def test_it_keeps_its_data_and_says_why_if_the_copy_fails(tmp_path):
 
     write_cluster(tmp_path, [NodeInfo(2, OTHER, Role.VOTER, False)])
     settings, attempts = Settings(OWN, OWN, str(tmp_path), None, 1), []
-    replacer = Replacer(settings, MemberList(settings), fail)
-    replacer.tick(Replacement("damage, which may pass"), is_serving=True)
-    replacer.tick(differs := Replacement("its copy differs", (OTHER,)), is_serving=True)
+    resync = Resync(settings, MemberList(settings), fail)
+    resync.tick(Replacement("damage, which may pass"), is_serving=True)
+    resync.tick(differs := Replacement("its copy differs", (OTHER,)), is_serving=True)
     assert (attempts, read_replacement(tmp_path)) == ([differs], None)
-    assert "the disk is too small" in replacer.trouble
-    replacer.tick(None, is_serving=True)
-    assert replacer.trouble == ""
+    assert "the disk is too small" in resync.trouble
+    resync.tick(None, is_serving=True)
+    assert resync.trouble == ""
 
 
 def test_a_restart_while_it_copies_for_damage_goes_on_with_that(tmp_path, monkeypatch):
     monkeypatch.setattr("dqlite_node.cluster.replica.resync.DAMAGE_TIMEOUT", 0)
     write_cluster(tmp_path, [NodeInfo(2, OTHER, Role.VOTER, False)])
     settings, attempts = Settings(OWN, OWN, str(tmp_path), None, 1), []
-    running = Replacer(settings, MemberList(settings), attempts.append)
+    running = Resync(settings, MemberList(settings), attempts.append)
     running.tick(damage := Replacement("its log is damaged"), is_serving=True)
-    Replacer(settings, MemberList(settings), attempts.append).tick(None, is_serving=False)
+    Resync(settings, MemberList(settings), attempts.append).tick(None, is_serving=False)
     assert attempts == [damage, damage]
     running.tick(None, is_serving=True)  # the damage has passed
     assert read_replacement(tmp_path) is None

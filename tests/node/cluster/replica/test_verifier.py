@@ -355,7 +355,7 @@ def pair(caplog, request):
     The parameter, if there is one, has more constants.
     """
     caplog.set_level(logging.INFO, "dqlite_node")
-    constants = {"cluster.replica.verifier.INTERVAL": 0.5, "process.scrubber.FIRST_REST": 600}
+    constants = {"cluster.replica.verifier.INTERVAL": 0.5, "process.scrubber.FIRST_PAUSE": 600}
     constants |= getattr(request, "param", {})
     with (
         LocalCluster(2, launcher=with_constants(constants), **OPTIONS) as cluster,
@@ -373,7 +373,7 @@ def test_a_damaged_checksum_is_repaired_and_is_no_difference(pair, caplog):
     assert "differ" not in caplog.text.replace(str(voter.data_dir), "")
 
 
-def test_a_withheld_copy_lends_a_page_that_fits(pair):
+def test_a_withheld_copy_serves_a_page_that_fits(pair):
     voter, standby, _ = pair
     voter.kill()
     standby.kill()
@@ -454,7 +454,7 @@ def test_the_status_names_a_copy_that_was_not_compared_for_long(pair):
 
 
 @pytest.mark.parametrize("pair", [{"cluster.replica.verifier.FIRST_INTERVAL": 600}], indirect=True)
-def test_a_page_that_only_its_source_vouches_for_costs_the_copy_its_say(pair):
+def test_a_page_that_only_its_source_vouches_for_costs_the_copy_its_vote(pair):
     voter, _, client = pair
     repairs = [flip_bit(voter, ""), flip_bit(voter, ".sums")]
     assert client.verify().is_verified
