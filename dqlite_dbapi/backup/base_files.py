@@ -1,11 +1,10 @@
-"""Copies a large database from the file in which a member keeps it, and from its log since then.
+"""Copies a large database from a member's database file and its Raft log.
 
-Unlike a DUMP, this has no limit of size, goes on after a lost connection, and does not end a member
-that has a damaged page. But it needs the log, so it gives way to a DUMP if that is long or was cut.
-
-The file changes meanwhile, so the pages of all transactions since the file's state are written over
-it: the log has them whole. The parts of a large transaction are read a second time once it is known
-to be committed, so that none has to be kept.
+Unlike a DUMP, this has no size limit, resumes after a lost connection, and does not crash a member
+that has a damaged page. It falls back to a DUMP if the log is long or was compacted. The file
+changes during the copy, so all transactions since its checkpoint are replayed over it: the log has
+whole pages. The chunks of a large transaction are read a second time once it is known to be
+committed, so that they need not be held in memory.
 """
 
 from __future__ import annotations
@@ -33,73 +32,72 @@ from dqlite_dbapi.wire.log import (
     read_transaction,
 )
 
-_WHOLE = 1 << 62  #: an offset behind the end of each file
-_PAUSE = 0.05  #: seconds for an entry to be written to the member's disk
+_EOF = 1 << 62  #: an offset beyond the end of any file
+_POLL_INTERVAL = 0.05  #: seconds for an entry to be written to the member's disk
 _MAX_PAUSES = 200  #: for one entry, after which it counts as lost
 _MAX_LOG = 128 << 20  #: bytes of the log that the file may lack; with more, a DUMP is cheaper
 _MAX_DUMP = (32 << 30) - PAGE  #: bytes of a database that fit into the answer to a DUMP
-_CACHE = "SELECT dqlite_cache()"  #: members that lack it build that answer in memory
+_CACHE_QUERY = "SELECT dqlite_cache()"  #: members that lack it build that answer in memory
 
 
-class _LogCut(Exception):
+class _LogCompacted(Exception):
     """The member no longer has an entry that the copy needs."""
 
 
 class PagedSink(Protocol):
-    """Where the file goes."""
+    """A destination for a database file that allows random writes."""
 
     def begin(self, index: int) -> None:
-        """What follows is the database's file (0)."""
+        """Start the database file (`index` 0)."""
 
-    def write(self, piece: bytes) -> object:
-        """Keep the next bytes."""
+    def write(self, chunk: bytes) -> object:
+        """Append bytes."""
 
-    def patch(self, offset: int, piece: bytes) -> None:
-        """Write over what is there, or behind it."""
+    def patch(self, offset: int, chunk: bytes) -> None:
+        """Write at `offset`, extending the file if necessary."""
 
     def resize(self, size: int) -> None:
         """Set the size of the file in bytes."""
 
 
 class FileDownload:
-    """Copies one database, with all that the last asked member has applied.
+    """Copies one database up to the member's last applied entry. It can resume at any member."""
 
-    After a lost connection it goes on, also at another member.
-    """
-
-    def __init__(self, database: str, sink: PagedSink, tell: Callable[[int, int], object]) -> None:
-        """`tell` is called with the bytes received so far, and those that are expected."""
+    def __init__(
+        self, database: str, sink: PagedSink, report: Callable[[int, int], object]
+    ) -> None:
+        """`report` is called with the bytes received so far, and those that are expected."""
         self._received = 0  #: bytes of the database's file
         self._session: Session
         self._address = ""  # of the member that was asked last
         self._database = database
         self._sink = sink
-        self._tell = tell
+        self._report = report
         self._size = 0  # of the database, in bytes
         self._is_removed = False  # by the last transaction that was written over it
-        self._oldest: int | None = None  # last entry that is in all parts
-        self._loan = membership.new_loan()
+        self._oldest: int | None = None  # the oldest checkpoint among the bytes received
+        self._lease = membership.new_loan()
 
-    def keep_only_of(self, address: str) -> None:
-        """Begin again if another member was asked last: this one may lack what that one had."""
+    def reset_unless_from(self, address: str) -> None:
+        """Start over if the last attempt used another member, which may be ahead of this one."""
         if address != self._address:
             self.start_over()
 
     def start_over(self) -> None:
-        """Do not count on what the sink has."""
+        """Discard the progress of earlier attempts."""
         self._oldest = None
 
     def run(self, session: Session) -> Flow[bool]:
-        """Copy what is left; False if a DUMP has to do it, as for users who may read no files."""
+        """Copy the rest; False if a DUMP is needed instead, as for users without file access."""
         self._session, self._address = session, session.address
         try:
-            yield from membership.begin_loan(session, self._loan)
+            yield from membership.begin_loan(session, self._lease)
         except (NotSupportedError, PermissionDenied):
             return False
         try:
             is_copied = yield from self._copy(session)
         except Damaged as error:
-            yield from membership.end_loan(session, self._loan)
+            yield from membership.end_loan(session, self._lease)
             raise OperationalError(
                 f"the member's file {error}",
                 code=DAMAGED_PAGE,
@@ -109,18 +107,18 @@ class FileDownload:
             ) from None
         except Error as error:
             if session.state is SessionState.READY and not error.is_disconnect:  # else it resumes
-                yield from membership.end_loan(session, self._loan)
+                yield from membership.end_loan(session, self._lease)
             raise
-        yield from membership.end_loan(session, self._loan)
+        yield from membership.end_loan(session, self._lease)
         return is_copied
 
     def _copy(self, session: Session) -> Flow[bool]:
-        state = yield from read_mark(self)
+        checkpoint = yield from read_mark(self)
         files = yield from membership.files(session)
-        databases, index = state.get("databases", []), int(state.get("index", 0))
+        databases, index = checkpoint.get("databases", []), int(checkpoint.get("index", 0))
         closed = Segments.of(files).closed
         backlog = sum(files[each.name] for each in closed if each.last > index)
-        if backlog > _MAX_LOG and (yield from self._streams_dump()):
+        if backlog > _MAX_LOG and (yield from self._can_stream_dump()):
             return False
         if self._database in databases:
             name = f"base/{databases.index(self._database)}"
@@ -131,7 +129,7 @@ class FileDownload:
                 self._oldest, self._received, self._is_removed = index, 0, False
                 self._sink.begin(0)
             index = self._oldest = min(self._oldest, index)
-            yield from membership.read_file(session, name, self._received, _WHOLE, self._write)
+            yield from membership.read_file(session, name, self._received, _EOF, self._write)
         elif closed and closed[0].first <= index + 1:  # it is so new that the log has all of it
             self._oldest, self._received, self._size, self._is_removed = None, 0, 0, True
             self._sink.begin(0)
@@ -140,8 +138,8 @@ class FileDownload:
         last = (yield from membership.inspect(session)).entries
         try:
             yield from self._apply(index + 1, last)
-        except _LogCut:
-            if (yield from self._streams_dump()):
+        except _LogCompacted:
+            if (yield from self._can_stream_dump()):
                 return False
             raise OperationalError(
                 "the member has already deleted log entries that were written during the copy",
@@ -153,18 +151,18 @@ class FileDownload:
             raise membership.unknown(session, self._database)
         return True
 
-    def _streams_dump(self) -> Flow[bool]:
-        """Whether the member can send the database piece by piece, from one version of it."""
+    def _can_stream_dump(self) -> Flow[bool]:
+        """Whether the member can stream a consistent DUMP of the database."""
         try:
-            yield from membership.read_recent(self._session, _CACHE)
+            yield from membership.read_recent(self._session, _CACHE_QUERY)
         except NotSupportedError:
             return False
         return (yield from membership.size(self._session, self._database)) <= _MAX_DUMP
 
-    def _write(self, piece: bytes) -> None:
-        self._sink.patch(self._received, piece)  # an earlier attempt may have written elsewhere
-        self._received += len(piece)
-        self._tell(min(self._received, self._size), self._size)
+    def _write(self, chunk: bytes) -> None:
+        self._sink.patch(self._received, chunk)  # an earlier attempt may have written elsewhere
+        self._received += len(chunk)
+        self._report(min(self._received, self._size), self._size)
 
     def names(self) -> Flow[dict[str, int]]:
         """See `LogFiles`."""
@@ -172,45 +170,45 @@ class FileDownload:
 
     def read(self, name: str, start: int, size: int | None) -> Flow[bytes]:
         """See `LogFiles`."""
-        parts: list[bytes] = []
-        end = _WHOLE if size is None else start + size
-        yield from membership.read_file(self._session, name, start, end, parts.append)
-        return b"".join(parts)
+        chunks: list[bytes] = []
+        end = _EOF if size is None else start + size
+        yield from membership.read_file(self._session, name, start, end, chunks.append)
+        return b"".join(chunks)
 
-    def _apply(self, next_one: int, last: int) -> Flow[None]:
-        """Write the pages of the transactions that the entries from `next_one` to `last` commit."""
+    def _apply(self, next_index: int, last: int) -> Flow[None]:
+        """Replay the transactions that commit in the entries from `next_index` to `last`."""
         assembly = Assembly()
-        while next_one <= last:
-            for entry in (yield from self._entries(next_one, last)):
-                next_one = entry.index + 1
+        while next_index <= last:
+            for entry in (yield from self._entries(next_index, last)):
+                next_index = entry.index + 1
                 completed = assembly.read(entry)
                 if completed is not None and completed.last.database == self._database:
-                    yield from self._patch_parts(completed.parts)
+                    yield from self._patch_chunks(completed.parts)
                     self._patch(completed.last)
 
-    def _patch_parts(self, parts: Sequence[int]) -> Flow[None]:
+    def _patch_chunks(self, chunks: Sequence[int]) -> Flow[None]:
         done = 0
-        while done < len(parts):
-            for entry in (yield from self._entries(parts[done], parts[-1])):
-                if entry.index == parts[done] and (part := read_transaction(entry)):
-                    self._patch(part)
+        while done < len(chunks):
+            for entry in (yield from self._entries(chunks[done], chunks[-1])):
+                if entry.index == chunks[done] and (chunk := read_transaction(entry)):
+                    self._patch(chunk)
                     done += 1
 
     def _entries(self, first: int, last: int) -> Flow[list[Entry]]:
-        """Return the entries from `first` on that one segment has, at least one, up to `last`."""
+        """Return at least one entry, from `first` up to `last` or the end of its segment."""
         for _ in range(_MAX_PAUSES):
-            piece = yield from read_piece(self, first)
-            if piece is None:
-                raise _LogCut
-            found: list[Entry] = []
-            for place, entries in piece.batches():
-                found += [each for each in entries if first <= each.index <= last]
-                if place.entry > last:
+            segment = yield from read_piece(self, first)
+            if segment is None:
+                raise _LogCompacted
+            wanted: list[Entry] = []
+            for position, entries in segment.batches():
+                wanted += [each for each in entries if first <= each.index <= last]
+                if position.entry > last:
                     break
-            if found:
-                return found
-            yield Sleep(_PAUSE)
-        name = piece.name if piece else ""
+            if wanted:
+                return wanted
+            yield Sleep(_POLL_INTERVAL)
+        name = segment.name if segment else ""
         raise Damaged(name or "open-*", f"it has no intact entry after {first - 1}")
 
     def _patch(self, transaction: Transaction) -> None:

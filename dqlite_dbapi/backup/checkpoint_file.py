@@ -1,7 +1,7 @@
-"""The format of a member's file `base/mark`: a JSON object with a checksum.
+"""The format of the checkpoint record `base/mark`: a JSON object with a checksum.
 
 Earlier releases refuse an unknown key, but take the last value of a repeated one. So the checksum
-is the value of a first key "index", and covers all that follows it. Their own marks have none.
+is the value of a first key "index", and covers all that follows it. Their own files have none.
 A flipped bit in that key makes it an unknown one, so it cannot turn the check off.
 """
 
@@ -17,11 +17,11 @@ _KEYS = {*_NUMBERS, "configuration", "databases"}
 
 
 def _checksum(rest: bytes) -> bytes:
-    """Return the beginning of a file that goes on with `rest`."""
+    """Return the checksum prefix for a file that continues with `rest`."""
     return b'{"index": "crc32 %08x", ' % zlib.crc32(rest)
 
 
-_START = len(_checksum(b""))
+_PREFIX_SIZE = len(_checksum(b""))
 
 
 def encode_mark(values: Mapping[str, Any]) -> bytes:
@@ -32,8 +32,8 @@ def encode_mark(values: Mapping[str, Any]) -> bytes:
 
 def decode_mark(content: bytes) -> dict[str, Any]:
     """Return the values in the file; ValueError if it is damaged."""
-    if content[:_START] == _checksum(content[_START:]):
-        content = b"{" + content[_START:]
+    if content[:_PREFIX_SIZE] == _checksum(content[_PREFIX_SIZE:]):
+        content = b"{" + content[_PREFIX_SIZE:]
     values = json.loads(content, object_pairs_hook=_without_repeated_keys)
     if not (isinstance(values, dict) and {"index", "databases"} <= values.keys() <= _KEYS):
         raise ValueError("it lacks the keys of a checkpoint record")

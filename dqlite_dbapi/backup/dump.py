@@ -1,7 +1,4 @@
-"""Fetching a whole database (DUMP) from a chosen member, piece by piece as it comes.
-
-Only one chunk is held at a time.
-"""
+"""Streams a whole database from a member to a sink, holding one chunk in memory at a time."""
 
 from __future__ import annotations
 
@@ -41,23 +38,23 @@ _FILES = 2
 _LARGE = 64 << 20
 _NO_READ_INDEX = "the leader cannot confirm a linearizable copy, which needs dqlite-python 0.2.0"
 _NEEDS_QUORUM = "consistency=linearizable needs a quorum; leave it out to copy what a member has"
-_AGAIN = 0.2  #: seconds until a member whose connection was lost is asked again
-_LONGEST_NAME = 4096
-_LONGEST_FAILURE = 1 << 16
+_RETRY_DELAY = 0.2  #: seconds until a member whose connection was lost is asked again
+_MAX_NAME = 4096
+_MAX_FAILURE = 1 << 16
 _HEADER_SIZE = 100  #: bytes of a database's header
 #: Schema cookie, `user_version` and `application_id`, which are 0 in a new database.
-_MARKS = (slice(40, 44), slice(60, 64), slice(68, 72))
+_WRITTEN_FIELDS = (slice(40, 44), slice(60, 64), slice(68, 72))
 
 
 class Sink(PagedSink, Protocol):
-    """Where the bytes of a copy go."""
+    """A destination for the files of a dump."""
 
     def begin(self, index: int) -> None:
-        """What follows is the database file (0) or its write-ahead log (1); also starts anew."""
+        """Start or restart the database file (0) or its write-ahead log (1)."""
 
 
 class Origin(NamedTuple):
-    """Where a copy came from: the member, whether it led, and when it was asked (of the clock).
+    """The source of a copy: the member, whether it led, and when it was asked (monotonic time).
 
     `warnings`: why the copy may be old or wrong.
     """
@@ -70,12 +67,12 @@ class Origin(NamedTuple):
 
 @dataclass
 class Fetch:
-    """One copy to be made: of `database`, into `sink`; a member is found before `deadline`.
+    """Copies `database` into `sink`, from a member that has to be found before `deadline`.
 
-    `patience`: seconds that the copy may stall. A large one goes on after a lost connection.
+    `timeout`: seconds that the copy may stall. A large one resumes after a lost connection.
     `progress` is called with the bytes received so far and those of the whole answer.
     `needs_content`: a member sends an empty database for any name that a client has open, also one
-    that was removed or never written. This makes it an unknown one.
+    that was removed or never written. With this flag, that is an "unknown database" error.
     `is_linearizable`: a majority has to confirm that the copy has all commits.
     """
 
@@ -85,32 +82,32 @@ class Fetch:
     deadline: float
     clock: Callable[[], float]
     random: Callable[[], float]
-    patience: float
+    timeout: float
     progress: Callable[[int, int], object] | None = None
     needs_content: bool = False
     is_linearizable: bool = False
 
     def __post_init__(self) -> None:
-        self._file = FileDownload(self.database, self.sink, self._tell)
+        self._file = FileDownload(self.database, self.sink, self._report_progress)
         self._received = 0  # bytes of a large copy, in the attempt that got furthest
-        self._has_advanced = False  # since `_goes_on` was asked
+        self._has_advanced = False  # since the last `_reset_timer`
 
-    def _tell(self, received: int, total: int) -> None:
+    def _report_progress(self, received: int, total: int) -> None:
         if total >= _LARGE and received > self._received:
             self._received, self._has_advanced = received, True
         if self.progress is not None:
             self.progress(received, total)
 
-    def _goes_on(self) -> bool:
-        """After an error: whether a large copy got further. Then there is as much time again."""
+    def _reset_timer(self) -> bool:
+        """After an error: restart the timeout and return True if a large copy made progress."""
         has_advanced, self._has_advanced = self._has_advanced, False
         if has_advanced:
-            self.deadline = self.clock() + self.patience
+            self.deadline = self.clock() + self.timeout
         return has_advanced
 
     @property
     def left(self) -> float:
-        """Seconds until the deadline, at least a little."""
+        """Seconds until the deadline; always positive."""
         return max(self.deadline - self.clock(), 0.01)
 
     def _sources(self, timeout: float = ASK_TIMEOUT) -> Sources:
@@ -120,7 +117,7 @@ class Fetch:
         """Copy from one member, leader or not. `checks_lag`: compare it with the leader first."""
         entries, warning = 0, ""
         if self.is_linearizable:
-            _, entries, warning = yield from self._leader()
+            _, entries, warning = yield from self._find_leader()
         while True:
             try:
                 session = yield from greet_at(address, self.view, self.clock, self.left)
@@ -131,9 +128,9 @@ class Fetch:
             except Error as error:
                 if not error.is_retryable:
                     raise
-                if not self._goes_on() and (not self._received or self.clock() >= self.deadline):
+                if not (self._reset_timer() or (self._received and self.clock() < self.deadline)):
                     raise
-            yield Sleep(_AGAIN)
+            yield Sleep(_RETRY_DELAY)
 
     def complete(self) -> Flow[Origin]:
         """Copy all that was committed before this call, from a follower if one has caught up.
@@ -145,21 +142,21 @@ class Fetch:
         while attempts:
             follower = None
             try:
-                leader, _, warning = yield from self._leader()
+                leader, _, warning = yield from self._find_leader()
                 follower = (yield from self._sources().follower(leader)) if attempts > 1 else None
                 return (yield from self._copy(follower or leader, warning))
             except Error as error:
-                if self._goes_on() and error.is_retryable:
+                if self._reset_timer() and error.is_retryable:
                     continue
                 attempts = 0 if isinstance(error, NoLeader) else attempts - 1
-                may_go_on = error.is_retryable and (attempts or not self.is_linearizable)
+                may_retry = error.is_retryable and (attempts or not self.is_linearizable)
                 if follower:
-                    self.deadline = self.clock() + self.patience
-                elif not may_go_on or self.clock() >= self.deadline:
+                    self.deadline = self.clock() + self.timeout
+                elif not may_retry or self.clock() >= self.deadline:
                     raise
-        return (yield from self._newest())
+        return (yield from self._from_newest())
 
-    def _leader(self) -> Flow[tuple[Session, int, str]]:
+    def _find_leader(self) -> Flow[tuple[Session, int, str]]:
         """Return the leader; for a linearizable copy also its confirmed entry, or a warning."""
         search = LeaderSearch(self.view, membership.greet, self.clock, self.random)
         if not self.is_linearizable:
@@ -178,15 +175,15 @@ class Fetch:
                 if self.clock() >= self.deadline or isinstance(error, NoLeader):
                     error.hint = "; ".join(filter(None, (error.hint, _NEEDS_QUORUM)))
                     raise
-            yield Sleep(_AGAIN)
+            yield Sleep(_RETRY_DELAY)
 
-    def _newest(self) -> Flow[Origin]:
+    def _from_newest(self) -> Flow[Origin]:
         """Copy from the member that has applied most; those that fail are left out."""
         errors: dict[str, Error] = {}
         for address in (yield from self._sources().newest_first(errors)):
-            self._file.keep_only_of(address)
+            self._file.reset_unless_from(address)
             try:
-                session = yield from greet(address, self.clock, self.patience)
+                session = yield from greet(address, self.clock, self.timeout)
                 warning = yield from lag_warning(session, _why_no_leader(errors))
                 return (yield from self._copy(session, warning))
             except OperationalError as error:
@@ -195,8 +192,8 @@ class Fetch:
 
     def _copy(self, session: Session, warning: str) -> Flow[Origin]:
         asked, is_large, warnings = self.clock(), False, [warning]
-        session.patience = self.patience
-        yield Limit(self.patience)
+        session.patience = self.timeout
+        yield Limit(self.timeout)
         is_leader = yield from membership.is_leader(session)
         with suppress(NotSupportedError):  # another program hosts it
             is_large = (yield from membership.size(session, self.database)) >= _LARGE
@@ -216,7 +213,7 @@ def _why_no_leader(errors: dict[str, Error]) -> str:
 
 def _has_content(header: bytes) -> bool:
     """Whether a database with this header was ever written; members list databases by this rule."""
-    return listed_pages(header) > 1 or any(any(header[each]) for each in _MARKS)
+    return listed_pages(header) > 1 or any(any(header[each]) for each in _WRITTEN_FIELDS)
 
 
 class _Download:
@@ -225,25 +222,25 @@ class _Download:
     def __init__(self, fetch: Fetch, session: Session) -> None:
         self._fetch = fetch
         self._session = session
-        self._held = b""
+        self._buffer = b""
         self._received = 0
         self._total = 0
 
     def run(self) -> Flow[None]:
         session = self._session
         session.to(SessionState.BUSY)
-        self._held = yield encode(Request.DUMP, self._fetch.database)
-        self._received = len(self._held)
-        kind, size = decode_header((yield from self._exactly(WORD)))
+        self._buffer = yield encode(Request.DUMP, self._fetch.database)
+        self._received = len(self._buffer)
+        kind, size = decode_header((yield from self._read(WORD)))
         self._total = size + WORD
-        self._tell()
-        if kind == Response.FAILURE and size <= _LONGEST_FAILURE:
-            failure = responses.decode_failure((yield from self._exactly(size)))
+        self._report_progress()
+        if kind == Response.FAILURE and size <= _MAX_FAILURE:
+            failure = responses.decode_failure((yield from self._read(size)))
             session.to(SessionState.READY)
             if failure.code == membership.NOT_FOUND:
                 raise membership.unknown(session, self._fetch.database)
             raise from_failure(*failure, session.address)
-        count = yield from self._word()
+        count = yield from self._read_word()
         if kind != Response.FILES or count != _FILES:
             raise ProtocolViolation(f"DUMP was answered by type {kind}", address=session.address)
         header = yield from self._file(0, size)
@@ -255,47 +252,47 @@ class _Download:
     def _file(self, index: int, max_size: int) -> Flow[bytes]:
         """Read one file into the sink; return its first bytes, as many as a header has."""
         yield from self._skip_name()
-        size = yield from self._word()
+        size = yield from self._read_word()
         if size > max_size:
             reason = f"a file of {size} bytes exceeds its message"
             raise ProtocolViolation(reason, address=self._session.address)
         self._fetch.sink.begin(index)
-        if start := (yield from self._exactly(min(size, _HEADER_SIZE))):
+        if start := (yield from self._read(min(size, _HEADER_SIZE))):
             self._fetch.sink.write(start)
-        yield from self._pour(size - len(start))
+        yield from self._stream(size - len(start))
         return start
 
-    def _chunk(self) -> Flow[bytes]:
+    def _receive(self) -> Flow[bytes]:
         chunk: bytes = yield b""
         self._received += len(chunk)
-        self._tell()
+        self._report_progress()
         return chunk
 
-    def _tell(self) -> None:
+    def _report_progress(self) -> None:
         if self._total:
-            self._fetch._tell(self._received, self._total)
+            self._fetch._report_progress(self._received, self._total)
 
-    def _exactly(self, size: int) -> Flow[bytes]:
-        while len(self._held) < size:
-            self._held += yield from self._chunk()
-        taken, self._held = self._held[:size], self._held[size:]
-        return taken
+    def _read(self, size: int) -> Flow[bytes]:
+        while len(self._buffer) < size:
+            self._buffer += yield from self._receive()
+        data, self._buffer = self._buffer[:size], self._buffer[size:]
+        return data
 
-    def _word(self) -> Flow[int]:
-        return int(U64.unpack((yield from self._exactly(U64.size)))[0])
+    def _read_word(self) -> Flow[int]:
+        return int(U64.unpack((yield from self._read(U64.size)))[0])
 
     def _skip_name(self) -> Flow[None]:
-        """The server's names of the two files say nothing new."""
-        for _ in range(0, _LONGEST_NAME, U64.size):
-            if b"\0" in (yield from self._exactly(U64.size)):
+        """Skip a file name: the order of the two files identifies them."""
+        for _ in range(0, _MAX_NAME, U64.size):
+            if b"\0" in (yield from self._read(U64.size)):
                 return
         raise ProtocolViolation("a file name is not terminated", address=self._session.address)
 
-    def _pour(self, size: int) -> Flow[None]:
+    def _stream(self, size: int) -> Flow[None]:
         write = self._fetch.sink.write
         while size:
-            if not self._held:
-                self._held = yield from self._chunk()
-            piece, self._held = self._held[:size], self._held[size:]
-            size -= len(piece)
-            write(piece)
+            if not self._buffer:
+                self._buffer = yield from self._receive()
+            chunk, self._buffer = self._buffer[:size], self._buffer[size:]
+            size -= len(chunk)
+            write(chunk)

@@ -1,7 +1,7 @@
-"""Runs SQLite's integrity check on a copy, also if only members can compute its expressions.
+"""Runs SQLite's integrity check on a copy, even if only members can compute its expressions.
 
 Python's SQLite may lack a function or a collation of the members, or have an older version of it
-that gives other results. It then fails, or takes a sound index for damaged. So a copy is damaged
+that gives other results. It then fails, or reports an intact index as damaged. So a copy is damaged
 only if the check also fails without such expressions. That still covers every page and every row.
 """
 
@@ -28,7 +28,7 @@ _MAX_SHOWN = 10  #: problems that are shown
 _ALL = 2**31 - 1
 _VIRTUAL, _EXPRESSION = 2, -2  #: how PRAGMA table_xinfo and index_xinfo mark such columns
 #: A problem with the content of an index, or with the order of a table's primary key.
-_OF_KEY = re.compile(r"(?:row|wrong|non-unique).*? (?:index|order for) (.*)", re.DOTALL)
+_KEY_PROBLEM = re.compile(r"(?:row|wrong|non-unique).*? (?:index|order for) (.*)", re.DOTALL)
 _NO_CALL = ("", "AND", "OR", "NOT", "IN", "IS", "BETWEEN", "WHEN", "THEN", "ELSE", "WHERE")
 #: Operators that are functions, or that write numbers as text, which differs between versions.
 _OPERATORS = ("LIKE", "GLOB", "REGEXP", "MATCH", "COLLATE")
@@ -37,8 +37,8 @@ _OPERATORS = ("LIKE", "GLOB", "REGEXP", "MATCH", "COLLATE")
 def check_integrity(database: sqlite3.Connection) -> None:
     """Run SQLite's integrity check; `DataError` with the first problems that it finds.
 
-    The log names what could not be checked. The connection is of no use afterwards; it must be
-    allowed to write (see `stand_ins.use`).
+    The log names what could not be checked. The connection is unusable afterwards; it must be
+    allowed to write (see `schema_stubs.install`).
     """
     import sqlite3
 
@@ -50,13 +50,13 @@ def check_integrity(database: sqlite3.Connection) -> None:
         return
     unchecked: dict[str, None] = {}
     with closing(Parser()) as parser:
-        found = schema_stubs.with_indexes(schema_stubs.definitions(database))
-        wanted = [each for group in found for each in _checkable(parser, *group, unchecked)]
-    schema_stubs.use(database, wanted)
+        groups = schema_stubs.with_indexes(schema_stubs.definitions(database))
+        schema = [each for group in groups for each in _checkable(parser, *group, unchecked)]
+    schema_stubs.install(database, schema)
     schema_stubs.add_collations(database)
-    database.create_function(schema_stubs.MISSING, 0, schema_stubs.nothing, deterministic=True)
-    keys = unchecked.keys() & {each.name for each in wanted if each.kind == "index"}
-    keys.update(_unknown_keys(database, wanted, unchecked))
+    database.create_function(schema_stubs.STUB_NAME, 0, schema_stubs.no_op, deterministic=True)
+    keys = unchecked.keys() & {each.name for each in schema if each.kind == "index"}
+    keys.update(_unknown_keys(database, schema, unchecked))
     with closing(database.execute(f"PRAGMA integrity_check({_ALL})")) as rows:
         problems = list(islice((text for (text,) in rows if _is_damage(text, keys)), _MAX_SHOWN))
     if problems:
@@ -70,14 +70,14 @@ def check_integrity(database: sqlite3.Connection) -> None:
 
 
 def _is_damage(text: str, unchecked_keys: set[str]) -> bool:
-    found = _OF_KEY.fullmatch(text)
-    return text != "ok" and not (found and found[1] in unchecked_keys)
+    match = _KEY_PROBLEM.fullmatch(text)
+    return text != "ok" and not (match and match[1] in unchecked_keys)
 
 
 def _checkable(
     parser: Parser, owner: Definition, indexes: list[Definition], unchecked: dict[str, None]
 ) -> Iterator[Definition]:
-    """Yield a table and its indexes as every SQLite checks them alike; note what is left out."""
+    """Yield a table and its indexes in a form that any SQLite can check; note what is omitted."""
     if owner.kind == "view":
         return
     sql = parser.readable(owner)
@@ -90,10 +90,10 @@ def _checkable(
         columns = "(x PRIMARY KEY) WITHOUT ROWID" if has_key else "(x)"
         sql = f"CREATE TABLE {quoted(owner.name)} {columns}"
     computed = [each for each in schema_stubs.expressions(sql) if each.keyword != "DEFAULT"]
-    is_plain = is_known and all(_is_plain(sql[each.start : each.end]) for each in computed)
-    if not is_plain or (computed and _has_own_collation(sql)):
+    is_portable = is_known and all(_is_portable(sql[each.start : each.end]) for each in computed)
+    if not is_portable or (computed and _has_custom_collation(sql)):
         unchecked[owner.name] = None
-        sql = schema_stubs.replaced(
+        sql = schema_stubs.with_stubs(
             schema_stubs.without_strict(sql), lambda e: e.keyword != "DEFAULT"
         )
     yield owner._replace(sql=sql)
@@ -101,15 +101,15 @@ def _checkable(
         text = (
             each.sql and each.sql[next(t.end for t in single_tokens(each.sql) if t.text == "(") :]
         )
-        if is_known and (not text or (_is_plain(text) and parser.accepts(sql, each.sql or ""))):
+        if is_known and (not text or (_is_portable(text) and parser.accepts(sql, each.sql or ""))):
             yield each
         else:  # an index that should be empty has its pages checked, and one known problem
             unchecked[each.name] = None
-            place = f"{quoted(each.name)} ON {quoted(owner.name)}"
-            yield each._replace(sql=f"CREATE INDEX {place} (0) WHERE 0")
+            target = f"{quoted(each.name)} ON {quoted(owner.name)}"
+            yield each._replace(sql=f"CREATE INDEX {target} (0) WHERE 0")
 
 
-def _is_plain(expression: str) -> bool:
+def _is_portable(expression: str) -> bool:
     """Whether an expression has the same value in every SQLite: it calls no function."""
     for token, following in pairwise(single_tokens(f"{expression}\n;")):
         is_call = following.text == "(" and (token.kind == "quoted" or token.upper not in _NO_CALL)
@@ -120,29 +120,29 @@ def _is_plain(expression: str) -> bool:
     return True
 
 
-def _has_own_collation(sql: str) -> bool:
+def _has_custom_collation(sql: str) -> bool:
     pairs = pairwise(single_tokens(sql))
     return any(a.upper == "COLLATE" and b.name.upper() not in BUILT_IN_COLLATIONS for a, b in pairs)
 
 
 def _unknown_keys(
-    database: sqlite3.Connection, wanted: list[Definition], unchecked: dict[str, None]
+    database: sqlite3.Connection, schema: list[Definition], unchecked: dict[str, None]
 ) -> Iterator[str]:
     """Yield the indexes and tables whose keys need a collation or a value that was left out."""
-    for table in (each for each in wanted if each.kind == "table"):
+    for table in (each for each in schema if each.kind == "table"):
         columns = database.execute(f"PRAGMA table_xinfo({quoted(table.name)})").fetchall()
         is_changed = table.name in unchecked
         computed = {row[0] for row in columns if is_changed and row[6] == _VIRTUAL}
-        has_own = _has_own_collation(table.sql or "")
-        listed = database.execute(f"PRAGMA index_list({quoted(table.name)})").fetchall()
-        for _, name, _, origin, is_partial in listed:
+        has_custom = _has_custom_collation(table.sql or "")
+        indexes = database.execute(f"PRAGMA index_list({quoted(table.name)})").fetchall()
+        for _, name, _, origin, is_partial in indexes:
             key = database.execute(f"PRAGMA index_xinfo({quoted(name)})").fetchall()
             has_expression = is_partial or any(row[1] == _EXPRESSION for row in key)
-            if (has_expression and (computed or has_own)) or any(
+            if (has_expression and (computed or has_custom)) or any(
                 row[1] in computed or row[4].upper() not in BUILT_IN_COLLATIONS for row in key
             ):
                 yield name
                 if origin == "pk":
                     yield table.name
-        if is_changed and len(columns) == 1:  # the stand-in for a table that is not understood
+        if is_changed and len(columns) == 1:  # the stub for a table that is not understood
             yield table.name

@@ -1,8 +1,8 @@
-"""Finds an entry in the files of a log while libdqlite writes, closes and cuts them.
+"""Finds an entry in the Raft log's files while libdqlite writes, closes and compacts them.
 
-Backups, archives and members that copy all read a log this way. An open segment does not say which
-entries it has: they follow those of the segments before it. So these have to be complete, and the
-list of segments has to be the same after the reading as before.
+Backups, archives and resyncs all read a log this way. An open segment does not record the indexes
+of its entries: they follow those of the previous segments. So these have to be complete, and the
+list of segments must not change during the read.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dqlite_dbapi.wire.log import VERSION_SIZE, Entry, Segment, Segments
 
 
 class Damaged(ValueError):
-    """A member's file cannot be used: `file` is its name, and `how` says what is wrong with it."""
+    """A member's file cannot be used: `file` is its name, and `how` says what is wrong."""
 
     def __init__(self, file: str, how: str) -> None:
         super().__init__(f"{file} is damaged: {how}")
@@ -37,7 +37,7 @@ class LogFiles(Protocol):
 
 
 class Place(NamedTuple):
-    """Where a batch begins in a segment, and its first entry."""
+    """The offset of a batch in its segment, and the index of its first entry."""
 
     offset: int
     entry: int
@@ -56,17 +56,17 @@ class Piece(NamedTuple):
     content: bytes
 
     def batches(self, checksum: log.Checksum = log.checksum) -> Iterator[tuple[Place, list[Entry]]]:
-        """Yield the intact batches, each with the place behind it.
+        """Yield the intact batches, each with the position after it.
 
         Then raises `Damaged` if a closed segment lacks entries. The end of an open one may be a
-        write that is under way, so only those who know how far the log goes can judge it.
+        write that is under way, so only a caller that knows the log's last index can judge it.
         """
-        place, start = self.place, self.place.offset - VERSION_SIZE
-        for end, entries in log.read_batches(self.content, place.entry, checksum):
-            place = Place(start + end, entries[-1].index + 1)
-            yield place, entries
-        if self.last not in (None, place.entry - 1):
-            raise self.damaged(place.entry - 1)
+        position, start = self.place, self.place.offset - VERSION_SIZE
+        for end, entries in log.read_batches(self.content, position.entry, checksum):
+            position = Place(start + end, entries[-1].index + 1)
+            yield position, entries
+        if self.last not in (None, position.entry - 1):
+            raise self.damaged(position.entry - 1)
 
     def entries(self, checksum: log.Checksum = log.checksum) -> Iterator[Entry]:
         """Yield the entries of `batches`."""
@@ -74,8 +74,8 @@ class Piece(NamedTuple):
             yield from entries
 
     def end(self, checksum: log.Checksum = log.checksum) -> Place:
-        """Return the place behind the last of `batches`."""
-        return max((place for place, _ in self.batches(checksum)), default=self.place)
+        """Return the position after the last intact batch."""
+        return max((position for position, _ in self.batches(checksum)), default=self.place)
 
     def damaged(self, last: int) -> Damaged:
         """Return the error for a segment whose intact entries end too early, with `last`."""
@@ -83,12 +83,12 @@ class Piece(NamedTuple):
 
 
 def read_mark(files: LogFiles) -> Flow[dict[str, Any]]:
-    """Return the values of the base's mark, none if there is no base yet; or raise `Damaged`."""
+    """Return the checkpoint record, empty if there is no base yet; or raise `Damaged`."""
     content = yield from files.read(MARK, 0, None)
     if not content:
         if not {MARK, "base/0"}.intersection((yield from files.names())):
             return {}
-        # A member writes its first mark before its first database, perhaps just now.
+        # A member writes its first record before its first database, perhaps just now.
         content = yield from files.read(MARK, 0, None)
     try:
         return decode_mark(content)
@@ -97,7 +97,7 @@ def read_mark(files: LogFiles) -> Flow[dict[str, Any]]:
 
 
 def from_its_start(_name: str, first: int) -> Place:
-    """Return the place of the first batch."""
+    """Return the position of a segment's first batch."""
     return Place(VERSION_SIZE, first)
 
 
@@ -109,50 +109,50 @@ def read_piece(
     begin: Callable[[str, int], Place] = from_its_start,
     checksum: log.Checksum = log.checksum,
 ) -> Flow[Piece | None]:
-    """Read the segment that has `entry`, or is going to; None if the log no longer has it.
+    """Read the segment that has `entry`, or will have it; None if it was compacted away.
 
-    Only committed entries of it are certain to stay. `find` chooses the segments among the names.
+    Only its committed entries are final. `find` chooses the segments among the names.
     `begin` says where to begin in a segment, given its name and first entry. An open segment that
-    is damaged stands for those behind it, whose entries cannot be counted. Raises `Damaged` if the
-    mark is needed and damaged.
+    is damaged is returned in place of later ones, whose entries cannot be counted. Raises `Damaged`
+    if the checkpoint record is needed and damaged.
     """
 
     def read(name: str, first: int, last: int | None) -> Flow[Piece]:
-        place = begin(name, first)
-        start = place.offset - VERSION_SIZE
+        position = begin(name, first)
+        start = position.offset - VERSION_SIZE
         content = more = yield from files.read(name, start, None)
-        # Reading an open segment stops at a stretch of zeros, but a transaction may have one.
+        # Reading an open segment stops at a run of zeros, but a transaction may have one.
         while last is None and more and log.batches_end(content, checksum) >= len(content):
             more = yield from files.read(name, start + len(content), None)
             content += more
-        return Piece(name, first, last, place, content)
+        return Piece(name, first, last, position, content)
 
     def read_open(names: list[str], first: int) -> Flow[Piece]:
-        piece = Piece("", first, None, Place(VERSION_SIZE, first), b"")
-        for name, following in zip_longest(names, names[1:]):
+        segment = Piece("", first, None, Place(VERSION_SIZE, first), b"")
+        for name, next_name in zip_longest(names, names[1:]):
             # In this order: a segment is full once the next one has something, but may stay open.
-            head = (yield from files.read(following, 0, VERSION_SIZE)) if following else b""
-            piece = yield from read(name, first, None)
+            head = (yield from files.read(next_name, 0, VERSION_SIZE)) if next_name else b""
+            segment = yield from read(name, first, None)
             if not head[:VERSION_SIZE].strip(b"\0"):
                 break
-            size, count = log.intact(piece.content, checksum)
-            first = piece.place.entry + count
-            if first > entry or piece.content[size:].strip(b"\0"):
+            size, count = log.intact(segment.content, checksum)
+            first = segment.place.entry + count
+            if first > entry or segment.content[size:].strip(b"\0"):
                 break
-        return piece
+        return segment
 
     after = find((yield from files.names()))
     while True:
         before = after
-        found = [each for each in before.closed if each.first <= entry <= each.last]
-        piece = None
-        if found:
-            piece = yield from read(found[-1].name, found[-1].first, found[-1].last)
+        closed = [each for each in before.closed if each.first <= entry <= each.last]
+        segment = None
+        if closed:
+            segment = yield from read(closed[-1].name, closed[-1].first, closed[-1].last)
         elif entry > (last := (yield from _last_closed(files, before.closed))):
-            piece = yield from read_open(before.opened, last + 1)
+            segment = yield from read_open(before.opened, last + 1)
         after = find((yield from files.names()))
-        if found[-1] in after.closed if found else after == before:
-            return piece
+        if closed[-1] in after.closed if closed else after == before:
+            return segment
 
 
 def _last_closed(files: LogFiles, closed: list[Segment]) -> Flow[int]:

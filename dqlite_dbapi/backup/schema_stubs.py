@@ -2,7 +2,7 @@
 
 Members have a newer SQLite than most Pythons, and may have functions and collations of their own.
 SQLite refuses a whole file for one definition that it cannot parse, although the rows are stored as
-in every version. So the connection gets a stand-in for each such definition: the same columns,
+in every version. So the connection gets a stub for each such definition: the same columns,
 without the expressions that it cannot parse. Only the connection has them; the file keeps its text.
 """
 
@@ -21,11 +21,11 @@ from dqlite_dbapi.sql.virtual_tables import is_virtual
 if TYPE_CHECKING:
     import sqlite3
 
-#: The function that stand-ins call in place of an expression. SQLite's error shows the name.
-MISSING = "this needs a newer SQLite than Python has"
+#: The function that stubs call in place of an expression. SQLite's error shows the name.
+STUB_NAME = "this needs a newer SQLite than Python has"
 BUILT_IN_COLLATIONS = ("BINARY", "NOCASE", "RTRIM")
-_CALL = f"{quoted(MISSING)}()"
-_LACKING = re.compile(r"no such (function|collation sequence): (.*)", re.DOTALL)
+_CALL = f"{quoted(STUB_NAME)}()"
+_NO_SUCH = re.compile(r"no such (function|collation sequence): (.*)", re.DOTALL)
 _SEPARATED = re.compile(r"0[xX][0-9a-fA-F_]+")
 _HAS_STRICT, _HAS_RESET = (3, 37), (3, 35)
 
@@ -40,7 +40,7 @@ class Definition(NamedTuple):
 
 
 class Expression(NamedTuple):
-    """What stands in parentheses behind `keyword` (CHECK, DEFAULT or AS) in a table's text."""
+    """The span in parentheses after `keyword` (CHECK, DEFAULT or AS) in a CREATE TABLE."""
 
     keyword: str
     start: int
@@ -72,7 +72,7 @@ def can_read(database: sqlite3.Connection, table: str) -> bool:
 
 
 def skip_unknown(database: sqlite3.Connection) -> None:
-    """Let a connection pass over the definitions that it cannot parse.
+    """Let a connection ignore the definitions that it cannot parse.
 
     It must not change rows then, since it may not know all indexes and triggers.
     """
@@ -88,19 +88,19 @@ def definitions(database: sqlite3.Connection) -> list[Definition]:
 
 
 def make_readable(database: sqlite3.Connection) -> None:
-    """Give a connection the stand-ins that it needs; see `use`.
+    """Give a connection the stubs that it needs; see `install`.
 
     A view or a generated column that this SQLite cannot compute raises an error when it is read.
     """
     if not understands(database):
-        use(database, for_reading(definitions(database)))
+        install(database, for_reading(definitions(database)))
 
 
-def for_reading(found: Iterable[Definition]) -> list[Definition]:
-    """Return definitions that this SQLite can parse, with all tables and views of `found`."""
+def for_reading(schema: Iterable[Definition]) -> list[Definition]:
+    """Return definitions that this SQLite can parse, with all tables and views of `schema`."""
     result = []
     with closing(Parser()) as parser:
-        for owner, indexes in with_indexes(found):
+        for owner, indexes in with_indexes(schema):
             sql = parser.readable(owner)
             if sql is None:
                 result.append(as_view(owner, f"SELECT {_CALL}"))
@@ -110,11 +110,11 @@ def for_reading(found: Iterable[Definition]) -> list[Definition]:
     return result
 
 
-def with_indexes(found: Iterable[Definition]) -> Iterator[tuple[Definition, list[Definition]]]:
+def with_indexes(schema: Iterable[Definition]) -> Iterator[tuple[Definition, list[Definition]]]:
     """Yield each table and view with its indexes. Triggers are left out: reading needs none."""
     indexes: dict[str, list[Definition]] = {}
     owners = []
-    for each in found:
+    for each in schema:
         if each.kind == "index":
             indexes.setdefault(fold(each.table), []).append(each)
         elif each.kind != "trigger":
@@ -123,13 +123,13 @@ def with_indexes(found: Iterable[Definition]) -> Iterator[tuple[Definition, list
 
 
 def as_view(definition: Definition, select: str) -> Definition:
-    """Return a view that stands in for a table or a view."""
+    """Return a view that replaces a table or a view."""
     return definition._replace(
         kind="view", sql=f"CREATE VIEW {quoted(definition.name)} AS {select}"
     )
 
 
-def use(database: sqlite3.Connection, wanted: Iterable[Definition]) -> None:
+def install(database: sqlite3.Connection, schema: Iterable[Definition]) -> None:
     """Let a connection work with these definitions in place of the stored ones.
 
     They are written in a transaction that is rolled back after SQLite has parsed them. So the
@@ -139,7 +139,7 @@ def use(database: sqlite3.Connection, wanted: Iterable[Definition]) -> None:
 
     database.execute("PRAGMA writable_schema = ON")
     pages = dict(database.execute("SELECT name, rootpage FROM sqlite_master WHERE rootpage"))
-    rows = [(*each, 0 if each.kind == "view" else pages.get(each.name, 0)) for each in wanted]
+    rows = [(*each, 0 if each.kind == "view" else pages.get(each.name, 0)) for each in schema]
     database.execute("PRAGMA cache_spill = OFF")
     database.execute("BEGIN")
     try:
@@ -158,9 +158,9 @@ def use(database: sqlite3.Connection, wanted: Iterable[Definition]) -> None:
 
 
 def add_collations(database: sqlite3.Connection) -> None:
-    """Give a connection a collation for each one of a key that it lacks.
+    """Register a stub for each collation that an index uses and the connection lacks.
 
-    SQLite wants them to read a table from its first row to its last, although it compares no text
+    SQLite requires them even for a full scan of a table, although it compares no text
     then. Other queries would get wrong results.
     """
     import sqlite3
@@ -206,18 +206,18 @@ class Parser:
                 for each in statements:
                     self._database.execute(each)
             except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
-                lacking = _LACKING.fullmatch(str(error))
+                missing = _NO_SUCH.fullmatch(str(error))
             else:
                 return True
             finally:
                 self._database.rollback()
-            if lacking is None or lacking.groups() in self._added:
+            if missing is None or missing.groups() in self._added:
                 return False
-            self._added.add(lacking.groups())
-            if lacking[1] == "function":
-                self._database.create_function(lacking[2], -1, nothing, deterministic=True)
+            self._added.add(missing.groups())
+            if missing[1] == "function":
+                self._database.create_function(missing[2], -1, no_op, deterministic=True)
             else:
-                self._database.create_collation(lacking[2], _compare)
+                self._database.create_collation(missing[2], _compare)
 
     def readable(self, definition: Definition) -> str | None:
         """Return a table or a view as this SQLite can parse it; None if there is no such form."""
@@ -230,18 +230,18 @@ class Parser:
         if definition.kind == "table":
             if sqlite3.sqlite_version_info < _HAS_STRICT:
                 sql = without_strict(sql)
-            whole = sql
+            original = sql
 
             def is_understood(one: Expression) -> bool:
-                return self.accepts(replaced(whole, lambda each: each != one))
+                return self.accepts(with_stubs(original, lambda each: each != one))
 
             if not self.accepts(sql):
-                sql = replaced(sql, lambda each: not is_understood(each))
+                sql = with_stubs(sql, lambda each: not is_understood(each))
         return sql if self.accepts(sql) else None
 
 
-def nothing(*_values: Any) -> int:
-    """Stand in for an SQL function whose result does not matter."""
+def no_op(*_values: Any) -> int:
+    """Replace an SQL function whose result does not matter."""
     return 0
 
 
@@ -253,8 +253,8 @@ def expressions(sql: str) -> Iterator[Expression]:
             yield Expression(keyword.upper, opening.end, closing_.start)
 
 
-def replaced(sql: str, is_unwanted: Callable[[Expression], bool]) -> str:
-    """Return the definition of a table with stand-ins for some of its expressions."""
+def with_stubs(sql: str, is_unwanted: Callable[[Expression], bool]) -> str:
+    """Return the definition of a table with stubs for some of its expressions."""
     unwanted = filter(is_unwanted, expressions(sql))
     return _edited(
         sql, ((*each[1:], "1" if each.keyword == "CHECK" else _CALL) for each in unwanted)
@@ -293,8 +293,8 @@ def _without_separators(sql: str) -> str:
 
 def _edited(sql: str, edits: Iterable[tuple[int, int, str]]) -> str:
     """Replace parts of a text; each edit has a start, an end and the new text, in order."""
-    pieces, done = [], 0
+    chunks, done = [], 0
     for start, end, text in edits:
-        pieces += [sql[done:start], text]
+        chunks += [sql[done:start], text]
         done = end
-    return "".join(pieces) + sql[done:]
+    return "".join(chunks) + sql[done:]

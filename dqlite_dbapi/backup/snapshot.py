@@ -1,4 +1,4 @@
-"""Makes an ordinary SQLite file, or a snapshot to read from, of the bytes that a member sends.
+"""Turns the bytes that a member sends into an ordinary SQLite file or a read-only snapshot.
 
 A member sends a database as two files: the database and its write-ahead log (protocol.md, 8).
 `sqlite3` is imported on first use.
@@ -60,27 +60,27 @@ class MemorySink(Sink):
 
     def __init__(self) -> None:
         self.files = (bytearray(), bytearray())
-        self._present = self.files[0]
+        self._current = self.files[0]
 
     def begin(self, index: int) -> None:
         """See `Sink`."""
-        self._present = self.files[index]
-        self._present.clear()
+        self._current = self.files[index]
+        self._current.clear()
 
-    def write(self, piece: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         """See `Sink`."""
-        self._present += piece
+        self._current += chunk
 
-    def patch(self, offset: int, piece: bytes) -> None:
+    def patch(self, offset: int, chunk: bytes) -> None:
         """See `Sink`."""
-        missing = offset - len(self._present)
+        missing = offset - len(self._current)
         if missing > 0:
-            self._present.extend(bytes(missing))
-        self._present[offset : offset + len(piece)] = piece
+            self._current.extend(bytes(missing))
+        self._current[offset : offset + len(chunk)] = chunk
 
     def resize(self, size: int) -> None:
         """See `Sink`."""
-        _resize(self._present, size)
+        _resize(self._current, size)
 
     def image(self) -> bytearray:
         """Return the database as one file that needs no WAL. The sink cannot be used afterwards."""
@@ -99,16 +99,16 @@ class FileSink(Sink):
         self.close()
         self._file = (self.path if not index else self.path.with_name("copy.db-wal")).open("wb")
 
-    def write(self, piece: bytes | bytearray) -> None:
+    def write(self, chunk: bytes | bytearray) -> None:
         """See `Sink`."""
         if self._file is not None:
-            self._file.write(piece)
+            self._file.write(chunk)
 
-    def patch(self, offset: int, piece: bytes) -> None:
+    def patch(self, offset: int, chunk: bytes) -> None:
         """See `Sink`."""
         if self._file is not None:
             self._file.seek(offset)
-            self._file.write(piece)
+            self._file.write(chunk)
 
     def resize(self, size: int) -> None:
         """See `Sink`."""
@@ -162,10 +162,10 @@ class TemporarySink(Sink):
         )
         return FileSink(self.folder.name)
 
-    def _with_room(self, more: int) -> Sink:
-        """Return the sink that can take so many more bytes."""
+    def _sink_for(self, size: int) -> Sink:
+        """Return the sink for `size` more bytes; spill to a file above the memory limit."""
         memory = self._sink
-        if isinstance(memory, MemorySink) and sum(map(len, memory.files)) + more > MAX_IN_MEMORY:
+        if isinstance(memory, MemorySink) and sum(map(len, memory.files)) + size > MAX_IN_MEMORY:
             self._sink = self._new_file()
             for index in range(self._index + 1):
                 self._sink.begin(index)
@@ -177,17 +177,17 @@ class TemporarySink(Sink):
         self._index = index
         self._sink.begin(index)
 
-    def write(self, piece: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         """See `Sink`."""
-        self._with_room(len(piece)).write(piece)
+        self._sink_for(len(chunk)).write(chunk)
 
-    def patch(self, offset: int, piece: bytes) -> None:
+    def patch(self, offset: int, chunk: bytes) -> None:
         """See `Sink`."""
-        self._with_room(offset if offset > MAX_IN_MEMORY else 0).patch(offset, piece)
+        self._sink_for(offset if offset > MAX_IN_MEMORY else 0).patch(offset, chunk)
 
     def resize(self, size: int) -> None:
         """See `Sink`."""
-        self._with_room(size if size > MAX_IN_MEMORY else 0).resize(size)
+        self._sink_for(size if size > MAX_IN_MEMORY else 0).resize(size)
 
     def open(self, database: str, origin: Origin) -> Snapshot:
         """Open the complete copy. The snapshot takes over the folder."""
@@ -206,12 +206,12 @@ class TemporarySink(Sink):
 
 @contextmanager
 def reading(what: str) -> Iterator[None]:
-    """Raise errors of `sqlite3` as `DataError`, with `what` it cannot read; ours stay."""
+    """Convert errors of `sqlite3` to a `DataError` that names `what` could not be read."""
     import sqlite3
 
     try:
         yield
-    except Error:  # ours are also those of `sqlite3`
+    except Error:  # our errors inherit from those of `sqlite3`
         raise
     except sqlite3.Error as error:
         raise DataError(f"SQLite cannot read the {what}: {error}") from error
@@ -221,7 +221,7 @@ def reading(what: str) -> Iterator[None]:
 def beside(target: Path) -> Iterator[FileSink]:
     """A sink in a temporary folder next to `target`: on the same file system, for the rename.
 
-    A link stays, and the file that it leads to is replaced. A device or a pipe is refused, since
+    For a symbolic link, its target is replaced. A device or a pipe is refused, since
     the rename would put a file in its place: for all programs, if it is /dev/null.
     """
     if not target.parent.is_dir():
@@ -237,7 +237,7 @@ def beside(target: Path) -> Iterator[FileSink]:
             yield sink
         except OSError as error:
             if error.errno == errno.ENOSPC:
-                error.filename = str(target)  # else nobody knows which disk is full
+                error.filename = str(target)  # to show which disk is full
             raise
         finally:
             sink.close()
@@ -252,10 +252,10 @@ def merge(database: bytearray, log: bytearray) -> bytearray:
     if len(log) > _WAL_HEADER:
         page = int.from_bytes(log[8:12], "big")
         salts = log[16:24]
-        step = _FRAME_HEADER + page
+        frame_size = _FRAME_HEADER + page
         frames: list[tuple[int, int]] = []
         committed = pages = 0
-        for start in range(_WAL_HEADER, len(log) - step + 1, step):
+        for start in range(_WAL_HEADER, len(log) - frame_size + 1, frame_size):
             if log[start + 8 : start + 16] != salts:
                 break
             frames.append((int.from_bytes(log[start : start + 4], "big"), start + _FRAME_HEADER))
@@ -372,9 +372,9 @@ def open_file(
 
 
 def open_copy(path: Path, *, is_temporary: bool = False) -> sqlite3.Connection:
-    """Open a finished copy to read it, with the stand-ins that this SQLite needs.
+    """Open a finished copy to read it, with the stubs that this SQLite needs.
 
-    `is_temporary`: no program has the file, and the connection may get more stand-ins later.
+    `is_temporary`: no other program uses the file, and the connection may get more stubs later.
     """
     import sqlite3
 
@@ -428,12 +428,12 @@ class Copying(NamedTuple):
         return origin
 
     def _fetch(self, sink: Sink, needs_content: bool) -> Flow[Origin]:
-        name, limit = check_database(self.database), time.monotonic() + self.timeout
+        name, deadline = check_database(self.database), time.monotonic() + self.timeout
         fetch = Fetch(
             store_of(self.options),
             name,
             sink,
-            limit,
+            deadline,
             time.monotonic,
             draw,
             self.timeout,
@@ -453,7 +453,7 @@ class Copying(NamedTuple):
         return origin
 
     def copied(self, origin: Origin, size: int) -> Copied:
-        """Return what the caller learns about the finished copy."""
+        """Return the public result of the finished copy."""
         taken_at = time.time() - (time.monotonic() - origin.asked)
         return Copied(origin.address, origin.is_leader, taken_at, size)
 
@@ -474,14 +474,14 @@ def _prepare_dump(database: sqlite3.Connection) -> None:
 
     Such a virtual table counts as empty: its shadow tables, which are dumped too, have its content.
     """
-    found = schema_stubs.definitions(database)
-    virtual = (each for each in found if is_virtual(each.sql or ""))
+    schema = schema_stubs.definitions(database)
+    virtual = (each for each in schema if is_virtual(each.sql or ""))
     unknown = {each.name for each in virtual if not schema_stubs.can_read(database, each.name)}
     if unknown:
         database.execute("PRAGMA query_only = 0")
-        wanted = [
+        stubs = [
             schema_stubs.as_view(each, "SELECT 0 AS x WHERE 0") if each.name in unknown else each
-            for each in schema_stubs.for_reading(found)
+            for each in schema_stubs.for_reading(schema)
         ]
-        schema_stubs.use(database, wanted)
+        schema_stubs.install(database, stubs)
     schema_stubs.add_collations(database)

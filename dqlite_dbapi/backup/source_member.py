@@ -29,9 +29,9 @@ from dqlite_dbapi.wire.constants import Request, Role
 from dqlite_dbapi.wire.requests import encode
 
 ASK_TIMEOUT = 2.0  #: seconds for a member to answer, or to catch up, while the source is chosen
-#: The leader itself gives copies up to this size in bytes: that takes it about a millisecond.
+#: Databases up to this size in bytes are copied from the leader, which takes about a millisecond.
 _SMALL = 1 << 20
-_PAUSE = 0.02  #: seconds between two looks at a member that catches up
+_POLL_INTERVAL = 0.02  #: seconds between polls of a member that is catching up
 _SERVING_INTERVAL = 0.2  #: seconds between polls of a leader that refuses clients
 _DIFFERENCES = {
     CopyState.UNCONFIRMED: "has not been compared with all other copies yet",
@@ -84,17 +84,17 @@ def lag_warning(session: Session, reason: str) -> Flow[str]:
     """Return the warning for a member that may be behind, with the times if it knows them."""
     text = f"{reason}: the copy from {session.address} may lack the newest writes"
     with suppress(NotSupportedError):  # another program hosts it
-        found, now = (yield from membership.inspect(session)), time.time()
-        text += f"; it ends with entry {found.entries}"
-        if found.age is not None:
-            text += f", is complete until {show_moment(now - found.age)}"
+        state, now = (yield from membership.inspect(session)), time.time()
+        text += f"; it ends with entry {state.entries}"
+        if state.age is not None:
+            text += f", is complete until {show_moment(now - state.age)}"
             text += f", and was made at {show_moment(now)}"
     return text
 
 
 @dataclass(frozen=True)
 class Sources:
-    """Asks the members about their copies of `database`; a question may take `timeout` seconds."""
+    """Queries the members about their copies of `database`, with `timeout` seconds per request."""
 
     view: MemberView
     database: str
@@ -103,7 +103,7 @@ class Sources:
 
     def follower(self, leader: Session) -> Flow[Session | None]:
         """Return a follower with all that the leader has applied; None to read the leader."""
-        until = self.clock() + self.timeout
+        deadline = self.clock() + self.timeout
         while True:
             try:
                 entries, size = yield from membership.applied(leader, self.database)
@@ -113,45 +113,45 @@ class Sources:
             except OperationalError as error:
                 if error.code != COPY_TOO_OLD:
                     raise
-                if self.clock() >= until:
+                if self.clock() >= deadline:
                     return None
-            yield Sleep(_PAUSE)
-        leaders = yield from profile.read(leader)
-        if size <= _SMALL and trust(leaders) is Trust.CONFIRMED:
+            yield Sleep(_POLL_INTERVAL)
+        leader_profile = yield from profile.read(leader)
+        if size <= _SMALL and trust(leader_profile) is Trust.CONFIRMED:
             return None
 
-        def compete(address: str) -> Flow[Session]:
+        def try_follower(address: str) -> Flow[Session]:
             session = yield from self._greet_peer(leader, address)
-            if not can_replace_leader((yield from profile.read(session)), leaders):
+            if not can_replace_leader((yield from profile.read(session)), leader_profile):
                 raise OperationalError("the leader has the better copy", address=address)
             yield from self.catch_up(session, entries)
             return session
 
-        racing = tuple(
-            partial(compete, member.address)
+        attempts = tuple(
+            partial(try_follower, member.address)
             for member in leader.members
             if member.role != Role.SPARE and member.address != leader.leader
         )
-        found = (yield Race(racing, WIDTH)) if racing else None
-        return found.value if found else None
+        winner = (yield Race(attempts, WIDTH)) if attempts else None
+        return winner.value if winner else None
 
     def _greet_peer(self, session: Session, address: str) -> Flow[Session]:
-        """Greet a member that the one of `session` has listed."""
+        """Connect to a member from the member list of `session`."""
         return greet_member(address, session.members, self.view.seeds, self.clock, self.timeout)
 
     def catch_up(self, session: Session, entries: int) -> Flow[None]:
-        """Wait until a member has applied so many `entries` of the log; else raise `Timeout`."""
-        until = self.clock() + self.timeout
+        """Wait until a member has applied the log up to index `entries`; else raise `Timeout`."""
+        deadline = self.clock() + self.timeout
         while not (yield from membership.has_applied(session, entries)):
-            if self.clock() >= until:
+            if self.clock() >= deadline:
                 reason = f"the member has not caught up with the leader's entry {entries}"
                 raise Timeout(reason, address=session.address)
-            yield Sleep(_PAUSE)
+            yield Sleep(_POLL_INTERVAL)
 
     def check_lag(self, session: Session) -> Flow[str]:
         """Let a member catch up with its leader; return a warning if it does not, else ""."""
 
-        def leaders_entries() -> Flow[int]:
+        def leader_index() -> Flow[int]:
             leader = yield from self._greet_peer(session, session.leader)
             return (yield from membership.inspect(leader)).entries
 
@@ -159,7 +159,7 @@ class Sources:
             return (yield from lag_warning(session, "the member knows no leader"))
         try:
             if not (yield from membership.is_leader(session)):
-                yield from self.catch_up(session, (yield Aside(leaders_entries())))
+                yield from self.catch_up(session, (yield Aside(leader_index())))
         except NotSupportedError:  # another program hosts one of them
             pass
         except Error as error:
@@ -202,8 +202,8 @@ class Sources:
             members = FanOut(new, connect, membership.leader, self.clock)
             answers = yield from members.run(members.ask(ask, lambda _: False))
             errors.update(members.errors)
-            for address, (entries, found) in answers.items():
-                ranks[address] = -entries, trust(found)
-                for member in found.members:
-                    known.setdefault(member.address, found.members)
+            for address, (entries, peer) in answers.items():
+                ranks[address] = -entries, trust(peer)
+                for member in peer.members:
+                    known.setdefault(member.address, peer.members)
         return sorted(ranks, key=ranks.__getitem__)

@@ -47,21 +47,21 @@ class UrlCommand(click.Command):
     """A command whose argument URL may be left out if the variable DQLITE_URL is set."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the arguments; if one is missing, or no URL, again with the variable's URL."""
-        given = list(args)
+        """Parse the arguments; if one is missing, or the URL is invalid, retry with DQLITE_URL."""
+        words = list(args)
         try:
             return super().parse_args(ctx, args)
         except click.BadParameter as error:
             is_bad = error.param is not None and error.param.name == "url"
             lacks_url = is_bad or isinstance(error, click.MissingParameter)
-            if not lacks_url or "-" in given or not os.environ.get("DQLITE_URL"):
+            if not lacks_url or "-" in words or not os.environ.get("DQLITE_URL"):
                 raise
             # A URL that was refused must not become a statement or a file for another database.
-            if _ANY_SCHEME.match(str(self.make_parser(ctx).parse_args(list(given))[0].get("url"))):
+            if _ANY_SCHEME.match(str(self.make_parser(ctx).parse_args(list(words))[0].get("url"))):
                 raise
             first = error
         try:
-            return super().parse_args(ctx, ["-", *given])
+            return super().parse_args(ctx, ["-", *words])
         except click.BadParameter as error:
             reason = f"{error.format_message()} The URL was taken from DQLITE_URL."
             raise click.UsageError(reason, ctx) from None

@@ -32,18 +32,18 @@ def checksum_file(path: Path) -> Path:
 
 def digest(path: Path) -> str:
     """Return the SHA-256 of a file, in hexadecimal."""
-    found = hashlib.sha256()
+    sha256 = hashlib.sha256()
     with path.open("rb") as file:
         while chunk := file.read(_CHUNK):
-            found.update(chunk)
-    return found.hexdigest()
+            sha256.update(chunk)
+    return sha256.hexdigest()
 
 
 def _checksum_line(path: Path) -> bytes:
     """Return what `sha256sum` writes: a backslash before the line says that the name is escaped."""
     name = path.name.replace("\\", "\\\\").replace("\n", "\\n").replace("\r", "\\r")
-    mark = "" if name == path.name else "\\"
-    return os.fsencode(f"{mark}{digest(path)}  {name}\n")
+    prefix = "" if name == path.name else "\\"
+    return os.fsencode(f"{prefix}{digest(path)}  {name}\n")
 
 
 def verify(path: Path) -> str:
@@ -53,35 +53,35 @@ def verify(path: Path) -> str:
     """
     checksum = checksum_file(path)
     try:
-        # A name need not be in UTF-8. A byte-order mark still tells the encoding.
+        # A name need not be in UTF-8. A byte-order mark still decides the encoding.
         text = decoded(checksum.read_bytes(), str(checksum), "latin-1")
         name = os.fsencode(path.name).decode("latin-1")
-        wanted = _wanted(text, path.name if path.name in text else name)
+        expected = _find_digest(text, path.name if path.name in text else name)
     except FileNotFoundError:
         return f"there is no {checksum.name} to compare it with"
-    if wanted is None:
+    if expected is None:
         raise click.ClickException(
             f"{checksum} contains no SHA-256 of {path.name}; make it again with sha256sum, or"
             " delete it to continue without the comparison"
         )
-    if wanted != digest(path):
+    if expected != digest(path):
         raise click.ClickException(f"{path} does not match the checksum in {checksum.name}")
     return "checksum verified"
 
 
-def _wanted(text: str, name: str) -> str | None:
+def _find_digest(text: str, name: str) -> str | None:
     """Find the SHA-256 of a file in the output of sha256sum, also with --tag, or Get-FileHash.
 
     None if there is none, or if there are several and no line contains the file's `name`.
     """
-    found = [(match[0].lower(), line) for line in text.split("\n") for match in _SHA256(line)]
-    named = [digest for digest, line in found if name in line]
-    if named or len(found) != 1:
+    digests = [(match[0].lower(), line) for line in text.split("\n") for match in _SHA256(line)]
+    named = [digest for digest, line in digests if name in line]
+    if named or len(digests) != 1:
         return named[0] if named else None
-    return found[0][0]
+    return digests[0][0]
 
 
-def _ordinary(_context: object, _parameter: object, path: Path) -> Path:
+def _check_target(_context: object, _parameter: object, path: Path) -> Path:
     if path == Path("-"):
         raise click.BadParameter("stdout cannot be a SQLite file; name a file")
     refuse_link(path)
@@ -105,7 +105,7 @@ def refuse_link(path: Path) -> None:
     "SQLite file to write.",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
-    callback=_ordinary,
+    callback=_check_target,
 )
 @option(
     "--address",
@@ -176,7 +176,7 @@ def load_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def copy_in(function: Callable[..., Loaded], url: Options, source: Path, **options: Any) -> None:
-    """Compare a file's checksum, load it by `restore` or `load`, and tell what was done."""
+    """Verify a file's checksum, load it with `restore` or `load`, and print the result."""
     refuse_link(source)
     say(f"{source}: {verify(source)}")
     with progress(f"load {url.database}", "rows") as report:

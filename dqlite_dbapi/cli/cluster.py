@@ -61,8 +61,8 @@ def assign(url: Options, member: str, role: str) -> None:
     voters and standbys, and soon reverts a change that does not fit: in a cluster of three, a spare
     becomes a voter again.
     """
-    found = members.assign(url, member, role)
-    say(f"member {found.id} at {found.address} is a {role}")
+    node = members.assign(url, member, role)
+    say(f"member {node.id} at {node.address} is a {role}")
 
 
 @cluster.command(epilog=examples("dqlite-py cluster remove db1:9001 db3:9001"))
@@ -73,8 +73,8 @@ def remove(url: Options, member: str) -> None:
 
     If MEMBER is the leader, it transfers leadership first.
     """
-    found = members.remove(url, member)
-    say(f"member {found.id} at {found.address} was removed")
+    node = members.remove(url, member)
+    say(f"member {node.id} at {node.address} was removed")
 
 
 @cluster.command()
@@ -109,5 +109,5 @@ def weight(url: Options, member: str, value: int) -> None:
 
     Members with a lower weight become voters first.
     """
-    found = members.set_weight(url, member, value)
-    say(f"member {found.id} at {found.address} has weight {value}")
+    node = members.set_weight(url, member, value)
+    say(f"member {node.id} at {node.address} has weight {value}")

@@ -21,8 +21,8 @@ from dqlite_dbapi.errors import AuthenticationError, Error
 from dqlite_dbapi.util.redaction import shown_url
 
 DONE, FAILED, UNAVAILABLE, UNKNOWN, USAGE, INTERRUPTED = 0, 1, 3, 4, 64, 130
-_LONGEST = 3000  #: characters of a message
-#: A URL in the place of a file or a command is quoted by messages that do not know it for one.
+_MAX_MESSAGE = 3000  #: characters of a message
+#: Messages may quote a URL, with its password, that was passed in place of a file or a command.
 _URL = re.compile(r"dqlite[\w+]*:/\S+")
 
 
@@ -42,7 +42,7 @@ def explain(error: Exception) -> tuple[str, int]:
     if isinstance(error, click.ClickException):
         return error.format_message(), FAILED
     if isinstance(error, Error):
-        return _in_words_of_the_shell(error) or type(error).__name__, status_of(error)
+        return _with_cli_flags(error) or type(error).__name__, status_of(error)
     if isinstance(error, ModuleNotFoundError):
         if sys.platform == "win32" and error.name in sys.stdlib_module_names:
             return f"this command needs Linux: Windows has no module {error.name}", USAGE
@@ -52,7 +52,7 @@ def explain(error: Exception) -> tuple[str, int]:
     return f"{error.filename}: {reason}" if error.filename else reason, FAILED
 
 
-def _in_words_of_the_shell(error: Error) -> str:
+def _with_cli_flags(error: Error) -> str:
     """Return the error's text. Hints are written for programs: overwrite=True is --overwrite here.
 
     The rest of the text may quote SQL, and stays as it is.
@@ -61,8 +61,8 @@ def _in_words_of_the_shell(error: Error) -> str:
     option = re.compile(r"(?<![^\s(`])(\w+)=(?:True\b|'([^']*)')")
     return error.details.replace(
         hint,
-        option.sub(lambda found: " ".join(
-            filter(None, (f"--{found[1].replace('_', '-')}", found[2]))
+        option.sub(lambda match: " ".join(
+            filter(None, (f"--{match[1].replace('_', '-')}", match[2]))
         ), hint),
     )  # fmt: skip
 
@@ -72,13 +72,13 @@ def _one_line(text: str) -> str:
 
     Blanks within a line stay: they may belong to a path in a command.
     """
-    if len(text) > _LONGEST:
-        text = f"{text[: _LONGEST // 4]} ... {text[-_LONGEST // 2 :]}"
+    if len(text) > _MAX_MESSAGE:
+        text = f"{text[: _MAX_MESSAGE // 4]} ... {text[-_MAX_MESSAGE // 2 :]}"
     return " ".join(filter(None, (line.strip() for line in text.split("\n"))))
 
 
-def _write_any_text() -> None:
-    """Write UTF-8 to files and pipes in every locale, and to a terminal what it can show.
+def _configure_output() -> None:
+    """Write UTF-8 to files and pipes in every locale, and escape what a terminal cannot show.
 
     Files and pipes get line ends as they are: Windows would also change those inside values.
     """
@@ -101,14 +101,14 @@ class Commands(click.Group):
         extra["windows_expand_args"] = False  # click would replace %path% in a LIKE pattern
         if not extra.pop("standalone_mode", True):
             return super().main(args, prog_name, standalone_mode=False, **extra)
-        _write_any_text()
+        _configure_output()
         try:
-            done = super().main(args, prog_name, standalone_mode=False, **extra)
+            status = super().main(args, prog_name, standalone_mode=False, **extra)
         except (click.ClickException, Error, ModuleNotFoundError, OSError) as error:
-            text, done = explain(error)
-            text = _URL.sub(lambda found: shown_url(found[0]), text)
+            text, status = explain(error)
+            text = _URL.sub(lambda match: shown_url(match[0]), text)
             say(f"dqlite-py: {_one_line(text)}", err=True)
         except click.Abort:
             say("dqlite-py: interrupted", err=True)
-            done = INTERRUPTED
-        sys.exit(done if isinstance(done, int) else DONE)
+            status = INTERRUPTED
+        sys.exit(status if isinstance(status, int) else DONE)

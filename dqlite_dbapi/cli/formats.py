@@ -19,24 +19,24 @@ import click
 from dqlite_dbapi.util.escaping import CONTROL, printable, shortened
 
 Rows = Iterable[Sequence[Any]]
-_IN_MEMORY = 8 << 20  #: bytes of a table; a larger one waits in a temporary file for its widths
+_MAX_IN_MEMORY = 8 << 20  #: bytes of a table; a larger one is spooled to a temporary file
 
 
 def unique(names: Iterable[str]) -> list[str]:
     """Make column names unique, for use as JSON keys: the second `x` becomes `x:2`."""
-    given = list(names)
-    taken = set(given)
+    original = list(names)
+    taken = set(original)
     seen: dict[str, int] = {}
-    found = []
-    for name in given:
+    keys = []
+    for name in original:
         key = name
         while name in seen and key in taken:  # another column may be called x:2
             seen[name] += 1
             key = f"{name}:{seen[name]}"
         seen.setdefault(name, 1)
         taken.add(key)
-        found.append(key)
-    return found
+        keys.append(key)
+    return keys
 
 
 def say(text: str, *, err: bool = False) -> None:
@@ -70,22 +70,22 @@ def width(text: str) -> int:
 
 def _write_table(names: Sequence[str], rows: Rows, out: TextIO) -> None:
     widths = [0] * len(names)
-    others = chain([names], rows)
-    with tempfile.SpooledTemporaryFile(_IN_MEMORY) as kept:
-        while lines := [list(map(cell, row)) for row in islice(others, 100)]:
+    remaining = chain([names], rows)
+    with tempfile.SpooledTemporaryFile(_MAX_IN_MEMORY) as spool:
+        while lines := [list(map(cell, row)) for row in islice(remaining, 100)]:
             columns = zip(widths, zip(*lines, strict=True), strict=True)
-            widths = [max(most, *map(width, column)) for most, column in columns]
-            kept.write("".join("\t".join(line) + "\n" for line in lines).encode())
-        rule = "".join(f"+{'-' * (most + 2)}" for most in widths) + "+\n"
-        kept.seek(0)
-        for number, line in enumerate(kept):
+            widths = [max(size, *map(width, column)) for size, column in columns]
+            spool.write("".join("\t".join(line) + "\n" for line in lines).encode())
+        rule = "".join(f"+{'-' * (size + 2)}" for size in widths) + "+\n"
+        spool.seek(0)
+        for number, line in enumerate(spool):
             pairs = zip(line[:-1].decode().split("\t"), widths, strict=True)
-            text = "".join([f"| {text}{' ' * (most - width(text))} " for text, most in pairs])
+            text = "".join([f"| {text}{' ' * (size - width(text))} " for text, size in pairs])
             out.write(f"{text}|\n" if number else f"{rule}{text}|\n{rule}")
         out.write(rule)
 
 
-#: What Markdown would take for markup. An underscore between letters is none.
+#: Characters that Markdown treats as markup, which excludes an underscore between letters.
 _MARKUP = re.compile(
     r"\\(?![^\W_])|[`*~|\[]|(?<![^\W_])_|_(?![^\W_])|<(?! )|&(?=#?\w+;)|\$(?=[^$]*\$)"
 )
@@ -95,7 +95,7 @@ _OUTER_BLANK = re.compile(r"\A\s|\s\Z")
 def markdown(value: object) -> str:
     """Format a value for a cell of a Markdown table, which then shows what `cell` returns."""
     text = _MARKUP.sub(r"\\\g<0>", cell(value))
-    return _OUTER_BLANK.sub(lambda found: f"&#{ord(found[0])};", text)
+    return _OUTER_BLANK.sub(lambda match: f"&#{ord(match[0])};", text)
 
 
 #: A command in backticks, as messages have them; or else a word.
@@ -103,14 +103,14 @@ _WORD = re.compile(r"(\(?`[^`]+`[).,;:]*(?!\S))|\S+")
 
 
 def markdown_message(text: str) -> str:
-    """Format a message for Markdown that is also read as it is: words with markup become code.
+    """Format a message as Markdown that also reads as plain text: words with markup become code.
 
     So a path or a command can still be copied from the terminal.
     """
 
-    def as_text(found: re.Match[str]) -> str:
-        word = found[0]
-        if found[1] or not ("$" in word or _MARKUP.search(word)):
+    def as_text(match: re.Match[str]) -> str:
+        word = match[0]
+        if match[1] or not ("$" in word or _MARKUP.search(word)):
             return word
         fence, blank = "`" * (word.count("`") + 1), " " * ("`" in word)
         return f"{fence}{blank}{word}{blank}{fence}"
@@ -123,17 +123,16 @@ def _write_markdown(names: Sequence[str], rows: Rows, out: TextIO) -> None:
         out.write(f"| {' | '.join(map(markdown, row))} |\n")
 
 
-#: How formulas begin, also in the wide characters of East Asian keyboards. A negative number is
-#: none, and neither is a sign alone.
+#: The start of a formula, in ASCII or full-width characters; not a negative number or a lone sign.
 _FORMULA = re.compile(
     r"(?!-[0-9][0-9.,]*(?:[eE][-+]?[0-9]+)?\Z)\s*[-=+@\uff0d\uff1d\uff0b\uff20]\s*\S"
 ).match
-#: The same in a whole line of CSV, roughly, which is faster than to look at each value.
+#: A rough test of a whole CSV line, which is faster than testing each value.
 _SIGN = re.compile(r'[-=+@\uff0d\uff1d\uff0b\uff20](?<![^\s,"].)').search
-_MARKED: WeakSet[TextIO] = WeakSet()  #: the files that have got a byte-order mark
+_HAS_BOM: WeakSet[TextIO] = WeakSet()  #: the files that already have a byte-order mark
 
 
-class _Lines:
+class _LfWriter:
     """Writes lines that end with CR LF to `out`, with LF only."""
 
     def __init__(self, out: TextIO) -> None:
@@ -154,24 +153,24 @@ def write_csv(
     has_header: bool = True,
     quotes_all: bool = False,
 ) -> None:
-    """Write CSV that every reader takes apart again; a terminal gets no control characters.
+    """Write CSV that any reader can parse; a terminal gets no control characters.
 
     If a file or a pipe gets a text that a spreadsheet would run, a note on stderr says so.
     """
     # Before Python 3.13, the writer puts a value with a CR in quotes only if lines end with one.
     quoting: Any = csv.QUOTE_ALL if quotes_all else csv.QUOTE_MINIMAL
-    writer = csv.writer(_Lines(out), lineterminator="\r\n", delimiter=separator, quoting=quoting)
-    shows = is_told = out.isatty()
+    writer = csv.writer(_LfWriter(out), lineterminator="\r\n", delimiter=separator, quoting=quoting)
+    is_tty = is_quiet = out.isatty()
     for number, row in enumerate(chain([names] * has_header, rows), 1):
         line = writer.writerow([
-            cell(value) if isinstance(value, bytes) or (shows and value is not None) else value
+            cell(value) if isinstance(value, bytes) or (is_tty and value is not None) else value
             for value in row
         ])  # fmt: skip
-        if is_told or not _SIGN(line):
+        if is_quiet or not _SIGN(line):
             continue
         for value in row:
             if isinstance(value, str) and _FORMULA(value):
-                is_told = True
+                is_quiet = True
                 say(
                     f"dqlite-py: a spreadsheet would run {shortened(value, 40)!r} as a formula (row"
                     f" {number}, column {names[row.index(value)]}); the format `spreadsheet` keeps"
@@ -182,13 +181,13 @@ def write_csv(
 
 
 def _write_spreadsheet(names: Sequence[str], rows: Rows, out: TextIO) -> None:
-    """Write CSV with an apostrophe before each formula, and the mark by which Excel knows UTF-8."""
+    """Write CSV with an apostrophe before each formula, and a byte-order mark for Excel."""
 
     def as_text(row: Sequence[Any]) -> list[Any]:
         return [f"'{each}" if isinstance(each, str) and _FORMULA(each) else each for each in row]
 
-    if not (out.isatty() or out in _MARKED or (out.seekable() and out.tell())):
-        _MARKED.add(out)
+    if not (out.isatty() or out in _HAS_BOM or (out.seekable() and out.tell())):
+        _HAS_BOM.add(out)
         out.write("\ufeff")
     write_csv(as_text(names), map(as_text, rows), out, quotes_all=True)
 
@@ -206,7 +205,7 @@ def _object(keys: Sequence[str], row: Sequence[Any]) -> str:
     text = json.dumps(item, ensure_ascii=False, default=str)
     if text.isprintable():
         return text
-    return CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def _write_json(names: Sequence[str], rows: Rows, out: TextIO) -> None:

@@ -22,10 +22,10 @@ _SEPARATOR_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";", "p
 
 
 def _separator(_context: object, _option: object, text: str | None) -> str | None:
-    found = text and _SEPARATOR_NAMES.get(text.lower(), text)
-    if found and (len(found) != 1 or found in '"\r\n'):
+    separator = text and _SEPARATOR_NAMES.get(text.lower(), text)
+    if separator and (len(separator) != 1 or separator in '"\r\n'):
         raise click.BadParameter(f"{text!r} is not one character, such as ';' or tab")
-    return found
+    return separator
 
 
 def _types(_context: object, _option: object, words: tuple[str, ...]) -> dict[str, str]:
@@ -80,12 +80,12 @@ def csv_options(command: Callable[..., Any]) -> Callable[..., Any]:
 encoding_option = option(
     "--encoding", metavar="NAME", show_default="UTF-8", help="Encoding of the file, such as cp1252."
 )
-_FOR_CSV = ("table", "skip", "separator", "types", "null", "decimal_comma", "no_quotes",
-            "no_resume", "pad")  # fmt: skip
+_CSV_ONLY = ("table", "skip", "separator", "types", "null", "decimal_comma", "no_quotes",
+             "no_resume", "pad")  # fmt: skip
 
 
-def csv_wanted(*, no_resume: bool, no_quotes: bool, **others: Any) -> CsvOptions:
-    """Return what the options of a command line mean."""
+def csv_from_flags(*, no_resume: bool, no_quotes: bool, **others: Any) -> CsvOptions:
+    """Convert command-line flags to `CsvOptions`."""
     return CsvOptions(resume=not no_resume, has_quotes=not no_quotes, **others)
 
 
@@ -122,33 +122,33 @@ def load(url: Options, script: Path, encoding: str | None, **options: Any) -> No
     the others, except --encoding, are for SQL scripts only.
     """
     context = click.get_current_context()
-    given = {
+    explicit = {
         name
         for name in options
         if context.get_parameter_source(name) is not ParameterSource.DEFAULT
     }
-    is_csv = script.suffix.lower() in SUFFIXES or "separator" in given
-    for_csv = {name: options.pop(name) for name in _FOR_CSV}
-    for name in given:
+    is_csv = script.suffix.lower() in SUFFIXES or "separator" in explicit
+    for_csv = {name: options.pop(name) for name in _CSV_ONLY}
+    for name in explicit:
         if is_csv != (name in for_csv):
-            word = {"types": "type", "extensions": "extension"}.get(name, name.replace("_", "-"))
+            flag = {"types": "type", "extensions": "extension"}.get(name, name.replace("_", "-"))
             only = "SQL scripts" if is_csv else "CSV files"
-            raise click.UsageError(f"--{word} is for {only} only, and {script.name} is not one")
+            raise click.UsageError(f"--{flag} is for {only} only, and {script.name} is not one")
     if is_csv:
         table = for_csv.pop("table") or script.stem
-        _load_csv(url, script, table, csv_wanted(encoding=encoding, **for_csv))
+        _load_csv(url, script, table, csv_from_flags(encoding=encoding, **for_csv))
         return
     copy_in(snapshot.load, url, script, encoding=encoding, **options)
 
 
-def _load_csv(url: Options, path: Path, table: str, wanted: CsvOptions) -> None:
+def _load_csv(url: Options, path: Path, table: str, options: CsvOptions) -> None:
     with progress(f"load {path.name}", "bytes") as report:
         try:
-            done = import_csv(url, path, table, wanted, report)
+            result = import_csv(url, path, table, options, report)
         except KeyboardInterrupt:
             say("dqlite-py: to add the other rows, run the same command again", err=True)
             raise
-    for note in done.notes:
+    for note in result.notes:
         say(f"dqlite-py: {note}", err=True)
-    resumed = f", {done.resumed} of them before an interruption" if done.resumed else ""
-    say(f"{table}: {done.rows} rows{resumed}")
+    resumed = f", {result.resumed} of them before an interruption" if result.resumed else ""
+    say(f"{table}: {result.rows} rows{resumed}")

@@ -48,7 +48,7 @@ class LazyCommands(Commands):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command; a name that belongs to `cluster` is said to."""
+        """Find the command; for a subcommand of `cluster`, the error suggests the full name."""
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError as error:

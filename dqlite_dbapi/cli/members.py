@@ -16,20 +16,20 @@ def role(name: str) -> Role:
     return Role[name.upper()]
 
 
-def assign(url: Options, member: str, wanted: str) -> NodeInfo:
-    """Give `member` the role called `wanted`, and return the member as it was before."""
+def assign(url: Options, member: str, role_name: str) -> NodeInfo:
+    """Give `member` the role called `role_name`, and return the member as it was before."""
     with Client(url) as client:
-        found = find_member(client, member)
-        client.assign(found.id, role(wanted))
-    return found
+        node = find_member(client, member)
+        client.assign(node.id, role(role_name))
+    return node
 
 
 def remove(url: Options, member: str) -> NodeInfo:
     """Remove `member` from the cluster, and return it as it was before."""
     with Client(url) as client:
-        found = find_member(client, member)
-        client.remove(found.id)
-    return found
+        node = find_member(client, member)
+        client.remove(node.id)
+    return node
 
 
 def transfer(url: Options, member: str | None) -> str:
@@ -42,9 +42,9 @@ def transfer(url: Options, member: str | None) -> str:
 def set_weight(url: Options, member: str, value: int) -> NodeInfo:
     """Set the weight of `member`, and return the member as it was before."""
     with Client(url) as client:
-        found = find_member(client, member)
-        client.weight(found.address, value)
-    return found
+        node = find_member(client, member)
+        client.weight(node.address, value)
+    return node
 
 
 def terminate(url: Options, session: int) -> str:

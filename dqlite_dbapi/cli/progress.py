@@ -29,9 +29,9 @@ def progress(title: str, unit: str, *, stays: bool = True) -> Iterator[Callable[
     amount = progress.DownloadColumn() if unit == "bytes" else progress.MofNCompleteColumn()
     text = progress.TextColumn("{task.description}", markup=False)
     columns = (text, progress.BarColumn(), amount, progress.TimeRemainingColumn())
-    with progress.Progress(*columns, console=Console(stderr=True), transient=not stays) as shown:
-        task = shown.add_task(printable(title), total=None)
-        yield lambda done, total, title=title: shown.update(
+    with progress.Progress(*columns, console=Console(stderr=True), transient=not stays) as bar:
+        task = bar.add_task(printable(title), total=None)
+        yield lambda done, total, title=title: bar.update(
             task, completed=done, total=total, description=printable(title)
         )
 

@@ -17,7 +17,7 @@ from dqlite_dbapi.embedded_member import store_of
 from dqlite_dbapi.errors import LOGIN_LATER
 from dqlite_dbapi.protocol.profile import NOT_SERVING_YET
 
-_PAUSE = 0.2  # seconds between two checks
+_POLL_INTERVAL = 0.2  # seconds between two checks
 
 
 @click.command(
@@ -50,8 +50,8 @@ def ready(url: Options, wait: float | None, timeout: float) -> int:
             if not reasons or time.monotonic() >= deadline:
                 break
             if not health.is_known:
-                _check_admission(url, timeout)
-            time.sleep(_PAUSE)
+                _check_login(url, timeout)
+            time.sleep(_POLL_INTERVAL)
             health = client.health(timeout)
     for reason in reasons:
         say(reason)
@@ -60,10 +60,10 @@ def ready(url: Options, wait: float | None, timeout: float) -> int:
 
 def _why_not_ready(health: Health, addresses: Sequence[str]) -> list[str]:
     # Host names are case-insensitive.
-    found = {member.address.lower(): member for member in health.members}
+    by_address = {member.address.lower(): member for member in health.members}
     reasons = []
     for address in addresses:
-        member = found.get(address.lower())
+        member = by_address.get(address.lower())
         if member is None:
             known = ", ".join(member.address for member in health.members)
             reasons.append(f"{address} is not in the list of the members, which are {known}")
@@ -87,15 +87,15 @@ def _why_still_forming(health: Health, addresses: Sequence[str]) -> list[str]:
     promotes = any(each.is_leader and "voters" in each.settings for each in health.members)
     if not promotes or health.voters >= min(health.voters_wanted or 0, largest_odd):
         return []
-    asked = {address.lower() for address in addresses}
+    requested = {address.lower() for address in addresses}
     return [
         f"{member.address} is not a voter yet"
         for member in health.members
-        if member.role != Role.VOTER and member.address.lower() in asked
+        if member.role != Role.VOTER and member.address.lower() in requested
     ]
 
 
-def _check_admission(url: Options, timeout: float) -> None:
+def _check_login(url: Options, timeout: float) -> None:
     """Raise an error if the members refuse this client for good, which `health` never does."""
     try:
         with Client(url, timeout=timeout) as client:

@@ -42,8 +42,8 @@ def _split_link(text: str) -> tuple[Path, str]:
     return Path(os.path.abspath(name)), with_absolute_dir(url, os.curdir)
 
 
-def _lay(file: Path, url: str) -> None:
-    """Write a link that `run` was told of, so that the program finds a file."""
+def _ensure_link(file: Path, url: str) -> None:
+    """Write the link for a --link option, so that the program finds a file."""
     if read_link(file) == url:
         return
     if file.exists() and file.stat().st_size and read_link(file) is None:
@@ -91,21 +91,19 @@ def run(links: tuple[str, ...], program: tuple[str, ...]) -> None:
     instead. The same holds for all Python processes that it starts. Link files with --link, or
     with `dqlite-py link`.
     """
-    told = told_links()
+    mapping = told_links()
     for file, url in map(_split_link, links):
-        _lay(file, url)
-        told[str(file)] = url
-    if told:
-        os.environ[VARIABLE] = json.dumps(told)
+        _ensure_link(file, url)
+        mapping[str(file)] = url
+    if mapping:
+        os.environ[VARIABLE] = json.dumps(mapping)
     paths = [str(_STARTUP), os.environ.get("PYTHONPATH", "")]
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     try:
         _execute(program)
     except OSError as error:
-        advice = "; write `dqlite-py run python FILE`" if program[0].endswith(".py") else ""
-        raise click.ClickException(
-            f"{program[0]} cannot be run: {error.strerror}{advice}"
-        ) from error
+        hint = "; write `dqlite-py run python FILE`" if program[0].endswith(".py") else ""
+        raise click.ClickException(f"{program[0]} cannot be run: {error.strerror}{hint}") from error
 
 
 def _execute(program: tuple[str, ...]) -> NoReturn:
@@ -114,13 +112,13 @@ def _execute(program: tuple[str, ...]) -> NoReturn:
         os.execvp(program[0], program)  # noqa: S606
     # Windows would look beside Python before it looks in PATH, and only for .exe files.
     command = [shutil.which(program[0]) or program[0], *program[1:]]
-    with subprocess.Popen(command) as started:
+    with subprocess.Popen(command) as process:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # the program gets Ctrl-C too, and decides
-    sys.exit(started.returncode)
+    sys.exit(process.returncode)
 
 
 def _move(file: Path, url: str) -> str:
-    """Copy the tables of a file to the cluster, make it a link, and tell what was done."""
+    """Copy the tables of a file to the cluster, make it a link, and return a note for the user."""
     old = file.with_name(f"{file.name}.old")
     _require_closed(file)
     try:
@@ -154,9 +152,9 @@ def _move(file: Path, url: str) -> str:
     except sqlite3.DatabaseError as error:
         raise click.ClickException(f"{file}: {error}") from error
     # SQLite refuses writes to a file that was renamed, unless it keeps no journal on disk.
-    if users := _processes_with(old):
+    if pids := _pids_using(old):
         say(
-            f"dqlite-py: the old file is still open in process {', '.join(users)}, whose changes"
+            f"dqlite-py: the old file is still open in process {', '.join(pids)}, whose changes"
             " do not reach the cluster: restart that program with `dqlite-py run`",
             err=True,
         )
@@ -190,18 +188,18 @@ def _keep_as(old: Path, file: Path, connection: sqlite3.Connection) -> None:
         ) from error
 
 
-def _processes_with(file: Path) -> list[str]:
+def _pids_using(file: Path) -> list[str]:
     """Return the ids of the processes that have a file open, as far as Linux lets us see them."""
-    wanted, found = file.stat(), set()
+    target, pids = file.stat(), set()
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has ended, or is another user's
             for descriptor in (process / "fd").iterdir():
                 with suppress(OSError):
-                    # The name first: a look at other files can hang, as on a lost network drive.
+                    # Names first: stat() of other files can hang, as on a lost network drive.
                     is_named = file.stem in os.readlink(descriptor)
-                    if is_named and os.path.samestat(descriptor.stat(), wanted):
-                        found.add(process.name)
-    return sorted(found, key=int)
+                    if is_named and os.path.samestat(descriptor.stat(), target):
+                        pids.add(process.name)
+    return sorted(pids, key=int)
 
 
 @click.command(cls=click.Command, epilog=examples("dqlite-py link app.db dqlite://db1:9001/app"))
@@ -228,9 +226,9 @@ def link(file: Path, url: str) -> None:
         raise click.BadParameter(f"{shown_url(url)!r} does not begin with dqlite://")
     if file.is_symlink():  # programs may open the file under its own name, too
         file = file.resolve()
-    done = ""
+    note = ""
     if file.exists() and read_link(file) is None:
-        done = _move(file, url)
+        note = _move(file, url)
     else:
         write_link(file, url)
-    say(f"{file} is now {shown_url(url)}{done}")
+    say(f"{file} is now {shown_url(url)}{note}")

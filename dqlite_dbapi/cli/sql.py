@@ -23,7 +23,7 @@ _COMMENT = re.compile(r"--(?:[^=\s]*\s|.*\n)")
 
 
 class _SqlCommand(UrlCommand):
-    """Takes SQL that begins with a comment for an argument, not for an option."""
+    """Treats SQL that begins with a comment as an argument, not as an option."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         scripts = [word for word in args if _COMMENT.match(word)]
@@ -72,7 +72,7 @@ def sql(
     Each statement is committed on its own, unless you use BEGIN or --transaction. The command stops
     at the first error.
     """
-    script = _text(statements, encoding)
+    script = _read_script(statements, encoding)
     with closing(dqlite_dbapi.connect(url, autocommit=not transaction)) as connection:
         committed = 0
         for count, (line, statement) in enumerate(numbered(script), 1):
@@ -80,7 +80,7 @@ def sql(
                 _run(connection, statement, style, verbose)
             except Error as error:
                 if statement != script.strip("; \r\n"):  # the only one
-                    _explain(error, line, statement, committed)
+                    _add_context(error, line, statement, committed)
                 raise
             if note := misleading_name(Line(line, statement)):
                 say(f"dqlite-py: {note}", err=True)
@@ -103,7 +103,7 @@ def _run(connection: Connection[Any], statement: str, style: str, verbose: bool)
         click.echo(f"{cursor.rowcount} rows changed", err=True)
 
 
-def _explain(error: Error, line: int, statement: str, committed: int) -> None:
+def _add_context(error: Error, line: int, statement: str, committed: int) -> None:
     """Say which statement of a script failed, and how many before it stay committed."""
     error.message += f", in line {line}: {shown(statement)}"
     hint = (
@@ -120,7 +120,7 @@ def describe_committed(count: int) -> str:
     return f"the first {count} statements committed" if count else "no statement committed"
 
 
-def _text(statements: str | None, encoding: str | None) -> str:
+def _read_script(statements: str | None, encoding: str | None) -> str:
     if statements not in (None, "-"):
         return statements or ""
     if sys.stdin.isatty():
@@ -129,7 +129,7 @@ def _text(statements: str | None, encoding: str | None) -> str:
 
 
 def script_text(data: bytes, name: str, encoding: str | None = None) -> str:
-    """Decode a script. `DataError` if it is a file of another kind; `name` stands for it."""
+    """Decode a script. `DataError` if it is a file of another kind; `name` is for the message."""
     text = decoded(data, name, encoding)
     refuse_other_kinds(text, name)
     return text

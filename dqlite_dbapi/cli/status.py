@@ -25,10 +25,10 @@ from dqlite_dbapi.util.escaping import printable, shortened
 HEALTHY, DEGRADED, DOWN, UNKNOWN = 0, 1, 2, 3
 STATES = ("healthy", "degraded", "down", "unknown")
 _COLOURS = ("green", "yellow", "red", "magenta")
-_EVENTS = 8  # changes that --watch shows below the table
+_MAX_EVENTS = 8  # changes that --watch shows below the table
 _STARTUP_PAUSE = 0.05  # seconds
 _MIB = 2**20
-_HEAD = 3  # lines of a table above its first row
+_HEADER_LINES = 3  # lines of a table above its first row
 
 
 def state_of(health: Health) -> int:
@@ -98,9 +98,8 @@ def describe_member(member: MemberHealth) -> str:
 
 def describe_cache(cache: PageCache) -> str:
     """Return for example `64 of 64 MiB, 0.4 % misses, 210 MiB of changes wait on disk`."""
-    waiting = f", {cache.overflow / _MIB:,.0f} MiB of changes wait on disk" * (
-        cache.overflow >= _MIB
-    )
+    spilled = cache.overflow / _MIB
+    waiting = f", {spilled:,.0f} MiB of changes wait on disk" if spilled >= 1 else ""
     return f"{cache.describe_use()}, {cache.describe_misses()} misses{waiting}"
 
 
@@ -112,11 +111,11 @@ def describe_reach(health: Health) -> str:
 
 def describe_change(change: Change) -> str:
     """Describe a change in a few words, such as `leader h1:9001 -> h2:9001`."""
-    moved = f"{change.before or 'none'} -> {change.after or 'none'}"
+    transition = f"{change.before or 'none'} -> {change.after or 'none'}"
     if change.kind == "leader_changed":
-        return f"leader {moved}"
+        return f"leader {transition}"
     return f"{change.kind} {change.address}" + (
-        f" {moved}" if change.kind == "role_changed" else ""
+        f" {transition}" if change.kind == "role_changed" else ""
     )
 
 
@@ -134,7 +133,7 @@ def table_lines(health: Health) -> list[str]:
     table = io.StringIO()
     WRITERS["table"](names, rows, table)
     lines = table.getvalue().splitlines()
-    for number, member in enumerate(health.members, start=_HEAD):
+    for number, member in enumerate(health.members, start=_HEADER_LINES):
         colour = ("yellow" if member.trouble else None) if member.reachable else "red"
         lines[number] = click.style(lines[number], fg=colour, bold=member.is_leader)
     lines += _cache_lines(health)
@@ -155,7 +154,7 @@ def table_lines(health: Health) -> list[str]:
 
 
 def _cache_lines(health: Health) -> list[str]:
-    """Return a line for each member that tells about its cache."""
+    """Return a line for each member that reports cache statistics."""
     return [
         f"cache of {printable(member.address)}: {describe_cache(member.cache)}"
         for member in health.members
@@ -184,7 +183,7 @@ class StatusDisplay:
     """Shows successive states: on a terminal in place, otherwise one below the other."""
 
     def __init__(self) -> None:
-        self._events: deque[str] = deque(maxlen=_EVENTS)
+        self._events: deque[str] = deque(maxlen=_MAX_EVENTS)
         self._before: Health | None = None
         self._shown: list[str] = []
 
@@ -192,8 +191,8 @@ class StatusDisplay:
         """Show a state, and what has changed since the previous one."""
         if self._before is not None:
             now = time.strftime("%H:%M:%S")
-            found = changes(self._before, health)
-            self._events += [f"{now} {printable(describe_change(change))}" for change in found]
+            events = changes(self._before, health)
+            self._events += [f"{now} {printable(describe_change(change))}" for change in events]
         self._before = health
         if self._shown and sys.stdout.isatty():
             columns = shutil.get_terminal_size().columns

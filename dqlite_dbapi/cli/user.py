@@ -53,9 +53,9 @@ def _describe(role: str, databases: tuple[str, ...] | None) -> str:
     return f"{role} of {', '.join(databases) if databases else 'all databases'}"
 
 
-def _report(name: str, done: str, password: str | None, *, as_json: bool) -> None:
+def _report(name: str, note: str, password: str | None, *, as_json: bool) -> None:
     """Print a new password alone on stdout, so that a script can take it from there."""
-    say(done, err=True)
+    say(note, err=True)
     if as_json:
         click.echo(json.dumps({"name": name, "password": password}))
     elif password is not None:
@@ -86,11 +86,11 @@ def add(
 
     Store the password: it cannot be shown again.
     """
-    given = _read_password() if password_stdin else None
+    supplied = _read_password() if password_stdin else None
     with Client(url) as client:
-        made = client.add_user(name, given, role=role, databases=databases or None)
-    done = f"the user {name} was added: {_describe(role, databases)}"
-    _report(name, done, None if password_stdin else made, as_json=as_json)
+        new = client.add_user(name, supplied, role=role, databases=databases or None)
+    note = f"the user {name} was added: {_describe(role, databases)}"
+    _report(name, note, None if password_stdin else new, as_json=as_json)
 
 
 @user.command("list")
@@ -109,9 +109,9 @@ def list_users(url: Options, as_json: bool) -> None:
         say("there are no users", err=True)
 
 
-def _line(found: User) -> str:
-    note = "; the previous password still works" if found.is_rotating else ""
-    return f"{found.name}: {_describe(found.role, found.databases)}{note}"
+def _line(account: User) -> str:
+    note = "; the previous password still works" if account.is_rotating else ""
+    return f"{account.name}: {_describe(account.role, account.databases)}{note}"
 
 
 @user.command(
@@ -146,16 +146,16 @@ def rotate(
         raise click.UsageError(
             "--finish and --undo cannot be combined with each other, --now or --password-stdin"
         )
-    given = _read_password() if password_stdin else None
+    supplied = _read_password() if password_stdin else None
     with Client(url) as client:
         if finish or undo:
             client.finish_rotation(name, undo=undo)
-            made, done = None, f"only the {'previous' if undo else 'new'} password of {name} works"
+            new, note = None, f"only the {'previous' if undo else 'new'} password of {name} works"
         else:
-            made = client.rotate_password(name, given, keep_old=not now)
+            new = client.rotate_password(name, supplied, keep_old=not now)
             rest = "" if now else "; when all programs use it, run this command with --finish"
-            done = f"the user {name} has a new password{rest}"
-    _report(name, done, None if password_stdin else made, as_json=as_json)
+            note = f"the user {name} has a new password{rest}"
+    _report(name, note, None if password_stdin else new, as_json=as_json)
 
 
 @user.command()

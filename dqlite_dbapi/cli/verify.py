@@ -15,26 +15,26 @@ from dqlite_dbapi.cli.formats import say
 from dqlite_dbapi.protocol.verification import name_databases
 
 
-def _sentences(found: Verification) -> Iterator[str]:
-    for address, reason in found.skipped.items():
+def _sentences(result: Verification) -> Iterator[str]:
+    for address, reason in result.skipped.items():
         yield f"{address} was not compared: {reason}"
-    for address in found.unchecked:
+    for address in result.unchecked:
         yield (
             f"{address} has not checked all its pages for damage: raise --timeout, or upgrade it if"
             " it runs 0.2.0"
         )
-    has_source = not found.undecided and len(found.differing) < len(found.compared)
+    has_source = not result.undecided and len(result.differing) < len(result.compared)
     outcome = "; it replaces its copy automatically" if has_source else ""
-    for address, names in found.differing.items():
+    for address, names in result.differing.items():
         yield f"{address} differs from a majority of the voters in {name_databases(names)}{outcome}"
-    if found.undecided:
-        yield found.describe_undecided()
-    if found.has_differences or found.damaged:
+    if result.undecided:
+        yield result.describe_undecided()
+    if result.has_differences or result.damaged:
         return
-    members = ", ".join(found.compared)
-    if len(found.compared) > 1:
-        yield f"the copies of {members} are equal at entry {found.entry} of the log"
-    elif found.compared:
+    members = ", ".join(result.compared)
+    if len(result.compared) > 1:
+        yield f"the copies of {members} are equal at entry {result.entry} of the log"
+    elif result.compared:
         yield f"there is no other copy to compare with that of {members}"
 
 
@@ -57,12 +57,12 @@ def verify(url: Options, as_json: bool, timeout: float) -> int:
     damaged, and 3 if a member could not be compared.
     """
     with Client(url) as client:
-        found = client.verify(timeout)
+        result = client.verify(timeout)
     if as_json:
-        click.echo(json.dumps({"verified": found.is_verified, **asdict(found)}))
+        click.echo(json.dumps({"verified": result.is_verified, **asdict(result)}))
     else:
-        for sentence in _sentences(found):
+        for sentence in _sentences(result):
             say(sentence)
-    if found.has_differences or found.damaged:
+    if result.has_differences or result.damaged:
         return FAILED
-    return UNAVAILABLE if found.skipped else DONE
+    return UNAVAILABLE if result.skipped else DONE

@@ -17,7 +17,8 @@ from dqlite_dbapi.core.batch.script import Script
 from dqlite_dbapi.core.executor import Executor
 from dqlite_dbapi.core.rows import RowBuffer
 from dqlite_dbapi.errors import DataError, InterfaceError, OperationalError, ProgrammingError
-from dqlite_dbapi.loading.resumable import BEGINNING, DEADLINE, PIECE, Place, Record, ResumableLoad
+from dqlite_dbapi.loading import resumable
+from dqlite_dbapi.loading.resumable import START, YIELD_EVERY, LoadState, ResumableLoad, StateTable
 from dqlite_dbapi.loading.sqlite_source import Operation, RawText, Source, Table, literal
 from dqlite_dbapi.options import Options, parse
 from dqlite_dbapi.protocol.effects import Flow, Sleep
@@ -31,7 +32,7 @@ _CREATE_STATE = (
     f"CREATE TABLE {LOAD_TABLE} (id INTEGER PRIMARY KEY CHECK (id = 1),"
     " position INTEGER NOT NULL, digest TEXT NOT NULL)"
 )
-_RECORD = Record(
+_RECORD = StateTable(
     LOAD_TABLE,
     read=f"SELECT position, digest FROM {LOAD_TABLE}",
     write=f"UPDATE {LOAD_TABLE} SET position = ?, digest = ?",
@@ -67,7 +68,7 @@ class RestoreOptions(NamedTuple):
     overwrite: bool = False
     batch: int = 1000
     check: bool = False
-    deadline: float = DEADLINE
+    deadline: float = resumable.DEADLINE
     progress: Callable[[int, int], object] | None = None
 
 
@@ -75,7 +76,7 @@ class Batch(NamedTuple):
     """Statements of one transaction, and the progress after it."""
 
     steps: list[Step]
-    place: Place
+    state: LoadState
 
 
 def loading_options(options: Options) -> Options:
@@ -103,16 +104,16 @@ class Reader:
         """`rows`: maximum number in a batch."""
         self._source = source
         self._operations = source.operations()
-        self._most_rows = rows
+        self._max_rows = rows
         self._hash = blake2b(digest_size=16)
-        self._last = ""
+        self._last_sql = ""
         self._size = 0  # bytes of the last row
         self.position = 0
 
     @property
-    def place(self) -> Place:
+    def state(self) -> LoadState:
         """The progress after all operations that were read so far."""
-        return Place(self.position, self._hash.hexdigest() if self.position else "")
+        return LoadState(self.position, self._hash.hexdigest() if self.position else "")
 
     def skip(self, count: int) -> int:
         """Read up to `count` operations without using them; returns how many there were."""
@@ -126,7 +127,7 @@ class Reader:
         steps: list[Step] = []
         start = insert = ""
         count = size = 0
-        while count < self._most_rows and size < _MAX_BYTES:
+        while count < self._max_rows and size < _MAX_BYTES:
             operation = self._next()
             if operation is None:
                 break
@@ -146,15 +147,15 @@ class Reader:
                 steps.append((insert, [values]))
             else:
                 rows.append(values)
-        return Batch(steps, self.place) if steps else None
+        return Batch(steps, self.state) if steps else None
 
     def _next(self) -> Operation | None:
         operation = next(self._operations, None)
         if operation is None:
             return None
         self.position += 1
-        if operation.sql != self._last:
-            self._last = operation.sql
+        if operation.sql != self._last_sql:
+            self._last_sql = operation.sql
             self._hash.update(operation.sql.encode("utf-8", "surrogatepass"))
         if operation.values is not None:
             data = marshal.dumps(tuple(operation.values), 2)
@@ -163,7 +164,7 @@ class Reader:
         return operation
 
 
-def _naming(sql: str, error: OperationalError) -> OperationalError:
+def _with_statement(sql: str, error: OperationalError) -> OperationalError:
     """Add the statement to the message of an error that its text has caused."""
     if (error.code or 0) & 0xFF == _SQL_ERROR:
         error.message += f", in {sql.strip()[:80]}"
@@ -180,7 +181,7 @@ def _conflict() -> OperationalError:
 
 
 class Loader:
-    """The flows of one load. It needs a connection of its own."""
+    """Runs one load. It needs a connection of its own."""
 
     def __init__(self, executor: Executor, source: Source, options: RestoreOptions) -> None:
         if options.batch < 1:
@@ -194,44 +195,41 @@ class Loader:
     def run(self) -> Flow[Loaded]:
         """Load everything, compare it with the source, and drop the table `dqlite_load`."""
         reader, resumed = yield from self._start()
-        while True:
-            batch = reader.batch()
-            if batch is None:
-                break
-            yield from self._load.advance(batch.place, partial(self._apply, batch.steps))
-            self._tell()
+        while (batch := reader.batch()) is not None:
+            yield from self._load.advance(batch.state, partial(self._apply, batch.steps))
+            self._report_progress()
         yield from self._verify()
         # The source may break foreign keys as well, so this is only reported.
-        violations = yield from self._foreign_keys()
-        yield from self._try_out()
+        violations = yield from self._count_violations()
+        yield from self._probe_schema()
         yield from self._load.advance(None, lambda: self._load.execute(f"DROP TABLE {LOAD_TABLE}"))
         tables = {table.name: table.rows for table in self._source.tables}
         return Loaded(tables, resumed, violations)
 
-    # -- the beginning
+    # -- setup
 
     def _start(self) -> Flow[tuple[Reader, bool]]:
         """Return a reader at the right position, and whether an interrupted load is resumed."""
-        place = yield from self._load.transaction(self._prepare)
+        state = yield from self._load.transaction(self._prepare)
         reader = Reader(self._source, self._options.batch)
-        if not (yield from self._load.resume(reader, place)):
+        if not (yield from self._load.resume(reader, state)):
             raise ProgrammingError(
                 "the target database contains an interrupted load of another source",
                 hint="load the same source again to resume, or use overwrite=True to start over",
             )
-        return reader, place.position > 0
+        return reader, state.position > 0
 
-    def _prepare(self) -> Flow[Place]:
+    def _prepare(self) -> Flow[LoadState]:
         """Return the progress of an interrupted load, or make the target ready for a new one.
 
         `ProgrammingError` if the target is not empty and may not be overwritten.
         """
         if self._options.overwrite:
             yield from self._clear()
-            return BEGINNING
-        place = yield from self._load.recorded()
-        if place is not None:
-            return place
+            return START
+        state = yield from self._load.recorded()
+        if state is not None:
+            return state
         objects = yield from self._load.query(_OBJECTS)
         if any(name != TOKEN_TABLE for name, _ in objects):
             raise ProgrammingError(
@@ -239,19 +237,19 @@ class Loader:
                 hint="use overwrite=True to delete the existing tables first",
             )
         yield from self._create_state()
-        return BEGINNING
+        return START
 
     def _clear(self) -> Flow[None]:
         """Drop all tables and views, also the progress of another load, and begin from 0."""
-        found = yield from self._load.query(
+        objects = yield from self._load.query(
             "SELECT name, type FROM pragma_table_list WHERE schema = 'main'"
             " AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'"
         )
         # Shadow tables go with their virtual tables, even those that are listed as ordinary ones.
-        for wanted, word in (("view", "VIEW"), ("virtual", "TABLE"), ("table", "TABLE")):
-            for name, kind in found:
+        for wanted, keyword in (("view", "VIEW"), ("virtual", "TABLE"), ("table", "TABLE")):
+            for name, kind in objects:
                 if kind == wanted and name != TOKEN_TABLE:
-                    yield from self._load.execute(f"DROP {word} IF EXISTS {quoted(name)}")
+                    yield from self._load.execute(f"DROP {keyword} IF EXISTS {quoted(name)}")
         # The members may lack a collation or a tokenizer of the source. An error here undoes all.
         yield from self._load.execute("SAVEPOINT trial")
         yield from self._run((sql, None) for sql in self._source.definitions())
@@ -270,28 +268,28 @@ class Loader:
             yield from (self._insert if has_rows else self._run)(steps)
 
     def _insert(self, steps: Iterable[Step]) -> Flow[None]:
-        """Run statements that have rows."""
+        """Run each statement once for each of its rows."""
         for sql, rows in steps:
             try:
                 yield from self._load.execute_many(sql, rows or ())
             except OperationalError as error:
-                raise _naming(sql, error) from None
+                raise _with_statement(sql, error) from None
 
     def _run(self, steps: Iterable[Step]) -> Flow[None]:
-        """Run statements that have none."""
+        """Run statements without parameters."""
         texts = [lookup(sql).text for sql, _ in steps]
         script = Script(self._executor, texts)
         try:
             yield from script.run()
         except OperationalError as error:
-            raise _naming(texts[script.done], error) from None
+            raise _with_statement(texts[script.done], error) from None
 
-    def _tell(self) -> None:
+    def _report_progress(self) -> None:
         if self._options.progress is not None:
             done = sum(table.rows for table in self._source.tables)
             self._options.progress(done, self._total)
 
-    # -- the end
+    # -- verification
 
     def _verify(self) -> Flow[None]:
         """Compare the number of rows of each table, and with the option `check` all values."""
@@ -302,64 +300,64 @@ class Loader:
             if rows[0][0] != table.rows:
                 yield from self._fail(f"{rows[0][0]} rows instead of {table.rows}", table)
             if self._options.check:
-                found = yield from self._checksum(table)
-                if found != (yield from self._expected(table)):
+                actual = yield from self._target_checksum(table)
+                if actual != (yield from self._source_checksum(table)):
                     yield from self._fail("values that differ from the source", table)
 
     def _fail(self, problem: str, table: Table) -> Flow[None]:
         """Raise `DataError`. The wrong hash keeps the next load from resuming this one."""
         load = self._load
-        spoil = f"UPDATE {LOAD_TABLE} SET digest = '' WHERE digest = ?"
-        yield from load.transaction(lambda: load.execute(spoil, (load.place.digest,)))
+        invalidate = f"UPDATE {LOAD_TABLE} SET digest = '' WHERE digest = ?"
+        yield from load.transaction(lambda: load.execute(invalidate, (load.state.digest,)))
         raise DataError(
             f"table {table.name} has {problem}",
             hint="if another program wrote to the database, load again with overwrite=True",
         )
 
-    def _checksum(self, table: Table) -> Flow[str]:
+    def _target_checksum(self, table: Table) -> Flow[str]:
         """Hash a table's rows in the target."""
-        total = blake2b()
-        yield from self._each_row(table.compare, lambda row: total.update(marshal.dumps(row, 2)))
-        return total.hexdigest()
+        digest = blake2b()
+        yield from self._each_row(table.compare, lambda row: digest.update(marshal.dumps(row, 2)))
+        return digest.hexdigest()
 
-    def _each_row(self, sql: str, use: Callable[[tuple[Any, ...]], object]) -> Flow[int]:
-        """Pass the rows of a query to `use`, and count them. One part is held at a time."""
+    def _each_row(self, sql: str, consume: Callable[[tuple[Any, ...]], object]) -> Flow[int]:
+        """Pass the rows of a query to `consume`, and count them. One chunk is held at a time."""
         count = 0
         reply = yield from self._executor.execute(lookup(sql), ())
         while isinstance(reply, RowBuffer):
             for row in reply.take_all():  # type codes may follow the values
-                use(tuple(row[: len(reply.names)]))
+                consume(tuple(row[: len(reply.names)]))
                 count += 1
             if not reply.more:
                 break
             yield from self._executor.stream.read_part(reply)
         return count
 
-    def _expected(self, table: Table) -> Flow[str]:
+    def _source_checksum(self, table: Table) -> Flow[str]:
         """Hash the same rows in the source."""
-        total = blake2b()
-        for number, row in enumerate(self._source.compared(table)):
-            total.update(marshal.dumps(tuple(row), 2))
-            if not number % PIECE:
+        digest = blake2b()
+        for number, row in enumerate(self._source.comparison_rows(table)):
+            digest.update(marshal.dumps(tuple(row), 2))
+            if not number % YIELD_EVERY:
                 yield Sleep(0)  # lets other tasks run
-        return total.hexdigest()
+        return digest.hexdigest()
 
-    def _foreign_keys(self) -> Flow[int | None]:
+    def _count_violations(self) -> Flow[int | None]:
         """Count rows that break foreign keys; None if SQLite cannot check them."""
         try:
-            found = yield from self._each_row("PRAGMA foreign_key_check", len)
+            count = yield from self._each_row("PRAGMA foreign_key_check", len)
         except OperationalError as error:
             if error.is_disconnect:
                 raise
             _log.warning("foreign keys cannot be checked: %s", error.details)
             return None
-        if found:
-            _log.warning("%d rows break foreign keys, as in the source", found)
-        return found
+        if count:
+            _log.warning("%d rows break foreign keys, as in the source", count)
+        return count
 
-    def _try_out(self) -> Flow[None]:
+    def _probe_schema(self) -> Flow[None]:
         """Log each view and trigger that cannot run, such as for a function that members lack."""
-        for name, sql in self._source.trials():
+        for name, sql in self._source.probes():
             try:
                 yield from self._load.query(f"EXPLAIN {sql}")
             except OperationalError as error:

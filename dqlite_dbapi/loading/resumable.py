@@ -28,25 +28,25 @@ _log = get_logger("dqlite_dbapi.load")
 _BEGIN = lookup("BEGIN IMMEDIATE")
 _HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
 #: Rows of the source that are read before other tasks of the event loop may run.
-PIECE = 1000
+YIELD_EVERY = 1000
 #: Seconds that one transaction may take, with failovers.
 DEADLINE = 60.0
 
 
-class Place(NamedTuple):
+class LoadState(NamedTuple):
     """The progress of a load: the number of items that were read, and a hash of them."""
 
     position: int
     digest: str
 
 
-BEGINNING = Place(0, "")
+START = LoadState(0, "")
 
 
-class Record(NamedTuple):
+class StateTable(NamedTuple):
     """Where a load records its progress: the row of `table` that belongs to `key`.
 
-    `read` takes the key as parameters and gives a `Place`; `write` takes a `Place` and the key.
+    `read` takes the key as parameters and gives a `LoadState`; `write` takes one and the key.
     """
 
     table: str
@@ -59,7 +59,7 @@ class HashingReader(Protocol):
     """Reads the items of a source in the same order each time, and hashes them."""
 
     @property
-    def place(self) -> Place:
+    def state(self) -> LoadState:
         """The progress after all items that were read so far."""
 
     def skip(self, count: int) -> int:
@@ -72,7 +72,7 @@ class ResumableLoad:
     def __init__(
         self,
         executor: Executor,
-        record: Record,
+        record: StateTable,
         conflict: Callable[[], Exception],
         deadline: float = DEADLINE,
     ) -> None:
@@ -81,49 +81,49 @@ class ResumableLoad:
         self._record = record
         self._conflict = conflict
         self._deadline = deadline
-        #: Where this load has left the record; None while there is none.
-        self._left: Place | None = None
+        #: The state that this load last committed; None while there is no record.
+        self._committed: LoadState | None = None
 
     @property
-    def place(self) -> Place:
+    def state(self) -> LoadState:
         """The progress that is certainly committed."""
-        return self._left or BEGINNING
+        return self._committed or START
 
-    def recorded(self) -> Flow[Place | None]:
+    def recorded(self) -> Flow[LoadState | None]:
         """Read the progress from the target; None if it has no record of this load."""
         record = self._record
         if not (yield from self.query(_HAS_TABLE, (record.table,))):
             return None
         rows = yield from self.query(record.read, record.key)
-        return Place(*rows[0]) if rows else None
+        return LoadState(*rows[0]) if rows else None
 
-    def resume(self, reader: HashingReader, place: Place) -> Flow[bool]:
-        """Go on from the recorded `place`: skip what is loaded. False if the source is another."""
-        while (missing := place.position - reader.place.position) > 0:
-            if not reader.skip(min(PIECE, missing)):
+    def resume(self, reader: HashingReader, state: LoadState) -> Flow[bool]:
+        """Skip the items up to the recorded `state`; False if the source has changed."""
+        while (missing := state.position - reader.state.position) > 0:
+            if not reader.skip(min(YIELD_EVERY, missing)):
                 break
             yield Sleep(0)  # lets other tasks run
-        self._left = place
-        return reader.place == place
+        self._committed = state
+        return reader.state == state
 
-    def advance(self, place: Place | None, job: Callable[[], Flow[None]]) -> Flow[None]:
-        """Apply `job` exactly once, and record `place` with it. For None, `job` removes the record.
+    def advance(self, state: LoadState | None, job: Callable[[], Flow[None]]) -> Flow[None]:
+        """Apply `job` exactly once, and record `state` with it. For None, `job` removes the record.
 
-        Raises the error of `conflict` if the record is not as this load has left it.
+        Raises the error of `conflict` if another load has changed the record.
         """
 
         def unless_applied() -> Flow[None]:
-            found = yield from self.recorded()
-            if found == place:
+            stored = yield from self.recorded()
+            if stored == state:
                 return  # the last attempt was applied; only its response was lost
-            if found != self._left:
+            if stored != self._committed:
                 raise self._conflict()
             yield from job()
-            if place is not None:
-                yield from self.execute(self._record.write, (*place, *self._record.key))
+            if state is not None:
+                yield from self.execute(self._record.write, (*state, *self._record.key))
 
         yield from self.transaction(unless_applied)
-        self._left = place
+        self._committed = state
 
     def transaction(self, job: Callable[[], Flow[T]]) -> Flow[T]:
         """Run `job` in a write transaction, and repeat it until it is certainly committed.

@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     import sqlite3
 
 _log = get_logger("dqlite_dbapi.load")
-#: The beginning of a file, by which its kind is told: at most so many characters and lines.
+#: The file type is detected from at most this many characters and lines.
 _HEAD, _HEAD_LINES = 1 << 16, 20
-#: What nothing further in a statement can mend. The three words are keywords only by what follows.
-_WRONG = re.compile(
+#: Errors that no further text can fix. WINDOW, OVER and FILTER are keywords only in context.
+_FINAL_ERROR = re.compile(
     r'near "(?!(?:EXPLAIN|WINDOW|OVER|FILTER)").*syntax error|unrecognized token: "[0-9#$]',
     re.IGNORECASE | re.DOTALL,
 )
@@ -57,13 +57,13 @@ _OTHER_SYSTEM = re.compile(
 _SETTING = re.compile(
     r"#|\.(?:bail|changes|dbconfig|echo|headers?|mode|nullvalue|print|separator|timeout|timer|width)\b"
 )
-_LONGEST_PATH = 4096
-#: What no SQL text looks like, such as `copies/app.sql`.
+_MAX_PATH = 4096
+#: A file name such as `copies/app.sql`, which cannot be SQL.
 _FILE_NAME = re.compile(r"[^\s;]+\.\w+")
 #: Functions by which a script could run code in this process.
 _UNSAFE = ("fts3_tokenizer", "load_extension")
-#: PRAGMAs that hold for the whole process, or for files elsewhere. They are left out.
-_FOREIGN = frozenset(
+#: PRAGMAs that affect the whole process, or other files.
+_IGNORED_PRAGMAS = frozenset(
     {
         *("data_store_directory", "hard_heap_limit", "mmap_size", "soft_heap_limit"),
         "temp_store_directory",
@@ -77,7 +77,7 @@ def read_script(
     """Run SQL text into a new SQLite file at `path`.
 
     `script` is the text, its lines or statements, or the path of a file. `encoding` of the file;
-    None: the one that its first bytes tell, or UTF-8. The script cannot attach other files.
+    None: the one that its first bytes indicate, or UTF-8. The script cannot attach other files.
     `DataError` names the statement that failed, or says that the end of the script is missing;
     `InterfaceError` if there is no such file.
     """
@@ -89,18 +89,18 @@ def read_script(
         with opened_text(script, encoding) as file:
             _run_all(_checked_lines(file, os.fspath(script)), path)
     else:
-        _run_all(script.splitlines(True) if isinstance(script, str) else _ended(script), path)
+        _run_all(script.splitlines(True) if isinstance(script, str) else _with_ends(script), path)
 
 
 def _checked_lines(file: TextIO, name: str) -> Iterator[str]:
-    """Return the lines of a file. `DataError` at once if its first lines are no SQL.
+    """Return the lines of a file. `DataError` at once if its first lines are not SQL.
 
     Without a semicolon, a file of another kind would be read whole, as one statement.
     """
     head = file.read(_HEAD)
     refuse_other_kinds(head, name)
     whole_words = io.StringIO(head[: max(head.rfind("\n"), head.rfind(" "), 0)], newline="")
-    # Two, since the first name of a table may be a statement: `Release Date;Title`.
+    # Two, since the first column name of a CSV file may be valid SQL: `Release Date;Title`.
     for count, line in enumerate(islice(pieces(islice(whole_words, _HEAD_LINES), _SETTING), 2)):
         error = _syntax_error(line.statement)
         if error and (separator := _separator(head)):
@@ -114,16 +114,16 @@ def _checked_lines(file: TextIO, name: str) -> Iterator[str]:
     return chain((f"{line}\n" for line in lines), [last + file.readline()], file)
 
 
-def _syntax_error(beginning: str) -> Exception | None:
-    """Return SQLite's error if no statement can begin so."""
+def _syntax_error(prefix: str) -> Exception | None:
+    """Return SQLite's error if no statement can start with `prefix`."""
     import sqlite3
 
     with closing(sqlite3.connect(":memory:")) as database:
         database.set_authorizer(_authorize)
         try:
-            database.execute(f"EXPLAIN {beginning}")
+            database.execute(f"EXPLAIN {prefix}")
         except (sqlite3.Error, sqlite3.Warning) as error:
-            return error if _WRONG.match(str(error)) else None
+            return error if _FINAL_ERROR.match(str(error)) else None
     return None
 
 
@@ -144,7 +144,7 @@ def _failure(error: Exception, line: Line, *, is_first: bool) -> DataError:
     reason = shortened(str(error), 200)  # SQLite quotes a token, which may be most of the file
     return DataError(
         f"the script failed in SQLite: {reason}, in line {line.number}: {shown(line.statement)}",
-        hint=_remedy(reason, line.statement) or (_no_sql(line.statement) if is_first else None),
+        hint=_hint(reason, line.statement) or (_not_sql_hint(line.statement) if is_first else None),
     )
 
 
@@ -164,22 +164,22 @@ def _run_all(lines: Iterable[str], path: Path) -> None:
         if sqlite3.sqlite_version_info < (3, 50):  # newer dumps write line ends with this function
             database.create_function("unistr", 1, unistr, deterministic=True)
         database.set_authorizer(_authorize)
-        unread: set[str] = set()
+        unseen: set[str] = set()
         last = ""
-        is_told = False
+        has_warned = False
         for count, line in enumerate(pieces(lines, _SETTING)):
             last = line.statement
             declared = _DECLARED.match(last)
             if declared is not None:
-                unread.add(declared[1].replace("''", "'"))
+                unseen.add(declared[1].replace("''", "'"))
             try:
                 if not _VACUUM.fullmatch(last):  # the copy of the file is compact anyway
-                    _run_in_parts(database, last, unread)
+                    _run_chunked(database, last, unseen)
             except (sqlite3.Error, sqlite3.Warning, ValueError, MemoryError) as error:
                 raise _failure(error, line, is_first=not count) from error
-            if not is_told and (note := misleading_name(line)):
+            if not has_warned and (note := misleading_name(line)):
                 _log.warning("%s", note)
-                is_told = True
+                has_warned = True
         if database.in_transaction:
             raise DataError(
                 "the script ends within a transaction, so its end is missing",
@@ -193,7 +193,7 @@ def _run_all(lines: Iterable[str], path: Path) -> None:
             )
 
 
-def _remedy(error: str, statement: str) -> str | None:
+def _hint(error: str, statement: str) -> str | None:
     """Return a hint if the cause of an error is known."""
     if statement.startswith("."):
         return "only sqlite3's shell has this command; let it run the script, and restore its file"
@@ -216,8 +216,8 @@ def _remedy(error: str, statement: str) -> str | None:
     return advice(error)
 
 
-def _no_sql(statement: str) -> str | None:
-    """Return a hint if the first statement of a script is none."""
+def _not_sql_hint(statement: str) -> str | None:
+    """Return a hint if the first statement of a script does not look like SQL."""
     if classify(statement).kind is not Kind.OTHER:
         return None
     return (
@@ -229,10 +229,10 @@ def _no_sql(statement: str) -> str | None:
 def unistr(text: str | None) -> str | None:
     r"""Do what SQLite's function does since 3.50: replace `\u000a` and the like by characters."""
 
-    def character(found: re.Match[str]) -> str:
-        digits = next(filter(None, found.groups()), None)
+    def character(match: re.Match[str]) -> str:
+        digits = next(filter(None, match.groups()), None)
         if digits is None:
-            if found.group() == "\\\\":
+            if match.group() == "\\\\":
                 return "\\"
             raise ValueError("invalid Unicode escape")
         return chr(int(digits, 16))
@@ -246,39 +246,39 @@ _ESCAPE = re.compile(
 )
 
 
-def _run_in_parts(database: sqlite3.Connection, statement: str, unread: set[str]) -> None:
+def _run_chunked(database: sqlite3.Connection, statement: str, unseen: set[str]) -> None:
     """Execute a statement; an INSERT of many rows as several, which takes less memory."""
     import sqlite3
 
-    parts = in_parts(statement)
-    first = next(parts)
+    chunks = in_parts(statement)
+    first = next(chunks)
     if first is statement:
-        _run(database, statement, unread)
+        _run(database, statement, unseen)
         return
     database.execute("SAVEPOINT dqlite_parts")
     try:
-        for part in chain([first], parts):
-            _run(database, part, unread)
+        for chunk in chain([first], chunks):
+            _run(database, chunk, unseen)
     except sqlite3.IntegrityError as error:
         if "FOREIGN KEY" not in str(error):
             raise
         # A row may refer to a later one of the same statement.
         database.execute("ROLLBACK TO dqlite_parts")
-        _run(database, statement, unread)
+        _run(database, statement, unseen)
     database.execute("RELEASE dqlite_parts")
 
 
-def _run(database: sqlite3.Connection, statement: str, unread: set[str]) -> None:
+def _run(database: sqlite3.Connection, statement: str, unseen: set[str]) -> None:
     """Execute one statement of a dump.
 
-    `unread`: virtual tables that are defined in the schema table, but that SQLite has not seen yet.
+    `unseen`: virtual tables that are defined in the schema table, but that SQLite has not seen yet.
     """
     import sqlite3
 
     try:
         database.execute(statement)
     except sqlite3.Error as error:
-        if str(error).removeprefix("no such table: ") in unread:
+        if str(error).removeprefix("no such table: ") in unseen:
             return  # a row for a virtual table, which the shadow tables contain too
         _, is_collation, name = str(error).partition("no such collation sequence: ")
         if is_collation:  # the members may have it
@@ -289,22 +289,22 @@ def _run(database: sqlite3.Connection, statement: str, unread: set[str]) -> None
         owner = _owner(tables, statement)
         if owner is None:
             raise
-        _write_by_hand(database, owner, tables[owner])
-        unread.add(owner)
+        _declare_in_schema(database, owner, tables[owner])
+        unseen.add(owner)
         database.execute(statement)
 
 
 def _owner(tables: dict[str, str], statement: str) -> str | None:
     """Return the virtual table that has already made the shadow table that `statement` creates."""
     text = statement.strip().rstrip(";")
-    own = next((name for name, sql in tables.items() if sql == text), "")
+    shadow = next((name for name, sql in tables.items() if sql == text), "")
     virtual = TableKinds.of(tables.items()).virtual.values()
     return max(
-        (each.name for each in virtual if each.owns(own) is not False), key=len, default=None
+        (each.name for each in virtual if each.owns(shadow) is not False), key=len, default=None
     )
 
 
-def _write_by_hand(database: sqlite3.Connection, name: str, sql: str) -> None:
+def _declare_in_schema(database: sqlite3.Connection, name: str, sql: str) -> None:
     """Replace a virtual table by its bare definition, without shadow tables."""
     database.execute(f"DROP TABLE {quoted(name)}")
     database.execute("PRAGMA writable_schema = ON")
@@ -319,7 +319,7 @@ def _write_by_hand(database: sqlite3.Connection, name: str, sql: str) -> None:
 def _is_file(text: str) -> bool:
     """Whether the text is the name of a file, and not SQL."""
     try:
-        return len(text) < _LONGEST_PATH and Path(text).is_file()
+        return len(text) < _MAX_PATH and Path(text).is_file()
     except (OSError, ValueError):
         return False
 
@@ -328,13 +328,13 @@ def _authorize(action: int, first: str | None, function: str | None, *_more: obj
     """Refuse ATTACH and DETACH, by which a script could write to other files, and `_UNSAFE`."""
     import sqlite3
 
-    if action == sqlite3.SQLITE_PRAGMA and str(first).lower() in _FOREIGN:
+    if action == sqlite3.SQLITE_PRAGMA and str(first).lower() in _IGNORED_PRAGMAS:
         return sqlite3.SQLITE_IGNORE
     attaches = action in (sqlite3.SQLITE_ATTACH, sqlite3.SQLITE_DETACH)
     is_unsafe = action == sqlite3.SQLITE_FUNCTION and str(function).lower() in _UNSAFE
     return sqlite3.SQLITE_DENY if attaches or is_unsafe else sqlite3.SQLITE_OK
 
 
-def _ended(lines: Iterable[str]) -> Iterator[str]:
-    """Yield lines or statements with line ends, without which a comment would go on."""
+def _with_ends(lines: Iterable[str]) -> Iterator[str]:
+    """Yield lines or statements with line ends, without which a comment would never end."""
     return (line if line.endswith(("\n", "\r")) else f"{line}\n" for line in lines)

@@ -28,7 +28,7 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
 
     uri = f"{file_uri(path)}?mode=ro"
     with ExitStack() as stack:
-        database = _connected(uri, stack)
+        database = _connect(uri, stack)
         try:
             schema_stubs.understands(database)
         except sqlite3.OperationalError:
@@ -42,7 +42,7 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
             copy = Path(stack.enter_context(folder))
             for name in present:
                 shutil.copyfile(path.with_name(name), copy / name)
-            database = _connected(file_uri(copy / path.name), stack)
+            database = _connect(file_uri(copy / path.name), stack)
         except sqlite3.DatabaseError:
             require_database(path)
             raise
@@ -51,17 +51,17 @@ def _read_only(path: Path) -> Iterator[sqlite3.Connection]:
 
 @contextmanager
 def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3.Connection]:
-    """Give a connection that can read all tables, also if their definitions need a newer SQLite.
+    """Yield a connection that can read all tables, even if their definitions need a newer SQLite.
 
-    Stand-ins need a file that may be written to, so they get a temporary copy. `is_own`: no
+    Schema stubs need a writable file, so they get a temporary copy. `is_own`: no
     program uses the connection, so that it may skip views, indexes and triggers.
     """
     if schema_stubs.understands(database):
         yield database
         return
     if is_own:
-        found = schema_stubs.definitions(database)
-        tables = {each for each in found if each.kind == "table"}
+        schema = schema_stubs.definitions(database)
+        tables = {each for each in schema if each.kind == "table"}
         if tables <= set(schema_stubs.for_reading(tables)):
             yield database
             return
@@ -69,13 +69,13 @@ def _readable(database: sqlite3.Connection, *, is_own: bool) -> Iterator[sqlite3
         folder = tempfile.TemporaryDirectory(prefix="dqlite-load-", ignore_cleanup_errors=True)
         path = Path(stack.enter_context(folder)) / "copy.db"
         with ExitStack() as copying:
-            database.backup(_connected(file_uri(path), copying))
-        copy = _connected(file_uri(path), stack)
+            database.backup(_connect(file_uri(path), copying))
+        copy = _connect(file_uri(path), stack)
         schema_stubs.make_readable(copy)
         yield copy
 
 
-def _connected(uri: str, stack: ExitStack) -> sqlite3.Connection:
+def _connect(uri: str, stack: ExitStack) -> sqlite3.Connection:
     import sqlite3
 
     database = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)

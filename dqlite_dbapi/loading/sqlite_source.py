@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dqlite_dbapi.backup import schema_stubs
 from dqlite_dbapi.errors import DataError, NotSupportedError
+from dqlite_dbapi.loading.resumable import YIELD_EVERY
 from dqlite_dbapi.protocol.effects import Flow, Sleep
 from dqlite_dbapi.sql import quoted, single_tokens
 from dqlite_dbapi.sql.ddl import ROWID_NAMES
@@ -35,8 +36,6 @@ _MAX_TYPED = 500
 #: for one transaction.
 _SIZE = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
 _LARGE = 32 << 20
-#: Rows that are read before other tasks of the event loop may run.
-_PIECE = 1000
 
 
 class RawText(bytes):
@@ -59,8 +58,8 @@ class Operation(NamedTuple):
 class Table:
     """A table, with the SQL to read and fill it; `rows` counts the rows that were read so far.
 
-    `prefix` stands before each query of the source: a WITH clause, if the rows are read elsewhere.
-    `row` lists the values of an INSERT, with `{}` for each, if they are not simply given.
+    `prefix` precedes each query of the source: a WITH clause, if the rows are read elsewhere.
+    `row` lists the values of an INSERT, with `{}` for each, if they need more than a placeholder.
     """
 
     name: str
@@ -81,10 +80,10 @@ class Table:
     def select(self) -> str:
         """A SELECT of all rows, in the order in which the table stores them.
 
-        It reads expressions, whose values `sqlite3` gives to none of the program's converters.
+        It reads expressions, so that `sqlite3` does not apply the program's converters.
         """
         aliased = (f"+{column} AS c{number}" for number, column in enumerate(self.columns))
-        return f"{self.prefix}SELECT {', '.join(aliased)} FROM {self._place}"
+        return f"{self.prefix}SELECT {', '.join(aliased)} FROM {self._from_clause}"
 
     @property
     def compare(self) -> str:
@@ -94,15 +93,15 @@ class Table:
         columns declared as dates, and crash on others. Text is read as blobs, and its type is
         listed at the end.
         """
-        parts = [f"CASE typeof({column}) WHEN 'text' THEN CAST({column} AS BLOB) ELSE {column} END"
+        terms = [f"CASE typeof({column}) WHEN 'text' THEN CAST({column} AS BLOB) ELSE {column} END"
                  for column in self.columns]  # fmt: skip
-        if len(parts) <= _MAX_TYPED:
-            parts.append("||".join(f"typeof({column})" for column in self.columns))
-        aliased = (f"{part} AS c{number}" for number, part in enumerate(parts))
-        return f"SELECT {', '.join(aliased)} FROM {self._place}"
+        if len(terms) <= _MAX_TYPED:
+            terms.append("||".join(f"typeof({column})" for column in self.columns))
+        aliased = (f"{term} AS c{number}" for number, term in enumerate(terms))
+        return f"SELECT {', '.join(aliased)} FROM {self._from_clause}"
 
     @property
-    def _place(self) -> str:  # an index could change the order of the rows
+    def _from_clause(self) -> str:  # an index could change the order of the rows
         return quoted(self.name) + ("" if self.is_virtual else " NOT INDEXED")
 
 
@@ -173,22 +172,22 @@ class Source:
             yield Operation(table.create)
         # Indexes are built faster after the rows. But each is one transaction then, and members
         # refuse too large ones.
-        has_large = self._rows(_SIZE)[0][0] > _LARGE
-        if has_large:
-            yield from self._created("index")
+        is_large = self._rows(_SIZE)[0][0] > _LARGE
+        if is_large:
+            yield from self._create_all("index")
         for table in self.tables:
             table.rows = 0
-            insert, form = table.insert, table.row
+            insert, template = table.insert, table.row
             with closing(self.iterate(table.select)) as rows:
                 for row in rows:
                     table.rows += 1
-                    yield Operation(insert, row, form)
+                    yield Operation(insert, row, template)
         yield from self._sequences()
         yield from self._full_text_settings()
-        if not has_large:
-            yield from self._created("index")
-        yield from self._created("view")
-        yield from self._created("trigger")  # they must not run for the rows
+        if not is_large:
+            yield from self._create_all("index")
+        yield from self._create_all("view")
+        yield from self._create_all("trigger")  # they must not run for the rows
         yield from self._statistics()
         for pragma in ("application_id", "user_version"):
             value = self._rows(f"PRAGMA {pragma}")[0][0]
@@ -199,12 +198,12 @@ class Source:
         """Yield the statements that create everything, without the rows."""
         yield from (table.create for table in self.tables)
         for kind in ("index", "view", "trigger"):
-            yield from (operation.sql for operation in self._created(kind))
+            yield from (operation.sql for operation in self._create_all(kind))
 
-    def _created(self, wanted: str) -> Iterator[Operation]:
+    def _create_all(self, wanted: str) -> Iterator[Operation]:
         return (Operation(sql) for kind, _, sql in self._schema if kind == wanted)
 
-    def compared(self, table: Table) -> Iterator[Sequence[Any]]:
+    def comparison_rows(self, table: Table) -> Iterator[Sequence[Any]]:
         """Yield the rows of `table.compare`, with text in UTF-8 as members store it."""
         encoding = self._rows("PRAGMA encoding")[0][0]
         for row in self.iterate(table.prefix + table.compare):
@@ -214,7 +213,7 @@ class Source:
             kinds = _TYPES.findall(row[-1])
             yield *map(partial(_in_utf8, encoding), row[:-1], kinds), row[-1]
 
-    def trials(self) -> Iterator[tuple[str, str]]:
+    def probes(self) -> Iterator[tuple[str, str]]:
         """Yield views, and tables with triggers: the name, and a statement that uses it."""
         import sqlite3
 
@@ -227,9 +226,9 @@ class Source:
                 columns = self._columns(owner)
             except sqlite3.OperationalError:  # a view of a table that does not exist any more
                 continue
-            same = ", ".join(f"{column} = {column}" for column, _, _ in columns)
+            assignments = ", ".join(f"{column} = {column}" for column, _, _ in columns)
             yield owner, f"INSERT INTO {quoted(owner)} DEFAULT VALUES"
-            yield owner, f"UPDATE {quoted(owner)} SET {same}"
+            yield owner, f"UPDATE {quoted(owner)} SET {assignments}"
             yield owner, f"DELETE FROM {quoted(owner)}"
 
     def count(self) -> int:
@@ -258,30 +257,29 @@ class Source:
             return RawText(raw)
         return text
 
-    def _has(self, table: str) -> bool:
-        found = self._rows(f"SELECT 1 FROM sqlite_master WHERE name = {literal(table)}")
-        return bool(found)
+    def _has_table(self, table: str) -> bool:
+        return bool(self._rows(f"SELECT 1 FROM sqlite_master WHERE name = {literal(table)}"))
 
     def _read_tables(self) -> list[Table]:
-        found = [(name, sql) for kind, name, sql in self._schema if kind == "table"]
-        kinds = TableKinds.of(found, lambda: self._rows("PRAGMA main.table_list"))
+        tables = [(name, sql) for kind, name, sql in self._schema if kind == "table"]
+        kinds = TableKinds.of(tables, lambda: self._rows("PRAGMA main.table_list"))
         # Shadow tables are not copied: the virtual table in the target makes and fills its own.
         shadows = set(kinds.shadows)
-        for name, sql in found:
+        for name, sql in tables:
             virtual = kinds.virtual.get(fold(name))
             if virtual and any(virtual.owns(each) is None for each in kinds.possible_shadows):
-                shadows |= kinds.possible_shadows & self._created_with(sql)
+                shadows |= kinds.possible_shadows & self._shadow_names(sql)
         schema_stubs.add_collations(self._database)
         return [
             self._virtual_table(kinds.virtual[fold(name)], sql)
             if is_virtual(sql)
             else self._table(name, sql)
-            for name, sql in found
+            for name, sql in tables
             if fold(name) not in shadows
         ]
 
-    def _created_with(self, sql: str) -> set[str]:
-        """Create a virtual table in `temp` for a moment; return the folded names that it takes."""
+    def _shadow_names(self, sql: str) -> set[str]:
+        """Create a virtual table in `temp` and undo that; return the folded names that it used."""
         import sqlite3
 
         self._rows("SAVEPOINT dqlite_shadows")
@@ -359,8 +357,8 @@ class Source:
         return ()
 
     def _sequences(self) -> Iterator[Operation]:
-        if self._has("sqlite_sequence"):
-            yield from self._refilled("sqlite_sequence", "name, seq")
+        if self._has_table("sqlite_sequence"):
+            yield from self._refill("sqlite_sequence", "name, seq")
 
     def _full_text_settings(self) -> Iterator[Operation]:
         """Yield what was set for FTS5 tables, such as their ranking and secure-delete."""
@@ -372,12 +370,12 @@ class Source:
                     yield Operation(f"INSERT INTO {name} ({name}, rank) VALUES ({values})")
 
     def _statistics(self) -> Iterator[Operation]:
-        if self._has("sqlite_stat1"):
+        if self._has_table("sqlite_stat1"):
             yield Operation("ANALYZE sqlite_schema")
-            yield from self._refilled("sqlite_stat1", "tbl, idx, stat")
+            yield from self._refill("sqlite_stat1", "tbl, idx, stat")
             yield Operation("ANALYZE sqlite_schema")  # lets open connections read them
 
-    def _refilled(self, table: str, columns: str) -> Iterator[Operation]:
+    def _refill(self, table: str, columns: str) -> Iterator[Operation]:
         rows = self._rows(f"SELECT {columns} FROM {table} ORDER BY rowid")
         if rows:  # if it is empty, the target may lack the table
             yield Operation(f"DELETE FROM {table}")
@@ -399,7 +397,7 @@ def _is_like_view(name: str, sql: str) -> bool:
 
 
 def proved(source: Source) -> Flow[None]:
-    """Read a source to its end, before it replaces what a target has.
+    """Check that all of a source can be read, before it overwrites the target.
 
     `DataError` if it is empty; an error of `sqlite3` if it is damaged.
     """
@@ -410,5 +408,5 @@ def proved(source: Source) -> Flow[None]:
         )
     for table in source.tables:
         for number, _ in enumerate(source.iterate(table.select)):
-            if not number % _PIECE:
+            if not number % YIELD_EVERY:
                 yield Sleep(0)  # lets other tasks run

@@ -1,4 +1,4 @@
-"""What the service keeps."""
+"""The service's tables."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 
 class Base(DeclarativeBase):
-    """Knows the tables; migrations/ makes them."""
+    """Holds the metadata; migrations/ creates the tables."""
 
 
 class Book(Base):
-    """One book, known by its ISBN."""
+    """One book, identified by its ISBN."""
 
     __tablename__ = "books"
 

@@ -39,7 +39,7 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, Any]]:
 
 
 def migrate(engine: Engine) -> None:
-    """Bring the schema up to date; of workers that start together one does it, the rest wait."""
+    """Bring the schema up to date; if workers start together, one does it and the rest wait."""
     config = Config(Path(__file__).with_name("alembic.ini"))
     with engine.connect() as connection:
         config.attributes["connection"] = connection
@@ -58,7 +58,7 @@ class Entry(BaseModel):
 
 @app.put("/books/{isbn}", status_code=204)
 def put(isbn: str, entry: Entry) -> None:
-    """Add a book or replace it. Clients may repeat it when an instance dies on them."""
+    """Add a book or replace it. Clients may safely retry if an instance fails."""
 
     def work(session: Session) -> None:
         session.merge(Book(isbn=isbn, **entry.model_dump()))
@@ -99,5 +99,5 @@ def members(request: Request) -> dict[str, str]:
 
 @app.exception_handler(OperationalError)
 def unavailable(_request: Request, error: OperationalError) -> JSONResponse:
-    """Tell the client to come again: for a minute there was no majority."""
+    """Ask the client to retry: there was no quorum for a minute."""
     return JSONResponse({"detail": str(error.orig)}, 503, {"Retry-After": "5"})

@@ -1,7 +1,7 @@
 """The quickstart: three members, a real schema and data set, and a leader that dies.
 
-Run it by `make demo` or `python -m dqlite_node demo [--keep]`. Read `show.py` first: it is the
-whole story; the other modules are one chapter each.
+Run it by `make demo` or `python -m dqlite_node demo [--keep]`. Read `show.py` first: it runs all
+steps, which the other modules implement.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The one way in which the quickstart fails on purpose."""
+"""The quickstart's exception."""
 
 from __future__ import annotations
 
 
 class QuickstartError(Exception):
-    """Something that had to hold did not, or a needed file is missing; the text says which."""
+    """A check has failed, or a required file is missing."""

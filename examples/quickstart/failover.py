@@ -26,7 +26,7 @@ def kill_leader(cluster: LocalCluster) -> int:
 def write_through_failover(engine: Engine, cluster: LocalCluster) -> tuple[Writer, int]:
     """Kill the leader while a writer runs; return the writer, stopped, and the dead member.
 
-    Raises QuickstartError when writes do not go on within SECONDS_TO_RECOVER.
+    Raises QuickstartError when writes do not resume within SECONDS_TO_RECOVER.
     """
     with Writer(engine) as writer:
         _expect_rows(writer, 100)

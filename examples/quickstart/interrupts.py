@@ -1,4 +1,4 @@
-"""Ctrl-C and SIGTERM both end the show in order, so that no member is left behind."""
+"""Shuts down cleanly on Ctrl-C and SIGTERM, so that no member is left running."""
 
 from __future__ import annotations
 

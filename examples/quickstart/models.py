@@ -37,7 +37,7 @@ class Zone(Base):
 
 
 class Beat(Base):
-    """A row of the writer that goes on while the leader dies; `number` is its own key."""
+    """A row that is written during the failover; the writer chooses `number`."""
 
     __tablename__ = "beats"
 

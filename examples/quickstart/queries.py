@@ -1,4 +1,4 @@
-"""Loads the zone table through the ORM and asks it something."""
+"""Loads the zone table through the ORM and queries it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def load(engine: Engine, countries: list[Country]) -> tuple[int, int]:
 
 
 def countries_with_most_zones(engine: Engine, limit: int) -> list[tuple[str, int]]:
-    """Join and aggregate: (country, number of zones), the richest first."""
+    """Join and aggregate: (country, number of zones), in descending order."""
     zones = func.count(Zone.id)
     query = (
         select(Country.name, zones)

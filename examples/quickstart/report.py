@@ -1,4 +1,4 @@
-"""Progress while it runs and one table at the end, with rich."""
+"""Prints progress and a final table, with rich."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Report:
 
     @contextmanager
     def step(self, title: str) -> Iterator[Callable[[str], None]]:
-        """Time a step; the yielded function takes what came out of it, one line per call."""
+        """Time a step; the yielded function records its results, one line per call."""
         results: list[str] = []
         start = time.monotonic()
         with self.console.status(f"{title} ..."):

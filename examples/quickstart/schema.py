@@ -1,4 +1,4 @@
-"""Runs the Alembic history that lies beside this file, by Alembic's Python API."""
+"""Runs the migrations in this folder through Alembic's Python API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The whole story, in the order in which it happens."""
+"""Runs the steps of the quickstart in order."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def main(*, keep: bool = False) -> int:
 
 
 def run(console: Console, *, keep: bool) -> None:
-    """Tell the story. Raises QuickstartError when something that must hold does not."""
+    """Run all steps. Raises QuickstartError if a check fails."""
     countries = read_zone_table()
     report = Report(console)
     with closing(LocalCluster(3, ports=_ports_to_keep() if keep else None)) as cluster:

@@ -1,4 +1,4 @@
-"""A thread that keeps inserting rows, each known by its own key, whatever happens to the leader."""
+"""A thread that keeps inserting rows with unique keys, even while the leader fails."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class Writer:
     def _write(self, number: int) -> None:
         """Insert one row, again and again until it is acknowledged.
 
-        ON CONFLICT DO NOTHING on the row's own key makes the next try right in all cases: when
+        ON CONFLICT DO NOTHING on the row's own key makes a retry safe in all cases: when
         the last one was applied it changes nothing, else it inserts.
         """
         row = insert(Beat).values(number=number, written_at=datetime.now(timezone.utc))
@@ -87,12 +87,12 @@ class Writer:
                 with self._engine.begin() as connection:
                     connection.execute(row.on_conflict_do_nothing())
             except DBAPIError as error:
-                self._note(error)
+                self._count_failure(error)
             else:
                 self.acknowledged[number] = time.monotonic()
                 return
 
-    def _note(self, error: DBAPIError) -> None:
+    def _count_failure(self, error: DBAPIError) -> None:
         cause = error.orig
         if not isinstance(cause, DriverError) or not (cause.is_retryable or cause.is_ambiguous):
             raise error

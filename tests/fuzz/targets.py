@@ -107,7 +107,7 @@ class _Nowhere:
 def _fetch() -> Fetch:
     ticks = itertools.count()
     view, clock = MemoryNodeStore(("h:1",)), lambda: float(next(ticks))
-    return Fetch(view, "db", _Nowhere(), 1e6, clock, lambda: 0.5, patience=1.0)
+    return Fetch(view, "db", _Nowhere(), 1e6, clock, lambda: 0.5, timeout=1.0)
 
 
 def _everything(session: Session) -> Flow[int]:

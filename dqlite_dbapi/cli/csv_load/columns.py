@@ -34,16 +34,16 @@ class Column(NamedTuple):
         return self.affinity not in ("TEXT", "BLOB")
 
     @property
-    def is_for_numbers(self) -> bool:
+    def is_numeric(self) -> bool:
         """Whether the type says that all values are numbers."""
         return self.converts and _FOR_NUMBERS.search(self.declared) is not None
 
 
-def conversion(
+def converter(
     column: Column, null: str | None, decimal_comma: bool, has_groups: bool
 ) -> Callable[[Sequence[str]], Sequence[object]]:
-    """Return the function that makes of texts what the column stores."""
-    is_text, is_for_numbers = column.affinity == "TEXT", column.is_for_numbers
+    """Return a function that converts CSV texts to the values to store in the column."""
+    is_text, is_numeric = column.affinity == "TEXT", column.is_numeric
     missing = {null} if is_text else {null, ""}
     is_blob, has_comma = "BLOB" in column.declared.upper(), decimal_comma and not is_text
 
@@ -53,7 +53,7 @@ def conversion(
             values = list(map(as_blob, values))
         elif has_comma:
             values = [with_point(value, has_groups) for value in values]
-        if is_for_numbers and not is_blob and _needs_help(values):
+        if is_numeric and not is_blob and _may_be_misread(values):
             values = list(map(as_number, values))
         if missing.isdisjoint(texts):
             return values
@@ -62,48 +62,48 @@ def conversion(
     return convert
 
 
-def _needs_help(values: Sequence[str]) -> bool:
+def _may_be_misread(values: Sequence[str]) -> bool:
     """Whether SQLite may misread one of these numbers."""
     text = "\0".join((*values, ""))
-    if any(part in text for part in _UNUSUAL):
+    if any(sign in text for sign in _UNUSUAL):
         return True
     return "." in text and max(map(len, values)) > _EXACT_DIGITS
 
 
-def distinct(header: Iterable[str]) -> list[str]:
-    """Make column names different, as sqlite3's shell does.
+def unique_names(header: Iterable[str]) -> list[str]:
+    """Make column names unique, as sqlite3's shell does.
 
-    An equal name gets its position: the second of three columns `x` is `x_2`. An empty one is `?`.
+    A duplicate gets its position: the second of three columns `x` is `x_2`. An empty one is `?`.
     """
     names = [name.strip() or "?" for name in header]
     counts = Counter(name.lower() for name in names)
-    found = []
+    unique = []
     for number, name in enumerate(names, 1):
         new = name
         while counts[new.lower()] > (new == name):  # the file may have a column x_2, too
             new += f"_{number}"
-        found.append(new)
-    return found
+        unique.append(new)
+    return unique
 
 
-def named(header: Sequence[str], columns: Sequence[Column]) -> list[Column | None]:
+def match_header(header: Sequence[str], columns: Sequence[Column]) -> list[Column | None]:
     """Return the column that each value of a first line names, or None.
 
     `Customer ID` names `customer_id`, unless it could as well name another column.
     """
     exact = {column.name.lower(): column for column in columns}
-    counts = Counter(_letters(column.name) for column in columns)
-    similar = {key: each for each in columns if (key := _letters(each.name)) and counts[key] == 1}
+    counts = Counter(_normalize(column.name) for column in columns)
+    similar = {key: each for each in columns if (key := _normalize(each.name)) and counts[key] == 1}
     as_written = [exact.get(name.lower()) for name in header]
     if None not in as_written and len(set(as_written)) == len(header):
         return as_written
     return [
         exact.get(name.lower())
         or exact.get(written.strip().lower())
-        or (similar.get(_letters(name)) if any(map(str.isalpha, name)) else None)
-        for name, written in zip(distinct(header), header, strict=True)
+        or (similar.get(_normalize(name)) if any(map(str.isalpha, name)) else None)
+        for name, written in zip(unique_names(header), header, strict=True)
     ]
 
 
-def _letters(name: str) -> str:
+def _normalize(name: str) -> str:
     return re.sub(r"[\s_.\-\ufeff\u200b]", "", name).casefold()

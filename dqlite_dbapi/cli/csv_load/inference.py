@@ -1,4 +1,4 @@
-"""Tells what the values of a CSV file are, and finds types in which each stays what it is."""
+"""Classifies the values of a CSV file, and infers column types that preserve them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from enum import Enum, auto
 from math import isfinite
 from unicodedata import normalize
 
-#: What people and programs write for a missing value. It says nothing about the others.
+#: Common placeholders for a missing value. They do not affect the column's type.
 MISSING = frozenset({
     "", "-", "--", ".", "?", "#N/A", "N/A", "n/a", "NA", "NULL", "null", "None", "NaN", "nan",
     "\\N",
@@ -23,7 +23,7 @@ _INTEGER = re.compile("-?[1-9][0-9]{0,18}").fullmatch
 _REAL = re.compile(
     r"-?(?:0|[1-9][0-9]*)?\.[0-9]+(?:[eE][-+]?[0-9]{1,3})?|-?[1-9][0-9]*[eE][-+][0-9]{1,3}"
 ).fullmatch
-_LIMIT = 2**63
+_INT64_LIMIT = 2**63
 #: All that SQLite stores as a number in a column of numbers.
 _LITERAL = r"[ \t-\r]*[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?[ \t-\r]*"
 _IS_LITERAL = re.compile(_LITERAL).fullmatch
@@ -39,7 +39,7 @@ _WITH_COMMA = re.compile(r"-?(?:[0-9]+|[0-9]{1,3}(?:\.[0-9]{3})+)(?:,[0-9]+)?").
 _MAYBE_COMMA = re.compile(r"-?[0-9]+(?:[.,\s][0-9]{3})*(?:[.,][0-9]+)?").fullmatch
 #: A comma that cannot separate thousands.
 _DECIMAL_COMMA = re.compile(r",(?:[0-9]{1,2}|[0-9]{4,})(?![0-9,])").search
-#: Numbers whose thousands are separated by points. `192.168.100.101` is none.
+#: Numbers whose thousands are separated by points. `192.168.100.101` does not match.
 _GROUPED = re.compile(r"-?[1-9][0-9]{0,2}(?:(?:\.[0-9]{3})+,[0-9]+|(?:\.[0-9]{3}){1,2})").fullmatch
 #: Numbers whose thousands are separated by blanks. Without a comma, `552 100 554` may be a key.
 _SPACED = re.compile(
@@ -48,7 +48,7 @@ _SPACED = re.compile(
 _UNIT = (
     r"(?:[A-Z]{0,2}[$\xa2-\xa5\u20a0-\u20c0\u5143\u5186]|%|USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD"
     r"|SEK|NOK|DKK|PLN|CZK|BRL|kr\.?|z\u0142|K\u010d|Fr\.|Rs\.?"
-    # Credit and debit: behind a number, or before one with cents. DR-1 and CR7 are names.
+    # Credit and debit: after a number, or before one with cents. DR-1 and CR7 are names.
     r"|[CD][Rr](?![^.,]*[0-9][^.,]*\Z))"
 )
 _DIGITS = r"[0-9]+(?:[.,'\u2019\s][0-9]{2,3})*(?:[.,][0-9]+)?"
@@ -61,8 +61,8 @@ _AMOUNT = re.compile(
 ).fullmatch
 #: A blob as `sql --format csv` writes it.
 _BLOB = re.compile("x'([0-9a-f]*)'").fullmatch
-_LONGEST = 400  #: characters of a number
-_MANY = 500  #: words after which a column that has more words than numbers is certainly text
+_MAX_LENGTH = 400  #: characters of a number
+_MAX_WORDS = 500  #: words after which a column that has more words than numbers is certainly text
 
 # These search all values of a column at once, which is much faster than each alone. A NUL, which
 # no value contains, stands before and after each.
@@ -77,13 +77,13 @@ _PADDED_WHOLE = re.compile(r"\0( *[-+]?[0-9]+\.0+ *)\0").search
 
 
 class Form(Enum):
-    """What a value is."""
+    """The classification of a value."""
 
     SHORT = auto()  #: an integer that is also exact as a float
     LONG = auto()  #: another integer of 64 bits
     REAL = auto()  #: a fraction whose digits a float has
     BLOB = auto()
-    MISSING = auto()  #: a mark such as NA
+    MISSING = auto()  #: a placeholder such as NA
     SIGNED = auto()  #: a number once its sign is written as usual: (15.75), 15.75-, +15.75
     COMMA = auto()  #: 1,5 or 1,500
     AMOUNT = auto()  #: $3.50, 12 %
@@ -102,12 +102,12 @@ _FITTING = {
 
 
 def form_of(value: str) -> Form:
-    """Tell what a value is. Blanks around a number do not count, as for SQLite."""
+    """Classify a value. Blanks around a number do not count, as for SQLite."""
     if value in MISSING or value.isspace():
         return Form.MISSING
     if len(value) % 2 and _BLOB(value):
         return Form.BLOB
-    if len(value) > _LONGEST:
+    if len(value) > _MAX_LENGTH:
         return Form.CODE if _IS_LITERAL(value) else Form.WORDS
     text = value.strip(" \t\n\v\f\r")
     if form := _number_form(text):
@@ -131,7 +131,7 @@ def _number_form(text: str) -> Form | None:
         return Form.REAL if _has_all_digits(text) else None
     if _IS_SHORT(text):
         return Form.SHORT
-    return Form.LONG if _INTEGER(text) and -_LIMIT <= int(text) < _LIMIT else None
+    return Form.LONG if _INTEGER(text) and -_INT64_LIMIT <= int(text) < _INT64_LIMIT else None
 
 
 def _has_all_digits(text: str) -> bool:
@@ -144,10 +144,10 @@ def _has_all_digits(text: str) -> bool:
 
 
 def _with_usual_sign(text: str) -> str:
-    found = _SIGNED(text)
-    if found is None:
+    match = _SIGNED(text)
+    if match is None:
         return text
-    return found[4] or f"-{found[1] or found[2] or found[3]}"
+    return match[4] or f"-{match[1] or match[2] or match[3]}"
 
 
 def as_number(value: str) -> float | str:
@@ -163,8 +163,8 @@ def as_number(value: str) -> float | str:
 
 def as_blob(value: str) -> bytes | str:
     """Return the bytes of a blob literal; other texts stay as they are."""
-    found = _BLOB(value) if len(value) % 2 else None
-    return value if found is None else bytes.fromhex(found[1])
+    match = _BLOB(value) if len(value) % 2 else None
+    return value if match is None else bytes.fromhex(match[1])
 
 
 def with_point(value: str, is_grouped: bool = True) -> str:
@@ -189,8 +189,8 @@ def is_grouped(column: Sequence[str]) -> bool:
     return all(_GROUPED(value) for value in column if "." in value and _REAL(value))
 
 
-class Survey:
-    """What the values of a column are, of all that were seen so far. Its size is bounded.
+class ColumnStats:
+    """Statistics of a column's values so far, in bounded memory.
 
     `converts`: the column exists, and SQLite stores whatever looks like a number as one there.
     """
@@ -202,15 +202,15 @@ class Survey:
         self.number = ""  #: the first number or amount
         self.too_long: str | None = None  #: the first integer that no float has
         self.has_decimal_comma = False  #: whether there is a number such as 3,45
-        self._fewest = _LONGEST  # decimals of a fraction
+        self._min_decimals = _MAX_LENGTH  # decimals of a fraction
         self._padded = (0, "")  # the most decimals that end with a zero, and a value with them
         self._has_whole = False
         self._padded_whole: str | None = None  # such as 250.0
 
-    def see(self, values: Sequence[str]) -> None:
-        """Look at further values. A thousand at a time are faster than each alone."""
+    def add(self, values: Sequence[str]) -> None:
+        """Count more values. Batches of a thousand are faster than single values."""
         counts = self._counts
-        is_text = counts[Form.WORDS] > _MANY and not self.is_of_numbers
+        is_text = counts[Form.WORDS] > _MAX_WORDS and not self.is_numeric
         if is_text and not self._converts:
             return
         text = "\0".join(("", *values, ""))
@@ -234,26 +234,26 @@ class Survey:
             self.number = next(each for each in values if form_of(each) in _NUMBERS + _AMOUNTS)
         self._has_whole = self._has_whole or _WHOLE(text) is not None
         if "." in text:
-            self._see_decimals(text, values)
+            self._add_decimals(text, values)
 
-    def _see_decimals(self, text: str, values: Sequence[str]) -> None:
-        self._fewest = min(self._fewest, min(map(len, _DECIMALS(text)), default=_LONGEST))
+    def _add_decimals(self, text: str, values: Sequence[str]) -> None:
+        self._min_decimals = min([self._min_decimals, *map(len, _DECIMALS(text))])
         if len(max(_PADDED(text), key=len, default="")) > self._padded[0]:
             for value in values:
                 decimals = len("".join(_PADDED(f"{value}\0")))
                 if decimals > self._padded[0] and form_of(value) in (Form.REAL, Form.SIGNED):
                     self._padded = (decimals, value)
-        if self._padded_whole is None and (found := _PADDED_WHOLE(text)):
-            self._padded_whole = found[1]
+        if self._padded_whole is None and (match := _PADDED_WHOLE(text)):
+            self._padded_whole = match[1]
 
     @property
     def padded(self) -> str | None:
-        """A value whose last zeros may tell it from another: 3.10 beside 3.9, 250.0 beside 251.
+        """A value whose trailing zeros may be significant: 3.10 beside 3.9, 250.0 beside 251.
 
         None if all have as many decimals, as amounts do, or as few as they need.
         """
         decimals, value = self._padded
-        if decimals > self._fewest:
+        if decimals > self._min_decimals:
             return value
         return self._padded_whole if self._has_whole else None
 
@@ -266,7 +266,7 @@ class Survey:
         return self._counts.total() == self._counts[Form.MISSING]
 
     @property
-    def is_of_numbers(self) -> bool:
+    def is_numeric(self) -> bool:
         """Whether most values are numbers or amounts, and not the digits of codes."""
         numbers, others = self._count(*_NUMBERS), self._count(Form.WORDS, Form.BLOB)
         if self._count(Form.CODE) and not self._count(Form.REAL, *_AMOUNTS):
@@ -274,7 +274,7 @@ class Survey:
         return numbers >= max(others, 1) or numbers + self._count(*_AMOUNTS) > others
 
     @property
-    def chosen(self) -> str:
+    def inferred(self) -> str:
         """INTEGER, REAL, BLOB or TEXT; TEXT if the column has no values."""
         forms = set(+self._counts)
         fitting = (name for name, allowed in _FITTING.items() if forms <= allowed)

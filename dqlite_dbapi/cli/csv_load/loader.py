@@ -22,20 +22,20 @@ import click
 
 import dqlite_dbapi
 from dqlite_dbapi import Connection, Error, IntegrityError, Options
-from dqlite_dbapi.cli.csv_load.columns import Column, conversion, distinct, named
-from dqlite_dbapi.cli.csv_load.inference import Survey, is_grouped, with_point
+from dqlite_dbapi.cli.csv_load.columns import Column, converter, match_header, unique_names
+from dqlite_dbapi.cli.csv_load.inference import ColumnStats, is_grouped, with_point
 from dqlite_dbapi.cli.csv_load.notes import Target, kept_types, names_as_row, row_as_names
 from dqlite_dbapi.cli.csv_load.reader import CsvFile, Report, RowReader
-from dqlite_dbapi.loading.resumable import BEGINNING, Place, Record, ResumableLoad
+from dqlite_dbapi.loading.resumable import START, LoadState, ResumableLoad, StateTable
 from dqlite_dbapi.protocol.effects import Flow
 from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.internal_tables import CSV_LOAD_TABLE
 from dqlite_dbapi.util.escaping import shortened
 
-#: The most rows and characters of one transaction. Members refuse too large ones.
+#: Maximum rows and characters of one transaction. Members refuse too large ones.
 _MAX_ROWS, _MAX_TEXT = 10_000, 1 << 20
-#: Rows that are looked at together to find types.
-_PIECE = 1000
+#: Rows that are scanned together to infer types.
+_CHUNK_ROWS = 1000
 _LARGE_ROW = 16 << 20  #: characters of a row that may be too much for one transaction
 _MAX_COLUMNS = 2000  #: SQLite's limit for a table
 _MAX_NOTES = 20  #: on values; one more names the other columns
@@ -52,7 +52,7 @@ class CsvOptions(NamedTuple):
     """How to read a file: None recognises the `separator` and the `encoding`.
 
     `types`: declared types of new columns by name. `null`: a text that stands for NULL.
-    `decimal_comma`: 1,5 is a number. `resume`: go on with an interrupted load of the file; False:
+    `decimal_comma`: 1,5 is a number. `resume`: continue an interrupted load of the file; False:
     insert all of its rows. `has_quotes`: False if quotation marks belong to the values. `skip`:
     number of lines above the table. `pad`: rows may lack their last values, which are then empty.
     """
@@ -69,7 +69,7 @@ class CsvOptions(NamedTuple):
 
 
 class Imported(NamedTuple):
-    """The result: number of rows, how many an earlier load had inserted, and what to tell."""
+    """The result: number of rows, how many an earlier load had inserted, and notes."""
 
     rows: int
     resumed: int
@@ -80,7 +80,7 @@ def import_csv(
     options: Options,
     path: Path,
     table: str,
-    wanted: CsvOptions = CsvOptions(),  # noqa: B008 - it cannot be changed
+    csv: CsvOptions = CsvOptions(),  # noqa: B008 - it cannot be changed
     report: Report = lambda done, total, title: None,
 ) -> Imported:
     """Insert the rows of a file into a table.
@@ -93,25 +93,17 @@ def import_csv(
     `ClickException` names a line that is wrong; nothing was inserted then. The errors of the driver
     name the lines that a member refuses, and say how many rows before them are in the table.
     """
-    file = CsvFile(
-        path,
-        wanted.separator,
-        wanted.encoding,
-        report,
-        wanted.has_quotes,
-        wanted.skip,
-        pad=wanted.pad,
-    )
-    steady = dqlite_dbapi.parse_options(
+    file = CsvFile(path, csv.separator, csv.encoding, report, csv.has_quotes, csv.skip, pad=csv.pad)
+    load_options = dqlite_dbapi.parse_options(
         options, autocommit=True, consistency="leader", transaction_timeout=None
     )
-    with closing(dqlite_dbapi.connect(steady)) as connection, _uncollected():
-        return _Import(connection, file, table, wanted).run()
+    with closing(dqlite_dbapi.connect(load_options)) as connection, _gc_disabled():
+        return _Import(connection, file, table, csv).run()
 
 
 @contextmanager
-def _uncollected() -> Iterator[None]:
-    """Switch Python's garbage collector off, which would look at each row several times."""
+def _gc_disabled() -> Iterator[None]:
+    """Switch Python's garbage collector off, which would traverse each row several times."""
     is_on = gc.isenabled()
     gc.disable()
     try:
@@ -127,7 +119,7 @@ class _Batches:
     def __init__(self, rows: RowReader) -> None:
         self._rows = rows
         self._hash = blake2b(digest_size=16)
-        self.place = BEGINNING
+        self.state = START
 
     def take(self, count: int = _MAX_ROWS) -> list[list[str]]:
         """Return up to `count` rows; none at the end."""
@@ -136,7 +128,7 @@ class _Batches:
             # A list is written as 5 bytes with its length, and then its items. Without these bytes
             # the hash does not depend on where batches end.
             self._hash.update(memoryview(marshal.dumps(rows, 2))[5:])
-            self.place = Place(self.place.position + len(rows), self._hash.hexdigest())
+            self.state = LoadState(self.state.position + len(rows), self._hash.hexdigest())
         return rows
 
     def skip(self, count: int) -> int:
@@ -148,17 +140,17 @@ class _Import:
     """One load of a file into a table."""
 
     def __init__(
-        self, connection: Connection[Any], file: CsvFile, table: str, wanted: CsvOptions
+        self, connection: Connection[Any], file: CsvFile, table: str, options: CsvOptions
     ) -> None:
         self._connection = connection
         self._file = file
         self._table = table
-        self._wanted = wanted
+        self._options = options
         self._key = (table.lower(), file.path.name)
-        record = Record(CSV_LOAD_TABLE, _READ_STATE, _WRITE_STATE, self._key)
+        record = StateTable(CSV_LOAD_TABLE, _READ_STATE, _WRITE_STATE, self._key)
         self._load = ResumableLoad(connection.executor, record, self._conflict)
         self._header = 0  # rows before the first to be inserted
-        self._taken = 0  # rows of the last batch before the one that a member has refused
+        self._accepted = 0  # rows of the last batch before the one that a member has refused
         self._notes: list[str] = []
         self._grouped: list[bool] = []  # for each column: whether its points may separate thousands
 
@@ -168,10 +160,10 @@ class _Import:
         rows = self._file.rows("load")
         self._header = len(rows.take(int(has_header), _MAX_TEXT))
         batches = _Batches(rows)
-        resumed = self._connection._run(self._begin(batches))
+        resumed = self._connection._run(self._resume(batches))
         self._insert_all(batches, columns)
-        self._connection._run(self._load.transaction(self._forget))
-        return Imported(self._load.place.position, resumed, self._notes)
+        self._connection._run(self._load.transaction(self._clear_state))
+        return Imported(self._load.state.position, resumed, self._notes)
 
     # -- the file and the table
 
@@ -190,45 +182,45 @@ class _Import:
         columns = self._columns()
         is_new, has_header = not columns, True
         if is_new:
-            types = {name.lower(): kind for name, kind in self._wanted.types.items()}
-            columns = [Column(name, types.pop(name.lower(), "")) for name in distinct(header)]
+            types = {name.lower(): kind for name, kind in self._options.types.items()}
+            columns = [Column(name, types.pop(name.lower(), "")) for name in unique_names(header)]
             if types:
                 raise click.ClickException(f"{self._file.path} has no column {', '.join(types)}")
             self._notes += row_as_names(header, [column.name for column in columns], line)
         else:
-            self._notes += kept_types(self._wanted.types, columns)
-            columns, has_header = self._matched(header, line, columns)
-        pieces = iter(lambda: rows.take(_PIECE, _MAX_TEXT), [])
+            self._notes += kept_types(self._options.types, columns)
+            columns, has_header = self._match_columns(header, line, columns)
+        chunks = iter(lambda: rows.take(_CHUNK_ROWS, _MAX_TEXT), [])
         if has_header:
-            surveys = self._survey(pieces, columns, header)
+            scans = self._scan(chunks, columns, header)
         else:
             self._notes += names_as_row(header, columns, line)
-            surveys = self._survey(chain([first], pieces), columns, None)
-        is_chosen = [is_new and not column.declared for column in columns]
+            scans = self._scan(chain([first], chunks), columns, None)
+        is_inferred = [is_new and not column.declared for column in columns]
         if is_new:
-            columns = self._create(columns, surveys, line)
+            columns = self._create(columns, scans, line)
         # Where the decimal sign is a comma, semicolons usually separate the values.
-        has_commas = self._file.separator == ";" or any(each.has_decimal_comma for each in surveys)
+        has_commas = self._file.separator == ";" or any(s.has_decimal_comma for s in scans)
         targets = [
             Target(
-                column, survey, is_new, chosen, self._wanted.decimal_comma, has_commas and grouped
+                column, stats, is_new, inferred, self._options.decimal_comma, has_commas and grouped
             )
-            for column, survey, chosen, grouped in zip(
-                columns, surveys, is_chosen, self._grouped, strict=True
+            for column, stats, inferred, grouped in zip(
+                columns, scans, is_inferred, self._grouped, strict=True
             )
         ]
         self._notes += self._file.notes()
         self._notes += self._value_notes(targets, has_header)
         return columns, has_header
 
-    def _survey(
-        self, pieces: Iterator[list[list[str]]], columns: list[Column], header: list[str] | None
-    ) -> list[Survey]:
-        """Look at the values of each column, and for a second line with the names."""
-        surveys = [Survey(column.converts) for column in columns]
+    def _scan(
+        self, chunks: Iterator[list[list[str]]], columns: list[Column], header: list[str] | None
+    ) -> list[ColumnStats]:
+        """Collect statistics for each column, and detect a repeated header line."""
+        scans = [ColumnStats(column.converts) for column in columns]
         self._grouped = [True] * len(columns)
-        for piece in pieces:
-            if header in piece:
+        for chunk in chunks:
+            if header in chunk:
                 rows = islice(self._file.numbered_rows(), 1, None)
                 line = next(row.line for row in rows if row.values == header)
                 self._notes.append(
@@ -236,48 +228,48 @@ class _Import:
                     " was joined from several files, load each one separately"
                 )
                 header = None
-            for number, values in enumerate(zip(*piece, strict=True)):
+            for number, values in enumerate(zip(*chunk, strict=True)):
                 self._grouped[number] = self._grouped[number] and is_grouped(values)
-                surveys[number].see(self._known(values))
-        return surveys
+                scans[number].add(self._normalize(values))
+        return scans
 
-    def _known(self, values: Sequence[str]) -> Sequence[str]:
+    def _normalize(self, values: Sequence[str]) -> Sequence[str]:
         """Return the values as the options say: "" for NULL, numbers with a decimal point."""
-        null = self._wanted.null
+        null = self._options.null
         if null is not None:
             values = ["" if value == null else value for value in values]
-        return list(map(with_point, values)) if self._wanted.decimal_comma else values
+        return list(map(with_point, values)) if self._options.decimal_comma else values
 
-    def _create(self, columns: list[Column], surveys: list[Survey], line: int) -> list[Column]:
+    def _create(self, columns: list[Column], scans: list[ColumnStats], line: int) -> list[Column]:
         """Create the table, and return its columns. Those without a type get one that fits."""
-        pairs = list(zip(columns, surveys, strict=True))
-        unnamed = [survey for column, survey in pairs if column.name.startswith("?")]
+        pairs = list(zip(columns, scans, strict=True))
+        unnamed = [stats for column, stats in pairs if column.name.startswith("?")]
         if len(unnamed) == len(columns) - 1 > 1 and not all(each.is_empty for each in unnamed):
             raise click.ClickException(
                 f"{self._file.path}, line {line} names only one of {len(columns)} columns; if it"
                 " is a title, use --skip with the number of lines above the column names"
             )
-        declared = [f"{quoted(each.name)} {each.declared or found.chosen}" for each, found in pairs]
+        declared = [f"{quoted(col.name)} {col.declared or stats.inferred}" for col, stats in pairs]
         self._connection.execute(f"CREATE TABLE {quoted(self._table)} ({', '.join(declared)})")
         created = {column.name: column for column in self._columns()}
         return [created[column.name] for column in columns]
 
     def _value_notes(self, targets: list[Target], has_header: bool) -> Iterator[str]:
         """Yield the notes on values. The file is read once more, as far as their lines."""
-        doubts = [(at, doubt) for at, target in enumerate(targets) for doubt in target.doubts()]
-        told = doubts[:_MAX_NOTES]
-        wanted = {(at, doubt.value) for at, doubt in told}
-        found: dict[tuple[int, str], tuple[str, int]] = {}
+        notices = [(at, notice) for at, target in enumerate(targets) for notice in target.notices()]
+        shown = notices[:_MAX_NOTES]
+        pending = {(at, notice.value) for at, notice in shown}
+        examples: dict[tuple[int, str], tuple[str, int]] = {}
         for row in islice(self._file.numbered_rows(), has_header, None):
-            if not wanted:
+            if not pending:
                 break
-            for at, value in wanted:
-                if self._known([row.values[at]])[0] == value:
-                    found[at, value] = (row.values[at], row.line)
-            wanted.difference_update(found)
-        for at, doubt in told:
-            yield doubt.note(targets[at].column, *found[at, doubt.value])
-        if others := dict.fromkeys(targets[at].column.name for at, _ in doubts[_MAX_NOTES:]):
+            for at, value in pending:
+                if self._normalize([row.values[at]])[0] == value:
+                    examples[at, value] = (row.values[at], row.line)
+            pending.difference_update(examples)
+        for at, notice in shown:
+            yield notice.note(targets[at].column, *examples[at, notice.value])
+        if others := dict.fromkeys(targets[at].column.name for at, _ in notices[_MAX_NOTES:]):
             yield f"{len(others)} more columns have such values: {_listed(others)}"
 
     def _columns(self) -> list[Column]:
@@ -285,17 +277,17 @@ class _Import:
         query = "SELECT name, type FROM pragma_table_info(?)"
         return [Column(*row) for row in self._connection.execute(query, (self._table,))]
 
-    def _matched(
+    def _match_columns(
         self, first: list[str], line: int, columns: list[Column]
     ) -> tuple[list[Column], bool]:
         """Return the columns that a first line names and True, or all columns and False."""
-        found = named(first, columns)
-        has_header = any(found)
-        chosen = list(filter(None, found)) if has_header else columns
+        matches = match_header(first, columns)
+        has_header = any(matches)
+        chosen = list(filter(None, matches)) if has_header else columns
         if len(set(chosen)) == len(first):
             return chosen, has_header
         names = _listed(column.name for column in columns)
-        unknown = [name for name, column in zip(first, found, strict=True) if column is None]
+        unknown = [name for name, column in zip(first, matches, strict=True) if column is None]
         if has_header and unknown:
             reason = (
                 f"{self._table} has no column {_listed(unknown)} (its columns are {names});"
@@ -310,15 +302,15 @@ class _Import:
 
     # -- progress
 
-    def _begin(self, batches: _Batches) -> Flow[int]:
+    def _resume(self, batches: _Batches) -> Flow[int]:
         """Skip the rows that an interrupted load has inserted already, and return their number."""
         load = self._load
         state = yield from load.recorded()
         if state is None:
             return 0
         [(count,)] = yield from load.query(f"SELECT count(*) FROM {quoted(self._table)}")
-        if not count or not self._wanted.resume:
-            yield from load.transaction(self._forget)
+        if not count or not self._options.resume:
+            yield from load.transaction(self._clear_state)
             return 0
         is_same = yield from load.resume(batches, state)
         if not is_same or count < state.position:
@@ -329,7 +321,7 @@ class _Import:
             )
         return state.position
 
-    def _forget(self) -> Flow[None]:
+    def _clear_state(self) -> Flow[None]:
         """Delete the record of the progress, and its table if no other load uses it."""
         load = self._load
         if (yield from load.recorded()) is None:
@@ -347,10 +339,10 @@ class _Import:
 
     def _insert_all(self, batches: _Batches, columns: list[Column]) -> None:
         names = ", ".join(quoted(column.name) for column in columns)
-        places = ", ".join("?" * len(columns))
-        insert = f"INSERT INTO {quoted(self._table)} ({names}) VALUES ({places})"
+        placeholders = ", ".join("?" * len(columns))
+        insert = f"INSERT INTO {quoted(self._table)} ({names}) VALUES ({placeholders})"
         conversions = [
-            conversion(column, self._wanted.null, self._wanted.decimal_comma, has_groups)
+            converter(column, self._options.null, self._options.decimal_comma, has_groups)
             for column, has_groups in zip(columns, self._grouped, strict=True)
         ]
         empty = 0
@@ -361,7 +353,7 @@ class _Import:
             values = list(zip(*(convert(texts) for convert, texts in pairs), strict=True))
             try:
                 self._connection._run(
-                    self._load.advance(batches.place, partial(self._insert, insert, values))
+                    self._load.advance(batches.state, partial(self._insert, insert, values))
                 )
             except Error as error:
                 self._explain(error, batch)
@@ -375,20 +367,20 @@ class _Import:
         try:
             yield from self._load.execute_many(insert, values)
         finally:
-            self._taken = self._connection.total_changes - before
+            self._accepted = self._connection.total_changes - before
 
     def _explain(self, error: Error, batch: list[list[str]]) -> None:
         """Name the line that a member has refused, or those that are not committed."""
-        loaded, count = self._load.place.position, len(batch)
-        begin, remedy = self._header + loaded, ""
+        loaded, count = self._load.state.position, len(batch)
+        begin, hint = self._header + loaded, ""
         size = sum(map(len, batch[-1]))  # a large row ends its batch
-        if isinstance(error, IntegrityError) and self._taken < count:
-            begin, count, remedy = begin + self._taken, 1, "correct the file, and "
+        if isinstance(error, IntegrityError) and self._accepted < count:
+            begin, count, hint = begin + self._accepted, 1, "correct the file, and "
         elif size > _LARGE_ROW:
             begin, count = begin + count - 1, 1
-            remedy = f"shorten this row of {size / 1e6:.0f} MB if it is too large, and "
+            hint = f"shorten this row of {size / 1e6:.0f} MB if it is too large, and "
         elif not (error.is_retryable or error.is_disconnect):
-            remedy = f"remove the cause{f' ({error.hint})' if error.hint else ''}, and "
+            hint = f"remove the cause{f' ({error.hint})' if error.hint else ''}, and "
         rows = islice(self._file.numbered_rows(), begin, begin + count)
         first, *_, last = [row.line for row in rows] * 2
         lines = f"line {first}" if first == last else f"lines {first} to {last}"
@@ -396,7 +388,7 @@ class _Import:
         # The notes may name the cause, and the next run finds a table and has other notes.
         error.hint = ". Also, ".join((
             f"{loaded or 'no'} rows of the file are in {self._table}; to add the others,"
-            f" {remedy}run the same command again",
+            f" {hint}run the same command again",
             *self._notes[:3],
         ))  # fmt: skip
 

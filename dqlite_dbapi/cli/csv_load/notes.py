@@ -1,4 +1,4 @@
-"""Notes on what a load of a CSV file stores otherwise than the user may expect."""
+"""Warns about CSV values and column names that are stored differently than users may expect."""
 
 from __future__ import annotations
 
@@ -7,118 +7,116 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from dqlite_dbapi.cli.csv_load.columns import Column
-from dqlite_dbapi.cli.csv_load.inference import Form, Survey, form_of
+from dqlite_dbapi.cli.csv_load.inference import ColumnStats, Form, form_of
 from dqlite_dbapi.util.escaping import shell_words, shortened
 
-#: What is a value rather than a name: a number, a date or a time. Years are names in many tables.
+#: Data rather than a column name: a number, a date or a time. Years are names in many tables.
 _VALUE = re.compile(r"(?!(?:19|20)[0-9]{2}$)[-+]?[0-9][-+0-9.:/ TZ]*|\S+@\S+\.\w+|https?://\S+")
 _COMMENT = re.compile(r"(?:#+|//|--|/\*)\s+\S").match
 
 
-class Doubt(NamedTuple):
+class Notice(NamedTuple):
     """A value that is not stored as it is written, or not as a number.
 
-    The note is: column NAME has `what` (VALUE in line N), `outcome`; `remedy`.
+    The note is: column NAME has `what` (VALUE in line N), `outcome`; `hint`.
     """
 
     value: str
     what: str
     outcome: str
-    remedy: str
+    hint: str
 
     def note(self, column: Column, written: str, line: int) -> str:
-        """Return the note, with the value as it is `written` in its line."""
+        """Return the note, with the value as `written` in its line."""
         example = f"{shortened(written, 40)!r} in line {line}"
-        return f"column {column.name} has {self.what} ({example}), {self.outcome}; {self.remedy}"
+        return f"column {column.name} has {self.what} ({example}), {self.outcome}; {self.hint}"
 
 
 class Target(NamedTuple):
     """A column and its values.
 
-    `is_new`: the load creates the table. `is_chosen`: it also chooses the type. `decimal_comma`:
+    `is_new`: the load creates the table. `is_inferred`: it also chooses the type. `decimal_comma`:
     the option is given. `has_groups`: each point may separate thousands.
     """
 
     column: Column
-    survey: Survey
+    stats: ColumnStats
     is_new: bool
-    is_chosen: bool
+    is_inferred: bool
     decimal_comma: bool
     has_groups: bool
 
-    def doubts(self) -> list[Doubt]:
-        """Return what the user should know: at most one change, and one number that is text."""
-        return [each for each in (self._changed(), self._as_text()) if each is not None]
+    def notices(self) -> list[Notice]:
+        """Return up to two notices: for a changed value, and for a number stored as text."""
+        return [each for each in (self._lossy_value(), self._as_text()) if each is not None]
 
-    def _again(self, option: str) -> str:
+    def _redo(self, option: str) -> str:
         return f"delete the {'table' if self.is_new else 'new rows'} and use {option}"
 
     def _with_type(self, name: str) -> str:
         if not self.is_new:
             return f"load the file into a column of type {name}"
-        return self._again(f"--type {shell_words(f'{self.column.name}={name}')}")
+        return self._redo(f"--type {shell_words(f'{self.column.name}={name}')}")
 
     def _first(self, *forms: Form) -> tuple[Form | None, str]:
-        return next((each for each in self.survey.first.items() if each[0] in forms), (None, ""))
+        return next((each for each in self.stats.first.items() if each[0] in forms), (None, ""))
 
-    def _changed(self) -> Doubt | None:
-        """Find a value that loses something when SQLite makes a number of it."""
-        survey = self.survey
+    def _lossy_value(self) -> Notice | None:
+        """Find a value that loses something when SQLite converts it to a number."""
+        stats = self.stats
         if not self.column.converts:
             return None
         keep = f"to keep them as they are, {self._with_type('TEXT')}"
         _, value = self._first(Form.CODE, Form.INEXACT)
         if not value and self.column.affinity == "REAL":
-            value = survey.too_long or ""
+            value = stats.too_long or ""
         if value:
             outcome = f"which its type {self.column.declared} stores as other numbers"
-            return Doubt(value, "values with leading zeros or too many digits", outcome, keep)
-        if self.has_groups and not self.decimal_comma and Form.REAL in survey.first:
-            remedy = f"if they are thousands, {self._again('--decimal-comma')}"
+            return Notice(value, "values with leading zeros or too many digits", outcome, keep)
+        if self.has_groups and not self.decimal_comma and Form.REAL in stats.first:
+            hint = f"if they are thousands, {self._redo('--decimal-comma')}"
             what = "numbers such as 1.500"
-            return Doubt(survey.first[Form.REAL], what, "which are stored as 1.5", remedy)
-        if survey.padded is not None:
+            return Notice(stats.first[Form.REAL], what, "which are stored as 1.5", hint)
+        if stats.padded is not None:
             what = "numbers with and without zeros at the end"
-            return Doubt(survey.padded, what, "which are stored without them", keep)
+            return Notice(stats.padded, what, "which are stored without them", keep)
         return None
 
-    def _as_text(self) -> Doubt | None:
+    def _as_text(self) -> Notice | None:
         """Find a value that is stored as text among numbers, where sum() and max() go wrong."""
-        column, survey = self.column, self.survey
+        column, stats = self.column, self.stats
         forms = [Form.COMMA, Form.AMOUNT, Form.WORDS, Form.BLOB]
         outcome = "which are stored as text"
-        if column.is_for_numbers:
+        if column.is_numeric:
             forms = forms if self._first(*forms)[0] else [Form.MISSING]
-        elif self.is_chosen and survey.is_of_numbers:
+        elif self.is_inferred and stats.is_numeric:
             forms += [Form.SIGNED, Form.INEXACT, Form.CODE]
             forms = forms if self._first(*forms)[0] else [Form.LONG]
             outcome = "so all its values are stored as text"
-        elif not column.declared and survey.is_of_numbers and not self.is_new:
-            remedy = f"to store numbers, {self._with_type('NUMERIC')}"
-            return Doubt(survey.number, "no type, but numbers", outcome, remedy)
+        elif not column.declared and stats.is_numeric and not self.is_new:
+            hint = f"to store numbers, {self._with_type('NUMERIC')}"
+            return Notice(stats.number, "no type, but numbers", outcome, hint)
         else:
             return None
         form, value = self._first(*forms)
-        return None if form is None else Doubt(value, *self._words(form, value, outcome))
+        return None if form is None else Notice(value, *self._describe(form, value, outcome))
 
-    def _words(self, form: Form, value: str, outcome: str) -> tuple[str, str, str]:
+    def _describe(self, form: Form, value: str, outcome: str) -> tuple[str, str, str]:
         numbers = self._with_type("NUMERIC")
         if form is Form.COMMA and not self.decimal_comma:
-            remedy = f"{self._again('--decimal-comma')} for 1,5, or write 1,500 as 1500 in the file"
-            return "numbers with a comma", outcome, f"to store numbers, {remedy}"
+            hint = f"{self._redo('--decimal-comma')} for 1,5, or write 1,500 as 1500 in the file"
+            return "numbers with a comma", outcome, f"to store numbers, {hint}"
         if form in (Form.COMMA, Form.AMOUNT):
-            remedy = (
-                "to store numbers, write them without units and thousands separators in the file"
-            )
-            return "formatted amounts", outcome, remedy
+            hint = "to store numbers, write them without units and thousands separators in the file"
+            return "formatted amounts", outcome, hint
         if form is Form.SIGNED:
             return "numbers in another notation", outcome, f"to store numbers, {numbers}"
         if form is Form.MISSING:
-            remedy = f"to store NULL, {self._again(f'--null={shell_words(value)}')}"
-            return "placeholders for missing values", outcome, remedy
+            hint = f"to store NULL, {self._redo(f'--null={shell_words(value)}')}"
+            return "placeholders for missing values", outcome, hint
         if form in (Form.WORDS, Form.BLOB):
-            remedy = "correct the file, or use --skip if the table begins there, or --null"
-            return "values that are not numbers", outcome, remedy
+            hint = "correct the file, or use --skip if the table begins there, or --null"
+            return "values that are not numbers", outcome, hint
         what = "numbers with leading zeros or too many digits"
         return what, outcome, f"to store them rounded, {numbers}"
 
@@ -128,10 +126,10 @@ def _is_value(text: str) -> bool:
 
 
 def names_as_row(first: Sequence[str], columns: Sequence[Column], line: int) -> list[str]:
-    """Return a note if a first line that names no column may have names all the same."""
+    """Return a note if a first line that names no column still looks like a header."""
     forms = list(map(form_of, first))
     has_words = any(
-        column.is_for_numbers and form is Form.WORDS and not _is_value(value)
+        column.is_numeric and form is Form.WORDS and not _is_value(value)
         for value, form, column in zip(first, forms, columns, strict=True)
     )
     has_values = any(
@@ -147,7 +145,7 @@ def names_as_row(first: Sequence[str], columns: Sequence[Column], line: int) -> 
 
 
 def row_as_names(header: Sequence[str], names: Sequence[str], line: int) -> Iterator[str]:
-    """Yield what the user should know about the column names of a new table."""
+    """Yield warnings about the column names of a new table."""
     if _COMMENT(header[0]):
         yield (
             f"line {line} became the names of the columns, such as {shortened(header[0], 40)!r};"
@@ -165,7 +163,7 @@ def row_as_names(header: Sequence[str], names: Sequence[str], line: int) -> Iter
 
 
 def kept_types(types: Mapping[str, str], columns: Iterable[Column]) -> list[str]:
-    """Return notes on columns that have another type than is wanted, since the table exists."""
+    """Return notes on columns whose requested type is ignored, since the table exists."""
     wanted = {name.lower(): kind.upper() for name, kind in types.items()}
     return [
         f"column {column.name} keeps its type {column.declared or 'BLOB'}, as the table exists"

@@ -21,7 +21,7 @@ from dqlite_dbapi.util.text_file import opened_text, refuse_other_kinds
 SUFFIXES = (".csv", ".tsv", ".tab")
 _SEPARATORS = {",": "a comma", ";": "a semicolon", "\t": "a tab", "|": "a vertical bar"}
 #: Characters of a value: what the largest transaction takes. Python's reader needs four bytes for
-#: each, so a file that has a quotation mark without a partner gets the lower limit.
+#: each, so a file that has an unmatched quotation mark gets the lower limit.
 _MAX_VALUE, _MAX_OPEN_VALUE = 256 << 20, 8 << 20
 #: How the dumps of SQLite and most other scripts begin.
 _SQL = re.compile(
@@ -29,8 +29,8 @@ _SQL = re.compile(
     r"|INSERT INTO \S+ ?(?:\(|VALUES))"
 )
 _LINE_END = re.compile(r"\r\n?|\n")
-#: Excel's first line, which names the separator and is no row.
-_NAMED = re.compile(r'"?sep=([^"])"?\r?\n?', re.IGNORECASE)
+#: Excel's first line, which names the separator and is not a row.
+_SEP_LINE = re.compile(r'"?sep=([^"])"?\r?\n?', re.IGNORECASE)
 #: The separator is recognised by this many rows, within this many characters.
 _SAMPLE_ROWS, _SAMPLE = 100, 1 << 20
 #: Characters whose rows are checked together, which is faster than each alone.
@@ -46,7 +46,7 @@ _CAUSES = (
 )  # fmt: skip
 
 
-#: Is told of the progress: bytes that are done, bytes in all, and what is done with them.
+#: Progress callback: bytes done, total bytes, and a title.
 Report = Callable[[int, int, str], object]
 
 
@@ -58,31 +58,31 @@ class Row(NamedTuple):
 
 
 class RowReader:
-    """Gives out the rows of a file in parts of any size."""
+    """Returns the rows of a file in batches of any size."""
 
     def __init__(self, blocks: Iterator[list[list[str]]]) -> None:
         self._blocks = blocks
-        self._next: list[list[str]] = []  # what was read and not given out
+        self._next: list[list[str]] = []  # read, but not returned yet
 
-    def take(self, count: int, most_text: int) -> list[list[str]]:
-        """Return the next rows, none at the end: `count`, or fewer with so many characters."""
-        found: list[list[str]] = []
+    def take(self, count: int, max_chars: int) -> list[list[str]]:
+        """Return the next rows, none at the end: `count`, or fewer if they reach `max_chars`."""
+        result: list[list[str]] = []
         size = 0
-        while len(found) < count and size < most_text:
+        while len(result) < count and size < max_chars:
             rows = self._next or next(self._blocks, [])
             if not rows:
                 break
-            end = min(count - len(found), len(rows))
+            end = min(count - len(result), len(rows))
             # A block is counted as a whole, unless the limit is in it: at the end of a row.
             width = len(rows[0])  # separators count, since empty values take memory too
             sizes = [size + sum(map(len, chain.from_iterable(rows))) + width * len(rows)]
-            if sizes[0] >= most_text:
+            if sizes[0] >= max_chars:
                 sizes = list(accumulate((sum(map(len, row), width) for row in rows), initial=size))
-                end = min(end, bisect_left(sizes, most_text))
+                end = min(end, bisect_left(sizes, max_chars))
             size = sizes[min(end, len(sizes) - 1)]
-            found += rows[:end]
+            result += rows[:end]
             self._next = rows[end:]
-        return found
+        return result
 
 
 class _Lines:
@@ -116,7 +116,7 @@ class CsvFile:
 
     `separator` and `encoding`: None to recognise them. `has_quotes`: False if quotation marks
     belong to the values. `skip`: lines above the table. `ClickException` if the separator is not
-    clear, and for a pipe. `report` is called with the number of bytes that were read, that of all,
+    clear, and for a pipe. `report` is called with the number of bytes that were read, the total,
     and a title. `pad`: rows may lack their last values, which are then empty.
     """
 
@@ -149,17 +149,17 @@ class CsvFile:
             is_open = has_quotes and self._size > _MAX_OPEN_VALUE and _has_odd_quotes(sample, file)
         csv.field_size_limit(_MAX_OPEN_VALUE if is_open else _MAX_VALUE)
         lines = list(io.StringIO(sample, newline=""))
-        named = _NAMED.match("".join(lines[:1]))
-        self._skipped = skip + bool(named)
-        del lines[: bool(named)]
+        sep_line = _SEP_LINE.match("".join(lines[:1]))
+        self._skipped = skip + bool(sep_line)
+        del lines[: bool(sep_line)]
         if len(sample) == _SAMPLE:
             del lines[-1:]  # it may be cut
-        self.separator = separator or (named and named[1]) or self._recognised(lines)
+        self.separator = separator or (sep_line and sep_line[1]) or self._sniff_separator(lines)
         # `name, age`: the blank belongs to the separator.
         blank = f"{self.separator} "
         first = lines[0] if lines else ""
         self._has_blanks = blank in first and first.count(blank) == first.count(self.separator)
-        self._joined: list[str] | None = None  # the first row that may be several
+        self._merged: list[str] | None = None  # the first row that may be several
         self._unquoted = _needless_quotes(lines) if has_quotes and self.separator == "\t" else None
 
     def _refuse_other_kinds(self, sample: str, separator: str | None) -> None:
@@ -172,20 +172,20 @@ class CsvFile:
 
     def notes(self) -> list[str]:
         """Return notes on quotation marks that may belong to the values, after all was read."""
-        remedy = "if the quotation marks belong to the values, load the file with --no-quotes"
-        if self._joined is not None:
-            line = next(row.line for row in self.numbered_rows() if row.values == self._joined)
-            at = next(at for at, value in enumerate(self._joined, 1) if _LINE_END.search(value))
-            last = line + len(_LINE_END.findall("\0".join(self._joined)))
+        hint = "if the quotation marks belong to the values, load the file with --no-quotes"
+        if self._merged is not None:
+            line = next(row.line for row in self.numbered_rows() if row.values == self._merged)
+            at = next(at for at, value in enumerate(self._merged, 1) if _LINE_END.search(value))
+            last = line + len(_LINE_END.findall("\0".join(self._merged)))
             return [
                 f"lines {line} to {last} look like rows, but became one, since a quotation mark in"
-                f" column {at} of the first is closed in a later one; {remedy}"
+                f" column {at} of the first is closed in a later one; {hint}"
             ]
         if self._unquoted is not None:
             line, at = self._unquoted
             return [
                 f"the value in column {at} of line {self._skipped + line} has lost its quotation"
-                f" marks, although other values have such marks without being quoted; {remedy}"
+                f" marks, although other values have such marks without being quoted; {hint}"
             ]
         return []
 
@@ -205,36 +205,36 @@ class CsvFile:
             rows = [[""]]
             while rows:
                 self._report(file.buffer.tell(), self._size, title)
-                is_right, begin = True, reader.line_num
+                is_valid, begin = True, reader.line_num
                 try:
                     rows = lines.block_of(reader)
                 except csv.Error:
-                    is_right = False
+                    is_valid = False
                 if self.path.stat().st_size != self._size:
                     raise click.ClickException(
                         f"{self.path} has changed while it was read; run the same command again"
                         " when it is complete, or load a copy"
                     )
-                found = rows
+                cleaned = rows
                 if not width or set(map(len, rows)) != {width}:
-                    found = [row for row in rows if row and not _is_blank(row, width)]
-                    width = width or len(next(iter(found), ()))
-                    found = [self._fitted(row, width) for row in found]
-                    is_right = is_right and all(len(row) == width for row in found)
-                if not is_right or "\0" in "".join(map("".join, found)):
+                    cleaned = [row for row in rows if row and not _is_blank(row, width)]
+                    width = width or len(next(iter(cleaned), ()))
+                    cleaned = [self._fit_width(row, width) for row in cleaned]
+                    is_valid = is_valid and all(len(row) == width for row in cleaned)
+                if not is_valid or "\0" in "".join(map("".join, cleaned)):
                     deque(self.numbered_rows(), 0)  # raises an error that names the line
-                if self._joined is None and reader.line_num - begin > len(rows):
-                    self._joined = next(filter(self._may_be_several, found), None)
-                if found:
-                    yield found
+                if self._merged is None and reader.line_num - begin > len(rows):
+                    self._merged = next(filter(self._looks_merged, cleaned), None)
+                if cleaned:
+                    yield cleaned
 
-    def _fitted(self, values: list[str], width: int) -> list[str]:
+    def _fit_width(self, values: list[str], width: int) -> list[str]:
         """Leave out empty values that the first line lacks, as some banks write; or pad a row."""
         if len(values) < width and self._pad:
             return values + [""] * (width - len(values))
         return values if len(values) <= width or any(values[width:]) else values[:width]
 
-    def _may_be_several(self, values: list[str]) -> bool:
+    def _looks_merged(self, values: list[str]) -> bool:
         """Whether a row has several lines, each with as many separators as a row needs."""
         lines = list(filter(None, _LINE_END.split(self.separator.join(values))))
         counts = {line.count(self.separator) for line in lines}
@@ -254,12 +254,12 @@ class CsvFile:
         with opened_text(self.path, self._encoding) as file:
             reader = self._reader(islice(file, self._skipped, None))
             width, begin, first = 0, self._skipped + 1, 0
-            with self._explained(lambda: begin):
+            with self._with_line_number(lambda: begin):
                 for values in reader:
                     if values and not _is_blank(values, width):
                         if not width:
                             width, first = len(values), begin
-                        row = Row(begin, self._fitted(values, width))
+                        row = Row(begin, self._fit_width(values, width))
                         if len(row.values) != width:
                             raise csv.Error(_wrong_width(row, width, first))
                         if "\0" in "".join(values):
@@ -268,18 +268,18 @@ class CsvFile:
                     begin = self._skipped + reader.line_num + 1
 
     @contextmanager
-    def _explained(self, line: Callable[[], int]) -> Iterator[None]:
+    def _with_line_number(self, line: Callable[[], int]) -> Iterator[None]:
         try:
             yield
         except csv.Error as error:
-            reasons = (cause for part, cause in _CAUSES if part in str(error))
+            reasons = (cause for fragment, cause in _CAUSES if fragment in str(error))
             reason = next(reasons, str(error))
             raise click.ClickException(f"{self.path}, line {line()}: {reason}") from error
 
-    def _recognised(self, lines: list[str]) -> str:
+    def _sniff_separator(self, lines: list[str]) -> str:
         """Return the separator that splits all rows into the same number of values."""
         widths = {separator: _widths(lines, separator, self._quoting) for separator in _SEPARATORS}
-        regular = [each for each, found in widths.items() if found[:1] > [1] and _is_one(found)]
+        regular = [each for each, sizes in widths.items() if sizes[:1] > [1] and _is_uniform(sizes)]
         if "\t" in regular and self.path.suffix.lower() in SUFFIXES[1:]:
             return "\t"
         if len(regular) > 1:
@@ -289,9 +289,9 @@ class CsvFile:
             )
         if regular:
             return regular[0]
-        for separator, found in widths.items():
-            usual, count = Counter(found).most_common(1)[0] if found else (1, 0)
-            if found[0:1] == [1] and usual > 1 and 1 < count >= len(found) / 2:
+        for separator, sizes in widths.items():
+            usual, count = Counter(sizes).most_common(1)[0] if sizes else (1, 0)
+            if sizes[0:1] == [1] and usual > 1 and 1 < count >= len(sizes) / 2:
                 raise click.ClickException(
                     f"{self.path}: the first lines are not part of the table, whose values are"
                     f" separated by {_SEPARATORS[separator]}; use --skip with the number of lines"
@@ -301,8 +301,8 @@ class CsvFile:
 
 
 def _has_odd_quotes(sample: str, rest: TextIO) -> bool:
-    parts = chain([sample], iter(lambda: rest.read(_SAMPLE), ""))
-    return sum(part.count('"') for part in parts) % 2 == 1
+    chunks = chain([sample], iter(lambda: rest.read(_SAMPLE), ""))
+    return sum(chunk.count('"') for chunk in chunks) % 2 == 1
 
 
 def _needless_quotes(lines: list[str]) -> tuple[int, int] | None:
@@ -322,14 +322,14 @@ def _needless_quotes(lines: list[str]) -> tuple[int, int] | None:
 
 def _widths(lines: Iterable[str], separator: str, quoting: Any) -> list[int]:
     """Return the number of values in each of the first rows, up to one that cannot be read."""
-    found: list[int] = []
+    widths: list[int] = []
     with suppress(csv.Error):
         reader = csv.reader(
             lines, delimiter=separator, skipinitialspace=True, strict=True, quoting=quoting
         )
         rows = (row for row in reader if row and not _is_blank(row, 0))
-        found.extend(map(len, islice(rows, _SAMPLE_ROWS)))
-    return found
+        widths.extend(map(len, islice(rows, _SAMPLE_ROWS)))
+    return widths
 
 
 def _wrong_width(row: Row, width: int, first: int) -> str:
@@ -340,10 +340,10 @@ def _wrong_width(row: Row, width: int, first: int) -> str:
     return f"{wrong}; name all columns there, or use --skip {row.line - 1} if the table begins here"
 
 
-def _is_one(widths: list[int]) -> bool:
+def _is_uniform(widths: list[int]) -> bool:
     return len(set(widths)) == 1
 
 
 def _is_blank(values: list[str], width: int) -> bool:
-    """Whether a line has only blanks, which are no value of a table with so many columns."""
+    """Whether a line has only blanks. In a table with one column, that is a value."""
     return len(values) == 1 != width and not values[0].strip()

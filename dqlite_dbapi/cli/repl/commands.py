@@ -21,7 +21,7 @@ from rich import filesize
 from dqlite_dbapi import NotSupportedError, Options, snapshot
 from dqlite_dbapi.cli import members
 from dqlite_dbapi.cli.csv_load.loader import import_csv
-from dqlite_dbapi.cli.load import csv_options, csv_wanted, encoding_option
+from dqlite_dbapi.cli.load import csv_from_flags, csv_options, encoding_option
 from dqlite_dbapi.cli.repl.session import ShellSession
 from dqlite_dbapi.cli.sql import script_text
 from dqlite_dbapi.cli.status import STATES, state_of
@@ -33,9 +33,9 @@ _Command = Callable[[ShellSession, str], Iterable[tuple[Any, ...]]]
 Output = tuple[None, list[tuple[Any, ...]] | None, list[str] | None, str]
 
 
-def pieces(text: str) -> Iterator[Line]:
+def split_script(text: str) -> Iterator[Line]:
     """Yield statements, and commands such as `.tables`, which take a line each."""
-    lines = (found[0] for found in re.finditer(r".+\n?|\n", text))
+    lines = (match[0] for match in re.finditer(r".+\n?|\n", text))
     # As in sqlite3's shell, # begins a comment.
     return script_lines.pieces(lines, re.compile("#"), (".", "\\"))
 
@@ -68,10 +68,10 @@ def _cluster(executor: ShellSession, _arg: str) -> list[Output]:
 def _databases(executor: ShellSession, _arg: str) -> list[Output]:
     """List the databases, with their sizes."""
     with executor.client() as client:
-        found = client.databases()
+        sizes = client.databases()
     rows = [
         (name, filesize.decimal(size), "*" if name == executor.dbname else "")
-        for name, size in found.items()
+        for name, size in sizes.items()
     ]
     return [(None, rows, ["database", "size", "current"], "")]
 
@@ -91,13 +91,13 @@ def _statements(executor: ShellSession, _arg: str) -> list[Output]:
                 for each in client.write_locks()
             ]  # fmt: skip
         commits = [(each.session, each.database, each.describe()) for each in client.commits()]
-    found: list[Output] = [(None, rows, ["session", "seconds", "statement"], "")]
+    outputs: list[Output] = [(None, rows, ["session", "seconds", "statement"], "")]
     if locks:
         names = ["session", "seconds", "last statement", "write lock", "client", "state"]
-        found.append((None, locks, names, ""))
+        outputs.append((None, locks, names, ""))
     if commits:
-        found.append((None, commits, ["session", "database", "COMMIT has sent"], ""))
-    return found
+        outputs.append((None, commits, ["session", "database", "COMMIT has sent"], ""))
+    return outputs
 
 
 def _terminate(executor: ShellSession, arg: str) -> list[Output]:
@@ -152,8 +152,8 @@ def _describe(executor: ShellSession, arg: str) -> list[Output]:
     (member,) = split_words(arg, ".describe MEMBER", 1)
     with executor.client() as client:
         address = members.find_member(client, member).address
-        found = client.describe(address)
-    rows = [(address, found.weight, found.failure_domain)]
+        metadata = client.describe(address)
+    rows = [(address, metadata.weight, metadata.failure_domain)]
     return [(None, rows, ["address", "weight", "domain"], "")]
 
 
@@ -162,8 +162,8 @@ def _weight(executor: ShellSession, arg: str) -> list[Output]:
     member, value = split_words(arg, ".weight MEMBER WEIGHT", 2)
     if not value.isdecimal():
         raise click.ClickException(f"the weight must be a whole number, not {value}")
-    found = members.set_weight(executor.options, member, int(value))
-    return _message(f"{found.address} has weight {value}")
+    node = members.set_weight(executor.options, member, int(value))
+    return _message(f"{node.address} has weight {value}")
 
 
 def _assign(executor: ShellSession, arg: str) -> list[Output]:
@@ -192,9 +192,9 @@ def _transfer(executor: ShellSession, arg: str) -> list[Output]:
 @csv_options
 @encoding_option
 @click.pass_obj
-def _csv_import(options: Options, /, path: str, table: str, **wanted: Any) -> list[Output]:
-    done = import_csv(options, Path(path).expanduser(), table, csv_wanted(**wanted))
-    return _message("\n".join((f"{table}: {done.rows} rows", *done.notes)))
+def _csv_import(options: Options, /, path: str, table: str, **flags: Any) -> list[Output]:
+    result = import_csv(options, Path(path).expanduser(), table, csv_from_flags(**flags))
+    return _message("\n".join((f"{table}: {result.rows} rows", *result.notes)))
 
 
 def _import(executor: ShellSession, arg: str) -> list[Output]:
@@ -202,10 +202,10 @@ def _import(executor: ShellSession, arg: str) -> list[Output]:
     usage = ".import [OPTIONS] FILE TABLE"
     words = split_words(arg, usage)
     try:
-        done: list[Output] = _csv_import.main(words, standalone_mode=False, obj=executor.options)
+        result: list[Output] = _csv_import.main(words, standalone_mode=False, obj=executor.options)
     except click.UsageError as error:
         raise click.ClickException(f"{error.format_message()} Usage: {usage}") from error
-    return done
+    return result
 
 
 def _dump(executor: ShellSession, arg: str) -> list[Output]:
@@ -218,9 +218,9 @@ def _dump(executor: ShellSession, arg: str) -> list[Output]:
 def _read(executor: ShellSession, arg: str) -> Iterator[tuple[Any, ...]]:
     """Run the statements and commands in a file."""
     (path,) = split_words(arg, ".read FILE", 1)
-    for line, piece in pieces(script_text(Path(path).expanduser().read_bytes(), path)):
+    for line, statement in split_script(script_text(Path(path).expanduser().read_bytes(), path)):
         try:
-            yield from executor.run(piece)
+            yield from executor.run(statement)
         except click.ClickException as error:
             raise click.ClickException(f"{error.message}, in line {line} of {path}") from error
 

@@ -15,28 +15,28 @@ from dqlite_dbapi.cli.formats import WRITERS, Rows, cell, markdown, say, write_c
 Writer = Callable[[Sequence[str], Rows, TextIO], None]
 _TSV = str.maketrans({"\t": "\\t", "\n": "\\n", "\r": "\\r"})
 
-#: What the languages of wikis take for markup. Signs within a word or before a number are none.
-_OF_WIKIS = re.compile(
+#: Markup characters of wiki languages, except for signs within a word or before a number.
+_WIKI_MARKUP = re.compile(
     r"[|<&{\[*~^!#=`\\]|''|\?\?|,,|(?<![^\W_])(?:[_@%]|[-+](?![0-9]))|_(?![^\W_])"
 )
-_OF_RST = re.compile(r"[|*`\\]|_(?![^\W_])")
+_RST_MARKUP = re.compile(r"[|*`\\]|_(?![^\W_])")
 
 
-def _for_wikis(value: object) -> str:
-    return _OF_WIKIS.sub(lambda found: "".join(f"&#{ord(c)};" for c in found[0]), cell(value))
+def _escape_wiki(value: object) -> str:
+    return _WIKI_MARKUP.sub(lambda match: "".join(f"&#{ord(c)};" for c in match[0]), cell(value))
 
 
 #: How a text is written in the formats with markup that litecli does not escape.
 ESCAPES: dict[str, Callable[[object], str]] = {
     **dict.fromkeys(("github", "pipe"), markdown),
-    **dict.fromkeys(("jira", "mediawiki", "moinmoin", "textile"), _for_wikis),
+    **dict.fromkeys(("jira", "mediawiki", "moinmoin", "textile"), _escape_wiki),
     "orgtbl": lambda value: cell(value).replace("|", "\\vert{}"),
-    "rst": lambda value: _OF_RST.sub(r"\\\g<0>", cell(value)),
+    "rst": lambda value: _RST_MARKUP.sub(r"\\\g<0>", cell(value)),
 }
 
 
 def _with_text_blobs(rows: Rows) -> Iterator[Sequence[Any]]:
-    """Give blobs as litecli does: as text if they are text, else as 0x01ff."""
+    """Format blobs as litecli does: as text if they are text, else as 0x01ff."""
     for row in rows:
         yield list(map(bytes_to_string, row)) if bytes in map(type, row) else row
 

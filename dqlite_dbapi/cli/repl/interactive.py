@@ -37,7 +37,7 @@ PROMPT = "\\d \\L\\x> "
 _MODES = {"box": "psql_unicode", "column": "simple", "line": "vertical", "table": "ascii",
           "tabs": "tsv"}  # fmt: skip
 #: What litecli and its libraries raise for a wrong line or value in the settings.
-_MISTAKES = (SyntaxError, ValueError, LookupError, TypeError, AttributeError, AssertionError)
+_CONFIG_ERRORS = (SyntaxError, ValueError, LookupError, TypeError, AttributeError, AssertionError)
 
 
 class Refresher(CompletionRefresher):  # type: ignore[misc]
@@ -75,16 +75,14 @@ def _continues(shell: LiteCli) -> Filter:
     return Condition(is_open)
 
 
-# Its own function knows neither commands with a dot nor the statements within a trigger.
+# litecli's own function knows neither dot commands nor the statements within a trigger.
 litecli.main.cli_is_multiline = _continues
 
 
 class Shell(LiteCli):  # type: ignore[misc]
     """litecli with the cluster in its prompt, and with commands for its members."""
 
-    file_mode: Literal["a", "w"] = (
-        "a"  #: how `.output` and `.once` open a file, unless they are given -o
-    )
+    file_mode: Literal["a", "w"] = "a"  #: how `.output` and `.once` open a file without -o
 
     def __init__(self, executor: ShellSession) -> None:
         self._file: TextIO | None = None  # of `.output` and `.once`
@@ -97,7 +95,7 @@ class Shell(LiteCli):  # type: ignore[misc]
             self.config["main"].as_bool("enable_pager")
         except UnicodeError as error:
             raise click.ClickException(f"{settings} is not in UTF-8; save it as UTF-8") from error
-        except _MISTAKES as error:
+        except _CONFIG_ERRORS as error:
             raise click.ClickException(
                 f"{settings} has a mistake: {error}; correct it, or delete the file"
             ) from error
@@ -129,14 +127,14 @@ class Shell(LiteCli):  # type: ignore[misc]
         return [(None, None, None, "")]
 
     def get_prompt(self, string: str) -> str:
-        """Fill in `\\L`, the leader, and `\\x`, the mark of an open transaction."""
-        leader, mark = self.sqlexecute.leader(), self.sqlexecute.transaction_mark()
+        """Fill in `\\L`, the leader, and `\\x`, the marker of an open transaction."""
+        leader, marker = self.sqlexecute.leader(), self.sqlexecute.transaction_marker()
         # litecli accepts colours written as \x1b; protect them from the replacement of \x.
         parts = string.replace("\\L", printable(leader)).replace("\\x1b", "\x1b").split("\\d")
         fill_in = super().get_prompt
         # An escape sequence in the name would become a control character again.
         name = CONTROL.sub("?", self.sqlexecute.dbname).replace("\\x1b", "?")
-        return name.join(fill_in(part).replace("\\x", mark) for part in parts)
+        return name.join(fill_in(part).replace("\\x", marker) for part in parts)
 
     def change_table_format(self, arg: str, **options: Any) -> Iterable[tuple[Any, ...]]:
         """Change the output format: one of litecli's, or one that sqlite3's shell has too."""
@@ -160,17 +158,17 @@ class Shell(LiteCli):  # type: ignore[misc]
         style = "vertical" if expanded else self.formatter.format_name
         if self._file is None and sys.stdout.isatty():
             if style in DATA_WRITERS and first is not None:
-                lines: Iterable[str] = _lines_of(DATA_WRITERS[style])(rows, headers)
-                return list(map(_shown, chain([title] if title else [], lines)))
+                lines: Iterable[str] = _as_formatter(DATA_WRITERS[style])(rows, headers)
+                return list(map(_sanitize, chain([title] if title else [], lines)))
             # What a database or a member contains must not control the terminal.
             escape = _escape(style, for_terminal=True)
             shown = [tuple(map(escape, row)) for row in rows]
             names = headers and list(map(escape, headers))
-            lines = super().format_output(_shown(title), shown, names, expanded, *options)
+            lines = super().format_output(_sanitize(title), shown, names, expanded, *options)
             return list(lines)
         out = self._file or sys.stdout
         if title:
-            out.write(f"{_shown(title)}\n")
+            out.write(f"{_sanitize(title)}\n")
         if first is not None:
             self._write(style, headers, rows, out)
         out.flush()
@@ -199,22 +197,22 @@ class Shell(LiteCli):  # type: ignore[misc]
 
     def output(self, output: Iterable[str], status: str | None = None) -> None:
         """Print rows, and the line below them."""
-        super().output(list(output), _shown(status))
+        super().output(list(output), _sanitize(status))
 
     def echo(self, s: str, **options: Any) -> None:
         """Print a message."""
-        super().echo(_shown(s), **options)
+        super().echo(_sanitize(s), **options)
 
 
-def _shown(value: Any) -> Any:
+def _sanitize(value: Any) -> Any:
     return printable(value, keep="\n\t") if isinstance(value, str) else value
 
 
 def _escape(style: str, *, for_terminal: bool) -> Callable[[Any], Any]:
-    """Return the function that keeps a value from being taken for markup or for controls."""
+    """Return a function that escapes markup and control characters in a value."""
     if escape := ESCAPES.get(style):
         return lambda value: value if isinstance(value, int | float) else escape(value)
-    return (lambda value: value) if style.startswith("json") and not for_terminal else _shown
+    return (lambda value: value) if style.startswith("json") and not for_terminal else _sanitize
 
 
 def _settings() -> Path:
@@ -247,8 +245,8 @@ class _Screen(StringIO):
         return True
 
 
-def _lines_of(write: Writer) -> Callable[..., list[str]]:
-    """Make one of litecli's output formats, for a terminal, of a function that writes rows."""
+def _as_formatter(write: Writer) -> Callable[..., list[str]]:
+    """Turn a function that writes rows into a litecli formatter for a terminal."""
 
     def lines(rows: Iterable[Any], names: Sequence[str], **_: Any) -> list[str]:
         out = _Screen()
@@ -259,4 +257,4 @@ def _lines_of(write: Writer) -> Callable[..., list[str]]:
 
 
 for _name in ("list", "json", "markdown", "spreadsheet"):
-    TabularOutputFormatter.register_new_formatter(_name, _lines_of(DATA_WRITERS[_name]))
+    TabularOutputFormatter.register_new_formatter(_name, _as_formatter(DATA_WRITERS[_name]))

@@ -1,4 +1,4 @@
-"""Runs what a pipe or a file brings to `dqlite-py shell`, as sqlite3's shell does."""
+"""Runs a script from the standard input of `dqlite-py shell`, as sqlite3's shell does."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import suppress
 import click
 
 from dqlite_dbapi.cli.formats import say
-from dqlite_dbapi.cli.repl.commands import pieces
+from dqlite_dbapi.cli.repl.commands import split_script
 from dqlite_dbapi.cli.repl.interactive import Shell
 from dqlite_dbapi.cli.repl.session import ShellSession
 from dqlite_dbapi.cli.sql import describe_committed
@@ -24,7 +24,7 @@ class Script(Shell):
         for title, rows, names, status in self.sqlexecute.run(query):
             for line in self.format_output(title, rows, names):
                 click.echo(line, nl=new_line)
-            # Its first line says what was done, and the others what `.import` has to tell.
+            # The first line is the result; the others are notes from `.import`.
             for note in (status or "").split("\n")[1:]:
                 say(f"dqlite-py: {note}", err=True)
 
@@ -36,13 +36,13 @@ def run_script(executor: ShellSession, text: str) -> None:
     executor.streams = True
     try:
         with suppress(EOFError):  # .quit
-            for count, (line, piece) in enumerate(pieces(text), 1):
+            for count, (line, sql) in enumerate(split_script(text), 1):
                 try:
-                    script.run_query(piece)
+                    script.run_query(sql)
                 except click.ClickException as error:
-                    place = f"in line {line}: {shown(piece)} ({describe_committed(committed)})"
-                    raise click.ClickException(f"{error.message}, {place}") from error
-                if note := misleading_name(Line(line, piece)):
+                    where = f"in line {line}: {shown(sql)} ({describe_committed(committed)})"
+                    raise click.ClickException(f"{error.message}, {where}") from error
+                if note := misleading_name(Line(line, sql)):
                     say(f"dqlite-py: {note}", err=True)
                 if executor.conn is not None and not executor.conn.in_transaction:
                     committed = count

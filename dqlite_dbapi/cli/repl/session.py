@@ -23,7 +23,7 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
     def __init__(self, options: Options) -> None:
         self.options = options
         self.conn: Connection[Any] | None = None
-        self.streams = False  #: whether rows are given as they arrive, without their number
+        self.streams = False  #: whether rows are returned as they arrive, without a count
         super().__init__(options.database)
 
     def connect(self, database: str | None = None) -> None:
@@ -94,11 +94,11 @@ class ShellSession(SQLExecute):  # type: ignore[misc]
         return self.conn.server.address
 
     def version(self) -> str:
-        """The versions of the leader's libdqlite and SQLite, as far as it tells them."""
-        told = json.loads(self.conn.server.description or "{}") if self.conn is not None else {}
-        return f"dqlite {told['libdqlite']}, SQLite {told['sqlite']}" if told else "dqlite"
+        """The versions of the leader's libdqlite and SQLite, if it reports them."""
+        info = json.loads(self.conn.server.description or "{}") if self.conn is not None else {}
+        return f"dqlite {info['libdqlite']}, SQLite {info['sqlite']}" if info else "dqlite"
 
-    def transaction_mark(self) -> str:
+    def transaction_marker(self) -> str:
         """`*` while a transaction is open."""
         return "*" if self.conn is not None and self.conn.in_transaction else ""
 

@@ -14,14 +14,14 @@ from dqlite_dbapi.cli.status import describe_change, state_of
 from dqlite_dbapi.protocol.health import changes
 
 _LOG_ENTRIES = 50
-_RATE_SECONDS, _FEWEST = 10.0, 2
+_RATE_SECONDS, _MIN_SAMPLES = 10.0, 2
 _FAST_INTERVAL = 0.2  # seconds between checks while there is no leader
 
 
 class Sample(NamedTuple):
     """One check: `at` in seconds since the epoch; round trips in ms, of members that responded.
 
-    `entries`: how long the log is; 0 if no member told that.
+    `entries`: how long the log is; 0 if no member reported it.
     """
 
     at: float
@@ -41,7 +41,7 @@ class LogEntry(NamedTuple):
 class HistoryView(NamedTuple):
     """A copy of the history; `health` is None before the first check.
 
-    `inspections`: what the members said in the last check, by address. `databases`: their sizes.
+    `inspections`: the members' reports in the last check, by address. `databases`: their sizes.
     """
 
     health: Health | None
@@ -59,7 +59,7 @@ class HistoryView(NamedTuple):
             for each in self.samples
             if each.entries and each.at > self.samples[-1].at - _RATE_SECONDS
         ]
-        if len(known) < _FEWEST:
+        if len(known) < _MIN_SAMPLES:
             return None
         return max(known[-1].entries - known[0].entries, 0) / (known[-1].at - known[0].at)
 
@@ -97,19 +97,19 @@ class History:
         trips = {each.address: each.round_trip for each in health.members}
         known = {address: trip for address, trip in trips.items() if trip is not None}
         with self._lock:
-            found = [] if self._health is None else changes(self._health, health)
-            self._log += [LogEntry(now, describe_change(change)) for change in found]
+            events = [] if self._health is None else changes(self._health, health)
+            self._log += [LogEntry(now, describe_change(change)) for change in events]
             self._samples.append(Sample(now, state_of(health), health.leader, known, entries))
-            result = self._result(health, found, now)
+            result = self._result(health, events, now)
             self._health, self._inspections, self._databases = health, inspections, databases
         return result
 
-    def _result(self, health: Health, found: Sequence[Change], now: float) -> CheckResult:
+    def _result(self, health: Health, events: Sequence[Change], now: float) -> CheckResult:
         if health.leader is None:
             return CheckResult(health, is_new_leader=False, outage=None)
         is_new = self._last_leader not in (None, health.leader)
         was_lost = self._last_leader is not None and any(
-            change.kind == "leader_changed" and not change.before for change in found
+            change.kind == "leader_changed" and not change.before for change in events
         )
         outage = now - self._last_led if was_lost or is_new else None
         self._leader_changes += is_new
@@ -170,17 +170,17 @@ class HealthPoller(threading.Thread):
 
     def _inspect(self, health: Health) -> tuple[dict[str, Inspection], dict[str, int]]:
         """Ask each member about itself, and the one with the longest log for its databases."""
-        found = {}
+        inspections = {}
         databases: dict[str, int] = {}
         for member in health.members:
             if member.reachable:
                 with suppress(Error):  # another program hosts it, or it was lost just now
-                    found[member.address] = self._client.inspect(member.address)
-        if found:
-            newest = max(found, key=lambda address: found[address].entries)
+                    inspections[member.address] = self._client.inspect(member.address)
+        if inspections:
+            newest = max(inspections, key=lambda address: inspections[address].entries)
             with suppress(Error):
                 databases = self._client.databases(newest)
-        return found, databases
+        return inspections, databases
 
     def stop(self) -> None:
         """Stop after the current check."""

@@ -18,9 +18,9 @@ from dqlite_dbapi.util.escaping import get_logger
 
 _log = get_logger("dqlite_dbapi.cli")
 _IDLE_TIMEOUT = 5.0  # seconds
-_CONNECTIONS = 32  # at once
-_LONGEST_PATH = 1024
-_LARGEST_FORM = 1024  # bytes
+_MAX_CONNECTIONS = 32
+_MAX_PATH = 1024
+_MAX_FORM = 1024  # bytes
 #: The page may load only this server's script and style, and send requests only to it.
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:;"
@@ -64,7 +64,7 @@ class HttpHandler(BaseHTTPRequestHandler):
         """Send the response for the path."""
         path = self.path.partition("?")[0]
         route = self.server.routes.get(path)
-        if len(self.path) > _LONGEST_PATH or route is None:
+        if len(self.path) > _MAX_PATH or route is None:
             self._send(HttpResponse(b"no such page\n", status=HTTPStatus.NOT_FOUND))
         elif not self._is_host_allowed():
             self._send(_WRONG_HOST)
@@ -81,7 +81,7 @@ class HttpHandler(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.NOT_IMPLEMENTED)
         elif not self._is_host_allowed():
             self._send(_WRONG_HOST)
-        elif not size.isdecimal() or int(size) > _LARGEST_FORM:
+        elif not size.isdecimal() or int(size) > _MAX_FORM:
             self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
         else:
             self._send(form(dict(parse_qsl(self.rfile.read(int(size)).decode("latin-1")))))
@@ -150,8 +150,8 @@ class HttpServer(ThreadingHTTPServer):
         """
         self.routes, self.forms = routes, forms or {}
         self._lifetime = lifetime
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        self.address_family, _, _, _, address = found[0]
+        resolved = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        self.address_family, _, _, _, address = resolved[0]
         self._lock = threading.Lock()
         self._open: dict[socket.socket, float] = {}
         super().__init__((str(address[0]), int(address[1])), HttpHandler)
@@ -176,7 +176,7 @@ class HttpServer(ThreadingHTTPServer):
         """Refuse a connection if too many are open."""
         del client_address
         with self._lock:
-            is_accepted = len(self._open) < _CONNECTIONS
+            is_accepted = len(self._open) < _MAX_CONNECTIONS
             if is_accepted:
                 self._open[request] = time.monotonic()
         return is_accepted
@@ -185,8 +185,8 @@ class HttpServer(ThreadingHTTPServer):
         """Close connections that have been open for too long. Called twice a second."""
         limit = time.monotonic() - self._lifetime
         with self._lock:
-            late = [request for request, since in self._open.items() if since < limit]
-        for request in late:
+            expired = [request for request, since in self._open.items() if since < limit]
+        for request in expired:
             try:
                 request.shutdown(socket.SHUT_RDWR)
             except OSError as error:

@@ -43,7 +43,7 @@ class HealthGauges(Collector):
         self._stopped_at: float | None = None  # since when no member writes the archive (monotonic)
 
     def update(self, health: Health) -> None:
-        """Take the result of a check."""
+        """Record the result of a check."""
         if health.is_archive_stopped:
             self._stopped_at = self._stopped_at or time.monotonic()
         elif health.leader is not None:
@@ -68,7 +68,7 @@ class HealthGauges(Collector):
             yield from _directory(member_folder(self._directory))
 
     def _archive(self, health: Health) -> Iterator[Metric]:
-        """A leader without an archive tells no age, so that is counted from here."""
+        """A leader without an archive reports no age, so it is measured here."""
         ages = [each.archive_age for each in health.members if each.archive_age is not None]
         if (stopped_at := self._stopped_at) is not None:
             ages.append(time.monotonic() - stopped_at)
@@ -186,21 +186,21 @@ def _concurrency(health: Health) -> Iterator[Metric]:
 
 
 def _directory(path: Path) -> Iterator[Metric]:
-    sizes, times, mark = [], [], 0.0
+    sizes, times, checkpoint_time = [], [], 0.0
     for entry in path.rglob("*"):  # data of a removed member is in a folder
         try:
-            found = entry.stat()
+            info = entry.stat()
         except FileNotFoundError:
             continue
-        sizes.append(found.st_size)
-        times.append(found.st_mtime)
+        sizes.append(info.st_size)
+        times.append(info.st_mtime)
         if entry == path / "base" / "mark":
-            mark = found.st_mtime
+            checkpoint_time = info.st_mtime
     text = "Size of the member's directory."
     yield GaugeMetricFamily("dqlite_data_dir_bytes", text, value=sum(sizes))
     if times:
         text = "Time since the last checkpoint."
-        age = time.time() - (mark or min(times))
+        age = time.time() - (checkpoint_time or min(times))
         yield GaugeMetricFamily("dqlite_snapshot_age_seconds", text, value=max(age, 0.0))
 
 
@@ -241,12 +241,12 @@ class Metrics:
                 self._requests.labels("health").observe(member.round_trip / 1000)
             if not member.reachable:
                 self._errors.labels("unreachable").inc()
-        for code, is_so in (
+        for code, has_failed in (
             ("no_leader", health.leader is None),
             ("no_quorum", not health.has_quorum),
             ("unconfirmed", health.confirmed is False),
         ):
-            if is_so:
+            if has_failed:
                 self._errors.labels(code).inc()
         if result.is_new_leader:
             self._changes.inc()

@@ -14,7 +14,7 @@ from dqlite_dbapi.cli.status import STATES, describe_member, describe_reach, sta
 from dqlite_dbapi.cli.status_server.history import HistoryView, LogEntry, Sample
 from dqlite_dbapi.sql import without_values
 
-_MARKS = ("\N{CHECK MARK}", "!", "\N{MULTIPLICATION X}", "?")
+_ICONS = ("\N{CHECK MARK}", "!", "\N{MULTIPLICATION X}", "?")
 _TITLES = {
     "healthy": "Healthy",
     "degraded": "Degraded, but working",
@@ -55,7 +55,7 @@ def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
         body = '<header><p class="light waiting">?</p><h1>Checking the cluster</h1></header>'
         return _FRAME.format(title=name, body=body)
     parts = [
-        _verdict(view.health, view.samples[-1].at, name),
+        _header(view.health, view.samples[-1].at, name),
         _warnings(view.health),
         _members(view),
         _commits(view.health),
@@ -71,11 +71,11 @@ def render(view: HistoryView, name: str = "dqlite", token: str = "") -> str:
     return _FRAME.format(title=f"{name} {_DASH} {state}", body="\n".join(filter(None, parts)))
 
 
-def _clock(at: float) -> str:
+def _time(at: float) -> str:
     return time.strftime("%H:%M:%S", time.localtime(at))
 
 
-def _verdict(health: Health, at: float, cluster: str) -> str:
+def _header(health: Health, at: float, cluster: str) -> str:
     state = state_of(health)
     name = STATES[state]
     if not health.has_quorum:
@@ -87,14 +87,14 @@ def _verdict(health: Health, at: float, cluster: str) -> str:
     voters = (
         f"{health.voters_reachable} of {health.voters} voters available, {health.quorum} needed"
     )
-    told = f"{voters} {_DASH} {margin}" if health.is_known else "the list of members is unknown"
+    votes = f"{voters} {_DASH} {margin}" if health.is_known else "the list of members is unknown"
     leader = f"led by {escape(health.leader)}" if health.leader else "no leader"
     if health.is_out_of_reach:
-        told, leader = describe_reach(health), leader if health.leader else "leader not reached"
+        votes, leader = describe_reach(health), leader if health.leader else "leader not reached"
     return (
-        f'<header class="{name}"><p class="light {name}" aria-hidden="true">{_MARKS[state]}</p>'
-        f"<div><h1>{cluster}: {_TITLES[name].lower()}</h1><p>{told}</p>"
-        f'<p class="quiet">{leader}, as of <time>{_clock(at)}</time></p></div></header>'
+        f'<header class="{name}"><p class="light {name}" aria-hidden="true">{_ICONS[state]}</p>'
+        f"<div><h1>{cluster}: {_TITLES[name].lower()}</h1><p>{votes}</p>"
+        f'<p class="quiet">{leader}, as of <time>{_time(at)}</time></p></div></header>'
     )
 
 
@@ -141,12 +141,12 @@ def _member(member: MemberHealth, colour: str, inspection: Inspection | None) ->
     state = describe_member(member)
     kind = {"leader": "leads", "answers": ""}.get(state, "lost")
     age = inspection.age if inspection is not None else None
-    oldest = None if age is None else f"{age:.1f} s old"
+    copy_age = None if age is None else f"{age:.1f} s old"
     trip = None if member.round_trip is None else f"{member.round_trip:.1f} ms"
     number = "?" if member.id is None else member.id
     cache = member.cache
     use, misses = (cache.describe_use(), cache.describe_misses()) if cache else (None, None)
-    extras = (oldest, use, misses, member.weight, member.failure_domain, member.release_name)
+    extras = (copy_age, use, misses, member.weight, member.failure_domain, member.release_name)
     return (
         f'<tr class="{kind}"><th scope="row"><span class="key {colour}"></span>'
         f'{escape(member.address)} <span class="quiet extra">{number}</span></th>'
@@ -157,7 +157,7 @@ def _member(member: MemberHealth, colour: str, inspection: Inspection | None) ->
 
 
 def _statements(view: HistoryView, token: str) -> str:
-    """List what clients run for more than a moment, the oldest first."""
+    """List long-running statements, the oldest first."""
     running = [each for member in view.inspections.values() for each in member.statements]
     rows = "".join(
         f"<tr>{_number(f'{statement.seconds:.1f} s')}"
@@ -172,7 +172,7 @@ def _statements(view: HistoryView, token: str) -> str:
 
 
 def _commits(health: Health) -> str:
-    """Show how far the leader is with large COMMITs."""
+    """Show the progress of large COMMITs."""
     rows = "".join(
         f'<tr><td><progress max="{commit.size}" value="{commit.sent}"></progress></td>'
         f"<td>{escape(commit.database)}: {commit.describe()}"
@@ -196,7 +196,7 @@ def _concurrency(health: Health) -> str:
 
 
 def _write_locks(health: Health, token: str) -> str:
-    """List who holds write locks for more than a moment, the oldest first."""
+    """List the holders of long-held write locks, the oldest first."""
     rows = "".join(
         f"<tr>{_number(f'{lock.seconds:.1f} s')}<td>{escape(lock.database)}: {escape(lock.address)}"
         f' <span class="quiet">session {lock.session}, {lock.state}, {lock.waiting} waiting</span>'
@@ -227,17 +227,17 @@ def _databases(view: HistoryView) -> str:
         for name, size in view.databases.items()
     )
     rate = view.transactions_per_second
-    told = "" if rate is None else f' <span class="quiet">{rate:.0f} transactions a second</span>'
+    note = "" if rate is None else f' <span class="quiet">{rate:.0f} transactions a second</span>'
     return (
-        f'<section class="databases"><h2>Databases{told}</h2>'
+        f'<section class="databases"><h2>Databases{note}</h2>'
         f"<table><tbody>{rows}</tbody></table></section>"
     )
 
 
 def _times(samples: Sequence[Sample]) -> str:
     first, last = samples[0].at, samples[-1].at
-    marks = (first, (first + last) / 2, last)
-    return f'<p class="times">{"".join(f"<span>{_clock(at)}</span>" for at in marks)}</p>'
+    ticks = (first, (first + last) / 2, last)
+    return f'<p class="times">{"".join(f"<span>{_time(at)}</span>" for at in ticks)}</p>'
 
 
 def _latency(samples: Sequence[Sample]) -> str:
@@ -269,7 +269,7 @@ def _legend(samples: Sequence[Sample]) -> str:
 
 def _log(log: Sequence[LogEntry]) -> str:
     items = "".join(
-        f"<li><time>{_clock(entry.at)}</time> {escape(entry.text)}</li>" for entry in reversed(log)
+        f"<li><time>{_time(entry.at)}</time> {escape(entry.text)}</li>" for entry in reversed(log)
     )
     content = f"<ol>{items}</ol>" if items else '<p class="quiet">nothing has changed yet</p>'
     return f'<section class="notes"><h2>Events</h2>{content}</section>'

@@ -53,7 +53,7 @@ class StatusService:
         self._metrics = Metrics(directory)
         limits = {"interval": interval, "timeout": timeout}
         self.poller = HealthPoller(client, self._on_check, database=database, **limits)
-        self._longest_age = _MISSED_CHECKS * (interval + timeout) + _GRACE
+        self._max_age = _MISSED_CHECKS * (interval + timeout) + _GRACE
 
     def _on_check(
         self, health: Health, inspections: dict[str, Inspection], databases: dict[str, int]
@@ -88,7 +88,7 @@ class StatusService:
         return self._end(self._client.terminate, form)
 
     def _end(self, end: Callable[[int], object], form: Mapping[str, str]) -> HttpResponse:
-        """Another site cannot send the form, since it does not know the token."""
+        """Call `end` for the form's session. The token prevents cross-site request forgery."""
         session = form.get("session", "")
         if not secrets.compare_digest(form.get("token", ""), self._token):
             return HttpResponse(b"open the page again\n", status=HTTPStatus.FORBIDDEN)
@@ -109,7 +109,7 @@ class StatusService:
     def readyz(self) -> HttpResponse:
         """Return 200 if the last check is recent and found a leader and a quorum."""
         health = self._history.view().health
-        if health is None or self._history.age > self._longest_age:
+        if health is None or self._history.age > self._max_age:
             reasons = ["no recent check of the cluster"]
         elif state_of(health) in (DOWN, UNKNOWN):
             reasons = list(health.warnings) or ["not ready"]

@@ -10,11 +10,11 @@ from sqlalchemy import create_engine, pool
 
 
 def run_migrations() -> None:
-    """Run what the command asks for in one transaction, which no other instance can be in."""
-    given = context.config.attributes.get("connection")
+    """Run the migrations in one transaction, which locks out other instances."""
+    shared = context.config.attributes.get("connection")
     url = context.config.get_main_option("sqlalchemy.url", "")
-    own = create_engine(url, poolclass=pool.NullPool)
-    with nullcontext(given) if given else own.connect() as connection:
+    engine = create_engine(url, poolclass=pool.NullPool)
+    with nullcontext(shared) if shared else engine.connect() as connection:
         context.configure(connection=connection, target_metadata=Base.metadata)
         with context.begin_transaction():
             context.run_migrations()

@@ -65,13 +65,13 @@ def make_authority(directory: Path, *, days: int = AUTHORITY_DAYS) -> tuple[Pair
 
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     pair = pair_in(directory, AUTHORITY)
-    there = [path for path in pair if path.exists()]
-    if len(there) == 1:
+    existing = [path for path in pair if path.exists()]
+    if len(existing) == 1:
         raise NodeError(
-            f"{there[0]} exists without the other file of the pair",
+            f"{existing[0]} exists without the other file of the pair",
             hint=f"restore the missing one of {pair.cert} and {pair.key}",
         )
-    if there:
+    if existing:
         return pair, False
     key = _new_key()
     name = _name("dqlite authority")
@@ -99,9 +99,9 @@ def issue(
     _need_cryptography()
     from cryptography import x509
 
-    wanted = sorted(set(roles))
-    _check(name, wanted, hosts)
-    uris = [f"{ROLE_URI}{role}" for role in wanted] + [f"{ID_URI}{number}" for number in ids]
+    granted = sorted(set(roles))
+    _check(name, granted, hosts)
+    uris = [f"{ROLE_URI}{role}" for role in granted] + [f"{ID_URI}{number}" for number in ids]
     names: list[Any] = [x509.UniformResourceIdentifier(uri) for uri in uris]
     names += [_general_name(host) for host in hosts]
     key = _new_key()
@@ -111,7 +111,7 @@ def issue(
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(signs=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(_purposes(MEMBER in wanted)), critical=False)
+        .add_extension(x509.ExtendedKeyUsage(_purposes(MEMBER in granted)), critical=False)
         .add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
         )
@@ -232,14 +232,14 @@ def _write(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     for path, content in ((pair.key, private), (pair.cert, certificate.public_bytes(pem))):
-        fresh = path.with_name(f".{path.name}.new")
-        fresh.unlink(missing_ok=True)
-        descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        temporary = path.with_name(f".{path.name}.new")
+        temporary.unlink(missing_ok=True)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with open(descriptor, "wb") as file:
             file.write(content)
             file.flush()
             os.fsync(descriptor)
-        fresh.replace(path)
+        temporary.replace(path)
 
 
 @click.command(
@@ -309,17 +309,17 @@ def certs(
     Each certificate gets its own key. If DIRECTORY has no certificate authority to sign them, the
     command creates one first.
     """
-    wanted: list[tuple[str, list[str], list[str]]] = []
+    requests: list[tuple[str, list[str], list[str]]] = []
     for member in members:
         hosts = [host.strip() for host in member.split(",") if host.strip()]
-        wanted.append((hosts[0] if hosts else member, [MEMBER], hosts))
-    wanted += [(name, ["client"], []) for name in clients]
-    wanted += [(name, ["client", "backup"], []) for name in backups]
-    wanted += [(name, ["operator"], []) for name in operators]
+        requests.append((hosts[0] if hosts else member, [MEMBER], hosts))
+    requests += [(name, ["client"], []) for name in clients]
+    requests += [(name, ["client", "backup"], []) for name in backups]
+    requests += [(name, ["operator"], []) for name in operators]
     try:
         pair, is_new = make_authority(directory)
         click.echo(printable(f"{'made' if is_new else 'kept'} {pair.cert}, {pair.key}"))
-        for name, roles, hosts in wanted:
+        for name, roles, hosts in requests:
             pair = pair_in(directory, name)
             if not renew and any(path.exists() for path in pair):
                 raise NodeError(f"{pair.cert} already exists", hint="use --renew to replace it")

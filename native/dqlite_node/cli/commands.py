@@ -32,7 +32,7 @@ from dqlite_node.node import Node
 from dqlite_node.process.child import take
 
 CANNOT_START, ENDED, KILLED = 1, 3, 4
-TICK = 0.1
+POLL_INTERVAL = 0.1
 
 _log = get_logger("dqlite_node")
 
@@ -156,22 +156,22 @@ def run(log_level: str, **options: Any) -> None:
     logging.basicConfig(
         stream=sys.stderr, level=log_level.upper(), format="%(levelname)s %(name)s: %(message)s"
     )
-    given = {name: value for name, value in options.items() if value is not None}
-    files = {name[4:]: given.pop(name) for name in tuple(given) if name.startswith("tls_")}
+    explicit = {name: value for name, value in options.items() if value is not None}
+    files = {name[4:]: explicit.pop(name) for name in tuple(explicit) if name.startswith("tls_")}
     if files and not (files.get("ca") and files.get("cert")):
         raise click.UsageError("TLS needs a file for both --tls-ca and --tls-cert")
-    if "join_role" in given:
-        given["join_role"] = int(given["join_role"])
+    if "join_role" in explicit:
+        explicit["join_role"] = int(explicit["join_role"])
     try:
         tls = TLSFiles(**files) if files else None
     except NodeError as error:
         raise click.UsageError(error.message) from error
-    sys.exit(serve({**given, "tls": tls}))
+    sys.exit(serve({**explicit, "tls": tls}))
 
 
 def serve(options: dict[str, Any]) -> int:
     """Run an `App` with these options; returns the exit status."""
-    signals: queue.SimpleQueue[int] = queue.SimpleQueue()  # a handler may use it at any moment
+    signals: queue.SimpleQueue[int] = queue.SimpleQueue()  # a handler may use it at any time
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda number, _: signals.put(number))
     if os.isatty(2):  # the end of a terminal sends SIGHUP, too
@@ -199,10 +199,10 @@ def _say(text: str, *, err: bool = False) -> None:
 def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
     """Wait for a signal to stop, or for the end of the member; returns the exit status.
 
-    A member that waits for its cluster has started, too: the next machine may need that.
+    A member that waits for its cluster counts as started: the next machine may wait for that.
     """
-    has_started, told = False, ""
-    while (number := take(signals, TICK)) in (None, signal.SIGHUP):
+    has_started, reported = False, ""
+    while (number := take(signals, POLL_INTERVAL)) in (None, signal.SIGHUP):
         if number is not None:
             with suppress(NodeNotRunningError):  # it will read them when it starts again
                 app.node.reload_tls()
@@ -210,14 +210,14 @@ def watch(app: App, signals: queue.SimpleQueue[int]) -> int:
             _say(f"the member has exited unexpectedly: {app.node.crash}", err=True)
             return ENDED
         trouble = app.node.trouble
-        waits = app.node.status != SERVING and bool(trouble)
-        if not has_started and (app.is_ready or waits):
+        is_waiting = app.node.status != SERVING and bool(trouble)
+        if not has_started and (app.is_ready or is_waiting):
             has_started = True
             _log.info("member %s is %s", app.address, "ready" if app.is_ready else "waiting")
             notify("READY=1")
         status = trouble or (f"member {app.id} at {app.address}" if app.is_ready else "")
-        if has_started and status not in ("", told):
-            told = status
+        if has_started and status not in ("", reported):
+            reported = status
             notify(f"STATUS={printable(status)}")
     return 0
 

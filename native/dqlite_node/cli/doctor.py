@@ -40,7 +40,7 @@ _PACKAGES = (
 )
 _MIB = 1 << 20
 _ATTEMPTS = 5
-_FEW_FILES = 1024
+_MIN_FILES = 1024
 _MANY_FILES = 100
 _MANY_ROWS = 10_000
 
@@ -76,12 +76,12 @@ def versions() -> Iterator[Fact]:
     )
     yield Fact("row decoder", dqlite_dbapi.accelerator, advice)
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    yield Fact("open files", files, "" if files >= _FEW_FILES else "raise the limit (ulimit -n)")
+    yield Fact("open files", files, "" if files >= _MIN_FILES else "raise the limit (ulimit -n)")
 
 
 def engine() -> Iterator[Fact]:
     """The libraries and the memory that members started from here would have."""
-    if platform.system() != "Linux":  # nothing that the user could mend
+    if platform.system() != "Linux":  # nothing that the user could fix
         yield Fact("libdqlite", "none: members run only on Linux")
         return
     from dqlite_node import NodeError, engine_version
@@ -107,20 +107,20 @@ def engine() -> Iterator[Fact]:
 def options(url: Options) -> Iterator[Fact]:
     """The URL's addresses and the names of its options, without values: they may be secrets."""
     yield Fact("database", url.database)
-    given = [name for name in DECLARED if name in url.given]
-    yield Fact("options given", ", ".join(given) or "none")
+    names = [name for name in DECLARED if name in url.given]
+    yield Fact("options given", ", ".join(names) or "none")
     for address in url.addresses:
-        yield Fact(address, *_resolved(address))
+        yield Fact(address, *_resolve(address))
 
 
-def _resolved(address: str) -> tuple[str, str]:
+def _resolve(address: str) -> tuple[str, str]:
     if address.startswith("@"):
         return "abstract socket", ""
     try:
-        found = socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
+        results = socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
     except OSError as error:
         return f"no such host ({error.strerror})", "check the host name and DNS"
-    return ", ".join(sorted({str(each[4][0]) for each in found})), ""
+    return ", ".join(sorted({str(each[4][0]) for each in results})), ""
 
 
 def cluster(url: Options, timeout: float) -> Iterator[Fact]:
@@ -211,40 +211,34 @@ def _quorum_advice(health: Health) -> str:
 
 def directory(path: Path) -> Iterator[Fact]:
     """The state of a member's data directory; nothing in it is changed."""
-    from dqlite_node.data.directory.contents import (
-        UNLIMITED,
-        disk_space,
-        folder_size,
-        read_identity,
-    )
+    from dqlite_node.data.directory import contents
     from dqlite_node.data.directory.secured_flag import is_secured
     from dqlite_node.data.directory.state_files import ASIDE
 
-    given, path = path, member_folder(path)
+    data_dir, path = path, member_folder(path)
     if not path.is_dir():
         yield Fact("directory", "not there", f"there is no directory {path}")
         return
     yield _mode(path.stat())
-    space = disk_space(path, None)
+    space = contents.disk_space(path, None)
     count = sum(entry.is_file() for entry in path.iterdir())
     low = (
         f"the member stops if less than {space.limit // _MIB} MiB are free" if space.is_low else ""
     )
-    yield Fact(
-        "free on disk", "unknown" if space.free == UNLIMITED else f"{space.free // _MIB} MiB", low
-    )
+    free = "unknown" if space.free == contents.UNLIMITED else f"{space.free // _MIB} MiB"
+    yield Fact("free on disk", free, low)
     many = "many log segments: see the member's log for the reason" if count > _MANY_FILES else ""
-    yield Fact("files", f"{count}, {folder_size(path) // _MIB} MiB", many)
+    yield Fact("files", f"{count}, {contents.folder_size(path) // _MIB} MiB", many)
     older = [entry.stat().st_size for entry in path.glob(f"{ASIDE}/**/*") if entry.is_file()]
     if older:
         advice = "data that the member had before it took a new copy: delete it if nobody needs it"
         yield Fact(ASIDE, f"{sum(older) // _MIB} MiB", advice)
     if is_secured(path):
         yield Fact("secured", "a member with an address needs its secret or certificate")
-    if problem := _start_problem(given):
+    if problem := _start_problem(data_dir):
         yield Fact("content", "fails the checks of a start", problem)
         return
-    identity = read_identity(path)
+    identity = contents.read_identity(path)
     if identity is None:
         yield Fact("member", "none was started in this directory")
     else:
@@ -255,10 +249,10 @@ def directory(path: Path) -> Iterator[Fact]:
 
 
 def _start_problem(path: Path) -> str:
-    """What a start would find wrong with a data directory, and the remedy; "" for nothing."""
+    """What a start would find wrong with a data directory, and a hint; "" for nothing."""
     from dqlite_node.process.directory_checks import check_directory
 
-    # A running member renames and deletes files while they are read. Damage is there each time.
+    # A running member renames and deletes files while they are read. Real damage persists.
     for _ in range(_ATTEMPTS):
         try:
             check_directory(path)
@@ -271,12 +265,12 @@ def _start_problem(path: Path) -> str:
     return problem
 
 
-def _mode(found: os.stat_result) -> Fact:
+def _mode(info: os.stat_result) -> Fact:
     """The permissions of a data directory."""
-    mode = stat.S_IMODE(found.st_mode)
+    mode = stat.S_IMODE(info.st_mode)
     # Kubernetes' `fsGroup` gives a volume to a group of the pod in this way, at each start.
-    if mode & stat.S_ISGID and found.st_gid in (os.getegid(), *os.getgroups()):
-        can_close = mode & stat.S_IRWXO and found.st_uid == os.geteuid()
+    if mode & stat.S_ISGID and info.st_gid in (os.getegid(), *os.getgroups()):
+        can_close = mode & stat.S_IRWXO and info.st_uid == os.geteuid()
         advice = "other users may read it: chmod o=" if can_close else ""
     else:
         advice = "other users may read it: chmod 700" if mode & 0o077 else ""
@@ -287,13 +281,13 @@ def _lineage(path: Path, member_id: int) -> Iterator[Fact]:
     """Whether the member's cluster replaces another one, or was replaced."""
     from dqlite_node.data.lineage import read_origin, read_successor
 
-    remedy = "to join that cluster, move this directory away; the member's log has alternatives"
+    hint = "to join that cluster, move this directory away; the member's log has alternatives"
     if origin := read_origin(path, member_id):
-        waits = f"it does not serve, because it has found another cluster running: {remedy}"
+        waits = f"it does not serve, because it has found another cluster running: {hint}"
         yield Fact("cluster", f"{origin.how} on {origin.at}", waits if origin.rivals else "")
     if successor := read_successor(path, member_id):
         value = f"by the cluster at {', '.join(successor.addresses)}, on {successor.at}"
-        yield Fact("replaced", value, f"the member does not serve any more: {remedy}")
+        yield Fact("replaced", value, f"the member does not serve any more: {hint}")
 
 
 def _listener(address: str) -> str:

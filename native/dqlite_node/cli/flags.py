@@ -24,26 +24,26 @@ def member_flags(command: Command) -> Command:
     return command
 
 
-def _flag(of: Option, hint: Any) -> Callable[[Command], Command]:
+def _flag(spec: Option, hint: Any) -> Callable[[Command], Command]:
     """A flag that describes its default passes none, so that `App` or the member chooses it."""
     kinds = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
-    kind, spelling, text = kinds[0], of.flag or f"--{of.name.replace('_', '-')}", of.description
-    parts = get_args(kind)  # of a tuple or a sequence
+    kind, flag, text = kinds[0], spec.flag or f"--{spec.name.replace('_', '-')}", spec.description
+    items = get_args(kind)  # of a tuple or a sequence
     form: dict[str, Any]
     if kind is bool and NoneType in kinds:
-        spelling, form = f"{spelling}/--no-{spelling[2:]}", {"default": None}
+        flag, form = f"{flag}/--no-{flag[2:]}", {"default": None}
     elif kind is bool:
         form = {"is_flag": True}
-    elif of.choices:
-        form = {"type": click.Choice([str(each) for each in of.choices])}
+    elif spec.choices:
+        form = {"type": click.Choice([str(each) for each in spec.choices])}
     elif get_origin(kind) is Sequence:
-        text, form = f"{text} Repeat the flag for each one.", {"type": parts[0], "multiple": True}
-    elif parts:
-        form = {"type": parts[0], "nargs": len(parts)}
+        text, form = f"{text} Repeat the flag for each one.", {"type": items[0], "multiple": True}
+    elif items:
+        form = {"type": items[0], "nargs": len(items)}
     else:
         form = {"type": kind}
-    if default := of.flag_default or of.default_text:
+    if default := spec.flag_default or spec.default_text:
         form["show_default"] = default
     elif hint in (int, float):
-        form |= {"default": of.default, "show_default": True}
-    return option(spelling, of.name, metavar=of.metavar, help=text, **form)
+        form |= {"default": spec.default, "show_default": True}
+    return option(flag, spec.name, metavar=spec.metavar, help=text, **form)

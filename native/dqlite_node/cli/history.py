@@ -1,4 +1,4 @@
-"""`dqlite-py history`, and `restore --at`: going back in time."""
+"""`dqlite-py history` and `restore --at`: point-in-time restore."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ from dqlite_dbapi.cli.help_text import argument, examples
 from dqlite_dbapi.options import is_url
 from dqlite_dbapi.util.escaping import printable
 from dqlite_node.cli.table_as_sql import table_text
-from dqlite_node.cli.time_format import NEWEST, read_moment, show_moment
+from dqlite_node.cli.time_format import NEWEST, parse_time, show_moment
 
 if TYPE_CHECKING:
     from dqlite_node.archive.database_builder import Period
     from dqlite_node.archive.restore import Restored
 
-_STEPS = 1 << 20  #: of SQLite's machine, after which Ctrl-C can end a query
+_VM_STEPS = 1 << 20  #: SQLite instructions between checks for Ctrl-C
 
 
 def read_source(text: str) -> Options | str:
-    """Parse a URL as other commands do, or return the place of an archive or of a directory."""
+    """Parse a URL as other commands do, or return the location of an archive or a directory."""
     if is_url(text) or text == "-":
         return read_url(text)
-    is_place = "://" in text or "/" in text or Path(text).is_dir()
-    return text if is_place else read_url(text)
+    is_location = "://" in text or "/" in text or Path(text).is_dir()
+    return text if is_location else read_url(text)
 
 
 def read_time(text: str) -> float:
-    """Parse a time as `read_moment` does, or a stamp as `history` prints it."""
+    """Parse a time as `parse_time` does, or a commit timestamp as `history` prints it."""
     from dqlite_node.archive.restore_points import PREFIX, Stamp
 
     digits = text.removeprefix(PREFIX)
-    return Stamp(digits) if digits != text and digits.isdecimal() else read_moment(text)
+    return Stamp(digits) if digits != text and digits.isdecimal() else parse_time(text)
 
 
 @contextmanager
@@ -101,17 +101,17 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
     from dqlite_node.archive.restore import check_all, periods
     from dqlite_node.archive.restore_points import show_stamp
 
-    place = url if isinstance(url, str) else "the cluster"
+    location = url if isinstance(url, str) else "the cluster"
     if check:
         with _listing_branches():
             count = check_all(url, key)
         if not count:
-            raise click.ClickException(f"{place} contains no archive")
+            raise click.ClickException(f"{location} contains no archive")
         say(f"{count} contents are intact")  # scripts look for these words
-    found = periods(url, key, most)
-    if not found:
-        raise click.ClickException(f"{place} has no history to restore yet")
-    for period in found:
+    spans = periods(url, key, most)
+    if not spans:
+        raise click.ClickException(f"{location} has no history to restore yet")
+    for period in spans:
         first, last = (show_stamp(period.timeline, each) for each in (period.first, period.last))
         say(f"from {first} to {last}")
         if period.has_new_owner:
@@ -119,14 +119,14 @@ def history(url: Options | str, key: str | None, most: int, check: bool) -> None
         if period.writer:
             say(f"  last written by {period.writer}")
         if period.limit:
-            which = "earlier times" if period is found[0] else "times since the period above"
+            which = "earlier times" if period is spans[0] else "times since the period above"
             say(f"  {which} cannot be restored: {printable(period.limit)}")
         for line in _jumps(period):
             say(f"  {line}")
-    marks = [(period, each) for period in found for each in sorted(period.landmarks)]
+    changes = [(period, each) for period in spans for each in sorted(period.landmarks)]
     rows = [
-        (show_stamp(period.timeline, at - 1), printable(database), *_what(count, kind))
-        for period, (at, database, count, kind) in marks[-most:]
+        (show_stamp(period.timeline, at - 1), printable(database), *_describe(count, kind))
+        for period, (at, database, count, kind) in changes[-most:]
     ]
     if rows:
         WRITERS["table"](("before", "database", "rows", "what"), rows, sys.stdout)
@@ -149,7 +149,7 @@ def _jumps(period: Period) -> Iterator[str]:
             yield f"the leader's clock jumped {how}: it showed {old}, and then {new}"
 
 
-def _what(rows: int, kind: int) -> tuple[str, str]:
+def _describe(rows: int, kind: int) -> tuple[str, str]:
     names = ("deleted", "updated", "dropped a table", "removed the database", "large transaction")
     return str(rows or ""), ", ".join(name for bit, name in enumerate(names) if kind >> bit & 1)
 
@@ -166,7 +166,7 @@ class Output(NamedTuple):
 def restore_at(
     source: Options | str,
     target: Path | None,
-    moment: float,
+    until: float,
     *,
     database: str | None,
     key: str | None,
@@ -176,13 +176,13 @@ def restore_at(
     private: bool,
     output: Output,
 ) -> None:
-    """Do what `restore --at` is told."""
+    """Run `restore --at`; `until` is the target time."""
     from dqlite_node.addresses import check_advertised
     from dqlite_node.archive.restore import restore_file, restore_member
 
     table, sql, style = output
     name = database or (source.database if isinstance(source, Options) else None)
-    if isinstance(moment, float) and time.time() < moment < NEWEST:
+    if isinstance(until, float) and time.time() < until < NEWEST:
         say("dqlite-py: by this machine's clock, this time is in the future", err=True)
     if private or address is not None:
         flag = "--private" if private else "--address"
@@ -196,9 +196,9 @@ def restore_at(
                 " --table or --sql"
             )
         address = "" if address is None else check_advertised(address)
-        done = restore_member(source, target, address, moment, key_file=key, verify=not no_verify)
+        done = restore_member(source, target, address, until, key_file=key, verify=not no_verify)
         say(f"{target}: all databases, {done.size} bytes; last change {show_moment(done.at)}")
-        _say_reached(done)
+        _print_position(done)
         if private:
             say("name this directory as `dir` in your URL")
         else:
@@ -210,16 +210,16 @@ def restore_at(
     with tempfile.TemporaryDirectory() as folder:
         path = target or Path(folder) / "then.db"
         done = restore_file(
-            source, name, path, moment, key_file=key, check=check, verify=not no_verify
+            source, name, path, until, key_file=key, check=check, verify=not no_verify
         )
-        told = f"{done.size} bytes; last change {show_moment(done.at)}"
-        say(f"{target or 'read'}: {told}", err=target is None)
-        _say_reached(done, err=target is None)
+        summary = f"{done.size} bytes; last change {show_moment(done.at)}"
+        say(f"{target or 'read'}: {summary}", err=target is None)
+        _print_position(done, err=target is None)
         if table is not None or sql is not None:
             _print(path, table, sql, style)
 
 
-def _say_reached(done: Restored, *, err: bool = False) -> None:
+def _print_position(done: Restored, *, err: bool = False) -> None:
     say(f"reached entry {done.entry} of the log; {done.proof or 'not verified'}", err=err)
     if done.writer:
         say(f"last commit written by {done.writer}", err=err)
@@ -228,14 +228,14 @@ def _say_reached(done: Restored, *, err: bool = False) -> None:
 def _print(path: Path, table: str | None, sql: str | None, style: str) -> None:
     try:
         if table is not None:
-            with closing(_opened(path)) as database:
+            with closing(_open(path)) as database:
                 add_collations(database)  # good for reading a whole table, but not for queries
                 for statement in table_text(database, table):
                     text = printable(statement, "\n\t") if sys.stdout.isatty() else statement
                     sys.stdout.write(f"{text}\n")
         if sql is not None:
-            with closing(_opened(path)) as database:
-                database.set_progress_handler(lambda: 0, _STEPS)
+            with closing(_open(path)) as database:
+                database.set_progress_handler(lambda: 0, _VM_STEPS)
                 cursor = database.execute(sql)
                 if cursor.description:
                     names = [column[0] for column in cursor.description]
@@ -248,7 +248,7 @@ def _print(path: Path, table: str | None, sql: str | None, style: str) -> None:
         raise click.ClickException(str(error)) from error
 
 
-def _opened(path: Path) -> sqlite3.Connection:
+def _open(path: Path) -> sqlite3.Connection:
     database = open_copy(path)
     database.text_factory = lambda raw: raw.decode(errors="surrogateescape")
     return database

@@ -1,4 +1,4 @@
-"""`dqlite-py restore`: a SQLite file into the cluster, or a database of the past into a file."""
+"""`dqlite-py restore`: loads a SQLite file into a cluster, or does a point-in-time restore."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dqlite_dbapi.cli.help_text import argument, examples, option
 from dqlite_node.cli.history import Output, key_option, read_time, restore_at, source_argument
 
 
-def _back_options(command: Callable[..., None]) -> Callable[..., None]:
+def _at_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options of `restore` that go back in time, in the order of the help."""
     for add in (
         click.option(
@@ -64,7 +64,7 @@ def _back_options(command: Callable[..., None]) -> Callable[..., None]:
         ),
         click.option(
             "--at",
-            "moment",
+            "until",
             type=read_time,
             metavar="TIME",
             help="Restore the state at this time, such as 14:30, 20m (ago), '2026-03-01 14:30' or"
@@ -75,7 +75,7 @@ def _back_options(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def _needed_file(
+def _require_file(
     context: click.Context, parameter: click.Parameter, path: Path | None
 ) -> Path | None:
     """Return the argument FILE, which may be missing if there is something to print."""
@@ -85,8 +85,8 @@ def _needed_file(
     return path
 
 
-def _note_load_options(options: dict[str, Any]) -> None:
-    """Refuse the options for a load beside `--at`; only warn of those that scripts may have."""
+def _check_load_options(options: dict[str, Any]) -> None:
+    """Refuse load options with `--at`; only warn about those that existing scripts may pass."""
     if options["extensions"]:
         raise click.UsageError("--extension cannot be combined with --at, which copies whole pages")
     context = click.get_current_context()
@@ -95,7 +95,7 @@ def _note_load_options(options: dict[str, Any]) -> None:
             say(f"dqlite-py: --{name} has no effect with --at", err=True)
 
 
-_FOR_BACK = ("database", "key", "address", "private", "table", "sql", "no_verify", "style")
+_AT_ONLY = ("database", "key", "address", "private", "table", "sql", "no_verify", "style")
 
 
 @click.command(
@@ -113,12 +113,12 @@ _FOR_BACK = ("database", "key", "address", "private", "table", "sql", "no_verify
     type=click.Path(path_type=Path),
     metavar="FILE",
     required=False,
-    callback=_needed_file,
+    callback=_require_file,
 )
 @load_options
-@_back_options
+@_at_options
 def restore(
-    url: Options | str, path: Path | None, moment: float | None, check: bool, **options: Any
+    url: Options | str, path: Path | None, until: float | None, check: bool, **options: Any
 ) -> None:
     """Restore a backup, or a database as it was earlier.
 
@@ -129,16 +129,16 @@ def restore(
     With --at, the command writes the database as it was at TIME to a new FILE, and does not change
     the cluster. `dqlite-py history` shows which times you can restore.
     """
-    back = {name: options.pop(name) for name in _FOR_BACK}
-    if moment is not None:
-        _note_load_options(options)
-        output = Output(*map(back.pop, Output._fields))
-        restore_at(url, path, moment, check=check, output=output, **back)
+    at_options = {name: options.pop(name) for name in _AT_ONLY}
+    if until is not None:
+        _check_load_options(options)
+        output = Output(*map(at_options.pop, Output._fields))
+        restore_at(url, path, until, check=check, output=output, **at_options)
         return
-    names = (name for name in _FOR_BACK[:-1] if back[name] not in (None, False))
-    given = [f"--{name.replace('_', '-')}" for name in names]
-    if given or path is None or isinstance(url, str):
-        raise click.UsageError(f"{given[0] if given else 'this'} needs --at TIME")
+    names = (name for name in _AT_ONLY[:-1] if at_options[name] not in (None, False))
+    flags = [f"--{name.replace('_', '-')}" for name in names]
+    if flags or path is None or isinstance(url, str):
+        raise click.UsageError(f"{flags[0] if flags else 'this'} needs --at TIME")
     if not path.is_file():
         raise click.BadParameter(f"File '{path}' does not exist.", param_hint="'FILE'")
     options["check"] = check

@@ -10,7 +10,7 @@ from dqlite_dbapi.sql import quoted
 from dqlite_dbapi.sql.identifiers import literal
 from dqlite_dbapi.util.escaping import printable
 
-_TOGETHER = 1 << 16  #: characters of rows after which a statement ends
+_MAX_STATEMENT = 1 << 16  #: characters of rows after which a statement ends
 _GENERATED = (2, 3)  #: kinds of columns that SQLite fills by itself
 
 
@@ -31,14 +31,14 @@ def table_text(database: sqlite3.Connection, table: str) -> Iterator[str]:
     if not rows[0][0].upper().startswith("CREATE TABLE") or table.lower().startswith("sqlite_"):
         kind = "is a view, a virtual table or one of SQLite's own"
         raise LookupError(f"{table!r} {kind}: write the whole database to a file instead")
-    first, *others = (_unless_there(sql) for (sql,) in rows)
+    first, *others = (_if_not_exists(sql) for (sql,) in rows)
     yield first
     yield from _inserts(database, table)
     yield from _sequence(database, table)
     yield from others
 
 
-def _unless_there(sql: str) -> str:
+def _if_not_exists(sql: str) -> str:
     """Add IF NOT EXISTS; SQLite stores each statement with CREATE and the kind in front."""
     for kind in ("CREATE TABLE", "CREATE UNIQUE INDEX", "CREATE INDEX", "CREATE TRIGGER"):
         if sql.upper().startswith(kind):
@@ -59,7 +59,7 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
     for row in database.execute(f"SELECT {', '.join(names)} FROM {name}"):  # noqa: S608 - quoted
         lines.append(f"({','.join(map(_literal, row))})")
         size += len(lines[-1])
-        if size >= _TOGETHER:
+        if size >= _MAX_STATEMENT:
             yield head + ",\n".join(lines) + ";"
             lines, size = [], 0
     if lines:

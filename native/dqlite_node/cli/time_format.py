@@ -1,4 +1,4 @@
-"""Times on the command line: what people write, and what the commands print."""
+"""Parses and formats times on the command line."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ import click
 
 from dqlite_dbapi.util.times import show_moment
 
-__all__ = ["NEWEST", "read_moment", "show_moment"]
+__all__ = ["NEWEST", "parse_time", "show_moment"]
 
 _AGO = re.compile(r"(\d{1,9}(?:\.\d+)?) ?(s|m|h|d)(?: ago)?")
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-#: `now`: later than all there is, also if the clock of the machine that wrote it was ahead.
+#: `now`: later than any commit, even if the clock of the machine that wrote it was ahead.
 NEWEST = 2.0**40
 _CLOCK = re.compile(r"\d?\d:\d\d(:\d\d(\.\d+)?)?")
 
 
-def read_moment(text: str) -> float:
-    """Return a time in seconds since 1970; `BadParameter` for anything else than a time.
+def parse_time(text: str) -> float:
+    """Return a time in seconds since 1970; `BadParameter` if the text is not a time.
 
-    `now` (`NEWEST`), `20m` (ago), `14:30` (today, or yesterday if that is to come), or a date with
-    a time, in this machine's time zone unless it names one.
+    `now` (`NEWEST`), `20m` (ago), `14:30` (today, or yesterday if that is in the future), or a date
+    with a time, in this machine's time zone unless it names one.
     """
     if text == "now":
         return NEWEST
@@ -33,12 +33,12 @@ def read_moment(text: str) -> float:
     try:
         if _CLOCK.fullmatch(text):
             today = datetime.now().astimezone().date()
-            moment = datetime.fromisoformat(f"{today} {text.zfill(5)}")
-            if moment.timestamp() > now:
-                moment -= timedelta(days=1)
+            parsed = datetime.fromisoformat(f"{today} {text.zfill(5)}")
+            if parsed.timestamp() > now:
+                parsed -= timedelta(days=1)
         else:
-            moment = datetime.fromisoformat(re.sub("Z$", "+00:00", text))
-        return moment.timestamp()
+            parsed = datetime.fromisoformat(re.sub("Z$", "+00:00", text))
+        return parsed.timestamp()
     except ValueError:
         form = "'2026-03-01 14:30', '14:30', '20m' (ago) or 'now'"
         raise click.BadParameter(f"{text!r} is not a time; write it like {form}") from None

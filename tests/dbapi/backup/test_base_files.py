@@ -54,7 +54,7 @@ def assert_is_copied(db, path, progress=None):
 
 
 @pytest.mark.parametrize("fits_a_stream", [True, False])
-def test_the_log_is_cut_during_the_copy(member, db, tmp_path, monkeypatch, fits_a_stream):
+def test_the_log_is_compacted_during_the_copy(member, db, tmp_path, monkeypatch, fits_a_stream):
     ((entry,),) = db.execute("SELECT dqlite_index()")
 
     def is_cut():

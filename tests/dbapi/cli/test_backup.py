@@ -98,7 +98,7 @@ def test_a_changed_file_is_refused(run, books, other, tmp_path):
     assert len(done.stderr.splitlines()) == 1
 
 
-def test_a_full_database_is_kept_unless_told(run, books, tmp_path):
+def test_a_full_database_is_kept_without_overwrite(run, books, tmp_path):
     script = tmp_path / "words.sql"
     script.write_text("CREATE TABLE word (text); INSERT INTO word VALUES ('one'), ('two');")
     assert run("load", books, script).exit_code == exit_status.FAILED

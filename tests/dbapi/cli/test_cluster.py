@@ -143,7 +143,7 @@ def test_watch_ends_with_the_last_state(run, url, flags):
     assert done.stdout.count('"voters":' if flags else "round trip") == 3
 
 
-def test_watch_tells_changes(run, url, dqlite_cluster, monkeypatch):
+def test_watch_reports_changes(run, url, dqlite_cluster, monkeypatch):
     show, followers = StatusDisplay.show, [(dqlite_cluster.leader_index() + 1) % 3]
 
     def show_and_kill(display, health):

@@ -17,7 +17,7 @@ def advice(done):
     return done.stdout.partition("## Advice")[2]
 
 
-def test_it_tells_versions_and_the_cluster(run, url, cluster):
+def test_it_reports_versions_and_the_cluster(run, url, cluster):
     directory = cluster.members[0].data_dir
     done = run("doctor", url, "--data-dir", directory, "--timeout", 10)
     assert dqlite_dbapi.__version__ in done.stdout
@@ -37,7 +37,7 @@ def test_it_names_large_tables_without_statistics(run, url):
     assert "- statistics" not in run("doctor", url, "--timeout", 10).stdout
 
 
-def test_it_tells_no_secret(run, url):
+def test_it_reports_no_secret(run, url):
     secret = "correct-horse"
     done = run("doctor", f"{url}?tls_key_password={secret}&slow_query=3", "--timeout", 10)
     assert "tls_key_password" in done.stdout
@@ -88,7 +88,7 @@ def test_a_name_is_no_markup(run, tmp_path):
     assert f"there is no directory `{directory}`" in advice(run("doctor", "--data-dir", directory))
 
 
-def test_a_wrong_host_name_is_told(run):
+def test_a_wrong_host_name_is_reported(run):
     done = run("doctor", "nowhere.invalid:9001", "--timeout", 1)
     assert done.exit_code == exit_status.FAILED
     assert "nowhere.invalid:9001" in advice(done)

@@ -72,7 +72,7 @@ def test_a_message_in_markdown_shows_each_word():
 
 
 def test_a_table_larger_than_its_memory(monkeypatch):
-    monkeypatch.setattr(formats, "_IN_MEMORY", 100)
+    monkeypatch.setattr(formats, "_MAX_IN_MEMORY", 100)
     lines = written("table", TEXTS).splitlines()
     assert len(set(map(formats.width, lines))) == 1
     shown = [printable(text).rstrip(" ") for text in TEXTS]
@@ -80,7 +80,7 @@ def test_a_table_larger_than_its_memory(monkeypatch):
 
 
 @pytest.mark.parametrize("formula", FORMULAS, ids=ascii)
-def test_plain_csv_tells_of_a_formula_once(formula, capsys):
+def test_plain_csv_warns_of_a_formula_once(formula, capsys):
     assert cells(written("csv", ["Ann", formula, formula], "guest"))[2:] == [formula] * 2
     (note,) = capsys.readouterr().err.splitlines()
     assert "row 3, column guest" in note

@@ -15,7 +15,7 @@ import pytest
 import dqlite_dbapi
 from dqlite_dbapi.cli import exit_status
 from dqlite_node.cli import history
-from dqlite_node.cli.time_format import read_moment, show_moment
+from dqlite_node.cli.time_format import parse_time, show_moment
 
 pytestmark = pytest.mark.slow
 
@@ -161,20 +161,20 @@ def test_a_query_shows_any_text(run, orders):
 
 def test_an_endless_query_can_be_interrupted(run, orders, monkeypatch):
     endless = "WITH n (i) AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n"
-    timer, opened = threading.Timer(0.2, _thread.interrupt_main), history._opened
+    timer, opened = threading.Timer(0.2, _thread.interrupt_main), history._open
 
     def open_and_count_down(path):
         database = opened(path)
         timer.start()
         return database
 
-    monkeypatch.setattr(history, "_opened", open_and_count_down)
+    monkeypatch.setattr(history, "_open", open_and_count_down)
     done = run("restore", orders, "--at", "now", "--sql", endless)
     timer.join()
     assert done.exit_code == exit_status.INTERRUPTED
 
 
-def test_a_time_to_come_is_told(run, orders):
+def test_a_time_to_come_is_reported(run, orders):
     done = run("restore", orders, "--at", "2999-01-01", "--sql", "SELECT 1")
     assert "is in the future" in done.stderr
 
@@ -195,14 +195,14 @@ def test_a_folder_without_an_archive_is_not_intact(run, tmp_path):
 
 def test_times_as_people_write_them():
     now = time.time()
-    assert read_moment(show_moment(now)) == pytest.approx(now, abs=1e-5)
-    assert read_moment("2h") == pytest.approx(now - 7200, abs=5)
-    assert read_moment("1970-01-02T00:00:00Z") == 86400
+    assert parse_time(show_moment(now)) == pytest.approx(now, abs=1e-5)
+    assert parse_time("2h") == pytest.approx(now - 7200, abs=5)
+    assert parse_time("1970-01-02T00:00:00Z") == 86400
     for clock in ("00:00", "9:30", "23:59:59"):
-        assert now - 86400 <= read_moment(clock) <= time.time()
+        assert now - 86400 <= parse_time(clock) <= time.time()
     for wrong in ("0001-01-01", f"{'9' * 400}d", "25:00"):
         with pytest.raises(click.BadParameter, match="is not a time"):
-            read_moment(wrong)
+            parse_time(wrong)
 
 
 def test_the_hour_that_comes_twice(monkeypatch):
@@ -212,7 +212,7 @@ def test_the_hour_that_comes_twice(monkeypatch):
     try:
         for moment, zone in ((1792888200, "+02:00"), (1792891800, "+01:00")):
             assert show_moment(moment).endswith(zone)
-            assert read_moment(show_moment(moment)) == moment
+            assert parse_time(show_moment(moment)) == moment
     finally:
         monkeypatch.undo()
         time.tzset()

@@ -76,7 +76,7 @@ def test_days_left_of_certificates(certificates):
 
 
 @pytest.mark.release
-def test_it_tells_when_nobody_leads(dqlite_cluster):
+def test_it_reports_when_nobody_leads(dqlite_cluster):
     with served(",".join(dqlite_cluster.addresses)) as site:
         until(site, "/readyz", 200)
         first = dqlite_cluster.leader_index()
@@ -164,7 +164,7 @@ def test_a_client_that_drips_is_cut_off(hasty):
             time.sleep(0.05)
 
 
-def test_a_taken_port_is_told(run, site, cluster):
+def test_a_taken_port_is_reported(run, site, cluster):
     port = urlsplit(site).port
     done = run("serve-status", cluster.addresses[0], "--port", port)
     assert done.exit_code == exit_status.FAILED

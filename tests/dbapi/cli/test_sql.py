@@ -94,7 +94,7 @@ def test_a_transaction_is_committed_whole(run, books):
     assert rows(run, books, "SELECT id FROM book") == []
 
 
-def test_a_transaction_left_open_is_told(run, books):
+def test_a_transaction_left_open_is_reported(run, books):
     done = run("sql", books, "BEGIN; DELETE FROM book")
     assert done.exit_code == exit_status.FAILED
     assert rows(run, books, "SELECT count(*) FROM book") == [[3]]

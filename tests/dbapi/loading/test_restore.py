@@ -111,7 +111,7 @@ def test_what_the_members_lack_replaces_nothing(copies, target, source):
         assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
-def test_rows_that_break_foreign_keys_are_told(copies, target, source):
+def test_rows_that_break_foreign_keys_are_reported(copies, target, source):
     source.executescript("CREATE TABLE a (id INTEGER PRIMARY KEY, b REFERENCES a)")
     source.execute("INSERT INTO a VALUES (1, 99)")
     source.commit()

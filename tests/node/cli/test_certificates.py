@@ -71,7 +71,7 @@ def test_a_client_cannot_pose_as_a_member(tmp_path, name):
         load(files(tmp_path, name), "127.0.0.1:9001")
 
 
-def test_ids_stand_in_the_certificate(tmp_path):
+def test_ids_are_in_the_certificate(tmp_path):
     assert run(tmp_path, "--member", "localhost", "--id", 3, "--id", 5).exit_code == 0
     assert load(files(tmp_path, "localhost"), "localhost:1").own.ids == {3, 5}
 
@@ -124,7 +124,7 @@ def test_a_key_is_never_shown(tmp_path):
     assert "secret" not in shown
 
 
-def test_a_certificate_of_strangers():
+def test_a_certificate_of_another_authority():
     decoded = {
         "subjectAltName": (("DNS", "*.Example.org"), ("URI", "dqlite://role/king"), ("URI", "x:y")),
         "notAfter": "Jan  5 09:34:43 2030 GMT",

@@ -76,7 +76,7 @@ def test_a_long_value_and_a_file_that_is_not_in_utf_8(run, url, tmp_path):
     assert read(url, "SELECT length(word) FROM word") == [(200_000,)]
 
 
-def test_rows_of_separators_only_are_told(run, url, tmp_path):
+def test_rows_of_separators_only_are_reported(run, url, tmp_path):
     """`sql --format csv` writes a row of NULLs so, and spreadsheets what lies below a table."""
     file = tmp_path / "town.csv"
     file.write_text("name,size\nBonn,3\n,\n,\n", encoding="utf-8")
@@ -217,7 +217,7 @@ def test_types_keep_each_value(run, url, tmp_path):
             run("sql", url, "DROP TABLE value")
 
 
-def test_a_mark_for_missing_values_changes_no_type(run, url, tmp_path):
+def test_a_placeholder_for_missing_values_changes_no_type(run, url, tmp_path):
     file = tmp_path / "age.csv"
     text = "name,age,none\nAnn,41,\nBo,-,\nBo,\\N,\nCy,1234567890123456,\n"
     file.write_text(text, encoding="utf-8")
@@ -233,7 +233,7 @@ def test_a_mark_for_missing_values_changes_no_type(run, url, tmp_path):
     ("first", "is_row"),
     [("1,Ann", True), ("Ann,2024-02-29", True), ("country,2019", False), ("q1,2nd", False)],
 )
-def test_a_first_line_of_values_is_told(run, url, tmp_path, first, is_row):
+def test_a_first_line_of_values_is_reported(run, url, tmp_path, first, is_row):
     """PostgreSQL's COPY and MySQL write no column names, unless they are told to."""
     file = tmp_path / "people.csv"
     file.write_text(f"{first}\n2,Bo\n", encoding="utf-8")
@@ -253,7 +253,7 @@ def test_quotation_marks_that_belong_to_the_values(run, url, tmp_path):
     assert read(url, "SELECT name FROM title") == [(name,) for name in names]
 
 
-def test_commas_between_thousands_are_told(run, url, tmp_path):
+def test_commas_between_thousands_are_reported(run, url, tmp_path):
     """SQLite's sum() of such texts is wrong."""
     file = tmp_path / "bill.csv"
     file.write_text('item,cost,size\nbox,"1,234.50","1,2,3"\npen,0.99,"4,5"\n', encoding="utf-8")
@@ -291,7 +291,7 @@ def test_points_beside_a_decimal_comma_get_a_note(run, url, tmp_path, price, is_
 @pytest.mark.parametrize(
     ("value", "is_amount"), [("DR-1", False), ("CR7", False), ("12 CR", True), ("DR 1.50", True)]
 )
-def test_credit_and_debit_are_told_from_names(run, url, tmp_path, value, is_amount):
+def test_credit_and_debit_are_distinguished_from_names(run, url, tmp_path, value, is_amount):
     file = tmp_path / "entry.csv"
     file.write_text(f"id,entry\n1,{value}\n2,{value}\n", encoding="utf-8")
     assert ("formatted amounts" in run("load", url, file).stderr) == is_amount
@@ -336,7 +336,7 @@ def test_numbers_with_blanks_and_signs_as_programs_write_them(run, url, tmp_path
     ]
 
 
-def test_doubtful_numbers_for_a_table_that_exists_are_told(run, url, tmp_path):
+def test_lossy_numbers_for_a_table_that_exists_are_reported(run, url, tmp_path):
     run("sql", url, "CREATE TABLE sale (price REAL, pieces INTEGER, code TEXT)")
     file = tmp_path / "sale.csv"
     file.write_text("price;pieces;code\n1,5;1.000;1,5\n", encoding="utf-8")
@@ -346,7 +346,7 @@ def test_doubtful_numbers_for_a_table_that_exists_are_told(run, url, tmp_path):
 
 
 @pytest.mark.parametrize(("first", "is_told"), [("Vorname,Alter", True), ("Ann,NA", False)])
-def test_other_names_than_those_of_the_table_are_told(run, url, tmp_path, first, is_told):
+def test_other_names_than_those_of_the_table_are_reported(run, url, tmp_path, first, is_told):
     run("sql", url, "CREATE TABLE people (name TEXT, age INTEGER)")
     file = tmp_path / "people.csv"
     file.write_text(f"{first}\nBo,5\n", encoding="utf-8")
@@ -356,7 +356,7 @@ def test_other_names_than_those_of_the_table_are_told(run, url, tmp_path, first,
     assert read(url, "SELECT count(*) FROM people") == [(2,)]
 
 
-def test_a_name_that_the_table_lacks_is_told(run, url, tmp_path):
+def test_a_name_that_the_table_lacks_is_reported(run, url, tmp_path):
     run("sql", url, "CREATE TABLE people (name TEXT, age INTEGER)")
     file = tmp_path / "people.csv"
     file.write_text("name,age,city\nBo,5,Rome\n", encoding="utf-8")
@@ -387,7 +387,7 @@ def test_a_file_that_grows_is_loaded_when_it_is_complete(url, tmp_path):
     assert read(url, "SELECT text FROM log") == [("a",), ("abc",)]
 
 
-def test_a_type_for_a_column_that_exists_is_told(run, url, tmp_path):
+def test_a_type_for_a_column_that_exists_is_reported(run, url, tmp_path):
     run("sql", url, "CREATE TABLE town (zip INTEGER, name TEXT)")
     file = tmp_path / "town.csv"
     file.write_text("zip,name\n01234,Bonn\n", encoding="utf-8")

@@ -13,7 +13,7 @@ import pytest
 
 from dqlite_dbapi.cli import exit_status
 from dqlite_dbapi.cli.csv_load import reader as csv_file
-from dqlite_dbapi.cli.csv_load.columns import distinct
+from dqlite_dbapi.cli.csv_load.columns import unique_names
 from dqlite_dbapi.cli.csv_load.reader import CsvFile
 from tests.dbapi.cli.csv_load.test_csv_import import read
 from tests.support.allocations import allocates_less_than
@@ -126,13 +126,13 @@ def test_a_note_names_column_value_and_line(load, values, declared, told):
         assert f"({told!r} in line {values.split().index(told) + 2})" in note
 
 
-def test_a_number_far_down_among_words_is_told(load):
+def test_a_number_far_down_among_words_is_reported(load):
     text = "a\n" + "".join(f"x{number}\n" for number in range(5000)) + "007\n"
     assert "('007' in line 5002)" in load(text, columns="a STRING")
 
 
 @pytest.mark.parametrize("debit", ["(15.75)", "15.75-", "\N{MINUS SIGN}15.75", "+15.75"], ids=ascii)
-def test_the_remedy_for_signs_works(load, url, debit):
+def test_the_hint_for_signs_works(load, url, debit):
     text = f"id,net amount\n1,1234.50\n2,{debit}\n"
     assert "--type 'net amount=NUMERIC'" in load(text)
     assert load(text, "--type", "net amount=NUMERIC") == ""
@@ -177,7 +177,7 @@ def test_names_and_rows_are_not_confused_silently(load, text, columns, told):
 
 
 def test_new_names_differ_from_those_of_the_file():
-    assert distinct(["x", "x", "x_2"]) == ["x_1", "x_2_2", "x_2"]
+    assert unique_names(["x", "x", "x_2"]) == ["x_1", "x_2_2", "x_2"]
 
 
 @pytest.mark.parametrize(

@@ -162,7 +162,7 @@ def test_ctrl_c_ends_a_statement(terminal, dqlite_cluster):
 
 
 @pytest.mark.release
-def test_ctrl_c_at_any_moment_leaves_the_shell_open(terminal):
+def test_ctrl_c_at_any_time_leaves_the_shell_open(terminal):
     for pause in range(60):
         terminal.enter("SELECT 1;")
         time.sleep(pause / 4000)
