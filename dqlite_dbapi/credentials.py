@@ -1,4 +1,4 @@
-"""Where a login gets its password: from an option, a file, a function or the members' secret."""
+"""Gets the password for a login from an option, a file, a function or the members' secret."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from dqlite_dbapi.util.escaping import get_logger
 
 MEMBER_USER = "dqlite-member"  #: the name under which holders of the members' secret log in
 OPEN = "open"  #: a line among the secrets that stands for connections without one
-SHORTEST_SECRET = 32  #: characters
-_LONGEST_FILE = 4096  # bytes
+MIN_SECRET_LENGTH = 32  #: characters
+_MAX_FILE_SIZE = 4096  # bytes
 _MAX_FILES = 64
 #: Seconds for which a function's password is used. A search for the leader makes many connections.
-_FRESH = 1.0
-_MAKE = "make a secret with `openssl rand -hex 32`"
+_PASSWORD_TTL = 1.0
+_MAKE_HINT = "make a secret with `openssl rand -hex 32`"
 COMMENT_HINT = "if a secret begins with #, write all secrets in one line, and no other line"
 
 #: The last good content of files, by path. A file is missing or empty while it is being replaced.
@@ -44,46 +44,46 @@ class Secrets:
         return self.parse(())[0]
 
     def parse(self, in_use: Collection[str]) -> tuple[tuple[str, ...], dict[str, int]]:
-        """Do as `read`, and also return the comments that could be secrets, with their lines.
+        """Like `read`, but also return the comments that could be secrets, with their lines.
 
         Those that are `in_use` stay secrets.
         """
-        place = "the secret" if self.path is None else f"the secret in {self.path}"
-        text = (self.text or "") if self.path is None else _content("secret_file", self.path)
+        origin = "the secret" if self.path is None else f"the secret in {self.path}"
+        text = (self.text or "") if self.path is None else _read_file("secret_file", self.path)
         lines = [line.split() for line in text.splitlines()]
         has_several = sum(line not in ([], [OPEN]) for line in lines) > 1
-        found, ambiguous = list[str](), dict[str, int]()
+        secrets, ambiguous = list[str](), dict[str, int]()
         for number, line in enumerate(lines, 1):
             for word in line:
                 if word.startswith("#"):
-                    is_rule = word != text.strip() and not any(map(str.isalnum, word))
-                    if len(word) < SHORTEST_SECRET or (is_rule and word not in in_use):
+                    is_divider = word != text.strip() and not any(map(str.isalnum, word))
+                    if len(word) < MIN_SECRET_LENGTH or (is_divider and word not in in_use):
                         break
                     if has_several:
                         ambiguous[word] = number
                         if word not in in_use:
                             break
-                _check_secret(word, f"line {number} of {place}" if has_several else place, text)
-                found.append(word)
-        if set(found) <= {OPEN}:
-            hint = COMMENT_HINT if ambiguous else _MAKE
-            raise NoPassword(f"{place} is {'missing' if any(lines) else 'empty'}", hint=hint)
-        return tuple(found), ambiguous
+                _check_secret(word, f"line {number} of {origin}" if has_several else origin, text)
+                secrets.append(word)
+        if set(secrets) <= {OPEN}:
+            hint = COMMENT_HINT if ambiguous else _MAKE_HINT
+            raise NoPassword(f"{origin} is {'missing' if any(lines) else 'empty'}", hint=hint)
+        return tuple(secrets), ambiguous
 
     def current(self) -> tuple[str, ...]:
-        """Do as `read`, but return the last good secrets while their file cannot be used."""
+        """Like `read`, but return the last good secrets while their file cannot be used."""
         if (path := self.path) is None:
             return self.read()
         return _or_last_good(path, lambda: self.parse(_last_good.get(path, ()))[0])
 
 
-def _check_secret(word: str, place: str, text: str) -> None:
-    if word != OPEN and len(word) < SHORTEST_SECRET:
+def _check_secret(word: str, origin: str, text: str) -> None:
+    if word != OPEN and len(word) < MIN_SECRET_LENGTH:
         several = "each line or word is a secret of its own, so join the lines of a wrapped one"
-        hint = _MAKE if word == text.strip() else f"{several}, or {_MAKE}"
-        raise NoPassword(f"{place} has fewer than {SHORTEST_SECRET} characters", hint=hint)
+        hint = _MAKE_HINT if word == text.strip() else f"{several}, or {_MAKE_HINT}"
+        raise NoPassword(f"{origin} has fewer than {MIN_SECRET_LENGTH} characters", hint=hint)
     if not (word.isascii() and word.isprintable()):
-        raise NoPassword(f"{place} has characters that are not printable ASCII", hint=_MAKE)
+        raise NoPassword(f"{origin} has characters that are not printable ASCII", hint=_MAKE_HINT)
 
 
 def secret_from_environment() -> dict[str, str]:
@@ -92,7 +92,7 @@ def secret_from_environment() -> dict[str, str]:
 
 
 class Credentials:
-    """The user with whom connections log in, and the source of the password."""
+    """The user name for logins, and the source of the password."""
 
     def __init__(self, options: Options) -> None:
         """`InterfaceError` for a file or a secret that cannot be used."""
@@ -107,7 +107,7 @@ class Credentials:
         self._password = source if isinstance(source, str) else ""
         self._fresh_until = 0.0
         self._last_result: list[str] = []
-        self._is_unused = False  # whether a password from `in_advance` waits for its login
+        self._is_prefetched = False  # whether a password from `in_advance` waits for its login
         if self._function is None:
             self.password()
         else:
@@ -126,19 +126,19 @@ class Credentials:
     @property
     def due(self) -> Callable[[], object] | None:
         """The program's function, if it has to be called now; pass its result to `take`."""
-        if self._is_unused:
-            self._is_unused, self._fresh_until = False, time.monotonic() + _FRESH
+        if self._is_prefetched:
+            self._is_prefetched, self._fresh_until = False, time.monotonic() + _PASSWORD_TTL
         return self._function if time.monotonic() >= self._fresh_until else None
 
     @contextmanager
     def in_advance(self) -> Iterator[None]:
         """Keep a password that is fetched in the block for the next login, however late that is."""
-        self._is_unused, before = False, self._fresh_until
+        self._is_prefetched, before = False, self._fresh_until
         yield
-        self._is_unused = self._fresh_until != before
+        self._is_prefetched = self._fresh_until != before
 
     def take(self, password: object) -> None:
-        """Keep what the program's function has returned; `InterfaceError` if it is no password."""
+        """Keep what the program's function has returned; `InterfaceError` if it is invalid."""
         if not isinstance(password, str) or not password:
             what = "an empty string" if password == "" else type(password).__name__
             raise NoPassword(
@@ -146,7 +146,7 @@ class Credentials:
                 hint="return the password as str; only dqlite_dbapi.aio accepts a coroutine"
                 " function",
             )
-        self._password, self._fresh_until = password, time.monotonic() + _FRESH
+        self._password, self._fresh_until = password, time.monotonic() + _PASSWORD_TTL
         self._last_result[:] = [password]
 
     def last_good(self, error: Exception) -> str:
@@ -168,24 +168,24 @@ class Credentials:
 
 @lru_cache(maxsize=64)
 def _last_result_of(_function: object, _user: str) -> list[str]:
-    """Return the place for a function's last password, which a pool's new connections share."""
+    """Return the cache for a function's last password, which a pool's connections share."""
     return []
 
 
 def _first_line(path: str) -> str:
-    line = _content("password_file", path).partition("\n")[0].removesuffix("\r")
+    line = _read_file("password_file", path).partition("\n")[0].removesuffix("\r")
     if not line:
         raise NoPassword(f"password_file: the first line of {path} is empty")
     return line
 
 
-def _content(option: str, path: str) -> str:
+def _read_file(option: str, path: str) -> str:
     try:
         with open(path, "rb") as file:
-            data = file.read(_LONGEST_FILE + 1)
-        if len(data) <= _LONGEST_FILE:
+            data = file.read(_MAX_FILE_SIZE + 1)
+        if len(data) <= _MAX_FILE_SIZE:
             return data.decode("utf-8-sig")
-        reason = f"it has more than {_LONGEST_FILE} bytes"
+        reason = f"it has more than {_MAX_FILE_SIZE} bytes"
     except OSError as error:
         reason = error.strerror or str(error)
     except ValueError:  # its text would quote a byte of the password
@@ -195,12 +195,12 @@ def _content(option: str, path: str) -> str:
 
 def _or_last_good(path: str, read: Callable[[], tuple[str, ...]]) -> tuple[str, ...]:
     try:
-        found = read()
+        secrets = read()
     except InterfaceError:
         if (last := _last_good.get(path)) is None:
             raise
         return last
     if path not in _last_good and len(_last_good) >= _MAX_FILES:
         _last_good.clear()
-    _last_good[path] = found
-    return found
+    _last_good[path] = secrets
+    return secrets

@@ -1,11 +1,11 @@
-"""The member that the option `dir` brings along: when this process starts it, and when it leaves.
+"""Attaches this process to the embedded member of the option `dir`, and detaches it again.
 
 `dqlite_node` runs the member, and shares it between processes. It is imported at the first connect
 with `dir`. Within a process, each connection, client, pool and engine has a `MemberHold`.
 
-The process leaves the member when the last of these is closed. Otherwise the member stays, unused:
-if the last one was only freed, if the member has a `cluster` that counts on its vote, and if the
-process has left it twice already, since such a program connects for each piece of work.
+The process detaches when the last of these is closed. It stays attached to an unused member if the
+last one was only garbage-collected, if the member has a `cluster` that needs its vote, or if the
+process has already detached twice, since such a program connects for each unit of work.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.util.forks import after_fork, notice_fork
 
 _log = get_logger("dqlite_dbapi.connection")
-_MAX_DEPARTURES = 2  # after which a member stays
+_MAX_DETACHES = 2  # after this many, the process stays attached
 _MAX_UNUSED = 8  # members without a cluster; a test suite may have a directory for each test
-_MAX_COUNTED = 1024  # members whose departures are remembered
-_ELSEWHERE = "run the member on Linux, and connect to it with dqlite://host:port/database"
-_WITH_DOCKER = "start one with `docker compose up --build --wait` in a clone of dqlite-python"
+_MAX_COUNTED = 1024  # entries in `_detach_counts`
+_REMOTE_HINT = "run the member on Linux, and connect to it with dqlite://host:port/database"
+_DOCKER_HINT = "start one with `docker compose up --build --wait` in a clone of dqlite-python"
 
 
 class _Member(Protocol):
-    """What the driver needs of `dqlite_node.embedded_member.SharedMember`."""
+    """The part of `dqlite_node.embedded_member.SharedMember` that the driver uses."""
 
     address: str
     addresses: Sequence[str]
@@ -63,15 +63,15 @@ class _Key(NamedTuple):
     others: str  # "" if there are none; it may have the secret, so never show a key
 
     def replaces(self, other: _Key) -> bool:
-        """Whether this asks for another member than `other`, in the same directory."""
+        """Whether this describes a different member than `other` in the same directory."""
         is_specific = self.address or (self.others and not other.address)
         return self != other and self.directory == other.directory and bool(is_specific)
 
 
-#: The members that this process has not left, the one that was needed last at the end.
+#: The members that this process is attached to, the most recently used one last.
 _members: OrderedDict[_Key, _Member] = OrderedDict()
 #: By directory and address: if a test deletes a directory and makes it again, the address is new.
-_departures: Counter[object] = Counter()
+_detach_counts: Counter[object] = Counter()
 #: Closed ones stay until they are freed: a destructor may close one while this is being read.
 _holds: weakref.WeakSet[MemberHold] = weakref.WeakSet()
 #: Never held during a wait. A signal handler may connect while its thread holds it.
@@ -88,7 +88,7 @@ after_fork(_renew_lock)
 
 
 class MemberHold:
-    """Keeps this process with the member of `options.dir`. Making one starts nothing."""
+    """Keeps this process attached to the member of `options.dir`. Creating one starts nothing."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -100,16 +100,16 @@ class MemberHold:
             _holds.add(self)
 
     def start(self, deadline: float) -> Flow[MemoryNodeStore]:
-        """See to it that the member listens before `deadline` (monotonic); return its addresses.
+        """Ensure that the member is listening by `deadline` (monotonic); return its addresses.
 
         `OperationalError` if it does not start, and `NotSupportedError` where no member can run.
         """
         self.is_active = True  # an earlier attempt to connect may have failed
-        yield Call(partial(self.start_here, deadline))
+        yield Call(partial(self.start_blocking, deadline))
         return store_of(self._options)
 
-    def start_here(self, deadline: float) -> None:
-        """Do what `start` does, and block this thread meanwhile."""
+    def start_blocking(self, deadline: float) -> None:
+        """Like `start`, but block the calling thread."""
         options = self._options
         if not options.create:
             _require_directory(options)
@@ -121,24 +121,24 @@ class MemberHold:
             _members.move_to_end(self.key)  # in one step, since other threads read without the lock
             surplus = [_members.pop(key) for key in _surplus(self.key)]
         for each in surplus:
-            _leave(each)
+            _detach(each)
         try:
             member.start(max(deadline - time.monotonic(), 0.0), self._directory_id)
             self._directory_id = member.directory_id
         except Error as error:
-            raise _converted(error, OperationalError) from error
+            raise _dbapi_error(error, OperationalError) from error
         _require_no_error(member)
 
     def has_moved(self, store: MemoryNodeStore) -> bool:
         """Whether the member has another address than when `start` returned `store`.
 
-        A private member restarts with the address that another process brings.
+        A private member restarts with the address that another process specifies.
         """
         member = _members.get(self.key)
         return member is not None and bool(member.address) and member.address not in store.given
 
     def explain(self, error: NoLeader) -> None:
-        """Give `error` the member's trouble as its hint, or raise what has ended the member."""
+        """Add the member's problem to `error` as a hint, or raise the error that stopped it."""
         member = _members.get(self.key)
         if member is not None:
             _require_no_error(member)
@@ -151,14 +151,14 @@ class MemberHold:
             member = _members.get(key)
             if member is None or key.has_cluster or _is_held(key):
                 return
-            place = (key.directory, member.address)
-            if _departures[place] >= _MAX_DEPARTURES:
+            identity = (key.directory, member.address)
+            if _detach_counts[identity] >= _MAX_DETACHES:
                 return
-            if len(_departures) >= _MAX_COUNTED:
-                _departures.clear()
-            _departures[place] += 1
+            if len(_detach_counts) >= _MAX_COUNTED:
+                _detach_counts.clear()
+            _detach_counts[identity] += 1
             _members.pop(key, None)
-        _leave(member)
+        _detach(member)
 
 
 def hold_for(options: Options) -> MemberHold | None:
@@ -167,12 +167,12 @@ def hold_for(options: Options) -> MemberHold | None:
 
 
 def leave_unused(directory: str | os.PathLike[str]) -> None:
-    """Leave the member of a directory, unless a connection, pool or engine still holds it."""
+    """Detach from a directory's member, unless a connection, pool or engine still holds it."""
     path = os.path.abspath(directory)
     with _lock:
         unused = [_members.pop(key) for key in _unused() if key.directory == path]
     for member in unused:
-        _leave(member)
+        _detach(member)
 
 
 def store_of(options: Options) -> MemoryNodeStore:
@@ -201,8 +201,8 @@ def _key(options: Options) -> _Key:
 def _arguments(options: Options) -> dict[str, Any]:
     """Return the keywords for the member, except for its address and TLS."""
     names = ("bind_address", "cluster", "functions", "secret", "secret_file")
-    given = {name: getattr(options, name) for name in names}
-    named = {name: value for name, value in given.items() if value}
+    values = {name: getattr(options, name) for name in names}
+    named = {name: value for name, value in values.items() if value}
     return {**named, **(options.member_options or {})}
 
 
@@ -221,7 +221,7 @@ def _unused() -> list[_Key]:
 
 
 def _surplus(wanted: _Key) -> list[_Key]:
-    """Return the unused members that are in the way of the `wanted` one, or too many."""
+    """Return the unused members that conflict with `wanted`, or exceed `_MAX_UNUSED`."""
     unused = _unused() if len(_members) > 1 else []
     oldest = [key for key in unused if not key.has_cluster][:-_MAX_UNUSED]
     return [key for key in unused if key in oldest or wanted.replaces(key)]
@@ -250,7 +250,7 @@ def _new_member(options: Options) -> _Member:
     if sys.platform != "linux":
         raise NotSupportedError(
             f"option dir needs a member, which runs only on Linux and not on {sys.platform}",
-            hint=f"{_WITH_DOCKER}, and connect to dqlite://127.0.0.1:9001/{options.database}",
+            hint=f"{_DOCKER_HINT}, and connect to dqlite://127.0.0.1:9001/{options.database}",
         )
     arguments = _arguments(options)
     try:
@@ -261,24 +261,24 @@ def _new_member(options: Options) -> _Member:
     except ImportError as error:
         raise NotSupportedError(
             f"option dir needs the package dqlite_node, which cannot be imported: {error}",
-            hint=f"install dqlite-python again, or {_ELSEWHERE}",
+            hint=f"install dqlite-python again, or {_REMOTE_HINT}",
         ) from error
     except Error as error:
-        raise _converted(error, InterfaceError) from error
+        raise _dbapi_error(error, InterfaceError) from error
     return member
 
 
 def _require_no_error(member: _Member) -> None:
     if (error := member.error) is not None:
-        raise _converted(error, OperationalError) from error
+        raise _dbapi_error(error, OperationalError) from error
 
 
-def _converted(error: Error, kind: type[Error]) -> Error:
-    """Return an error of `dqlite_node` as one of PEP 249, which frameworks expect."""
+def _dbapi_error(error: Error, kind: type[Error]) -> Error:
+    """Convert an error of `dqlite_node` to a PEP 249 class, which frameworks expect."""
     return kind(error.message, address=error.address, hint=error.hint)
 
 
-def _leave(member: _Member) -> None:
+def _detach(member: _Member) -> None:
     try:
         member.close()
     except Error as error:  # all commits are on disk, so the program can go on

@@ -18,7 +18,7 @@ else:
     except ImportError:  # some builds of Python lack it
 
         class standard:
-            """The parents of our classes if there are none of `sqlite3`."""
+            """Stubs for the base classes, if `sqlite3` is not available."""
 
             Warning = Error = InterfaceError = DatabaseError = DataError = Exception
             OperationalError = IntegrityError = InternalError = Exception
@@ -30,7 +30,7 @@ class Warning(standard.Warning):  # noqa: A001 - the name is PEP 249's
 
 
 class Rollback(Exception):
-    """Raise this in a `transaction()` block to roll it back; the program goes on after the block.
+    """Raise this in a `transaction()` block to roll it back; execution resumes after the block.
 
     `transaction`: an enclosing block to leave, with all blocks inside it; None: the innermost one.
     """
@@ -77,7 +77,7 @@ class Error(standard.Error):
     @hint.setter
     def hint(self, text: str | None) -> None:
         self._hint = text
-        if self._is_sqlites:
+        if self._is_from_sqlite:
             # As `add_note` does, which Python 3.10 lacks. The first note is ours.
             self.__notes__ = [self._notes, *getattr(self, "__notes__", ())[1:]]
         else:
@@ -105,8 +105,8 @@ class Error(standard.Error):
         return f"{self.message} {self._notes}".strip()
 
     @property
-    def _is_sqlites(self) -> bool:
-        """Whether a member has sent the error, over a connection that goes on."""
+    def _is_from_sqlite(self) -> bool:
+        """Whether a member sent the error, and the connection is still usable."""
         return self.code is not None and not self.is_disconnect
 
     @property
@@ -116,7 +116,7 @@ class Error(standard.Error):
         return f"{origin} (hint: {self.hint})".lstrip() if self.hint else origin
 
     def __str__(self) -> str:
-        return self.message if self._is_sqlites else self.details
+        return self.message if self._is_from_sqlite else self.details
 
 
 class InterfaceError(Error, standard.InterfaceError):
@@ -124,7 +124,7 @@ class InterfaceError(Error, standard.InterfaceError):
 
 
 class NoPassword(InterfaceError):
-    """The file, the function or the text that should give a password or a secret gives none."""
+    """A file, function or text does not provide a valid password or secret."""
 
 
 class DatabaseError(Error, standard.DatabaseError):
@@ -207,13 +207,13 @@ class CertificateError(NoLeader):
 
 
 class AuthenticationError(OperationalError, ClientError):
-    """The login has failed: user or password are wrong or missing, or the server is no member."""
+    """The login failed: user or password is wrong or missing, or the server is not a member."""
 
     is_disconnect = True
 
 
 class PermissionDenied(OperationalError):
-    """The user lacks the right for this. Nothing was applied, and the connection stays usable."""
+    """The user lacks the permission. Nothing was applied, and the connection stays usable."""
 
 
 class ClusterConflict(OperationalError, ClientError):
@@ -348,7 +348,7 @@ LEADERSHIP_LOST = 10506
 STATEMENT_ENDED = 265
 #: Our members send them for a READ that they do not answer (native/member/common/member.h).
 READ_TOO_LONG, READ_FOR_LEADER, COPY_TOO_OLD = 521, 274, 4101
-#: Our members send it in place of a page that does not fit its checksum (SQLITE_IOERR_DATA).
+#: Our members send it in place of a page that does not match its checksum (SQLITE_IOERR_DATA).
 DAMAGED_PAGE = 8202
 #: Our members send it for a LOCK request that would wait for ever (native/member/server/locks.c).
 DEADLOCK = 4102
@@ -503,7 +503,7 @@ def code_name(code: int) -> str:
 def from_failure(code: int, message: str, address: str | None = None) -> Error:
     """Return the exception for a FAILURE response (protocol.md, 6.1).
 
-    It never is a `CommitUnknown`: only the caller knows whether a write was sent.
+    It is never a `CommitUnknown`: only the caller knows whether a write was sent.
     """
     if code == LEADERSHIP_LOST:
         return ConnectionLost(message, code=code, address=address)

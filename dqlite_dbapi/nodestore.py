@@ -28,12 +28,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _log = get_logger("dqlite_dbapi.nodestore")
-# Seconds until the list of members is requested again; in less no member joins another cluster.
-_FRESH = 1.0
+# Seconds for which a member list is reused. No member can join another cluster in less time.
+_MEMBER_LIST_TTL = 1.0
 
 
 class MemoryNodeStore:
-    """The given addresses, the members that the cluster has listed, and the last known leader.
+    """Holds the configured addresses, the cluster's member list and the last known leader.
 
     Threads can share it, because every change replaces one tuple or string.
     """
@@ -41,7 +41,7 @@ class MemoryNodeStore:
     def __init__(self, addresses: tuple[str, ...], known: Sequence[ListedMember] = ()) -> None:
         """`addresses` are always kept; `known` are replaced by the first list from the cluster."""
         self.given = addresses  #: with the option `dir`, that member's address is the first
-        self._learned = _ranked(known)
+        self._learned = _voters_first(known)
         #: The addresses that the program has named: without any others, those of its file.
         self.seeds = addresses or self._learned
         self._leader = ""
@@ -55,16 +55,16 @@ class MemoryNodeStore:
     def candidates(self) -> tuple[str, ...]:
         """The addresses in the order to try: the last leader first, slow members last."""
         leader = (self._leader,) if self._leader else ()
-        found = dict.fromkeys((*leader, *self.given, *self._learned))
-        return tuple(sorted(found, key=self._slow.__contains__))
+        addresses = dict.fromkeys((*leader, *self.given, *self._learned))
+        return tuple(sorted(addresses, key=self._slow.__contains__))
 
     def learn(self, session: Session) -> None:
         """Remember the leader of `session` and the members that it has listed."""
         self._leader, self.preferred = session.address, ""
         self._slow -= {session.address}
         if session.members:
-            self._note_other_cluster(session)
-            self._learned = _ranked(session.members)
+            self._log_cluster_change(session)
+            self._learned = _voters_first(session.members)
             self._learned_at = time.monotonic()
             self._set_members(session.members)
 
@@ -74,8 +74,8 @@ class MemoryNodeStore:
                 seen.reset()
         self.members = members
 
-    def _note_other_cluster(self, session: Session) -> None:
-        """Log it once if clients go on with another cluster, whose data may differ."""
+    def _log_cluster_change(self, session: Session) -> None:
+        """Log once if clients switch to another cluster, whose data may differ."""
         if are_strangers(self.members, session.members) and session.members != self._logged:
             self._logged = session.members
             before = sorted(member.address for member in self.members)
@@ -108,7 +108,7 @@ class MemoryNodeStore:
     @property
     def is_fresh(self) -> bool:
         """Whether the list of members is recent, and the leader has not failed since."""
-        return bool(self._leader) and time.monotonic() < self._learned_at + _FRESH
+        return bool(self._leader) and time.monotonic() < self._learned_at + _MEMBER_LIST_TTL
 
     def forget(self, address: str, *, is_slow: bool = False) -> None:
         """Do not try `address` first any more; if it `is_slow`, try it last until it leads."""
@@ -145,7 +145,7 @@ class FileNodeStore(MemoryNodeStore):
         self._written = session.members
 
 
-def _ranked(members: Sequence[ListedMember]) -> tuple[str, ...]:
+def _voters_first(members: Sequence[ListedMember]) -> tuple[str, ...]:
     ranked = sorted(members, key=lambda member: member.role != Role.VOTER)
     return tuple(member.address for member in ranked)
 
@@ -195,7 +195,7 @@ def write_yaml(path: Path, content: object) -> None:
     write_file(path, yaml.safe_dump(content, sort_keys=False).encode(), is_shared=True)
 
 
-_LIMIT = 64
+_MAX_STORES = 64
 _Key = tuple[tuple[str, ...], str | None, bool]
 _shared: OrderedDict[_Key, MemoryNodeStore] = OrderedDict()
 #: A signal handler may connect while its thread holds the lock.
@@ -216,8 +216,8 @@ def shared_store(
 ) -> MemoryNodeStore:
     """The store that all connections of this process with these addresses share.
 
-    Connections with TLS have their own: that a member answered without it does not say that it is
-    there for them.
+    Connections with TLS have a separate store: a member that responds without TLS is not
+    necessarily reachable with it.
     """
     key = (addresses, path, uses_tls)
     notice_fork()
@@ -226,6 +226,6 @@ def shared_store(
         if store is None:
             store = FileNodeStore(path, addresses) if path else MemoryNodeStore(addresses)
         _shared[key] = store
-        while len(_shared) > _LIMIT:
+        while len(_shared) > _MAX_STORES:
             _shared.popitem(last=False)
         return store

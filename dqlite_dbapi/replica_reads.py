@@ -1,4 +1,4 @@
-"""Reads that may be stale, on the nearest member's own copy."""
+"""Runs `stale` and `session` reads on the nearest replica."""
 
 # Made from aio/replica_reads.py by .ci/blocking.py: change that file.
 
@@ -20,46 +20,46 @@ from dqlite_dbapi.types import PARSE_DECLTYPES, Adapters
 
 
 class CopyReader:
-    """Runs SELECTs on copies of one database; not safe for use by two tasks or threads at once."""
+    """Runs SELECTs on replicas of one database. Not safe for concurrent use."""
 
     def __init__(self, options: Options, address: str = "") -> None:
         """`address`: the only member to ask, if it is not the nearest."""
         self._io = SyncIO(options)
-        self._near = CopySession(store_of(options), options.database, monotonic, address)
+        self._session = CopySession(store_of(options), options.database, monotonic, address)
         self._is_typed = bool(options.detect_types & PARSE_DECLTYPES)
         close_if_forgotten(self)
 
     @property
     def address(self) -> str:
         """The member that answers; "" before the first read and after it was lost."""
-        return self._near.address
+        return self._session.address
 
     def read(
-        self, statement: Statement, values: Sequence[object], wish: Wish, deadline: float
+        self, statement: Statement, values: Sequence[object], freshness: Wish, deadline: float
     ) -> RowBuffer | None:
         """Return the rows of a SELECT; None if it has to run at the leader.
 
         `deadline`: in monotonic time. Errors of the statement are those of the driver.
         """
-        select = self._near.select(statement, values, wish, deadline, is_typed=self._is_typed)
+        flow = self._session.select(statement, values, freshness, deadline, is_typed=self._is_typed)
         try:
-            found = self._io.run(select)
+            chunk = self._io.run(flow)
         except BaseException as error:
             if not isinstance(error, Error) or error.is_disconnect:
                 self._io.close()  # a response may still arrive
             raise
-        return found and RowBuffer(found.names, found.rows, found.more, found.head)
+        return chunk and RowBuffer(chunk.names, chunk.rows, chunk.more, chunk.head)
 
     def query(
         self, sql: str, parameters: Parameters, staleness: float, timeout: float
     ) -> RowBuffer | None:
-        """As `read`, for a program without a connection; `staleness` and `timeout` in seconds."""
+        """Like `read`, for a program without a connection; `staleness` and `timeout` in seconds."""
         statement = lookup(sql)
         values = Adapters().adapt_all(bind(statement, parameters))
         return self.read(statement, values, Wish(staleness), monotonic() + timeout)
 
     def cancel(self) -> None:
-        """End the read that is waited for with `Interrupted`."""
+        """Cancel the running read, which raises `Interrupted`."""
         self._io.cancel()
 
     def close(self) -> None:

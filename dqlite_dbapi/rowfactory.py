@@ -47,8 +47,8 @@ def make_maker(factory: Any, cursor: Any, names: tuple[str, ...]) -> Maker[Any] 
     if factory is None or factory is tuple_row:
         return None
     if takes_cursor(factory):
-        alive = ref(cursor)
-        return lambda values: factory(alive(), values)
+        cursor_ref = ref(cursor)
+        return lambda values: factory(cursor_ref(), values)
     if _is_sqlite3_row(factory):
         factory = Row
     maker: Maker[Any] = factory.maker(names)
@@ -238,11 +238,11 @@ def class_row(cls: Callable[..., T], /) -> Factory[T]:
 
     # The check runs once for each list of columns, not for each row.
     def maker(names: tuple[str, ...]) -> Maker[T]:
-        given = frozenset(names)
-        _refuse(cls, "needs a value for", needed - given)
+        columns = frozenset(names)
+        _reject(cls, "needs a value for", needed - columns)
         if not takes_any:
-            _refuse(cls, "does not accept", given - known)
-        _refuse(cls, "gets two values for", {name for name in names if names.count(name) > 1})
+            _reject(cls, "does not accept", columns - known)
+        _reject(cls, "gets two values for", {name for name in names if names.count(name) > 1})
         return lambda values: cls(**dict(zip(names, values, strict=True)))
 
     return Factory(lru_cache(maxsize=16)(maker))
@@ -255,7 +255,7 @@ def dataclass_row(cls: type[T], /) -> Factory[T]:
     return class_row(cls)
 
 
-def _refuse(cls: Callable[..., Any], what: str, names: frozenset[str] | set[str]) -> None:
+def _reject(cls: Callable[..., Any], what: str, names: frozenset[str] | set[str]) -> None:
     if names:
         listed = ", ".join(repr(name) for name in sorted(names))
         raise ProgrammingError(

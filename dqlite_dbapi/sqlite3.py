@@ -1,15 +1,15 @@
-"""Python's `sqlite3`, in which some files stand for databases of a cluster.
+"""A drop-in replacement for `sqlite3`, in which a file can link to a database in a cluster.
 
 `from dqlite_dbapi import sqlite3` replaces `import sqlite3`. A file whose content is
 `dqlite://h1:9001/shop` stands for that database; `dqlite-py link` makes one. Every other file, and
 `:memory:`, is opened by Python's own `sqlite3`.
 
-The file beside this one tells type checkers what is here: what `sqlite3` has in each version.
+For type checkers, `sqlite3.pyi` re-exports what `sqlite3` has in each version of Python.
 """
 
 from __future__ import annotations
 
-import sqlite3 as _found
+import sqlite3 as _imported
 import sys
 from typing import Any
 
@@ -17,11 +17,11 @@ from dqlite_dbapi import rowfactory
 from dqlite_dbapi.drop_in import objects
 
 #: Python's own module, also where `dqlite-py run` has put another one in front of it.
-_standard = getattr(_found, "standard", _found)
+_standard = getattr(_imported, "standard", _imported)
 Connection, Cursor, connect = objects.Connection, objects.Cursor, objects.connect
 Row = rowfactory.Row
 #: So that `import sqlite3.dump` and the like work after `install`.
-__path__ = _found.__path__
+__path__ = _imported.__path__
 #: The older of two versions of SQLite: Python's, for files, and the one that members have.
 sqlite_version_info = min(_standard.sqlite_version_info, (3, 53, 4))
 sqlite_version = ".".join(map(str, sqlite_version_info))
@@ -46,5 +46,5 @@ def __getattr__(name: str) -> Any:
     return getattr(_standard, name)
 
 
-if getattr(_found, "is_to_be_replaced", False):  # startup/sqlite3 has found it
+if getattr(_imported, "is_to_be_replaced", False):  # that is the shim in startup/sqlite3
     install()

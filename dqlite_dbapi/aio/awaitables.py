@@ -1,4 +1,4 @@
-"""What `execute` and `connect` return with asyncio: to await, or to use with `async with`."""
+"""The results of `execute` and `connect`, which support both `await` and `async with`."""
 
 from __future__ import annotations
 

@@ -10,17 +10,17 @@ from typing import Any, Generic, overload
 
 from dqlite_dbapi.aio.awaitables import Connecting
 from dqlite_dbapi.aio.connection import AsyncConnection
-from dqlite_dbapi.core.executor import LAST_CHANCE
+from dqlite_dbapi.core.executor import MIN_TIMEOUT
 from dqlite_dbapi.core.pool import (
     BasePool,
     baseline,
+    is_clean,
     is_final,
-    is_left_to_program,
-    is_quiet,
+    is_user_managed,
     log,
-    note_late_commit,
-    require_quiet,
+    require_clean,
     restore,
+    warn_of_late_commit,
 )
 from dqlite_dbapi.core.rows import R
 from dqlite_dbapi.errors import InterfaceError, details_of
@@ -35,10 +35,10 @@ Hook = Callable[[AsyncConnection[Any]], Awaitable[object]]
 
 async def _commit_after_handler() -> AsyncIterator[list[AsyncConnection[Any]]]:
     """Yield a list for the connection of a request, and commit that unless the handler raises."""
-    lent: list[AsyncConnection[Any]] = []
-    yield lent
-    for connection in lent:
-        if is_left_to_program(connection.executor.transaction):
+    in_use: list[AsyncConnection[Any]] = []
+    yield in_use
+    for connection in in_use:
+        if is_user_managed(connection.executor.transaction):
             continue
         was_open = connection.in_transaction
         await _commit(connection)
@@ -49,15 +49,15 @@ async def _commit_after_handler() -> AsyncIterator[list[AsyncConnection[Any]]]:
 async def _commit(connection: AsyncConnection[Any]) -> None:
     """Commit as the end of a `with` block does."""
     # Without a transaction there is nothing to commit, which saves the call.
-    if not (connection.closed or is_quiet(connection)):
+    if not (connection.closed or is_clean(connection)):
         await connection.__aexit__(None, None, None)
 
 
 class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
-    """Lends connections, with the methods and options of psycopg_pool.
+    """A pool of connections, with the methods and options of psycopg_pool.
 
     A thread or task of the pool opens and closes connections; it exists only while there are any.
-    After a fork, the child's pool is empty. With FastAPI, `Depends(pool)` lends a connection to a
+    After a fork, the child's pool is empty. With FastAPI, `Depends(pool)` gives a connection to a
     request, and commits before the response is sent.
 
     With asyncio, you may make a pool before an event loop runs. It belongs to the first loop that
@@ -133,17 +133,17 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 f"connection_class is {connection_class!r}, not a subclass of AsyncConnection"
             )
         self._connection_class = connection_class
-        self._begin_anew()
+        self._init_worker()
         super().__init__(target, database, settings)
         self._state.closed = not open
         if open and tasks.BEGINS_AT_ONCE:
             self._start_member()
-            self._wake()
+            self._wake_worker()
 
-    def _begin_anew(self) -> None:
+    def _init_worker(self) -> None:
         self._home = tasks.Home()
         self._lock = tasks.new_lock()
-        self._signals = tasks.Signal()
+        self._wake_up = tasks.Signal()
         self._worker: tasks.Worker | None = None
 
     @staticmethod
@@ -152,10 +152,10 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         with connection.executor.reading_alone():
             await (await connection.execute("SELECT 1", consistency="leader")).fetchone()
 
-    # -- lending
+    # -- checkout and checkin
 
     def connection(self, timeout: float | None = None) -> AsyncLease[R]:
-        """Lend a connection for a `with` block, which commits, or rolls back after an exception.
+        """Check out a connection for a `with` block, which commits, or rolls back on an error.
 
         Errors as for `getconn`.
         """
@@ -165,83 +165,83 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
     async def __call__(
         self, *, _lent: list[AsyncConnection[R]] | None = None
     ) -> AsyncIterator[AsyncConnection[R]]:
-        """Lend a connection as a generator, which FastAPI's `Depends(pool)` needs.
+        """Yield a connection as a generator, which FastAPI's `Depends(pool)` needs.
 
         It commits at its end, as `connection()` does. FastAPI also commits when the handler has
         returned, before it sends the response.
         """
-        lent = [] if _lent is None else _lent
+        in_use = [] if _lent is None else _lent
         async with AsyncLease(self, None) as connection:
-            lent.append(connection)
+            in_use.append(connection)
             try:
                 yield connection
                 if _lent is None:
-                    note_late_commit(connection.executor.transaction)
+                    warn_of_late_commit(connection.executor.transaction)
             finally:
                 # With scope="function" this generator ends first, and another request may follow.
-                lent.clear()
+                in_use.clear()
 
     async def getconn(self, timeout: float | None = None) -> AsyncConnection[R]:
-        """Lend a connection; return it with `putconn`. Prefer `connection()`, which does both.
+        """Check out a connection; return it with `putconn`. `connection()` does both for you.
 
         Raises `PoolClosed`, and `PoolTimeout` if no connection becomes free within `timeout`
         seconds (default: the pool's), which include the time of the option `check`.
         """
-        self._enter()
+        self._reinit_if_stale()
         started = time.monotonic()
-        give_up = started + (self.timeout if timeout is None else timeout)
+        deadline = started + (self.timeout if timeout is None else timeout)
         while True:
             with self._lock:
-                connection = self._state.take(time.monotonic())
+                connection = self._state.check_out(time.monotonic())
             if connection is None:
-                connection = await self._wait_for_one(started, give_up)
+                connection = await self._wait_in_queue(started, deadline)
             connection.executor.is_returned = False
             has_check = self._hooks.check is not None
-            failure = await self._failure_of_check(connection, give_up) if has_check else None
+            failure = await self._run_check(connection, deadline) if has_check else None
             if failure is None:
                 connection._pool = weakref.ref(self) if self.close_returns else None
                 return connection
-            if time.monotonic() >= max(give_up, started + LAST_CHANCE):
+            if (now := time.monotonic()) >= max(deadline, started + MIN_TIMEOUT):
                 with self._lock:
-                    raise self._state.unchecked(time.monotonic() - started, failure) from failure
+                    raise self._state.check_timeout(now - started, failure) from failure
 
-    async def _wait_for_one(self, started: float, give_up: float) -> AsyncConnection[R]:
-        """Wait until a connection is free, for a request from `started` to `give_up`."""
-        gate = tasks.Signal()
+    async def _wait_in_queue(self, started: float, deadline: float) -> AsyncConnection[R]:
+        """Wait until a connection is free, for a request from `started` to `deadline`."""
+        ready = tasks.Signal()
         with self._lock:
             now = time.monotonic()
-            connection = self._state.take(now)
+            connection = self._state.check_out(now)
             if connection is not None:
                 return connection
-            waiter = self._state.queue(started, gate.set)
+            waiter = self._state.queue(started, ready.set)
             if self._state.size < self.max_size or not tasks.is_running(self._worker):
-                self._wake()
+                self._wake_worker()
         try:
-            await gate.wait(give_up - now)
+            await ready.wait(deadline - now)
         except BaseException:
             # Ctrl-C, for example. A connection may have come at the same moment.
             with self._lock:
-                connection = self._state.give_up(waiter, time.monotonic())
+                connection = self._state.cancel_wait(waiter, time.monotonic())
             if connection is not None:
-                self._give_back(connection, keep=True)
+                self._check_in(connection, keep=True)
             raise
         with self._lock:
-            return self._state.settle(waiter, time.monotonic())
+            return self._state.finish_wait(waiter, time.monotonic())
 
-    async def _failure_of_check(
-        self, connection: AsyncConnection[R], give_up: float = math.inf
+    async def _run_check(
+        self, connection: AsyncConnection[R], deadline: float = math.inf
     ) -> Exception | None:
-        """Check a lent connection before `give_up`. If that fails, remove it and return why."""
+        """Test a connection before `deadline`. If it fails, discard it and return the error."""
         check, executor = self._hooks.check or self.check_connection, connection.executor
         now, keep, executor.is_returned = time.monotonic(), False, False
         try:
-            if give_up + LAST_CHANCE >= now + executor.timeout:  # its own limit is soon enough
+            if deadline + MIN_TIMEOUT >= now + executor.timeout:  # its own limit is soon enough
                 await check(connection)
             else:
-                with executor.until(max(give_up, now + LAST_CHANCE)):
+                with executor.until(max(deadline, now + MIN_TIMEOUT)):
                     await check(connection)
                 await connection._run(executor.limit_transaction())
-            if not is_quiet(connection):  # with begin=immediate, even a SELECT takes the lock
+            if not is_clean(connection):  # with begin=immediate, even a SELECT takes the lock
                 await connection.rollback()
             keep = True
         except Exception as error:
@@ -249,50 +249,50 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             return error
         finally:
             if not keep:
-                self._give_back(connection, keep=False, is_check=True)
+                self._check_in(connection, keep=False, is_check=True)
         return None
 
     async def putconn(self, connection: AsyncConnection[R]) -> None:
         """Return a connection to the pool. An open transaction is rolled back.
 
-        The pool replaces it if it is closed, or if settings were changed that cannot be set back,
-        such as PRAGMAs. Until it is lent again, it only reads; other statements and `acquire_lock`
-        raise `InterfaceError`. So does this method if this pool did not lend the connection.
+        The pool replaces it if it is closed, or has settings that cannot be reset, such as PRAGMAs.
+        Until its next checkout it can only read; other statements and `acquire_lock` raise
+        `InterfaceError`. So does this method if the connection is not checked out from this pool.
         """
         notice_fork()
-        # Lent before the process was forked, or before the event loop was replaced.
+        # Checked out before the process was forked, or before the event loop was replaced.
         if connection in self._inherited:
             self._inherited.discard(connection)
             await connection.close()
             return
-        before = self._state.lease(connection).baseline
+        before = self._state.entry_of(connection).baseline
         try:
-            keep = await self._is_clean(connection) and restore(connection, before)
+            keep = await self._clean_up(connection) and restore(connection, before)
         except BaseException:
-            self._give_back(connection, keep=False)
+            self._check_in(connection, keep=False)
             raise
-        self._give_back(connection, keep=keep)
+        self._check_in(connection, keep=keep)
 
-    async def _takes_back(self, connection: AsyncConnection[R]) -> bool:
-        """Do what `close` means with `close_returns`; False if the connection has left the pool."""
+    async def _return_on_close(self, connection: AsyncConnection[R]) -> bool:
+        """Implement `close` for `close_returns`; False if the connection has left the pool."""
         with self._lock:
-            if not self._state.is_lent(connection):
+            if not self._state.is_checked_out(connection):
                 return self._state.is_idle(connection)
         await self.putconn(connection)
         return True
 
-    async def _is_clean(self, connection: AsyncConnection[R]) -> bool:
+    async def _clean_up(self, connection: AsyncConnection[R]) -> bool:
         if connection.closed:
             return False
         # Before the rollback, so that another thread or task cannot begin a transaction behind it.
         connection.executor.is_returned = True
         try:
-            if not is_quiet(connection):
+            if not is_clean(connection):
                 await connection.rollback()
             if self._hooks.reset is not None:
                 connection.executor.is_returned = False
                 await self._hooks.reset(connection)
-                require_quiet(connection, "reset")
+                require_clean(connection, "reset")
         except Exception as error:
             log.warning(
                 "%s: could not reset a returned connection: %s", self._name, details_of(error)
@@ -300,15 +300,15 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             return False
         return True
 
-    def _give_back(
+    def _check_in(
         self, connection: AsyncConnection[R], *, keep: bool, is_check: bool = False
     ) -> None:
         now, connection.executor.is_returned = time.monotonic(), True
         with self._lock:
-            stays = self._state.give_back(connection, now, keep=keep, is_check=is_check)
-            if not stays:
-                self._wake()
-        if not stays:
+            is_kept = self._state.check_in(connection, now, keep=keep, is_check=is_check)
+            if not is_kept:
+                self._wake_worker()
+        if not is_kept:
             connection.terminate()
 
     # -- the whole pool
@@ -318,14 +318,14 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
 
         `wait`: also call `wait(timeout)`, and close the pool if that fails.
         """
-        self._enter()
+        self._reinit_if_stale()
         if self._hold is not None:
             self._hold.is_active = True
         if tasks.BEGINS_AT_ONCE and not wait:
             self._start_member()
         with self._lock:
             self._state.open()
-            self._wake()
+            self._wake_worker()
         if wait:
             try:
                 await self.wait(timeout)
@@ -338,63 +338,63 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
 
         An error that another attempt cannot avoid, such as a bad certificate, is raised at once.
         """
-        self._enter()
-        gate = tasks.Signal()
+        self._reinit_if_stale()
+        ready = tasks.Signal()
         start = time.monotonic()
         with self._lock:
             if self._state.closed or self._state.is_full:
                 return self._state.require_open()
-            self._state.await_full(gate.set)
-            self._wake()
-        await gate.wait(timeout)
+            self._state.await_full(ready.set)
+            self._wake_worker()
+        await ready.wait(timeout)
         with self._lock:
             self._state.require_full(time.monotonic() - start)
 
     async def check(self) -> None:
         """Check all idle connections with the option `check`, or a SELECT. Replaces bad ones."""
-        self._enter()
+        self._reinit_if_stale()
         with self._lock:
-            borrowed = self._state.borrow_idle()
+            idle = self._state.check_out_idle()
         try:
-            while borrowed:
-                connection = borrowed.pop()
-                if await self._failure_of_check(connection) is None:
-                    self._give_back(connection, keep=True, is_check=True)
+            while idle:
+                connection = idle.pop()
+                if await self._run_check(connection) is None:
+                    self._check_in(connection, keep=True, is_check=True)
         finally:
-            for connection in borrowed:
-                self._give_back(connection, keep=True, is_check=True)
+            for connection in idle:
+                self._check_in(connection, keep=True, is_check=True)
 
     async def resize(self, min_size: int, max_size: int | None = None) -> None:
         """Change the number of connections. Surplus ones are closed when they are idle."""
-        self._enter()
+        self._reinit_if_stale()
         with self._lock:
             self._state.resize(min_size, max_size)
-            self._wake()
+            self._wake_worker()
 
     async def drain(self) -> None:
-        """Replace all connections: idle ones now, lent ones when they are returned."""
-        self._enter()
+        """Replace all connections: idle ones now, the others when they are returned."""
+        self._reinit_if_stale()
         with self._lock:
             self._state.drain()
-            self._wake()
+            self._wake_worker()
 
     async def close(self, timeout: float = 5.0) -> None:
         """Close the pool, and wait up to `timeout` seconds for its thread. May be called again.
 
-        Requests that wait get `PoolClosed`. Lent connections are closed when they are returned.
+        Requests that wait get `PoolClosed`. Connections in use are closed when they are returned.
         With the option `dir`, this also stops the member if nothing else uses it.
         """
-        for connection in self._shut():
+        for connection in self._close_now():
             connection.terminate()
         await tasks.end(self._worker, timeout)
         if self._hold is not None:
             await tasks.call_blocking(self._hold.close)
 
-    def _shut(self) -> list[AsyncConnection[R]]:
+    def _close_now(self) -> list[AsyncConnection[R]]:
         """Close the pool without waiting; returns the idle connections."""
         notice_fork()
         with self._lock:
-            self._signals.set()
+            self._wake_up.set()
             return self._state.close()
 
     async def __aenter__(self) -> AsyncConnectionPool[R]:
@@ -405,31 +405,31 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         await self.close()
 
     def _abandon(self) -> None:
-        tasks.drop(self._shut())
+        tasks.drop(self._close_now())
 
     # -- the thread
 
     def _notifier(self) -> Callable[[], object]:
-        return self._signals.set
+        return self._wake_up.set
 
-    def _enter(self) -> None:
-        """Empty the pool if its event loop was closed, or gevent or eventlet came after it."""
+    def _reinit_if_stale(self) -> None:
+        """Empty the pool if its event loop was closed, or gevent or eventlet was set up later."""
         notice_fork()
         if self._home.enter():
-            lock, state, signals = self._lock, self._state, self._signals
-            self._start_anew()
+            lock, state, wake_up = self._lock, self._state, self._wake_up
+            self._reinit()
             with lock:
                 idle = state.close()
-            signals.set()  # ends the earlier worker
+            wake_up.set()  # ends the earlier worker
             tasks.drop(idle)
             self._home.enter()
 
-    def _wake(self) -> None:
+    def _wake_worker(self) -> None:
         """Wake the worker, or start it if there is anything to do. The caller holds the lock."""
         if tasks.is_running(self._worker):
-            self._signals.set()
+            self._wake_up.set()
         elif self._state.pause(time.monotonic()) is not None:
-            self._worker = tasks.begin(_work, self._name, weakref.ref(self), self._signals)
+            self._worker = tasks.begin(_work, self._name, weakref.ref(self), self._wake_up)
 
     async def _maintain(self) -> float | None:
         """Open or close connections, if necessary.
@@ -438,7 +438,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         """
         with self._lock:
             now = time.monotonic()
-            closing, opening = self._state.due(now, self._state.limits.num_workers)
+            closing, opening = self._state.maintain(now, self._state.limits.num_workers)
             if not closing and not opening:
                 pause = self._state.pause(now)
                 if pause is None:
@@ -459,7 +459,7 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
             connection = await Connecting(self._connection_class(self._options))
             if self._hooks.configure is not None:
                 await self._hooks.configure(connection)
-                require_quiet(connection, "configure")
+                require_clean(connection, "configure")
         except BaseException as error:
             if connection is not None:
                 connection.terminate()
@@ -471,19 +471,19 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
                 had_given_up = state.has_given_up
                 state.failed(error, now, now - start, is_final=is_final(error))
                 gives_up = state.has_given_up and not had_given_up
-            if not state.closed:  # else nobody wants it any more
+            if not state.closed:  # otherwise the connection is no longer needed
                 log.warning("%s: could not open a connection: %s", self._name, details_of(error))
                 if gives_up:
-                    await self._tell_failure()
+                    await self._report_failure()
             return
         now = time.monotonic()
         # The pool may have been closed or filled meanwhile.
         with self._lock:
-            stays = state.opened(connection, now, now - start, baseline(connection))
-        if not stays:
+            is_kept = state.opened(connection, now, now - start, baseline(connection))
+        if not is_kept:
             connection.terminate()
 
-    async def _tell_failure(self) -> None:
+    async def _report_failure(self) -> None:
         """Call `reconnect_failed`, whose errors are only logged."""
         try:
             result = self._hooks.reconnect_failed and self._hooks.reconnect_failed(self)
@@ -491,13 +491,13 @@ class AsyncConnectionPool(BasePool[AsyncConnection[R]], Generic[R]):
         except Exception:
             log.exception("%s: the function `reconnect_failed` raised an error", self._name)
 
-    def _start_anew(self) -> None:
-        self._begin_anew()
-        super()._start_anew()
+    def _reinit(self) -> None:
+        self._init_worker()
+        super()._reinit()
 
 
 class AsyncLease(Generic[R]):
-    """Lends a connection for a `with` block."""
+    """Checks out a connection for a `with` block."""
 
     __slots__ = ("_connection", "_pool", "_timeout")
 
@@ -508,7 +508,7 @@ class AsyncLease(Generic[R]):
 
     async def __aenter__(self) -> AsyncConnection[R]:
         self._connection = await self._pool.getconn(self._timeout)
-        self._connection._pool = None  # the block returns it, and must not find it lent to another
+        self._connection._pool = None  # only the block returns it; else another user could have it
         return self._connection
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -519,13 +519,13 @@ class AsyncLease(Generic[R]):
             await self._pool.putconn(self._connection)  # which rolls back
 
 
-async def _work(reference: weakref.ref[AsyncConnectionPool[Any]], signals: tasks.Signal) -> None:
+async def _work(reference: weakref.ref[AsyncConnectionPool[Any]], wake_up: tasks.Signal) -> None:
     """The pool's worker. It holds no reference while it waits, so that the pool can be freed."""
     while True:
         pool = reference()
-        pause = None if pool is None or pool._signals is not signals else await pool._maintain()
+        pause = None if pool is None or pool._wake_up is not wake_up else await pool._maintain()
         if pause is None:
             return
         del pool
         if pause:
-            await signals.wait(pause)
+            await wake_up.wait(pause)

@@ -1,4 +1,4 @@
-"""The block of `transaction()`: a transaction, or a savepoint if one is open already."""
+"""The context manager of `transaction()`: a transaction, or a savepoint if one is already open."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from dqlite_dbapi.core.conditional_ddl import is_read_only
-from dqlite_dbapi.core.retry import Policy, keep_token
+from dqlite_dbapi.core.retry import Policy, attach_token
 from dqlite_dbapi.core.transaction import (
     BLOCK_BEGIN_BY_MODE,
     DEFAULT_BEGIN,
@@ -75,7 +75,7 @@ class AsyncTransaction:
             self._is_outermost = True
             await self._roll_back()
             if error is not None and not isinstance(error, Exception):
-                return None  # a cancellation has to go on
+                return None  # a cancellation must propagate
             raise ProgrammingError(
                 "a transaction block ended while one that began later was still open, so the whole"
                 " transaction was rolled back",
@@ -88,13 +88,13 @@ class AsyncTransaction:
             await self.connection._run(self._commit())
         except BaseException as failure:
             if self._state.is_committing:  # interrupted by Ctrl-C or a cancellation
-                keep_token(failure, None)
+                attach_token(failure, None)
             await self._roll_back()
             raise
         return None
 
     async def _roll_back(self) -> None:
-        """Undo the block's work and leave the block. If that fails, give up the transaction."""
+        """Undo the block's work and leave the block. If that fails, abort the transaction."""
         is_undone = False
         try:
             with suppress(Error):  # the error of the block is the one to show

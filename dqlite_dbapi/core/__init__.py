@@ -1,1 +1,1 @@
-"""Connections, cursors, pools and the cluster client of both APIs: no socket, thread or await."""
+"""Logic shared by the blocking and asyncio APIs. It uses no sockets, threads or `await`."""

@@ -1,4 +1,4 @@
-"""Waits until tables have changed: in the leader (protocol.md, 2.11), or else by polling."""
+"""Implements `wait_for_change`: with a WAIT request (protocol.md, 2.11), or else by polling."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from dqlite_dbapi.wire.responses import TableVersion, decode_table_version
 
 _POLL_INTERVAL = 0.1  # seconds
 _MAX_VERSION = 2**53
-_REMOVED = 12  # the code of a statement whose database has just been removed
+_DATABASE_DROPPED = 12  # error code of a statement whose database was just dropped
 _TABLES = lookup(
     "SELECT name, type, CASE rootpage WHEN 0 THEN sql ELSE '' END FROM main.sqlite_master"
     " WHERE type IN ('table', 'view')"
@@ -35,7 +35,7 @@ _INDEX = lookup("SELECT dqlite_index()")
 
 
 class ChangeWait:
-    """One call of `wait_for_change`."""
+    """The state of one `wait_for_change` call."""
 
     def __init__(
         self, executor: Executor, tables: tuple[str, ...], after: int, timeout: float | None
@@ -51,7 +51,7 @@ class ChangeWait:
                 f"after is {reprlib.repr(after)}; it must be 0, or what wait_for_change() returned"
             )
         self._executor, self._tables, self._after = executor, tables, after
-        self._give_up = time.monotonic() + seconds_to_wait(True, timeout)
+        self._deadline = time.monotonic() + seconds_to_wait(True, timeout)
 
     def run(self) -> Flow[int]:
         """Return the tables' version as soon as it differs from `after`, or at the timeout."""
@@ -69,28 +69,28 @@ class ChangeWait:
             # poll, or a program that writes after each call would spin.
             if self._after:
                 yield Sleep(0 if executor.session.has_wait else self._time_left(_POLL_INTERVAL))
-            if executor.is_cancelled:  # between two requests, when the member had none to end
+            if executor.is_cancelled:  # between two requests, so the member had nothing to cancel
                 reason = "the wait for a change was cancelled"
                 raise Interrupted(reason, code=STATEMENT_ENDED, address=executor.session.address)
-            if executor.is_special:
+            if executor.needs_slow_path:
                 yield from executor.limit_transaction()
             try:
-                found = yield from self._ask()
+                latest = yield from self._fetch_version()
             except Error as error:
-                if error.code != _REMOVED or error.is_disconnect:
+                if error.code != _DATABASE_DROPPED or error.is_disconnect:
                     raise
                 executor.session.drop()  # as the member is about to do
-                found = yield from self._ask()
+                latest = yield from self._fetch_version()
             now = time.monotonic()
-            executor.seen_changes.note(found, executor.session.leader, now)
-            if found.version != self._after or now >= self._give_up:
-                return found.version
+            executor.seen_changes.note(latest, executor.session.leader, now)
+            if latest.version != self._after or now >= self._deadline:
+                return latest.version
 
     def _time_left(self, limit: float) -> float:
-        return max(min(self._give_up - time.monotonic(), limit), 0)
+        return max(min(self._deadline - time.monotonic(), limit), 0)
 
     def _watched_tables(self) -> Flow[tuple[str, ...]]:
-        """Return the names for the request; none stand for the whole database."""
+        """Return the table names for the request; an empty tuple means the whole database."""
         seen = self._executor.seen_changes
         is_tracked = seen.tables
         if any(not self._after or name not in is_tracked for name in self._tables):
@@ -120,9 +120,9 @@ class ChangeWait:
         kinds = TableKinds.of((name, sql) for name, _, sql, *_ in rows)
         return {name: _is_tracked(fold(name), kinds) for name in self._tables}
 
-    def _ask(self) -> Flow[TableVersion]:
-        """Get the version once. It counts as a read, so the executor repeats it at a new leader."""
-        executor, found = self._executor, []
+    def _fetch_version(self) -> Flow[TableVersion]:
+        """Fetch the version once. This is a read, so the executor retries it at a new leader."""
+        executor, versions = self._executor, []
         tables = yield from self._watched_tables()
         first_session = executor.session
 
@@ -133,16 +133,16 @@ class ChangeWait:
                 limit = executor.timeout / 2 if session is first_session else 0
                 ms = math.ceil(1000 * self._time_left(min(limit, MAX_REQUEST_WAIT)))
                 frame = yield from session.call(encode_wait(self._after, ms, tables))
-                found.append(decode_table_version(frame.body))
+                versions.append(decode_table_version(frame.body))
             else:
-                found.append((yield from self._poll()))
+                versions.append((yield from self._poll()))
             return None
 
         yield from executor.execute(_INDEX, (), implicit=False, send=send)
-        return found[-1]
+        return versions[-1]
 
     def _poll(self) -> Flow[TableVersion]:
-        """Make a version of the whole database, at a leader that does not know WAIT."""
+        """Compute a version for the whole database, at a leader that does not support WAIT."""
         executor, session = self._executor, self._executor.session
         counters: Any = (yield from session.query(_COUNTERS.request)).rows[0]
         state = (os.getpid(), id(session), session.opened, *counters)
@@ -150,7 +150,7 @@ class ChangeWait:
             return TableVersion(0, self._after, counters[0])
         index: Any = 0
         identity = state
-        if session.description:  # our earlier releases tell an index, which all connections share
+        if session.description:  # our older releases report an index that all connections share
             (index,) = (yield from session.query(_INDEX.request)).rows[0]
             identity = (executor.seen_changes.nonce, index)
         version = hash(identity) % _MAX_VERSION + 1

@@ -1,10 +1,10 @@
-"""Follows a COMMIT or an autocommit write whose answer is late or lost.
+"""Finds the outcome of a COMMIT or an autocommit write whose response is late or lost.
 
-Such a request has a number, and its commit leaves a receipt with that number at all members. If the
-connection breaks, the driver asks the leader for the receipt. It concludes nothing itself: whatever
-the leader does not prove stays `CommitUnknown`. The manual has the invariants ("Exactly once").
+Each such request is numbered, and its commit leaves a receipt with that number on all members. If
+the connection breaks, the driver asks the leader for the receipt. It never infers an outcome: what
+the leader cannot prove stays `CommitUnknown`. See "Exactly once" in the manual for the invariants.
 
-The same question tells whether an operator has terminated a session, whose work is not repeated.
+The same request reveals whether an operator terminated the session, whose work is not retried.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ import math
 import time
 from typing import TYPE_CHECKING, TypeVar
 
-from dqlite_dbapi.core.leader_session import LONGEST_CALL, LeaderSession
+from dqlite_dbapi.core.leader_session import MAX_TIMEOUT, LeaderSession
 from dqlite_dbapi.core.stall_detection import Listener, RequestProgress
-from dqlite_dbapi.core.transaction import TransactionState, is_silent
+from dqlite_dbapi.core.transaction import TransactionState, is_unanswered
 from dqlite_dbapi.errors import (
     AMBIGUOUS_CODES,
     STATEMENT_ENDED,
@@ -40,19 +40,19 @@ if TYPE_CHECKING:
     from dqlite_dbapi.core.statement_hooks import Supervisor
 
 T = TypeVar("T")
-#: Statements whose time only the size of the data decides, such as CREATE INDEX.
-_LONG = frozenset({Kind.SCHEMA, Kind.VACUUM})
+#: Statements whose duration depends only on the size of the data, such as CREATE INDEX.
+_LONG_RUNNING = frozenset({Kind.SCHEMA, Kind.VACUUM})
 #: Seconds after which the next write also renews the enrolment. To prove "not applied", a member
 #: must remember all commits since then.
 _RENEWAL_AGE = 5.0
 #: Seconds after which a commit is not sent until the enrolment has been renewed.
 _MAX_ENROLMENT_AGE = 60.0
 #: Seconds to search for an outcome if the call has no time limit.
-MAX_SEARCH = 60.0
-#: Seconds to connect, only to ask why a transaction was lost. A leader that has terminated it needs
-#: no election; without any leader, the program's error is this much later.
+MAX_SEARCH_TIME = 60.0
+#: Connect timeout, in seconds, for asking why a transaction was lost. If the leader terminated it,
+#: no election is needed; if there is no leader, the program gets its error this much later.
 _REASON_TIMEOUT = 3.0
-_OPENS = (Kind.BEGIN, Kind.SAVEPOINT)
+_OPENING_KINDS = (Kind.BEGIN, Kind.SAVEPOINT)
 _CHECK = Check()
 _WRITE = Kind.WRITE
 _LEADER_IS_FULL = (
@@ -63,16 +63,16 @@ _CANCELLED = "the call was cancelled"
 
 
 class OutcomeTracker(LeaderSession):
-    """The part of the executor that waits for a slow write, and finds the outcome of a lost one."""
+    """Base class of `Executor` that waits for slow writes and finds the outcome of lost ones."""
 
     def __init__(self, options: Options) -> None:
         super().__init__(options)
-        self.supervisor: Supervisor | None = None  # of a run of migrations
+        self.supervisor: Supervisor | None = None  # set during a migration run
         #: Statements that may take any time while they run, unless the program has set `timeout`.
-        self.long_kinds = _LONG
-        self.on_progress: Listener | None = None  #: hears once a second how far a large COMMIT is
-        self._sent: Statement | None = None  # whose answer is awaited, unless it is a plain read
-        self._progress: RequestProgress | None = None  # of that one, once it was slow
+        self.long_kinds = _LONG_RUNNING
+        self.on_progress: Listener | None = None  #: called once a second during a large COMMIT
+        self._sent: Statement | None = None  # the statement in progress, unless it is a plain read
+        self._progress: RequestProgress | None = None  # its progress, once it has turned out slow
         self._started = 0.0  # monotonic time from which its `timeout` counts
         self._unapplied: Error | None = None  # its error, if it is proven not to be applied
 
@@ -96,18 +96,18 @@ class OutcomeTracker(LeaderSession):
             if self.is_cancelled:  # during ENROL, so the member had no statement to end
                 raise Interrupted(_CANCELLED, code=STATEMENT_ENDED, address=session.address)
 
-    def _sending(self, statement: Statement, started: float) -> None:
-        """Record that a call which began at `started` sends `statement`, which is no plain read."""
+    def _before_send(self, statement: Statement, started: float) -> None:
+        """Record that a call begun at `started` is sending `statement`, which is not a read."""
         transaction = self.transaction
         transaction.sending(statement)
         self._sent, self._progress, self._started = statement, None, started
         if statement.kind is _WRITE:
             self.written_in = self.session
-        if transaction.may_have_written or statement.kind in _OPENS:
+        if transaction.may_have_written or statement.kind in _OPENING_KINDS:
             self._enrol_if_due(started)
 
     def _enrol_if_due(self, now: float) -> None:
-        """Have the next request take an ENROL along, unless the enrolment is recent."""
+        """Pipeline an ENROL with the next request, unless the enrolment is recent."""
         session = self.session
         if now > session.enrolled + _RENEWAL_AGE:
             is_needed = self._wants_receipts or not self.transaction.is_committing
@@ -124,17 +124,17 @@ class OutcomeTracker(LeaderSession):
         try:
             return (yield from exchange(session, session.numbered(message)))
         except Error as error:
-            if not (is_silent(error) or error.code in AMBIGUOUS_CODES):
+            if not (is_unanswered(error) or error.code in AMBIGUOUS_CODES):
                 raise
-            leader, answer = yield from self._lost_answer(session, error)
+            leader, answer = yield from self._recover_answer(session, error)
         result = receipts.read_answer(exchange, message, answer, leader.address)
-        if not self._has_own_state:  # else the next statement reports that loss
+        if not self._has_session_state:  # else the next statement reports that loss
             self._use(leader)
         return result
 
     @property
-    def _has_own_state(self) -> bool:
-        """Whether the session has something that a new one would lack."""
+    def _has_session_state(self) -> bool:
+        """Whether the session has state that a reconnect would lose."""
         return bool(self.locks) or self.has_own_schema
 
     # -- while the member is silent
@@ -147,31 +147,31 @@ class OutcomeTracker(LeaderSession):
             not (statement is None or self.is_timeout_given) and statement.kind in self.long_kinds
         )
 
-    def look_at_progress(self, is_overdue: bool) -> Flow[float] | None:
-        """Return a flow, for another socket, that tells for how many more seconds to wait.
+    def check_progress(self, is_overdue: bool) -> Flow[float] | None:
+        """Return a flow, to run on another socket, that gives the seconds to keep waiting.
 
-        None if there is nothing to ask. Runners call this once a second, and when the time for the
-        answer `is_overdue`.
+        None if there is nothing to check. The I/O layer calls this once a second, and also when the
+        response `is_overdue`.
         """
         if self._sent is None or not self.session.runs_statement:
             return None
-        give_up = self.attempts(math.inf).deadline
-        if not (self._is_long or self.transaction.is_committing) or give_up <= time.monotonic():
+        deadline = self.attempts(math.inf).deadline
+        if not (self._is_long or self.transaction.is_committing) or deadline <= time.monotonic():
             return None
         progress = self._progress or RequestProgress(self.session, counts_running=self._is_long)
         self._progress = progress
         listener = self.on_progress if self.supervisor is None else self.supervisor.on_progress
-        if is_overdue or progress.has_moved or listener is not None:
-            return progress.look(self._timeout, give_up, listener)
+        if is_overdue or progress.has_advanced or listener is not None:
+            return progress.poll(self._timeout, deadline, listener)
         return None
 
     def can_repeat(self) -> bool:
-        """Whether the running call loses nothing with its connection, and would go on."""
+        """Whether the running call could continue on a new connection without losing anything."""
         transaction = self.transaction
         has_receipt = self.session.enrolment and self._wants_receipts
         stays_unknown = transaction.is_committing and not has_receipt
         is_open = transaction.is_open or self.stream.is_open
-        return not (is_open or stays_unknown or self._has_own_state)
+        return not (is_open or stays_unknown or self._has_session_state)
 
     def interrupted(self, *, anywhere: bool) -> bool:
         """Clean up after an exception. True if the caller must close the socket."""
@@ -183,17 +183,17 @@ class OutcomeTracker(LeaderSession):
     # -- after the loss of work that was not being committed
 
     def _reconnect(self, deadline: float, *, may_be_terminated: bool) -> Flow[None]:
-        """Do as `connect`, but raise an error if an operator has ended the work to be repeated.
+        """Like `connect`, but raise an error if an operator terminated the work to be retried.
 
-        The question also closes the old session, which may still have the write lock.
+        Asking the leader also closes the old session, which may still hold the write lock.
         """
         lost = self.session
         if may_be_terminated and lost.enrolment:
             leader, outcome = yield from self._ask_leaders(lost, lost.serial + 1, deadline)
             if outcome.status == Status.TERMINATED:
                 self.transaction.is_terminated = self.transaction.state is TransactionState.LOST
-                raise self._telling(terminated(lost.address))
-            if not self._has_own_state:  # else `connect` reports that loss
+                raise self._reported_loss(terminated(lost.address))
+            if not self._has_session_state:  # else `connect` reports that loss
                 self._use(leader)
                 return
         yield from self.connect(deadline)
@@ -201,19 +201,19 @@ class OutcomeTracker(LeaderSession):
     def check_lost_transaction(self) -> Flow[None]:
         """Raise an error if the transaction turns out to be lost because of an operator."""
         transaction = self.transaction
-        if self.locks:  # the question stays open until the program has released them
+        if self.locks:  # the check is postponed until the program has released them
             return
         is_due, transaction.may_be_terminated = transaction.may_be_terminated, False
         if is_due and (yield from self._was_terminated()):
             transaction.is_terminated = True
-            raise self._telling(terminated(self.session.address))
+            raise self._reported_loss(terminated(self.session.address))
 
     def _was_terminated(self) -> Flow[bool]:
         """Ask whether an operator has ended the broken session; False if no leader can tell."""
         lost, now = self.session, time.monotonic()
         if self.locks or not lost.enrolment:  # `LockLost` is urgent, and never retryable
             return False
-        deadline = min(now + min(self._timeout, MAX_SEARCH), self.give_up)
+        deadline = min(now + min(self._timeout, MAX_SEARCH_TIME), self.hard_deadline)
         if self.transaction.deadline is not None:
             deadline = min(deadline, max(self.transaction.deadline, now + FIRST_ATTEMPT))
         try:
@@ -225,15 +225,15 @@ class OutcomeTracker(LeaderSession):
         except Error as error:
             if error.code != TOO_MANY_CONNECTIONS or error.address != lost.address:
                 return False
-            # It has not crashed, and clients pile up just when operators terminate.
+            # The member has not crashed, and operators tend to terminate when clients pile up.
             unexplained = ConnectionLost(_LEADER_IS_FULL, address=lost.address, hint=error.hint)
             unexplained.is_retryable = False
-            raise self._telling(unexplained) from error
+            raise self._reported_loss(unexplained) from error
         return outcome.status == Status.TERMINATED
 
     # -- after the loss of a commit
 
-    def _lost_answer(self, lost: Session, error: Error) -> Flow[tuple[Session, bytes]]:
+    def _recover_answer(self, lost: Session, error: Error) -> Flow[tuple[Session, bytes]]:
         """Return a session with the leader, and the answer that was lost with `error`."""
         # The connection has no session during the search, so `cancel` ends that at once.
         lost.drop()
@@ -241,7 +241,7 @@ class OutcomeTracker(LeaderSession):
             leader, (status, answer) = yield from self._find_outcome(lost)
         except Interrupted:
             raise Interrupted(_CANCELLED, address=lost.address) from error
-        except Error as failure:  # raised as it is, it would mean "not applied"
+        except Error as failure:  # re-raising it would mean "not applied"
             reason = f"{error.message}, and asking for the outcome failed: {failure.message}"
             raise commit_unknown(reason, error) from failure
         if answer:
@@ -278,21 +278,21 @@ class OutcomeTracker(LeaderSession):
         """Return the monotonic time at which the search for an outcome ends."""
         now, progress, supervisor = time.monotonic(), self._progress, self.supervisor
         has_own_limit = supervisor is not None and supervisor.statement_timeout is not None
-        if self._is_long or has_own_limit or (progress is not None and progress.has_moved):
+        if self._is_long or has_own_limit or (progress is not None and progress.has_advanced):
             self._started = now  # the time for which it has run does not count
         deadline = self.attempts(self._started).deadline
         if self.transaction.outcome_deadline is not None:
             deadline = min(deadline, self.transaction.outcome_deadline())
-        return deadline if deadline < now + LONGEST_CALL else now + MAX_SEARCH
+        return deadline if deadline < now + MAX_TIMEOUT else now + MAX_SEARCH_TIME
 
     def _find_outcome(self, lost: Session) -> Flow[tuple[Session, Outcome]]:
-        """Return a session with the leader, and what became of the last commit of `lost`."""
+        """Return a session with the leader, and the outcome of the last commit of `lost`."""
         return self._ask_leaders(lost, lost.serial, self._search_deadline())
 
     def _ask_leaders(
         self, lost: Session, serial: int, deadline: float, leader: Session | None = None
     ) -> Flow[tuple[Session, Outcome]]:
-        """Ask one leader after the other, until one has a final answer or `deadline` has come."""
+        """Ask successive leaders until one gives a final answer or `deadline` passes."""
         pauses = delays(0.005, 0.1, draw)
         while time.monotonic() < deadline:
             if self.is_cancelled:

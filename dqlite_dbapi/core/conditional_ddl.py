@@ -1,7 +1,7 @@
-"""Finds out whether a schema statement, such as CREATE TABLE IF NOT EXISTS, has changed anything.
+"""Detects whether DDL such as CREATE TABLE IF NOT EXISTS changed anything.
 
-One that has not must leave no transaction. That would keep its snapshot without the write lock, so
-reads would not see later commits, and the next write would fail after any of them.
+If not, it must not leave a transaction open. That would keep a snapshot without the write lock, so
+reads would miss later commits, and the next write would fail after any of them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dqlite_dbapi.wire.constants import Request
 from dqlite_dbapi.wire.requests import encode_sql
 from dqlite_dbapi.wire.values import encode_text
 
-#: A match in another place, such as the body of a trigger, only costs round trips.
+#: A false match, for example in the body of a trigger, only costs round trips.
 _EXISTS = re.compile(rb"\bexists\b", re.IGNORECASE)
 _IS_OFF = re.compile(rb"query_only\W+(0|off|no|false)\b", re.IGNORECASE)
 _SCHEMA_VERSION = encode_sql(int(Request.QUERY_SQL), encode_text("PRAGMA schema_version"), ())
@@ -43,5 +43,5 @@ def is_read_only(leader: LeaderSession) -> bool:
 
 
 def schema_version(session: Session) -> Flow[object]:
-    """Return the number that SQLite raises with each change of the schema."""
+    """Return the counter that SQLite increments with each schema change."""
     return (yield from session.query(_SCHEMA_VERSION)).rows[0][0]

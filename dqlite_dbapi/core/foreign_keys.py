@@ -1,4 +1,4 @@
-"""Foreign keys, where the driver differs from `sqlite3`: they are on, and DDL is transactional."""
+"""Handles two differences from `sqlite3`: foreign keys are on, and DDL is transactional."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _warned: set[object] = set()
 
 
 def switch_in_transaction(leader: LeaderSession, statement: Statement) -> Flow[None]:
-    """Carry out a `PRAGMA foreign_keys` that SQLite has just ignored, as it does in a transaction.
+    """Apply a `PRAGMA foreign_keys` that SQLite has just ignored, as it does in a transaction.
 
     That PRAGMA has made a concurrent transaction keep the lock, so no replay gets the new value.
     `NotSupportedError` if the value changes, and the member cannot do that.
@@ -49,23 +49,23 @@ def are_left_off(leader: LeaderSession) -> bool:
 
 
 def warn_of_stored_keys(leader: LeaderSession, statement: Statement) -> Flow[None]:
-    """Warn a program for SQLite if the database has foreign keys.
+    """Warn a program written for SQLite if the database has foreign keys.
 
-    This looks once, before the first `statement` that is no PRAGMA: those may make the choice.
-    But a read after `defer_foreign_keys` would end its effect.
+    This checks once, before the first `statement` that is not a PRAGMA, since a PRAGMA may turn
+    keys on or off. It also precedes `defer_foreign_keys`, whose effect a later read would end.
     """
     pragma = statement.pragma
-    if not leader.must_look_for_keys or (pragma and pragma.name != "defer_foreign_keys"):
+    if not leader.must_check_keys or (pragma and pragma.name != "defer_foreign_keys"):
         return
     if _needs_warning(leader):
-        part = yield from leader.session.query(lookup(f"SELECT {HAS_FOREIGN_KEYS}").request)
-        if part.rows == [(1,)]:
+        chunk = yield from leader.session.query(lookup(f"SELECT {HAS_FOREIGN_KEYS}").request)
+        if chunk.rows == [(1,)]:
             _warn(leader)
-    leader.must_look_for_keys = False
+    leader.must_check_keys = False
 
 
 def warn_of_new_keys(leader: LeaderSession, texts: Iterable[str]) -> None:
-    """Warn a program for SQLite if one of these statements defines a foreign key."""
+    """Warn a program written for SQLite if one of these statements defines a foreign key."""
     if _needs_warning(leader):
         likely = (text for text in texts if "REFERENCES" in text.upper())
         if any(

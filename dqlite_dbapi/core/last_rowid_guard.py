@@ -1,6 +1,6 @@
-"""Refuses `last_insert_rowid()` and `changes()` while they would tell of a session that is lost.
+"""Rejects `last_insert_rowid()` and `changes()` if they refer to a write of a lost session.
 
-A new session answers 0, which a program would store as a key, or take for a count.
+A new session returns 0, which a program would store as a key or mistake for a count.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Acquires and releases named locks, which the leader keeps for a connection (protocol.md, 2.7).
 
-`LeaderSession.locks` has what the program has acquired and not released. As long as it has a name,
-the connection opens no new session. So a lock is held exactly while that session lives.
+`LeaderSession.locks` lists the locks that the program has acquired and not released. While it has
+any, the connection opens no new session, so a lock is held exactly as long as that session lives.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ MAX_NAME = 255  #: bytes of UTF-8
 MAX_REQUEST_WAIT = 0.8 * SILENCE
 _PING = lookup("SELECT 1")
 _log = get_logger("dqlite_dbapi.connection")
-#: What keeps the locks of freed connections. The same locks can be acquired again only after they
-#: were lost, and then replace their entry.
-_forgotten: dict[object, tuple[Executor, object]] = {}
+#: Keeps the sessions of garbage-collected connections open for their locks. The same locks can be
+#: acquired again only after they were lost, and then replace their entry.
+_orphaned: dict[object, tuple[Executor, object]] = {}
 
 
 def check_name(name: object) -> None:
@@ -57,7 +57,7 @@ def check_name(name: object) -> None:
 
 
 def seconds_to_wait(blocking: bool, timeout: float | None) -> float:
-    """Return how long a call may wait. As in `threading`, a timeout of -1 is none."""
+    """Return how long a call may wait. As in `threading`, a timeout of -1 means no limit."""
     if timeout is None or timeout == -1:
         return math.inf if blocking else 0
     if not blocking:
@@ -69,8 +69,8 @@ def seconds_to_wait(blocking: bool, timeout: float | None) -> float:
     return timeout
 
 
-def acquire(executor: Executor, name: str, give_up: float) -> Flow[bool]:
-    """Acquire a lock; False if another connection still holds it at `give_up` (monotonic).
+def acquire(executor: Executor, name: str, deadline: float) -> Flow[bool]:
+    """Acquire a lock; False if another connection still holds it at `deadline` (monotonic).
 
     If the leader changes, the wait goes on at the new one, unless the old session had locks or a
     transaction.
@@ -79,20 +79,20 @@ def acquire(executor: Executor, name: str, give_up: float) -> Flow[bool]:
         raise executor.returned_error(f"cannot acquire the lock {name!r}")
     executor.is_cancelled = False
     if executor.stream.is_open:
-        yield from executor.stream.give_way()
+        yield from executor.stream.drain()
     attempts: StatementRetries | None = None  # since the last answer
     while True:
         yield from executor.check_lost_transaction()
         executor.require_transaction_usable()
         started = time.monotonic() if attempts is None else attempts.started
         yield from _connect(executor, started + executor.timeout)
-        left = max(give_up - time.monotonic(), 0)
-        seconds = min(left, MAX_REQUEST_WAIT, executor.timeout / 2)
-        is_last = seconds == left
+        remaining = max(deadline - time.monotonic(), 0)
+        seconds = min(remaining, MAX_REQUEST_WAIT, executor.timeout / 2)
+        is_last = seconds == remaining
         operation = LockOperation.ACQUIRE if is_last else LockOperation.ACQUIRE_OR_QUEUE
         had_transaction = executor.transaction.is_open
         try:
-            if (yield from _ask(executor, operation, name, seconds)):
+            if (yield from _request(executor, operation, name, seconds)):
                 executor.locks[name] = executor.locks.get(name, 0) + 1
                 return True
         except Error as error:
@@ -101,8 +101,8 @@ def acquire(executor: Executor, name: str, give_up: float) -> Flow[bool]:
             continue
         if is_last:
             return False
-        if executor.is_cancelled:  # between two requests, when the member had none to end
-            yield from _ask(executor, LockOperation.RELEASE, name)
+        if executor.is_cancelled:  # between two requests, so the member had nothing to cancel
+            yield from _request(executor, LockOperation.RELEASE, name)
             reason = "the wait for a lock was cancelled"
             raise Interrupted(reason, code=STATEMENT_ENDED, address=executor.session.address)
         attempts = None
@@ -120,14 +120,14 @@ def release(executor: Executor, name: str) -> Flow[None]:
         executor.locks[name] = count - 1
     try:
         if count == 1 and executor.stream.is_open:
-            yield from executor.stream.give_way()
+            yield from executor.stream.drain()
         if not executor.session.is_connected:
             raise executor.lock_lost([name])
         if count == 1:
-            yield from _ask(executor, LockOperation.RELEASE, name)
+            yield from _request(executor, LockOperation.RELEASE, name)
     except Error as error:
         # Whatever has failed, the member must not keep a lock that the program has released.
-        _drop(executor)
+        _drop_session(executor)
         if isinstance(error, (ConnectionLost, Timeout)):
             raise executor.lock_lost([name], error) from error
         raise
@@ -142,13 +142,13 @@ def must_be_kept(executor: Executor) -> bool:
     return is_held and not executor.transaction.is_open
 
 
-def keep_forgotten(executor: Executor, runner: object) -> None:
-    """Keep the locks of a connection that Python has freed; `runner` has its socket."""
+def keep_orphaned(executor: Executor, runner: object) -> None:
+    """Keep the locks of a garbage-collected connection; `runner` owns its socket."""
     names = sorted(executor.locks)
     if must_be_kept(executor):
         options = executor.options
         key = options.dir or options.addresses, options.database, tuple(names)
-        _forgotten[key] = executor, runner
+        _orphaned[key] = executor, runner
         _log.info(
             "a connection that the program no longer refers to keeps the locks %s until the"
             " process ends",
@@ -163,10 +163,10 @@ def keep_forgotten(executor: Executor, runner: object) -> None:
 
 
 def _connect(executor: Executor, deadline: float) -> Flow[None]:
-    """See to a session with a leader that has named locks; else `NotSupportedError`."""
+    """Ensure a session with a leader that supports named locks; else `NotSupportedError`."""
     if not executor.session.is_connected:
         yield from executor.connect(deadline)
-    elif not executor.session.has_locks:  # the member may have a successor that has them
+    elif not executor.session.has_locks:  # a newer leader may support them
         yield from executor.execute(_PING, (), implicit=False)
     if not executor.session.has_locks:
         raise NotSupportedError(
@@ -176,24 +176,24 @@ def _connect(executor: Executor, deadline: float) -> Flow[None]:
         )
 
 
-def _ask(executor: Executor, operation: int, name: str, seconds: float = 0) -> Flow[bool]:
+def _request(executor: Executor, operation: int, name: str, seconds: float = 0) -> Flow[bool]:
     """Send one LOCK request, which may wait for `seconds` in the member."""
     import platform  # on Python 3.10, it loads subprocess
 
     client = f"{platform.node().encode('ascii', 'replace').decode()[:200]}:{os.getpid()}"
     message = encode(Request.LOCK, operation, math.ceil(seconds * 1000), name, client)
     try:
-        if executor.is_special:
+        if executor.needs_slow_path:
             yield from executor.limit_transaction()
         frame = yield from executor.session.call(message)
     except Error as error:
         if error.is_disconnect:
-            _drop(executor, error)
+            _drop_session(executor, error)
         raise
     return bool(decode_result(frame.body).rows_affected)
 
 
-def _drop(executor: Executor, cause: Error | None = None) -> None:
+def _drop_session(executor: Executor, cause: Error | None = None) -> None:
     executor.session.drop()
     executor.transaction.lost(cause)
 
@@ -215,5 +215,5 @@ def _recover(
     if pause is None:
         yield from executor.check_lost_transaction()
         raise error
-    executor.tell("retry", f"asking for the lock {name!r} again after: {error.details}")
+    executor.emit("retry", f"asking for the lock {name!r} again after: {error.details}")
     yield Sleep(pause)

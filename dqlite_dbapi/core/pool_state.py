@@ -1,6 +1,6 @@
-"""The state of a connection pool, without threads, clocks, or input and output.
+"""The state machine of a connection pool, without threads, clocks or I/O.
 
-The two pools call it and do the rest. They pass the time in, in seconds of a monotonic clock.
+Both pools drive it. They pass in the current time, in seconds of a monotonic clock.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Any, Generic, TypeVar
 from dqlite_dbapi.errors import Error, InterfaceError, PoolClosed, PoolTimeout, TooManyRequests
 from dqlite_dbapi.protocol.backoff import delays
 
-_TOO_LATE = "could not get a connection from the pool within {:.3g} s (its `timeout`)"
+_TIMED_OUT = "could not get a connection from the pool within {:.3g} s (its `timeout`)"
 C = TypeVar("C")
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 10.0  # seconds between failed attempts to open a connection
-_SHORTEST_IDLE = 0.1  # seconds between two searches for unused connections, at least
+_MIN_BACKOFF, _MAX_BACKOFF = 0.1, 10.0  # seconds between failed attempts to open a connection
+_MIN_IDLE_INTERVAL = 0.1  # minimum seconds between two scans for unused connections
 #: Lifetimes differ by up to 10 %, so that not all connections are replaced at the same time.
 _JITTER = 0.1
 
@@ -79,7 +79,7 @@ class Entry:
     """What the pool knows about one connection.
 
     The reference is weak, so that the pool notices when a program forgets to return a connection.
-    `since`: when it was lent or became idle. `baseline`: its settings when it was new.
+    `since`: when it was checked out or became idle. `baseline`: its settings when it was new.
     """
 
     reference: weakref.ref[Any]
@@ -90,7 +90,7 @@ class Entry:
 
 @dataclass(slots=True, eq=False)
 class Waiter(Generic[C]):
-    """A request that waits. `wake` is called once, after `connection` or `error` was set."""
+    """A waiting request. `wake` is called once, after `connection` or `error` is set."""
 
     wake: Callable[[], object]
     since: float
@@ -99,7 +99,7 @@ class Waiter(Generic[C]):
 
 
 class PoolState(Generic[C]):
-    """Knows which connections are idle or lent, which requests wait, and what has to be done next.
+    """Tracks idle and checked-out connections and waiting requests, and decides what to do next.
 
     It is not thread-safe: the blocking pool holds a lock around each call.
     """
@@ -107,7 +107,7 @@ class PoolState(Generic[C]):
     def __init__(
         self, limits: Limits, random: Callable[[], float], notify: Callable[[], object]
     ) -> None:
-        """`notify` is called, by any thread, when a program has dropped a lent connection."""
+        """`notify` is called, from any thread, when a checked-out connection is freed."""
         self.limits = limits
         self.closed = True
         self.counters = Counters()
@@ -115,28 +115,28 @@ class PoolState(Generic[C]):
         self._random = random
         self._notify = notify
         self._idle: deque[tuple[C, Entry]] = deque()
-        self._leased: dict[int, Entry] = {}
+        self._checked_out: dict[int, Entry] = {}
         self._waiting: deque[Waiter[C]] = deque()
         self._opening = 0
-        self._recover()
+        self._clear_failures()
 
-    def _recover(self) -> None:
+    def _clear_failures(self) -> None:
         """Forget earlier failures to open a connection."""
         self._error: Exception | None = None
         self._is_final = False
         self._failing_since: float | None = None
-        self._pauses: Iterator[float] = delays(_FIRST_PAUSE, _LONGEST_PAUSE, self._random)
+        self._pauses: Iterator[float] = delays(_MIN_BACKOFF, _MAX_BACKOFF, self._random)
         self._next_try = float("-inf")
 
     @property
     def size(self) -> int:
-        """Number of connections: idle, lent and being opened."""
-        return len(self._idle) + len(self._leased) + self._opening
+        """Number of connections: idle, checked out and being opened."""
+        return len(self._idle) + len(self._checked_out) + self._opening
 
     @property
     def is_full(self) -> bool:
         """True if at least `min_size` connections are open."""
-        return len(self._idle) + len(self._leased) >= self.limits.min_size
+        return len(self._idle) + len(self._checked_out) >= self.limits.min_size
 
     @property
     def has_given_up(self) -> bool:
@@ -144,10 +144,10 @@ class PoolState(Generic[C]):
         since = self._failing_since
         return since is not None and self._next_try > since + self.limits.reconnect_timeout
 
-    def held(self) -> list[C]:
-        """All connections, idle or lent."""
-        lent = [entry.reference() for entry in list(self._leased.values())]
-        return [*(idle for idle, _ in list(self._idle)), *filter(None, lent)]
+    def connections(self) -> list[C]:
+        """All connections, idle or checked out."""
+        in_use = [entry.reference() for entry in list(self._checked_out.values())]
+        return [*(idle for idle, _ in list(self._idle)), *filter(None, in_use)]
 
     def stats(self) -> dict[str, int]:
         """Return the current sizes and the counters, with the names that psycopg_pool uses."""
@@ -160,10 +160,10 @@ class PoolState(Generic[C]):
             **self.counters.rounded(),
         }
 
-    # -- lending
+    # -- checkout and checkin
 
-    def take(self, now: float) -> C | None:
-        """Lend the idle connection that was used last, so that others can reach `max_idle`.
+    def check_out(self, now: float) -> C | None:
+        """Check out the most recently used idle connection, so that others reach `max_idle`.
 
         None if no connection is idle.
         """
@@ -171,12 +171,12 @@ class PoolState(Generic[C]):
             return None
         connection, entry = self._idle.pop()
         entry.since = now
-        self._leased[id(connection)] = entry
+        self._checked_out[id(connection)] = entry
         self.counters.requests_num += 1
         return connection
 
     def queue(self, now: float, wake: Callable[[], object]) -> Waiter[C]:
-        """Add a request to the queue; call it only after `take` has returned None.
+        """Add a request to the queue; call it only after `check_out` has returned None.
 
         Raises `PoolClosed`, and `TooManyRequests` if `max_waiting` requests wait already.
         """
@@ -191,90 +191,90 @@ class PoolState(Generic[C]):
         self._waiting.append(waiter)
         return waiter
 
-    def settle(self, waiter: Waiter[C], now: float) -> C:
+    def finish_wait(self, waiter: Waiter[C], now: float) -> C:
         """End a wait: return the connection, or raise the waiter's error or `PoolTimeout`."""
         if waiter.connection is not None:
             return waiter.connection
-        self._leave(waiter, now)
+        self._dequeue(waiter, now)
         self.counters.requests_errors += 1
         if waiter.error is not None:
             raise waiter.error
         raise PoolTimeout(
-            _TOO_LATE.format(round(now - waiter.since, 3)),
-            hint=f"{len(self._leased)} of {self.limits.max_size} connections are in use"
+            _TIMED_OUT.format(round(now - waiter.since, 3)),
+            hint=f"{len(self._checked_out)} of {self.limits.max_size} connections are in use"
             + (f"; opening another failed: {self._error}" if self._error is not None else ""),
         ) from self._error
 
-    def unchecked(self, seconds: float, failure: Exception) -> PoolTimeout:
-        """Return the error for a request whose time was over when a check failed."""
+    def check_timeout(self, seconds: float, failure: Exception) -> PoolTimeout:
+        """Return the error for a request that ran out of time after a failed check."""
         self.counters.requests_errors += 1
         reason = failure.message if isinstance(failure, Error) else repr(failure)
         hint = f"a connection failed its check: {reason}"
-        return PoolTimeout(_TOO_LATE.format(round(seconds, 3)), hint=hint)
+        return PoolTimeout(_TIMED_OUT.format(round(seconds, 3)), hint=hint)
 
-    def give_up(self, waiter: Waiter[C], now: float) -> C | None:
+    def cancel_wait(self, waiter: Waiter[C], now: float) -> C | None:
         """End a wait that was interrupted. The caller has to return the connection, if any."""
         if waiter.connection is None:
-            self._leave(waiter, now)
+            self._dequeue(waiter, now)
             self.counters.requests_errors += 1
         return waiter.connection
 
-    def _leave(self, waiter: Waiter[C], now: float) -> None:
+    def _dequeue(self, waiter: Waiter[C], now: float) -> None:
         if waiter in self._waiting:
             self._waiting.remove(waiter)
             self.counters.requests_wait_ms += (now - waiter.since) * 1000
 
-    def is_lent(self, connection: object) -> bool:
-        """Whether the connection belongs to the pool, and is lent."""
-        entry = self._leased.get(id(connection))
+    def is_checked_out(self, connection: object) -> bool:
+        """Whether the connection belongs to the pool, and is checked out."""
+        entry = self._checked_out.get(id(connection))
         return entry is not None and entry.reference() is connection
 
     def is_idle(self, connection: object) -> bool:
         """Whether the connection belongs to the pool, and waits for a request."""
         return any(idle is connection for idle, _ in self._idle)
 
-    def lease(self, connection: C) -> Entry:
-        """Return the entry of a lent connection; `InterfaceError` for any other connection."""
-        if not self.is_lent(connection):
+    def entry_of(self, connection: C) -> Entry:
+        """Return the entry of a checked-out connection; `InterfaceError` for any other."""
+        if not self.is_checked_out(connection):
             raise InterfaceError("the connection is not from this pool, or was already returned")
-        return self._leased[id(connection)]
+        return self._checked_out[id(connection)]
 
-    def give_back(self, connection: C, now: float, *, keep: bool, is_check: bool = False) -> bool:
-        """Take a lent connection back. False: the pool does not keep it, and the caller closes it.
+    def check_in(self, connection: C, now: float, *, keep: bool, is_check: bool = False) -> bool:
+        """Check a connection in. False if the pool does not keep it: the caller must close it.
 
-        `keep`: the connection is in order. `is_check`: it was lent by `borrow_idle`, or has failed
-        a check; it then counts neither as used nor as returned.
+        `keep`: the connection is reusable. `is_check`: it came from `check_out_idle`, or has failed
+        a check; it then counts as neither used nor returned.
         """
-        entry, counters = self.lease(connection), self.counters
-        del self._leased[id(connection)]
+        entry, counters = self.entry_of(connection), self.counters
+        del self._checked_out[id(connection)]
         if is_check:
             counters.connections_lost += not keep
         else:
             counters.usage_ms += (now - entry.since) * 1000
             counters.returns_bad += not keep
-        is_spare = self.closed or now >= entry.expires or self.size >= self.limits.max_size
-        if not keep or is_spare:
+        is_surplus = self.closed or now >= entry.expires or self.size >= self.limits.max_size
+        if not keep or is_surplus:
             return False
         if is_check and not self._waiting:
-            # Back to its place, without counting as used, so that it can still reach `max_idle`.
+            # Put it back without counting it as used, so that it can still reach `max_idle`.
             self._idle.appendleft((connection, entry))
         else:
-            self._place(connection, entry, now)
+            self._offer(connection, entry, now)
         return True
 
-    def borrow_idle(self) -> list[C]:
-        """Lend all idle connections for a check.
+    def check_out_idle(self) -> list[C]:
+        """Check out all idle connections to test them.
 
-        Give them back from the end of the list to its start, which restores their order.
+        Check them in from the end of the list to its start, which restores their order.
         """
-        found = []
+        connections = []
         while self._idle:
             connection, entry = self._idle.popleft()
-            self._leased[id(connection)] = entry
-            found.append(connection)
-        return found
+            self._checked_out[id(connection)] = entry
+            connections.append(connection)
+        return connections
 
-    def _place(self, connection: C, entry: Entry, now: float) -> None:
+    def _offer(self, connection: C, entry: Entry, now: float) -> None:
         """Give a connection to the request that has waited longest; without one it becomes idle."""
         entry.since = now
         if not self._waiting:
@@ -282,28 +282,28 @@ class PoolState(Generic[C]):
             return
         waiter = self._waiting.popleft()
         waiter.connection = connection
-        self._leased[id(connection)] = entry
+        self._checked_out[id(connection)] = entry
         self.counters.requests_wait_ms += (now - waiter.since) * 1000
         waiter.wake()
 
     # -- growing and shrinking
 
-    def due(self, now: float, at_most: int) -> tuple[list[C], int]:
-        """Return connections to close now, and how many to open now, which is `at_most` that many.
+    def maintain(self, now: float, limit: int) -> tuple[list[C], int]:
+        """Return the connections to close now, and how many to open now (at most `limit`).
 
         Call `opened`, `failed` or `abandoned` for each of those that you open.
         """
         # Forget connections that programs have dropped without returning them.
         # The garbage collector may return one meanwhile, so this goes through a copy.
-        for key, entry in self._leased.copy().items():
+        for key, entry in self._checked_out.copy().items():
             if entry.reference() is None:
-                self._leased.pop(key, None)
-        closing = self._superfluous(now)
-        opening = min(self._missing(now), at_most)
+                self._checked_out.pop(key, None)
+        closing = self._evict(now)
+        opening = min(self._to_open(now), limit)
         self._opening += opening
         return closing, opening
 
-    def _superfluous(self, now: float) -> list[C]:
+    def _evict(self, now: float) -> list[C]:
         """Remove idle connections that are too old, too many or unused for too long."""
         limits, size = self.limits, self.size
         closing = []
@@ -317,7 +317,7 @@ class PoolState(Generic[C]):
                 self._idle.append((connection, entry))
         return closing
 
-    def _wanted(self) -> int:
+    def _missing(self) -> int:
         """Return how many connections are missing, whether or not they may be opened now."""
         if self.closed:
             return 0
@@ -327,26 +327,26 @@ class PoolState(Generic[C]):
             wanted = max(wanted, self.limits.min_size - self.size)
         return max(min(wanted, self.limits.max_size - self.size), 0)
 
-    def _missing(self, now: float) -> int:
+    def _to_open(self, now: float) -> int:
         """Return how many to open now. After a failure only one is tried, and after a pause."""
-        wanted = self._wanted()
+        wanted = self._missing()
         if self._failing_since is None:
             return wanted
         return 1 if wanted and not self._opening and now >= self._next_try else 0
 
     def pause(self, now: float) -> float | None:
-        """Return the seconds until `due` must be called again; None if only a new call needs it."""
+        """Return the seconds until `maintain` is due; None if only a new call can make it due."""
         if self.closed:
             return None
-        if self._wanted() and not self._opening:
+        if self._missing() and not self._opening:
             return max(self._next_try - now, 0.0)
         limits = self.limits
         if not self.size:
             return None
-        # The next moment at which a connection expires, or has been idle for too long.
-        times = [now + max(limits.max_idle, _SHORTEST_IDLE)]
+        # The next time at which a connection expires, or has been idle for too long.
+        times = [now + max(limits.max_idle, _MIN_IDLE_INTERVAL)]
         times += [entry.expires for _, entry in self._idle]
-        times += [entry.expires for entry in self._leased.values() if entry.expires > now]
+        times += [entry.expires for entry in self._checked_out.values() if entry.expires > now]
         if self.size > limits.min_size:
             times += [entry.since + limits.max_idle for _, entry in self._idle]
         return max(min(times) - now, 0.0)
@@ -356,22 +356,22 @@ class PoolState(Generic[C]):
         self._opening -= 1
         self.counters.connections_num += 1
         self.counters.connections_ms += seconds * 1000
-        self._recover()
+        self._clear_failures()
         if self.closed or self.size >= self.limits.max_size:
             return False
         notify = self._notify
         expires = now + self.limits.max_lifetime * (1 - _JITTER * self._random())
         reference = weakref.ref(connection, lambda _: notify())
-        self._place(connection, Entry(reference, now, expires, baseline), now)
+        self._offer(connection, Entry(reference, now, expires, baseline), now)
         if self.is_full:
-            self._tell_full()
+            self._notify_full()
         return True
 
     def failed(self, error: Exception, now: float, seconds: float, *, is_final: bool) -> None:
         """Record that a connection could not be opened. The next attempt follows after a pause.
 
         `is_final`: no attempt can succeed, as with a bad certificate. Requests that wait then get
-        `error`, unless a lent connection may still come back.
+        `error`, unless a checked-out connection may still come back.
         """
         self._opening -= 1
         self.counters.connections_num += 1
@@ -382,21 +382,21 @@ class PoolState(Generic[C]):
             self._failing_since = now
         self._next_try = now + next(self._pauses)
         if is_final:
-            self._tell_full()
-            if not self._leased:
-                self._refuse(error)
+            self._notify_full()
+            if not self._checked_out:
+                self._fail_waiters(error)
 
     def abandoned(self) -> None:
         """Record that an opening was cancelled because the pool closes."""
         self._opening -= 1
 
-    def _tell_full(self) -> None:
-        """Wake those that wait until the pool is full."""
+    def _notify_full(self) -> None:
+        """Wake the callers that are waiting for the pool to fill."""
         calls, self.on_full = self.on_full, []
         for call in calls:
             call()
 
-    def _refuse(self, error: Exception) -> None:
+    def _fail_waiters(self, error: Exception) -> None:
         """End all waiting requests with `error`."""
         while self._waiting:
             waiter = self._waiting.popleft()
@@ -409,11 +409,11 @@ class PoolState(Generic[C]):
         """Open the pool, if it is not open. Earlier failures then do not count any more."""
         if self.closed:
             self.closed = False
-            self._recover()
+            self._clear_failures()
 
     def await_full(self, call: Callable[[], object]) -> None:
         """Call `call` when the pool may be full. Earlier failures delay no further attempt."""
-        self._recover()
+        self._clear_failures()
         self.on_full.append(call)
 
     def require_open(self) -> None:
@@ -439,12 +439,12 @@ class PoolState(Generic[C]):
 
     def resize(self, min_size: int, max_size: int | None) -> None:
         """Change the limits; `max_size` None: the same as `min_size`."""
-        most = min_size if max_size is None else max_size
-        self.limits = replace(self.limits, min_size=min_size, max_size=most)
+        limit = min_size if max_size is None else max_size
+        self.limits = replace(self.limits, min_size=min_size, max_size=limit)
 
     def drain(self) -> None:
-        """Replace every connection: idle ones at the next `due`, lent ones when returned."""
-        for entry in [*self._leased.values(), *(entry for _, entry in self._idle)]:
+        """Replace all connections: idle ones at the next `maintain`, the others on checkin."""
+        for entry in [*self._checked_out.values(), *(entry for _, entry in self._idle)]:
             entry.expires = float("-inf")
 
     def close(self) -> list[C]:
@@ -453,6 +453,6 @@ class PoolState(Generic[C]):
         self.drain()
         idle = [connection for connection, _ in self._idle]
         self._idle.clear()
-        self._refuse(PoolClosed("the pool was closed"))
-        self._tell_full()
+        self._fail_waiters(PoolClosed("the pool was closed"))
+        self._notify_full()
         return idle

@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from dqlite_dbapi.core.executor import Executor
 
 LINEARIZABLE_QUERY = int(Request.LINEARIZABLE_QUERY)
-#: Its own object, by which a connection that is back in its pool knows that it may run it.
+#: A distinct object, so that a connection that is back in its pool can recognise and allow it.
 BEGIN_FOR_READ = BEGIN_BY_MODE["immediate"]._replace()
 #: A number that the database stores for the program. `_read_by_write` writes it back unchanged.
-_READ_COOKIE = lookup("PRAGMA user_version")
+_READ_USER_VERSION = lookup("PRAGMA user_version")
 _READ_INDEX = lookup("SELECT dqlite_index()")
 #: SQLite answers these from the schema that the connection has read last, without checking it.
-_FROM_OLD_SCHEMA = frozenset({"foreign_key_list", "index_info", "index_list", "index_xinfo"})
+_USES_CACHED_SCHEMA = frozenset({"foreign_key_list", "index_info", "index_list", "index_xinfo"})
 _CHECK_SCHEMA = encode_sql(
     LINEARIZABLE_QUERY, lookup("SELECT 1 FROM sqlite_master LIMIT 0").encoded, ()
 )
@@ -36,32 +36,32 @@ _CHECK_SCHEMA = encode_sql(
 def required_freshness(
     executor: Executor, statement: Statement, consistency: str, staleness: float
 ) -> Flow[Wish | None]:
-    """Return how new the rows of a read elsewhere have to be; None if it belongs to the leader.
+    """Return how fresh a replica must be for this read; None if it must run at the leader.
 
-    `session` reads find what this connection has written. So the leader is asked once after a
-    write how long its log is. All reads find the changes that `wait_for_change` has reported.
+    `session` reads must see this connection's writes, so the leader is asked for its log index once
+    after a write. All reads must see the changes that `wait_for_change` has reported.
     """
-    if executor.has_own_schema or executor.stand_ins or "case_sensitive_like" in executor.kept:
+    if executor.has_own_schema or executor.function_stubs or "case_sensitive_like" in executor.kept:
         return None  # only the leader knows this connection's temporary tables and the like
     if statement.uses_zone or (statement.pragma and statement.pragma.name == "data_version"):
-        return None  # the same for its time zone, and for what it has seen
+        return None  # likewise its time zone, and which commits it has seen
     if executor.supervisor is not None:
         return None  # a migration writes what it has read
     if executor.locks:
-        return None  # a copy may lack what the last holder wrote, and knows nothing of a loss
+        return None  # a replica may lack the last holder's writes, and cannot detect a lost lock
     seen = executor.store.seen_changes.get(executor.options.database)
     seen_index = 0 if seen is None else seen.index
     if consistency == "stale":
         return Wish(staleness, seen_index)
     if executor.transaction.is_open:
         return None
-    mark = (executor.transaction.serial, executor.transaction.writes, executor.session.address)
-    if mark != executor.write_index_key:
-        if not executor.session.description:  # another program's member, which cannot tell
+    key = (executor.transaction.serial, executor.transaction.writes, executor.session.address)
+    if key != executor.write_index_key:
+        if not executor.session.description:  # another program's member, which has no index
             return None
         reply = yield from executor.execute(_READ_INDEX, (), implicit=False)
         executor.write_index = reply.take(1)[0][0] if isinstance(reply, RowBuffer) else 0
-        executor.write_index_key = mark
+        executor.write_index_key = key
     return Wish(staleness, max(executor.write_index, seen_index))
 
 
@@ -69,9 +69,9 @@ def read_linearizably(
     executor: Executor, statement: Statement, params: Sequence[object],
     attempts: StatementRetries | None = None,
 ) -> Flow[Reply]:  # fmt: skip
-    """Run a read that a majority confirms. `attempts`: those of a call that has failed before.
+    """Run a read that a quorum confirms. `attempts`: the retry state of a call that has failed.
 
-    Each attempt may find another leader, so the way is chosen when the request is sent.
+    Each attempt may reach a different leader, so the method is chosen when the request is sent.
     """
     started, send = time.monotonic(), partial(_send_linearizable, executor)
     reply = yield from executor.execute(statement, params, attempts=attempts, send=send)
@@ -86,7 +86,7 @@ def _send_linearizable(
 ) -> Flow[Reply]:
     """Send a read that waits for the read index; return None if it needs `_read_by_write`."""
     if executor.session.has_read_index:
-        if statement.pragma is not None and statement.pragma.name in _FROM_OLD_SCHEMA:
+        if statement.pragma is not None and statement.pragma.name in _USES_CACHED_SCHEMA:
             yield from executor.session.query(_CHECK_SCHEMA)
         return (yield from executor.send_once(statement, params, LINEARIZABLE_QUERY))
     if executor.transaction.is_open:  # only its COMMIT can confirm the read, if it also writes
@@ -112,8 +112,8 @@ def _read_by_write(
             yield from executor.execute(BEGIN_FOR_READ, (), send=send_begin)
             if executor.session.has_read_index:  # the leader has changed since the last request
                 break
-            executor.transaction.is_drivers = True
-            rows = yield from executor.execute(_READ_COOKIE, ())
+            executor.transaction.is_internal = True
+            rows = yield from executor.execute(_READ_USER_VERSION, ())
             version = rows.take(1)[0][0] if isinstance(rows, RowBuffer) else 0
             yield from executor.execute(lookup(f"PRAGMA user_version = {version}"), ())
             reply = yield from executor.execute(statement, params)
@@ -130,6 +130,6 @@ def _read_by_write(
                     raise
                 reason = f"no quorum confirmed the read in time: {error.message}"
                 raise timed_out(reason, error.address) from error
-            executor.tell("retry", f"retrying a linearizable read after: {error.details}")
+            executor.emit("retry", f"retrying a linearizable read after: {error.details}")
             yield Sleep(pause)
     return (yield from read_linearizably(executor, statement, params, attempts))

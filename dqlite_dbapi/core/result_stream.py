@@ -1,4 +1,4 @@
-"""What may still be open on a connection between two calls: a result whose rows are arriving."""
+"""Tracks a result that is still arriving, or a batch that is still unsent, between two calls."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from dqlite_dbapi.protocol.effects import Aside, Flow
 from dqlite_dbapi.protocol.membership import end_statement
 from dqlite_dbapi.protocol.session import Session
 
-#: How many more parts of a result are read where the connection may be dropped instead.
-_LAST_PARTS = 32
-#: The same where the member can end the statement, which costs a connection for a moment.
-_FEW_PARTS = 2
-#: Seconds for a member to end a statement, and for what it had sent before.
-_PATIENCE = 0.5
+#: How many more chunks of an unwanted result to read before dropping the connection.
+_DROP_AFTER = 32
+#: How many to read before cancelling the statement, which briefly takes a second connection.
+_CANCEL_AFTER = 2
+#: Seconds for a member to cancel a statement, and for the chunks that it had already sent.
+_CANCEL_TIMEOUT = 0.5
 
 
 class ResultStream:
     """The result that a member is sending, or the rows that executemany has not sent yet.
 
-    A session can do only one thing at a time. So call `give_way` before you use it, if `is_open`.
+    A session can do only one thing at a time. So call `drain` before you use it, if `is_open`.
     `session` is the connection's current one.
     """
 
@@ -41,7 +41,7 @@ class ResultStream:
         self._flush: Callable[[], Flow[None]] | None = None
 
     def begin(self, result: RowBuffer) -> None:
-        """Remember that more parts of `result` are to come."""
+        """Remember that more chunks of `result` are to come."""
         self._result, self.is_open = weakref.ref(result), True
 
     def end(self) -> None:
@@ -78,33 +78,33 @@ class ResultStream:
         return self._flush is not None
 
     def read_part(self, result: RowBuffer) -> Flow[None]:
-        """Receive the next part of `result` and append its rows."""
+        """Receive the next chunk of `result` and append its rows."""
         try:
-            part = yield from self.session.next_part()
+            chunk = yield from self.session.next_part()
         except Error as error:
             result.more = False
             self.end()
             if error.is_disconnect:
                 self.session.drop()
                 self._transaction.lost(error)
-            elif self.session.is_unfinished:  # the part was invalid, and others follow
+            elif self.session.is_unfinished:  # the chunk was invalid, and others follow
                 yield from self.abandon(is_read=False)
             raise
-        result.extend(part.rows)
-        result.more = part.more
-        if not part.more:
+        result.extend(chunk.rows)
+        result.more = chunk.more
+        if not chunk.more:
             self.end()
 
     def read_rest(self, result: RowBuffer) -> Flow[None]:
-        """Receive all parts of `result` that are still to come."""
+        """Receive all chunks of `result` that are still to come."""
         while result.more:
             yield from self.read_part(result)
 
-    def give_way(self, *, rolls_back: bool = False, reason: Error | None = None) -> Flow[None]:
-        """Make the session free for the next statement.
+    def drain(self, *, rolls_back: bool = False, reason: Error | None = None) -> Flow[None]:
+        """Free the session for the next statement.
 
         Unsent rows are sent. The rest of a half-read result is read into its buffer, where its
-        cursor finds it. If the transaction `rolls_back`, a long result is given up instead: the
+        cursor finds it. If the transaction `rolls_back`, a long result is discarded instead: the
         cursor gets an error, which is `reason` if there is one.
         """
         if self._flush is not None:
@@ -114,11 +114,11 @@ class ResultStream:
         if result is None:
             yield from self.abandon(rolls_back=rolls_back)
             return
-        parts = 0
+        chunks = 0
         try:
-            while result.more and not (rolls_back and parts == _LAST_PARTS):
+            while result.more and not (rolls_back and chunks == _DROP_AFTER):
                 yield from self.read_part(result)
-                parts += 1
+                chunks += 1
         except Error as error:
             # The cursor raises it when it gets there; the next statement is not to blame.
             result.error = error
@@ -129,7 +129,7 @@ class ResultStream:
             yield from self.abandon(rolls_back=True)
 
     def abandon(self, *, rolls_back: bool = False, is_read: bool = True) -> Flow[None]:
-        """Skip the rest of a result that nobody wants.
+        """Skip the rest of an unwanted result.
 
         The member is asked to end the statement, if that is a plain read. If the member cannot do
         that, or had sent too much before, the connection is dropped after a while. Inside a
@@ -141,38 +141,38 @@ class ResultStream:
             result.more = False
         self.end()
         session = self.session
-        has_to_stay = self._transaction.is_open and not rolls_back
+        keeps_session = self._transaction.is_open and not rolls_back
         if session.is_unfinished and session.heeds_interrupt:
             # A write is undone if its rows do not arrive.
-            seconds = _PATIENCE if is_read else session.patience
+            seconds = _CANCEL_TIMEOUT if is_read else session.patience
             try:
-                yield from session.interrupt(math.inf if has_to_stay else seconds)
+                yield from session.interrupt(math.inf if keeps_session else seconds)
             except Error as error:
                 session.drop()
                 self._transaction.lost(error)
             return
-        # Members of earlier releases end a statement only for another connection.
-        can_end = bool(session.number) and is_read
-        yield from self._read_on(_FEW_PARTS if can_end else _LAST_PARTS, session.patience)
-        if session.is_unfinished and can_end:
+        # Members of older releases cancel a statement only on request from another connection.
+        can_cancel = bool(session.number) and is_read
+        yield from self._skip(_CANCEL_AFTER if can_cancel else _DROP_AFTER, session.patience)
+        if session.is_unfinished and can_cancel:
             with suppress(Error):
-                yield Aside(end_statement(session, time.monotonic, _PATIENCE))
+                yield Aside(end_statement(session, time.monotonic, _CANCEL_TIMEOUT))
                 # What the member had sent before is still to come.
-                yield from self._read_on(math.inf, _PATIENCE)
-        if has_to_stay:
-            yield from self._read_on(math.inf, math.inf)
+                yield from self._skip(math.inf, _CANCEL_TIMEOUT)
+        if keeps_session:
+            yield from self._skip(math.inf, math.inf)
         if session.is_unfinished:
             session.drop()
 
-    def _read_on(self, most: float, seconds: float) -> Flow[None]:
-        """Read and discard at most `most` parts of a result, for at most `seconds`."""
+    def _skip(self, limit: float, seconds: float) -> Flow[None]:
+        """Read and discard at most `limit` chunks of a result, for at most `seconds`."""
         session = self.session
-        parts, give_up = 0, time.monotonic() + seconds
-        while session.is_unfinished and parts < most and time.monotonic() <= give_up:
-            parts += 1
+        chunks, deadline = 0, time.monotonic() + seconds
+        while session.is_unfinished and chunks < limit and time.monotonic() <= deadline:
+            chunks += 1
             try:
                 yield from session.next_part()
-            except DataError:  # a part that cannot be decoded has arrived all the same
+            except DataError:  # a chunk that cannot be decoded has still been consumed
                 continue
             except Error as error:
                 if error.is_disconnect:

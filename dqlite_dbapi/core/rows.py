@@ -1,4 +1,4 @@
-"""The response to a statement: rows that have arrived, or the number of changed rows."""
+"""The response to a statement: buffered rows, or the number of changed rows."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ Convert = Callable[[Row], Any]
 
 
 class RowBuffer:
-    """Rows of one result that have arrived. `more` is True while the server still sends others.
+    """The received rows of one result. `more` is True while the server has more to send.
 
     `rows` begins with `index` rows that the program has fetched already; they are removed later.
-    `given` counts all rows that were fetched.
+    `fetched` counts all rows that were fetched.
     """
 
-    __slots__ = ("__weakref__", "error", "given", "head", "index", "more", "names", "rows")
+    __slots__ = ("__weakref__", "error", "fetched", "head", "index", "more", "names", "rows")
 
     def __init__(
         self, names: tuple[str, ...], rows: list[Row], more: bool, head: bytes = b""
@@ -37,18 +37,18 @@ class RowBuffer:
         self.names = names
         self.rows = rows
         self.more = more
-        self.head = head  # type codes of the first row, as they came
+        self.head = head  # type codes of the first row, as received
         self.index = 0
-        self.given = 0
-        self.error: Error | None = None  # raised behind the last row that has arrived
+        self.fetched = 0
+        self.error: Error | None = None  # raised after the last row that has arrived
 
     @property
-    def is_waiting(self) -> bool:
+    def needs_chunk(self) -> bool:
         """True if all rows that have arrived were fetched, and more are to come."""
         return self.more and self.index >= len(self.rows)
 
     @property
-    def is_filled(self) -> bool:
+    def has_row(self) -> bool:
         """True if there is a row to fetch; without one, raises the error that ended the result."""
         if self.index < len(self.rows):
             return True
@@ -56,7 +56,7 @@ class RowBuffer:
         return False
 
     def extend(self, rows: list[Row]) -> None:
-        """Append the rows of the next part.
+        """Append the rows of the next chunk.
 
         Another thread may fetch meanwhile, so the rows before them stay where they are.
         """
@@ -78,7 +78,7 @@ class RowBuffer:
         """
         taken = self.rows[self.index : self.index + count]
         self.index += len(taken)
-        self.given += len(taken)
+        self.fetched += len(taken)
         if not taken and count:
             self.require_complete()
         return taken
@@ -90,7 +90,7 @@ class RowBuffer:
         if self.index:
             self.drop_fetched()
         taken, self.rows = self.rows, []
-        self.given += len(taken)
+        self.fetched += len(taken)
         return taken
 
     def move(self, count: int) -> bool:
@@ -99,7 +99,7 @@ class RowBuffer:
         if not 0 <= target <= len(self.rows):
             return False
         self.index = target
-        self.given += count
+        self.fetched += count
         return True
 
     def require_complete(self) -> None:

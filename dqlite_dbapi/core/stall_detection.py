@@ -1,8 +1,8 @@
-"""Tells a request that takes long from one that has stopped.
+"""Distinguishes a slow request from a stalled one.
 
-A member sends nothing until a COMMIT has ended, which takes minutes for gigabytes. So when the time
-for the answer is over, the driver asks on another socket whether the work goes on. From then on it
-asks once a second, and `timeout` counts from the last progress.
+A member sends nothing until a COMMIT ends, which takes minutes for gigabytes. So when the response
+is overdue, the driver asks on another socket whether the work is still advancing. From then on it
+polls once a second, and `timeout` counts from the last progress.
 """
 
 from __future__ import annotations
@@ -18,52 +18,52 @@ from dqlite_dbapi.protocol.commits import LargeCommit
 from dqlite_dbapi.protocol.effects import Flow, Open
 from dqlite_dbapi.protocol.session import Session
 
-#: Seconds for the member to tell: at least, and at most.
-_SHORTEST_LOOK, _LONGEST_LOOK = 0.25, 1.0
+#: Bounds on the timeout of one poll, in seconds.
+_MIN_POLL_TIME, _MAX_POLL_TIME = 0.25, 1.0
 
 Listener = Callable[[LargeCommit], object]
 
 
 class RequestProgress:
-    """What is known about the progress of one request."""
+    """Tracks the progress of one request."""
 
     def __init__(self, session: Session, *, counts_running: bool) -> None:
-        """`counts_running`: it is progress, too, that the statement itself still runs."""
+        """`counts_running`: a statement that is still running counts as making progress."""
         self._session = session
         self._counts_running = counts_running
         self._commits: tuple[LargeCommit, ...] = ()
-        self._moved_at = -math.inf  # monotonic
+        self._advanced_at = -math.inf  # monotonic
 
     @property
-    def has_moved(self) -> bool:
+    def has_advanced(self) -> bool:
         """Whether any progress was seen."""
-        return self._moved_at > -math.inf
+        return self._advanced_at > -math.inf
 
-    def look(self, timeout: float, give_up: float, listener: Listener | None) -> Flow[float]:
-        """Return the seconds for which to wait on, at most until `give_up` (monotonic).
+    def poll(self, timeout: float, deadline: float, listener: Listener | None) -> Flow[float]:
+        """Return the seconds to keep waiting, at most until `deadline` (monotonic).
 
-        Run this on a socket of its own. `listener` hears how far a large COMMIT is.
+        Run this on a separate socket. `listener` is called with the progress of a large COMMIT.
         """
-        own = None
-        with suppress(Error):  # the wait ends in its time, unless a later look succeeds
-            own = yield from self._ask(min(max(timeout / 4, _SHORTEST_LOOK), _LONGEST_LOOK))
-        if own is not None and listener is not None:
-            listener(own)
-        return min(self._moved_at + timeout, give_up) - time.monotonic()
+        commit = None
+        with suppress(Error):  # the request times out as usual, unless a later poll succeeds
+            commit = yield from self._probe(min(max(timeout / 4, _MIN_POLL_TIME), _MAX_POLL_TIME))
+        if commit is not None and listener is not None:
+            listener(commit)
+        return min(self._advanced_at + timeout, deadline) - time.monotonic()
 
-    def _ask(self, patience: float) -> Flow[LargeCommit | None]:
+    def _probe(self, timeout: float) -> Flow[LargeCommit | None]:
         address, number = self._session.address, self._session.number
-        session = Session(address, time.monotonic, patience)
-        yield Open(address, patience)
+        session = Session(address, time.monotonic, timeout)
+        yield Open(address, timeout)
         yield from session.open(None, lists=False)
         if self._counts_running:
             running = (yield from membership.inspect(session)).statements
             if any(each.session == number for each in running):
-                self._moved_at = time.monotonic()
+                self._advanced_at = time.monotonic()
                 return None
-        # Large COMMITs take turns, so the progress of one is that of all which wait for it.
-        found = tuple((yield from commits.under_way(session)))
-        own = next((each for each in found if each.session == number), None)
-        if own is not None and found != self._commits:
-            self._commits, self._moved_at = found, time.monotonic()
-        return own
+        # Large COMMITs run one at a time, so progress of one counts for all that wait behind it.
+        active = tuple((yield from commits.under_way(session)))
+        commit = next((each for each in active if each.session == number), None)
+        if commit is not None and active != self._commits:
+            self._commits, self._advanced_at = active, time.monotonic()
+        return commit

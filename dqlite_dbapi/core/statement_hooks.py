@@ -1,7 +1,7 @@
 """Lets a supervisor act before and after each statement of a connection.
 
-Only the executor sees all that commits: `commit()`, a COMMIT or RELEASE statement, a script, a
-change of `autocommit`. A run of migrations has to act at each of these. Its supervisor is written
+Only the executor sees every commit: `commit()`, a COMMIT or RELEASE statement, a script, a
+change of `autocommit`. A migration run has to act at each of these. Its supervisor is written
 as generators, so that one implementation serves blocking and asyncio connections.
 """
 
@@ -30,13 +30,13 @@ PROCEED = None
 
 
 class Supervisor(Protocol):
-    """What `Executor.supervisor` has to offer."""
+    """The hooks that `Executor.supervisor` must implement."""
 
     #: Seconds to wait for the answer to a statement; None: the connection's `timeout`.
     statement_timeout: float | None
 
     def on_progress(self, commit: LargeCommit) -> None:
-        """Hear how far a large COMMIT is; once a second."""
+        """Receive the progress of a large COMMIT, once a second."""
 
     def around(self, statement: Statement, *, begins: bool) -> Steps[None]:
         """Yield `PROCEED` to run the program's `statement`, and other steps before and after it.
@@ -60,7 +60,7 @@ def set_pragma(executor: Executor, sql: str) -> Steps[None]:
             yield sql
         except Error:
             executor.session.drop()
-    executor._keep(lookup(sql))
+    executor.record_state(lookup(sql))
 
 
 def supervised(
@@ -73,16 +73,16 @@ def supervised(
     try:
         while True:
             try:
-                step = executor.call_program(resume, answer)
+                step = executor.call_user_code(resume, answer)
             except StopIteration as end:
-                executor.calls_program = False
+                executor.in_user_code = False
                 result: T = end.value
                 break
             try:
-                answer, resume = (yield from _take(executor, step, proceed)), steps.send
+                answer, resume = (yield from _perform(executor, step, proceed)), steps.send
             except Exception as error:
                 # Any other exception can have come in the middle of an exchange.
-                if not (isinstance(error, Error) or executor.calls_program):
+                if not (isinstance(error, Error) or executor.in_user_code):
                     raise
                 answer, resume = error, steps.throw
     finally:
@@ -107,8 +107,8 @@ def supervised_statement(
     return reply
 
 
-def _take(executor: Executor, step: Step, proceed: Callable[[], Flow[None]] | None) -> Flow[Any]:
-    """Carry out one step, and return the rows of a statement."""
+def _perform(executor: Executor, step: Step, proceed: Callable[[], Flow[None]] | None) -> Flow[Any]:
+    """Run one step, and return the rows of a statement."""
     if isinstance(step, float):
         yield Sleep(step)
         return None

@@ -61,7 +61,7 @@ DEFAULT_BEGIN = DefaultText("immediate")
 
 
 def begin_mode(argument: str, option: str) -> str:
-    """Return the mode for an argument `begin`; its default gives way to the option `concurrent`."""
+    """Return the mode for an argument `begin`; the option `concurrent` overrides its default."""
     return option if option == "concurrent" and not is_given(argument) else argument
 
 
@@ -94,22 +94,22 @@ def implied_by(
 
 
 #: Statements that change no data. If a transaction has no others, its COMMIT cannot lose anything.
-_ORGANIZES = frozenset(
+_CONTROL_KINDS = frozenset(
     {Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK, Kind.SAVEPOINT, Kind.RELEASE, Kind.ROLLBACK_TO}
 )
-_LEAVE_BLOCK = "leave the outermost transaction() block, and run it again"
+_BLOCK_HINT = "leave the outermost transaction() block, and run it again"
 #: For a statement that fails only since the transaction `is_unlike_sqlite3`.
 EARLY_BEGIN_HINT = (
     "unlike in sqlite3, an earlier statement such as CREATE or ANALYZE has begun a transaction:"
     " call commit() first, or add autocommit=-1 to the URL to begin transactions as sqlite3 does"
 )
-_BROKE = "the connection broke"
-_LOCKS = re.compile(rb"\s(immediate|exclusive)\b", re.IGNORECASE)
+_CONNECTION_BROKE = "the connection broke"
+_LOCKING_MODE = re.compile(rb"\s(immediate|exclusive)\b", re.IGNORECASE)
 
 
 def may_change_data(statement: Statement) -> bool:
     """False for reads, BEGIN and the like, and for PRAGMAs that only change a setting."""
-    if statement.is_read or statement.kind in _ORGANIZES:
+    if statement.is_read or statement.kind in _CONTROL_KINDS:
         return False
     return statement.pragma is None or statement.pragma.name in _DURABLE_PRAGMAS
 
@@ -121,10 +121,10 @@ def begins_in_sqlite3(write: Statement) -> bool:
 
 def begins_with_lock(statement: Statement) -> bool:
     """True for BEGIN IMMEDIATE and BEGIN EXCLUSIVE, which wait for other writers."""
-    return statement.kind is Kind.BEGIN and _LOCKS.search(statement.encoded) is not None
+    return statement.kind is Kind.BEGIN and _LOCKING_MODE.search(statement.encoded) is not None
 
 
-def is_silent(error: Error | None) -> bool:
+def is_unanswered(error: Error | None) -> bool:
     """True if the connection broke without an answer, as after a crash or `terminate`."""
     return isinstance(error, ConnectionLost) and error.code is None
 
@@ -141,7 +141,7 @@ class Transaction:
     """State of the transaction on one connection, updated with each statement."""
 
     __slots__ = (
-        *("deadline", "is_committing", "is_drivers", "may_have_written", "opening", "savepoints"),
+        *("deadline", "is_committing", "is_internal", "may_have_written", "opening", "savepoints"),
         *("commits_sent", "has_work", "has_write_lock", "serial", "state", "token", "writes"),
         *("is_assumed", "is_implicit", "lost_commit", "blocks", "is_new", "is_concurrent"),
         *("aborted_by", "preamble", "repeatable", "outcome_deadline"),
@@ -163,9 +163,9 @@ class Transaction:
         self.is_new = False  #: whether the driver has begun it for the call that is running
         self.may_have_written = False
         self.has_work = False  #: the same, apart from its token
-        self.has_write_lock = False  #: whether its BEGIN or a write is known to have taken that
+        self.has_write_lock = False  #: whether its BEGIN or a write is known to have taken it
         self.is_concurrent = False  #: whether its writes let other writers in while it is idle
-        self.token: TransactionToken | None = None  #: by which a lost COMMIT is settled
+        self.token: TransactionToken | None = None  #: resolves the outcome of a lost COMMIT
         #: While `core.retry` commits: returns until when (monotonic) to ask for a lost outcome.
         self.outcome_deadline: Callable[[], float] | None = None
         self.commits_sent = 0  #: number of statements that may have made work durable
@@ -174,16 +174,16 @@ class Transaction:
         #: session.
         self.lost_commit: Error | None = None
         self.aborted_by: Error | None = None  #: why it is LOST, if its connection is not
-        self.loss = _BROKE  #: why it is LOST with its connection
+        self.loss = _CONNECTION_BROKE  #: why it is LOST with its connection
         self.may_be_terminated = False  #: whether the leader has yet to be asked why it is LOST
         self.is_terminated = False  #: whether it is LOST because an operator has ended the session
-        self.is_drivers = False  #: whether the program does not know of it
+        self.is_internal = False  #: whether it is the driver's own, hidden from the program
         self.is_implicit = False  #: whether the driver sent its BEGIN, for a statement
         #: Whether it was begun implicitly, and has had no statement for which `sqlite3` begins one.
         self.is_early = False
         self.was_early = False  #: the same, before the last write
-        #: None is open, but the program may think so: the driver has left it out, or ended it. The
-        #: statements COMMIT and ROLLBACK then succeed, and a PRAGMA that needs one begins it.
+        #: No transaction is open, but the program may think so, as the driver skipped or ended it.
+        #: COMMIT and ROLLBACK statements then succeed, and a PRAGMA that needs one begins it.
         self.is_assumed = False
         self.writes = 0  #: number of statements that were not plain reads
 
@@ -194,7 +194,7 @@ class Transaction:
 
     @property
     def needs_rollback(self) -> bool:
-        """True if the connection's next user would meet this transaction, or its failure."""
+        """True if the connection's next user would inherit this transaction, or its failure."""
         return self.state is not TransactionState.IDLE or bool(self.lost_commit or self.blocks)
 
     @property
@@ -228,7 +228,7 @@ class Transaction:
         if self.opening is None or self.opening.kind is not Kind.SAVEPOINT:
             return False
         names, target = self.savepoints, statement.target
-        return target in names and _last(names, target) == 0
+        return target in names and _innermost(names, target) == 0
 
     def next_statement(self) -> None:
         """Record that a statement is about to run. Only a SAVEPOINT brings the `preamble` back."""
@@ -246,12 +246,12 @@ class Transaction:
             self.is_early = not begins_in_sqlite3(statement)
 
     def not_compiled(self, statement: Statement) -> None:
-        """Record that `statement` has a mistake. `sqlite3` begins no transaction for such a one."""
+        """Record that `statement` failed to compile, in which case `sqlite3` begins nothing."""
         if statement.kind is Kind.WRITE:
             self.is_early = self.was_early
 
     def succeeded(self, statement: Statement) -> None:
-        """Record that the server has carried out `statement`."""
+        """Record that the server has executed `statement`."""
         kind = statement.kind
         if kind is Kind.BEGIN:
             self.state, self.opening = TransactionState.OPEN, statement
@@ -277,9 +277,9 @@ class Transaction:
             if self._releases_all(statement):
                 self.ended()  # RELEASE of the outermost savepoint commits
             elif statement.target in self.savepoints:
-                del self.savepoints[_last(self.savepoints, statement.target) :]
+                del self.savepoints[_innermost(self.savepoints, statement.target) :]
         elif kind is Kind.ROLLBACK_TO and statement.target in self.savepoints:
-            del self.savepoints[_last(self.savepoints, statement.target) + 1 :]
+            del self.savepoints[_innermost(self.savepoints, statement.target) + 1 :]
 
     def locked(self) -> None:
         """Record that the open transaction has taken the write lock, and keeps it to its end."""
@@ -290,19 +290,19 @@ class Transaction:
         self.state, self.opening = TransactionState.IDLE, None
         self.savepoints.clear()
         self.preamble = self.repeatable = ()
-        self.may_have_written = self.has_work = self.is_drivers = False
+        self.may_have_written = self.has_work = self.is_internal = False
         self.is_implicit = self.is_assumed = self.is_concurrent = self.is_early = False
         self.token, self.has_write_lock, self.lost_commit = None, False, None
-        self.aborted_by, self.loss = None, _BROKE
+        self.aborted_by, self.loss = None, _CONNECTION_BROKE
         self.may_be_terminated = self.is_terminated = False
         self.serial += 1
 
     def lost(self, cause: Error | None = None) -> None:
         """Record that the connection broke: the server rolls an open transaction back."""
-        if self.is_drivers:
+        if self.is_internal:
             self.ended()
         if self.is_open:
-            self.state, self.may_be_terminated = TransactionState.LOST, is_silent(cause)
+            self.state, self.may_be_terminated = TransactionState.LOST, is_unanswered(cause)
 
     def is_aborted_by(self, statement: Statement, error: Error) -> bool:
         """True if no later COMMIT may store the transaction, now that `statement` has failed.
@@ -338,7 +338,7 @@ class Transaction:
                 hint="the block commits at its end; raise dqlite_dbapi.Rollback to roll it back",
             )
 
-    def may_be_gone(self, error: Error) -> bool:
+    def may_be_rolled_back(self, error: Error) -> bool:
         """True if SQLite may have rolled back the whole transaction because of `error`."""
         if not self.is_open or error.code is None or error.is_disconnect:
             return False
@@ -369,7 +369,7 @@ class Transaction:
         if self.blocks and self.state is TransactionState.IDLE:
             raise OperationalError(
                 "an earlier error has rolled back the whole transaction of this block",
-                hint=_LEAVE_BLOCK,
+                hint=_BLOCK_HINT,
             )
         if self.state is TransactionState.LOST:
             if self.is_committing:
@@ -377,7 +377,7 @@ class Transaction:
                 raise commit_unknown("the commit was interrupted", advice=advice)
             if self.is_terminated:
                 raise terminated()
-            hint = _LEAVE_BLOCK if self.blocks else "call rollback() and run the transaction again"
+            hint = _BLOCK_HINT if self.blocks else "call rollback() and run the transaction again"
             if cause := self.aborted_by:
                 raise _rolled_back("the end of a savepoint", cause, hint) from cause
             raise ConnectionLost(
@@ -388,19 +388,19 @@ class Transaction:
 def _rolled_back(what: str, cause: Error, hint: str) -> OperationalError:
     """Return the error for the use of an aborted transaction.
 
-    It has neither class nor text of `cause`: programs repeat a call while the database is locked.
+    It avoids the class and text of `cause`, since programs retry a call on "database is locked".
     """
     error = OperationalError(f"{what} failed, so the whole transaction was rolled back", hint=hint)
     error.is_retryable = cause.is_retryable
     return error
 
 
-def _last(savepoints: Sequence[str], name: str) -> int:
+def _innermost(savepoints: Sequence[str], name: str) -> int:
     """Position of the innermost savepoint with this name: names may repeat."""
     return len(savepoints) - 1 - savepoints[::-1].index(name)
 
 
-def _is_cut_off(error: Error) -> bool:
+def _is_closed_locally(error: Error) -> bool:
     """True if the program has ended the call by closing the socket."""
     return isinstance(error, Interrupted) and error.is_disconnect
 
@@ -413,7 +413,7 @@ def outcome(error: Error, *, commits: bool) -> Error:
     """
     if not commits or error.is_ambiguous:
         return error
-    if error.code is not None and not _is_cut_off(error):
+    if error.code is not None and not _is_closed_locally(error):
         unknown = error.code in AMBIGUOUS_CODES
     else:
         unknown = isinstance(error, (ConnectionLost, Timeout, Interrupted, ProtocolViolation))

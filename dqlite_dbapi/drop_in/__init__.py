@@ -1,1 +1,1 @@
-"""What `dqlite_dbapi.sqlite3` is made of: Python's `sqlite3`, for databases of clusters too."""
+"""The implementation of `dqlite_dbapi.sqlite3`, the drop-in replacement for `sqlite3`."""

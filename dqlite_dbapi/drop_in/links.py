@@ -1,14 +1,14 @@
-"""Links: files that stand for a database of a cluster, because they have its URL.
+"""Link files, which contain the URL of a database in a cluster and are opened in its place.
 
-`write_link` writes SQLite's own first bytes before the URL: programs such as SQLAlchemy-Utils look
+`write_link` writes SQLite's file header before the URL: programs such as SQLAlchemy-Utils look
 at them to find out whether a database exists. A file with only the URL is a link, too.
 
-The environment variable DQLITE_LINKS has further ones, as JSON: {absolute path: URL}. `dqlite-py
+The environment variable DQLITE_LINKS lists more links, as JSON: {absolute path: URL}. `dqlite-py
 run --link` sets it, so that a missing file does not become a new, local database.
 
-Programs delete, rename and replace what they take for their database. So each link has a copy
-beside it, `.NAME.dqlite`, from which it is written again; and a process remembers the links that it
-has read.
+Programs delete, rename and replace what they believe is their database. So each link has a backup
+next to it, `.NAME.dqlite`, from which it is restored; and a process remembers the links that it has
+read.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from dqlite_dbapi.util.redaction import shown_url
 VARIABLE = "DQLITE_LINKS"
 #: Sizes of SQLite's files are multiples of this. So a link is never read if it may be a database:
 #: when a process closes a file, the system drops all locks that the process has on it.
-_PAGE = 512
-_LONGEST = 4096
+_MIN_PAGE_SIZE = 512
+_MAX_SIZE = 4096
 _HEADER = "SQLite format 3\0"
-_SHORTEST = 100  #: bytes that programs expect a database to have at least
+_MIN_SIZE = 100  #: bytes that programs expect a database to have at least
 _PATH = re.compile("|".join(f"(?<=[?&]{name}=)[^&]+" for name in PATH_OPTIONS))
 
 _log = get_logger("dqlite_dbapi.links")
@@ -66,19 +66,19 @@ def find_database(name: Any, uri: bool = False) -> str | None:
 
 def _follow(file: Path) -> str | None:
     """Return the URL that a file stands for; log what a program has done to a link."""
-    told = told_links()
-    # By the name that `run` was told, or by another one of the same file.
+    declared = told_links()
+    # Match the name that was passed to `run`, or another name of the same file.
     names = os.path.abspath(file), os.path.realpath(file)
-    others = {os.path.realpath(name): url for name, url in told.items()}
-    named, found = told.get(names[0]) or others.get(names[1]), read_link(file)
-    if found is not None:
-        _seen.update(dict.fromkeys(names, found))
-        return named or found
-    former = named or read_link(copy_of(file)) or _seen.get(names[0]) or _seen.get(names[1])
+    resolved = {os.path.realpath(name): url for name, url in declared.items()}
+    named, linked = declared.get(names[0]) or resolved.get(names[1]), read_link(file)
+    if linked is not None:
+        _seen.update(dict.fromkeys(names, linked))
+        return named or linked
+    former = named or read_link(backup_path(file)) or _seen.get(names[0]) or _seen.get(names[1])
     if former is None:
         return None
     if not _has_content(file):
-        _lay_again(file, former)
+        _restore_link(file, former)
         return former
     _warn_of_content(names[0], former, is_ignored=named is not None)
     return named
@@ -92,7 +92,7 @@ def _warn_of_content(file: str, url: str, *, is_ignored: bool) -> None:
     _log.warning(
         "%s was a link to %s and is a local file now, so the cluster gets none of its changes;"
         " if that is intended, run `rm -f %s`",
-        *(file, shown_url(url), shell_words(copy_of(Path(file)))),
+        *(file, shown_url(url), shell_words(backup_path(Path(file)))),
     )
 
 
@@ -103,7 +103,7 @@ def _has_content(file: Path) -> bool:
         return False
 
 
-def _lay_again(file: Path, url: str) -> None:
+def _restore_link(file: Path, url: str) -> None:
     with suppress(OSError):  # the folder may be read-only; the database can be opened all the same
         _write(Path(os.path.realpath(file)), url)
         _log.warning(
@@ -113,14 +113,14 @@ def _lay_again(file: Path, url: str) -> None:
         )
 
 
-def copy_of(file: Path) -> Path:
-    """Return the path of the copy that `write_link` keeps of a link."""
+def backup_path(file: Path) -> Path:
+    """Return the path of the backup that `write_link` keeps of a link."""
     file = Path(os.path.realpath(file))
     return file.parent / f".{file.name}.dqlite"
 
 
 def told_links() -> dict[str, str]:
-    """Return what `run` was told of: URLs by the absolute paths of their links."""
+    """Return the links of `dqlite-py run --link`: URLs by absolute path."""
     return dict(json.loads(os.environ.get(VARIABLE) or "{}"))
 
 
@@ -131,7 +131,7 @@ def read_link(file: Path) -> str | None:
     """
     try:
         size = file.stat().st_size if file.is_file() else 0
-        if not 0 < size < _LONGEST or size % _PAGE == 0:
+        if not 0 < size < _MAX_SIZE or size % _MIN_PAGE_SIZE == 0:
             return None
         content = file.read_text(encoding="utf-8").removeprefix(_HEADER).strip()
     except (OSError, ValueError):
@@ -147,18 +147,18 @@ def with_absolute_dir(url: str, folder: str) -> str:
 
 
 def _change_relative_dir(url: str, change: Callable[[str], str]) -> str:
-    def changed(found: re.Match[str]) -> str:
-        path = unquote_plus(found[0])
-        return found[0] if os.path.isabs(os.path.expanduser(path)) else quote(change(path))
+    def changed(match: re.Match[str]) -> str:
+        path = unquote_plus(match[0])
+        return match[0] if os.path.isabs(os.path.expanduser(path)) else quote(change(path))
 
     return _PATH.sub(changed, url)
 
 
 def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
-    """Let `file` stand for the database of `url`; replaces the file at once. OSError.
+    """Atomically replace `file` with a link to `url`. Raises OSError on failure.
 
     A symbolic link stays, and the file that it leads to is replaced. `is_kept`: whether the link
-    gets a copy, from which it is written again if a program removes it.
+    gets a backup, from which it is restored if a program removes it.
 
     A relative `dir`, `password_file` or `secret_file` counts from the working directory. It is
     written relative to the link, so that both can be moved together.
@@ -166,13 +166,13 @@ def write_link(file: Path, url: str, *, is_kept: bool = True) -> None:
     real = Path(os.path.realpath(file))
     url = _change_relative_dir(url, lambda path: os.path.relpath(path, real.parent))
     _write(real, url)
-    if is_kept or copy_of(file).exists():
-        _write(copy_of(file), url)
+    if is_kept or backup_path(file).exists():
+        _write(backup_path(file), url)
 
 
 def _write(file: Path, url: str) -> None:
-    content = f"{_HEADER}{url}\n".encode().ljust(_SHORTEST, b"\n")
-    if len(content) % _PAGE == 0:
+    content = f"{_HEADER}{url}\n".encode().ljust(_MIN_SIZE, b"\n")
+    if len(content) % _MIN_PAGE_SIZE == 0:
         content += b"\n"
     new = file.with_name(f".{file.name}.{os.getpid()}.{threading.get_ident()}")
     mode = 0o666 if shown_url(url) == url else 0o600  # only its owner may read a password

@@ -1,7 +1,7 @@
-"""The classes of `dqlite_dbapi.sqlite3`: the same ones for files and for databases of a cluster.
+"""The classes of `dqlite_dbapi.sqlite3`, which serve both files and databases in a cluster.
 
-Programs derive classes from them before they know what they will open. So each object has the real
-one in `_real`: a connection or a cursor of `sqlite3`, or of `cluster`.
+Programs subclass them before they know what they will open. So each object is a proxy for `_real`:
+a connection or a cursor of either `sqlite3` or `drop_in.cluster`.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from dqlite_dbapi.drop_in.links import find_database
 from dqlite_dbapi.options import LEGACY_TRANSACTION_CONTROL, check_isolation_level
 from dqlite_dbapi.util.argument_defaults import DefaultSeconds, is_given, plain_defaults
 
-_LONGEST_WAIT = 1e6  #: seconds
-DEFAULT_WAIT = DefaultSeconds(5)  #: `busy_timeout` in a URL replaces it
+_MAX_TIMEOUT = 1e6  #: seconds
+DEFAULT_TIMEOUT = DefaultSeconds(5)  #: `busy_timeout` in a URL replaces it
 _CLUSTER_METHODS = ("lock", "acquire_lock", "release_lock", "wait_for_change")
 
 
-class _Shell:
-    """Has the real object in `_real`, unless a derived class does not call `__init__`."""
+class _Proxy:
+    """Wraps the object in `_real`, which is missing if a subclass does not call `__init__`."""
 
     _real: Any
 
@@ -33,7 +33,7 @@ class _Shell:
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
 
-class Cursor(_Shell):
+class Cursor(_Proxy):
     """A cursor as in `sqlite3`."""
 
     def __init__(self, connection: Connection, /) -> None:
@@ -69,22 +69,22 @@ class Cursor(_Shell):
         return next(self._real)
 
 
-class _Kind(type):
-    """Counts connections of Python's own module, which other modules may have made."""
+class _ConnectionMeta(type):
+    """Makes `isinstance` accept standard connections too, which other modules may have opened."""
 
     def __instancecheck__(cls, instance: object) -> bool:
         is_standard = cls is Connection and isinstance(instance, sqlite3.Connection)
         return is_standard or super().__instancecheck__(instance)
 
 
-class Connection(_Shell, metaclass=_Kind):
+class Connection(_Proxy, metaclass=_ConnectionMeta):
     """A connection as in `sqlite3`, to a file or to a database of a cluster."""
 
     @plain_defaults
     def __init__(
         self,
         database: Any,
-        timeout: float = DEFAULT_WAIT,
+        timeout: float = DEFAULT_TIMEOUT,
         detect_types: int = 0,
         isolation_level: str | None = "",
         check_same_thread: bool = True,
@@ -116,7 +116,7 @@ class Connection(_Shell, metaclass=_Kind):
         check_isolation_level(isolation_level)
         options["autocommit"] = autocommit
         # `sqlite3` takes any number, and does not wait if it is negative.
-        wait = min(max(timeout, 0.0), _LONGEST_WAIT) if is_given(timeout) else timeout
+        wait = min(max(timeout, 0.0), _MAX_TIMEOUT) if is_given(timeout) else timeout
         self._real = ClusterConnection(url, busy_timeout=wait, **options)
         if uri and "mode=ro" in str(database):
             self._real.execute("PRAGMA query_only = ON")
@@ -144,7 +144,7 @@ class Connection(_Shell, metaclass=_Kind):
         """Replace everything in the database of `target` by a copy of this one."""
         real = getattr(target, "_real", target)
         if isinstance(real, ClusterConnection):
-            real.take_backup(self._real)
+            real.restore_from(self._real)
         else:
             self._real.backup(real, **options)
 
@@ -182,22 +182,22 @@ def _attribute(name: str) -> property:
 
 
 def _method(name: str) -> Callable[..., Any]:
-    def call(self: Any, *arguments: Any, **named: Any) -> Any:
-        return getattr(self._real, name)(*arguments, **named)
+    def call(self: Any, *arguments: Any, **keywords: Any) -> Any:
+        return getattr(self._real, name)(*arguments, **keywords)
 
     call.__name__ = name
     return call
 
 
-def _complete(ours: type, theirs: type) -> None:
-    """Pass on what else this version of Python has; exceptions are attributes of connections."""
-    for name, value in vars(theirs).items():
-        if (name.startswith("_") and name != "__call__") or name in vars(ours):
+def _delegate_rest(proxy: type, standard: type) -> None:
+    """Delegate all other attributes of `standard`. A connection's exception classes are copied."""
+    for name, value in vars(standard).items():
+        if (name.startswith("_") and name != "__call__") or name in vars(proxy):
             continue
         is_exception = isinstance(value, type) or name.endswith(("Error", "Warning"))
-        passed = getattr(sqlite3, name) if is_exception else None
-        setattr(ours, name, passed or (_method if callable(value) else _attribute)(name))
+        exception = getattr(sqlite3, name) if is_exception else None
+        setattr(proxy, name, exception or (_method if callable(value) else _attribute)(name))
 
 
-_complete(Connection, sqlite3.Connection)
-_complete(Cursor, sqlite3.Cursor)
+_delegate_rest(Connection, sqlite3.Connection)
+_delegate_rest(Cursor, sqlite3.Cursor)

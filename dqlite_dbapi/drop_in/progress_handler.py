@@ -1,7 +1,7 @@
-"""What `set_progress_handler` does on a database of a cluster: end statements that take too long.
+"""Emulates `set_progress_handler` on a cluster, so that programs can cancel long statements.
 
-SQLite calls the handler after so many of its steps. Those are done in a member, so it is called
-before each statement, and then every few milliseconds by a thread, until the result is there.
+SQLite calls the handler every N instructions, but those run in a member. So here it is called
+before each statement, and then every few milliseconds from a thread until the result arrives.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ from contextlib import contextmanager
 
 from dqlite_dbapi.errors import STATEMENT_ENDED, OperationalError
 
-_PAUSE = 0.02  #: seconds
-#: What `sqlite3` says; programs compare it.
+_POLL_INTERVAL = 0.02  #: seconds
+#: The error text of `sqlite3`, which programs compare.
 INTERRUPTED = "interrupted"
 
 
 @contextmanager
-def watched(handler: Callable[[], object], cancel: Callable[[], None]) -> Iterator[None]:
-    """Call `handler` during a statement of this thread; `cancel` ends that if it returns true."""
+def calling_handler(handler: Callable[[], object], cancel: Callable[[], None]) -> Iterator[None]:
+    """Call `handler` while this thread runs a statement, and `cancel` if it returns true."""
     done = threading.Event()
 
     def watch() -> None:
-        while not done.wait(_PAUSE):
-            if _ends(handler):
+        while not done.wait(_POLL_INTERVAL):
+            if _wants_cancel(handler):
                 cancel()
                 return
 
-    if _ends(handler):
+    if _wants_cancel(handler):
         raise OperationalError(INTERRUPTED, code=STATEMENT_ENDED)
     thread = threading.Thread(target=watch, name="dqlite-progress", daemon=True)
     thread.start()
@@ -39,7 +39,7 @@ def watched(handler: Callable[[], object], cancel: Callable[[], None]) -> Iterat
         thread.join()  # so that it does not end the next statement
 
 
-def _ends(handler: Callable[[], object]) -> bool:
+def _wants_cancel(handler: Callable[[], object]) -> bool:
     """Whether the handler wants the statement to end: also if it fails, as in `sqlite3`."""
     try:
         return bool(handler())

@@ -1,4 +1,4 @@
-"""The limits and switches of SQLite that `sqlite3` offers, as they are on a cluster."""
+"""Implements `getlimit`, `setlimit`, `getconfig` and `setconfig` of `sqlite3` for a cluster."""
 
 from __future__ import annotations
 
@@ -56,15 +56,15 @@ class SettingsConnection(Connection[Any]):
     """A connection with the methods of `sqlite3` for limits and switches."""
 
     #: The limit for parameters, if the program has lowered it.
-    _most_parameters: int | None = None
+    _max_parameters: int | None = None
 
     def getlimit(self, category: int, /) -> int:
         """Return a limit that holds on every member; `category`: one of SQLITE_LIMIT_*."""
         self.executor.require_open()
         if category not in _LIMITS:
             raise sqlite3.ProgrammingError("'category' is out of bounds")
-        if category == _VARIABLE_NUMBER and self._most_parameters is not None:
-            return self._most_parameters
+        if category == _VARIABLE_NUMBER and self._max_parameters is not None:
+            return self._max_parameters
         return _LIMITS[category]
 
     def setlimit(self, category: int, limit: int, /) -> int:
@@ -75,15 +75,15 @@ class SettingsConnection(Connection[Any]):
         former = self.getlimit(category)
         is_lower = 0 <= limit < _LIMITS[category]
         if category == _VARIABLE_NUMBER and limit >= 0:
-            self._most_parameters = limit if is_lower else None
+            self._max_parameters = limit if is_lower else None
         elif is_lower:
             raise NotSupportedError(
                 f"setlimit() cannot lower the limit {category} of a database in a cluster"
             )
         return former
 
-    def _require_few_parameters(self, sql: str) -> None:
-        if self._most_parameters is not None and lookup(sql).slots > self._most_parameters:
+    def _check_parameter_count(self, sql: str) -> None:
+        if self._max_parameters is not None and lookup(sql).slots > self._max_parameters:
             raise OperationalError("too many SQL variables", code=1)
 
     def getconfig(self, op: int, /) -> bool:

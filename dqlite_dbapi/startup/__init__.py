@@ -1,1 +1,1 @@
-"""`dqlite-py run` puts this folder into PYTHONPATH, in front of Python's own library."""
+"""`dqlite-py run` adds this folder to PYTHONPATH, ahead of the standard library."""

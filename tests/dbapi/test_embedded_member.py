@@ -143,7 +143,7 @@ def test_the_last_close_stops_the_member_and_a_copy_has_the_rows(driver_connect,
 
 @pytest.mark.slow
 def test_two_directories_have_their_own_members_and_locks(data_dir, monkeypatch):
-    monkeypatch.setattr(locks, "_forgotten", forgotten := {})
+    monkeypatch.setattr(locks, "_orphaned", forgotten := {})
     urls = [url_in(data_dir / name) for name in "ab"]
     assert all(dqlite_dbapi.connect(url).acquire_lock("job", blocking=False) for url in urls)
     gc.collect()
@@ -227,7 +227,7 @@ def test_the_event_loop_runs_while_the_member_starts_and_stops(data_dir, monkeyp
 def test_threads_that_connect_at_once_all_find_the_member(data_dir):
     def find(_):
         hold = embedded_member.MemberHold(connection.options)
-        hold.start_here(time.monotonic() + 60)
+        hold.start_blocking(time.monotonic() + 60)
         hold.close()
         return embedded_member.store_of(connection.options).candidates()
 

@@ -281,7 +281,7 @@ SECOND_PARTS = {
 
 
 @pytest.mark.parametrize(("answer", "kind"), SECOND_PARTS.values(), ids=list(SECOND_PARTS))
-def test_bad_second_parts(answer, kind, peer):
+def test_bad_second_chunks(answer, kind, peer):
     connection, seen = peer(answer, timeout=1.5 if kind is LATE else 30)
     cursor = connection.execute("SELECT 1")
     with little():
@@ -310,7 +310,7 @@ def test_rows_without_end_can_be_left(leave, peer):
     assert leave != "close" or seen.is_over.wait(30)
 
 
-def test_parts_with_other_columns(peer):
+def test_chunks_with_other_columns(peer):
     wider = struct.pack("<Q", 2) + text("a") + text("b") + b"\x11" + bytes(7) + bytes(16) + DONE
     connection, _ = peer(send(rows(PART) + message(7, wider)))
     with pytest.raises(ProtocolViolation):

@@ -109,7 +109,7 @@ def test_a_client_that_has_lost_its_cluster_takes_no_other(crossed, driver_conne
 
 
 def test_a_leader_that_was_just_seen_is_checked_too(network, staging, monkeypatch):
-    monkeypatch.setattr("dqlite_dbapi.nodestore._FRESH", 3600)
+    monkeypatch.setattr("dqlite_dbapi.nodestore._MEMBER_LIST_TTL", 3600)
     del network.routes[network.own[-1]]
     dqlite_dbapi.connect(network.ports[0], **LOGIN).close()
     network.routes[network.own[-1]] = staging

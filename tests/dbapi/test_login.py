@@ -55,7 +55,7 @@ ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT m
 def patience():
     """A stall of the machine must not end the wait for a member."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dqlite_dbapi.core.cluster._SPREAD", 60)
+        patch.setattr("dqlite_dbapi.core.cluster._PROPAGATION_TIMEOUT", 60)
         patch.setattr("dqlite_dbapi.protocol.users._ANSWER", 60)
         patch.setattr("dqlite_dbapi.protocol.leader.search.SECOND_OPINION", 60)
         yield

@@ -126,7 +126,7 @@ def test_a_transaction_that_cannot_go_along_names_the_loops(single, database, st
         second(connection.close())
 
 
-def test_a_look_for_another_leader_ends_with_the_answer(single, database, monkeypatch):
+def test_a_probe_for_another_leader_ends_with_the_answer(single, database, monkeypatch):
     """Else its task could outlive the loop, and `close` would fail."""
     looks = []
 

@@ -339,7 +339,7 @@ def test_an_iterator_that_the_first_attempt_has_used_up(driver, connection):
     assert count(connection) == 0
 
 
-def test_a_pool_lends_a_connection_for_each_attempt(driver, connection, spoiled, proxy):
+def test_each_attempt_checks_out_a_connection(driver, connection, spoiled, proxy):
     pool = driver.lender(spoiled)
     proxy.mishaps[:] = ["request"]
     assert driver.run(pool, insert) == 1

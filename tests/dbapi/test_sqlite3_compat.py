@@ -140,7 +140,7 @@ def test_slow_statements_are_logged_without_their_values(connect, caplog):
     assert "hunter2" not in caplog.text
 
 
-def test_events_are_told(connect):
+def test_events_are_reported(connect):
     seen = []
     connection = connect(events=seen.append)
     assert [(event.kind, event.address) for event in seen] == [

@@ -165,7 +165,7 @@ def test_the_password_is_shown_nowhere(encrypted, ca, tmp_path, caplog):
     assert SECRET not in "".join(shown) + caplog.text
 
 
-def test_a_key_that_cannot_be_used_is_told(authority, encrypted, ca, tmp_path):
+def test_an_unusable_key_is_reported(authority, encrypted, ca, tmp_path):
     """OpenSSL itself only says "PEM lib" for each of them."""
     (tmp_path / "other").mkdir()
     other = authority.client(tmp_path / "other")
@@ -195,7 +195,7 @@ def _der(pem):
         (lambda pem: b"", "has no "),
     ],
 )
-def test_a_file_that_was_saved_otherwise_is_told(authority, ca, tmp_path, option, change, said):
+def test_a_file_in_another_format_is_reported(authority, ca, tmp_path, option, change, said):
     files = authority.client(tmp_path)
     options = {"tls_ca": ca, "tls_cert": files.cert, "tls_key": files.key}
     other = tmp_path / "other.pem"

@@ -227,7 +227,7 @@ def test_a_block_in_run_transaction_is_a_savepoint(driver, driver_open, other):
     assert rows(other) == [1]
 
 
-def test_a_pool_does_not_lend_a_connection_inside_a_block(single, database, other):
+def test_a_pool_does_not_reuse_a_connection_inside_a_block(single, database, other):
     with ConnectionPool(single.addresses, database, min_size=1) as pool:
         first = pool.getconn()
         first.transaction().__enter__()

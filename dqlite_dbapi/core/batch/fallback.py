@@ -1,6 +1,6 @@
-"""Sends the rows of executemany to members of other programs, which do not know EXEC_MANY.
+"""Sends the rows of `executemany` to members of other programs, which lack EXEC_MANY.
 
-A plain INSERT takes many rows (see `sql.multi_insert`). Any other statement goes row by row.
+A plain INSERT becomes a multi-row INSERT (see `sql.multi_insert`). Other statements go row by row.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ _WORTH_READING_SCHEMA = 16
 _MAX_PARAMS, _MAX_ROWS = 1000, 500
 
 
-class PlainRows:
-    """Sends the rows of one statement."""
+class FallbackSender:
+    """Sends the rows of one statement as ordinary EXEC_SQL requests."""
 
     def __init__(self, executor: Executor, statement: Statement) -> None:
         self._executor = executor
@@ -35,7 +35,7 @@ class PlainRows:
 
     def send(self, rows: Sequence[bytes]) -> Flow[Progress]:
         """Send the first of `rows`, as many as one statement can take."""
-        count = yield from self._fitting(len(rows))
+        count = yield from self._batch_size(len(rows))
         text, params = self._statement.encoded, self._statement.slots
         if count > 1 and self._template is not None:
             text = self._template.text(count)
@@ -53,15 +53,15 @@ class PlainRows:
 
     def _is_undone(self, error: Error) -> bool:
         """True if `error` has undone its statement, and certainly no more than that."""
-        may_be_gone = self._executor.transaction.may_be_gone(error)
-        return not error.is_disconnect and (isinstance(error, IntegrityError) or not may_be_gone)
+        may_be_lost = self._executor.transaction.may_be_rolled_back(error)
+        return not error.is_disconnect and (isinstance(error, IntegrityError) or not may_be_lost)
 
-    def _fitting(self, rows: int) -> Flow[int]:
-        """Return how many of so many rows the next statement may have.
+    def _batch_size(self, rows: int) -> Flow[int]:
+        """Return how many of the remaining `rows` the next statement may contain.
 
-        The very last one is sent alone, so that `changes()` and `last_insert_rowid()` tell of it.
-        So is the first one of a transaction: it takes the write lock, and from there on nobody else
-        can change the schema.
+        The last row is sent alone, so that `changes()` and `last_insert_rowid()` refer to it. So is
+        the first row of a transaction: it takes the write lock, after which no other connection can
+        change the schema.
         """
         transaction = self._executor.transaction
         if not transaction.is_open:
@@ -74,11 +74,11 @@ class PlainRows:
             return 1
         if self._is_plain is None and rows > _WORTH_READING_SCHEMA:
             yield from self._read_schema(self._template.table)
-        most = min(rows - 1, _MAX_ROWS, _MAX_PARAMS // self._template.params)
-        return max(1, most) if self._is_plain else 1
+        limit = min(rows - 1, _MAX_ROWS, _MAX_PARAMS // self._template.params)
+        return max(1, limit) if self._is_plain else 1
 
     def _read_schema(self, table: str) -> Flow[None]:
         message = encode_sql(_QUERY, FACTS.encoded, (table,))
-        part = yield from self._executor.session.query(message)
+        chunk = yield from self._executor.session.query(message)
         # The query asks for no temporary triggers: that alone would make a temp schema appear.
-        self._is_plain = is_plain(part.rows[0]) and not self._executor.has_own_schema
+        self._is_plain = is_plain(chunk.rows[0]) and not self._executor.has_own_schema

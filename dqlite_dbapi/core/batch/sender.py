@@ -1,4 +1,4 @@
-"""Has a member run many rows of a statement, or many statements, with the result of a loop.
+"""Sends many rows or statements in batches, with the same result as sending them one by one.
 
 One request, EXEC_MANY, takes many of them (protocol.md, 2.6). If one fails, the member says how
 many were done before it. Inside a transaction these stay. Outside of one, a failure undoes the
@@ -19,10 +19,10 @@ from dqlite_dbapi.sql import Statement
 from dqlite_dbapi.wire.responses import Progress, Result
 
 T = TypeVar("T")
-_FULL = 13  # the code of a transaction that is too large, too
+_SQLITE_FULL = 13  # also the code for a transaction that is too large
 
 
-class Many(Generic[T]):
+class BatchSender(Generic[T]):
     """Runs rows or statements, here called items, in as few requests as possible."""
 
     def __init__(
@@ -39,16 +39,16 @@ class Many(Generic[T]):
         `send_plain` runs the first of them at a member that does not know this request. `name`:
         what errors call the items. `implicit`: whether a transaction may be begun for them.
         """
-        self.done = 0  #: items
-        self.changed = 0  #: rows of tables
+        self.done = 0  #: number of items that have run
+        self.changed = 0  #: number of table rows that they changed
         self._executor = executor
         self._encode = encode
         self._send_plain = send_plain
         self._name = name
         self._implicit = implicit
-        self._most = 0  # items for the next request
-        self._sent = 0  # items of the last one
-        self._last = 0  # how many of them are done
+        self._batch_size = 0  # items for the next request
+        self._sent = 0  # items in the last request
+        self._succeeded = 0  # how many of them are done
 
     def run(
         self, statement_for: Callable[[Sequence[T]], Statement], items: Sequence[T]
@@ -58,62 +58,62 @@ class Many(Generic[T]):
         `statement_for` returns the statement that stands for the remaining items.
         """
         executor = self._executor
-        self._most = len(items)
+        self._batch_size = len(items)
         while items:
             statement = statement_for(items)
             begins = self._implicit and statement.kind in executor.implied
             is_committed = executor.transaction.state is TransactionState.IDLE and not begins
-            if executor.is_special:
+            if executor.needs_slow_path:
                 yield from executor.limit_transaction()
-            self._last = 0
+            self._succeeded = 0
             try:
                 yield from executor.execute(
                     statement, items, implicit=self._implicit, send=self._send
                 )
             except Error as error:
-                self._most = self._before(error) if is_committed else 0
-                if not self._most:
-                    self.done += self._last
+                self._batch_size = self._retry_size(error) if is_committed else 0
+                if not self._batch_size:
+                    self.done += self._succeeded
                     raise
             else:
-                items = items[self._last :]
-                self.done += self._last
+                items = items[self._succeeded :]
+                self.done += self._succeeded
 
-    def _before(self, error: Error) -> int:
+    def _retry_size(self, error: Error) -> int:
         """Return how many items of the last request are to run again, without the failing one."""
         if error.is_ambiguous:
             first, last = self.done + 1, self.done + self._sent
             error.message += f" ({self._name} {first} to {last}, all or none of them)"
         if error.is_disconnect or error.is_ambiguous:
             return 0
-        if not self._last and error.code == _FULL:  # they may fit into several transactions
+        if not self._succeeded and error.code == _SQLITE_FULL:  # several transactions may do
             return self._sent // 2
-        return self._last
+        return self._succeeded
 
     def _send(self, _statement: Statement, items: Sequence[object]) -> Flow[Result]:
         """Send one request for the first of `items`."""
         executor, session = self._executor, self._executor.session
-        part: Sequence[T] = items[: self._most]  # type: ignore[assignment]
-        self._sent = len(part) if session.takes_many else 1
+        batch: Sequence[T] = items[: self._batch_size]  # type: ignore[assignment]
+        self._sent = len(batch) if session.takes_many else 1
         if not session.takes_many:
-            return self._count((yield from self._send_plain(part)), session)
+            return self._record((yield from self._send_plain(batch)), session)
         if executor.transaction.is_committing:
             return (
-                yield from executor.exchange_commit(self._exchange, session, self._encode(part))
+                yield from executor.exchange_commit(self._exchange, session, self._encode(batch))
             )
-        return (yield from self._exchange(session, self._encode(part)))
+        return (yield from self._exchange(session, self._encode(batch)))
 
     def _exchange(self, session: Session, message: bytes) -> Flow[Result]:
         progress = yield from session.run_many(message)
         if progress.failure is None:
-            # The member stops after 0.25 s, so that no request takes long. What is slow is then
-            # sent in smaller parts.
-            self._most = 2 * progress.done
-        return self._count(progress, session)
+            # The member stops after 0.25 s, so that no request takes long. Slow items are then sent
+            # in smaller batches.
+            self._batch_size = 2 * progress.done
+        return self._record(progress, session)
 
-    def _count(self, progress: Progress, session: Session) -> Result:
-        """Record how far a request came, and raise its failure."""
-        self._last, changed, failure = progress
+    def _record(self, progress: Progress, session: Session) -> Result:
+        """Record the progress of a request, and raise its failure."""
+        self._succeeded, changed, failure = progress
         error = None if failure is None else from_failure(*failure, session.address)
         is_kept = error is None or (self._executor.transaction.is_open and not error.is_disconnect)
         if is_kept:

@@ -1,12 +1,12 @@
-"""What `import sqlite3` finds below `dqlite-py run`: makes way for `dqlite_dbapi.sqlite3`.
+"""A shim that replaces `sqlite3` with `dqlite_dbapi.sqlite3` under `dqlite-py run`.
 
-Other threads may import it at the same time. They wait, and then have this module instead, which
-gives them all that the other one has.
+Other threads may import it at the same time. They wait and then get this module instead, which
+forwards all attributes to the replacement.
 
-It is a package, as `sqlite3` is, so that `python -m sqlite3` runs what that has for it.
+It is a package, like `sqlite3`, so that `python -m sqlite3` runs the standard command.
 
-Every Python below `run` reads this file, also that of an old system tool. So it keeps to the syntax
-of Python 2.7.
+Every Python started under `run` reads this file, including that of an old system tool. So it keeps
+to the syntax of Python 2.7.
 """
 
 import os
@@ -15,9 +15,9 @@ from importlib import import_module
 
 _folder = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _paths = [path for path in sys.path if os.path.abspath(path) != _folder]
-_OLDEST = (3, 10)  #: the Python that this distribution needs
+_MIN_PYTHON = (3, 10)  #: the Python that this distribution needs
 
-if sys.version_info < _OLDEST:
+if sys.version_info < _MIN_PYTHON:
     # Such a program gets Python's own module, to which a link is "not a database".
     _this = sys.modules.pop("sqlite3")  # Python 2 empties a module that nobody refers to
     sys.path[:] = _paths
@@ -26,7 +26,7 @@ else:
     from importlib.machinery import PathFinder
     from importlib.util import module_from_spec
 
-    # Python's own, which is further down. The folder stays in the path: processes that
+    # The standard module, later in the path. The folder stays in the path: processes that
     # multiprocessing starts get it from this one.
     _spec = PathFinder.find_spec("sqlite3", _paths)
     if _spec is None or _spec.loader is None:
@@ -37,7 +37,7 @@ else:
     is_to_be_replaced = True
 
     def __getattr__(name):  # type: ignore[no-untyped-def]
-        """Return what the module has that takes this one's place."""
+        """Forward an attribute to the module that replaces this one."""
         return getattr(_module, name)
 
     try:

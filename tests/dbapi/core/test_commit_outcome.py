@@ -314,7 +314,7 @@ def test_a_leader_without_receipts_cannot_tell(db, lose, monkeypatch, stored):
 
 @pytest.mark.parametrize("timeout", [0.5, math.inf])
 def test_the_search_ends(db, lose, outage, monkeypatch, timeout):
-    monkeypatch.setattr(commit_outcome, "MAX_SEARCH", 0.1)
+    monkeypatch.setattr(commit_outcome, "MAX_SEARCH_TIME", 0.1)
     db.execute("BEGIN").execute(INSERT, [1])
     db.timeout = timeout
     lose("COMMIT", outage)
@@ -332,10 +332,10 @@ def test_the_search_ends_with_the_deadline_of_a_function(driver, db, lose, outag
 
 @either_loss
 def test_a_statement_that_may_outlast_the_timeout_has_time_left(db, lose, monkeypatch, loss):
-    sending = commit_outcome.OutcomeTracker._sending
+    sending = commit_outcome.OutcomeTracker._before_send
     monkeypatch.setattr(
         commit_outcome.OutcomeTracker,
-        "_sending",
+        "_before_send",
         lambda self, sql, at: sending(self, sql, at - 3600),
     )
     lose("INDEX", loss)

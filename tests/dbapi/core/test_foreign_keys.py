@@ -137,7 +137,7 @@ def test_a_database_without_keys_gives_no_warning(driver_connect, single, databa
     assert not caplog.messages
 
 
-def test_the_look_for_keys_leaves_them_deferred(driver_connect, connection):
+def test_the_check_for_keys_leaves_them_deferred(driver_connect, connection):
     connection.executescript(f"{PARENT}; {CHILD}")
     url = f"sqlite+dqlite://{connection.server.address}/{connection.options.database}"
     with closing(driver_connect(url)) as ported:

@@ -337,7 +337,7 @@ def test_a_forked_child_neither_holds_nor_keeps_the_lock(single, database, conne
         assert connection.acquire_lock("job")
 
 
-def test_a_pool_does_not_lend_a_connection_with_a_lock(single, database, connection, caplog):
+def test_a_pool_does_not_reuse_a_connection_with_a_lock(single, database, connection, caplog):
     with dqlite_dbapi.ConnectionPool(single.addresses, database, min_size=1, max_size=1) as pool:
         with pool.connection() as first, first.lock("job"):
             pass

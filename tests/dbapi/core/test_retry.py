@@ -10,7 +10,7 @@ import pytest
 from hypothesis import find, given, settings
 from hypothesis import strategies as st
 
-from dqlite_dbapi.core.retry import DDL, Policy, TransactionAttempts, TransactionToken, settle
+from dqlite_dbapi.core.retry import DDL, Policy, TransactionAttempts, TransactionToken, resolve
 from dqlite_dbapi.errors import (
     Busy,
     CommitUnknown,
@@ -60,7 +60,7 @@ def violation(schedule) -> str | None:
             for attr in ("commits", "begins"):
                 setattr(world, attr, iter(()))
             forever = (token, 3600.0, world.clocks, world.now + 60)
-            promised = int(world.drive(settle(member, *forever)))
+            promised = int(world.drive(resolve(member, *forever)))
         except Error as error:
             promised = 0 if error.is_retryable else -1
         world.deliver_all()
@@ -103,14 +103,14 @@ def look_or_insert(database, token, keep, clocks, give_up):
     if (yield from only_look(database, token, keep, clocks, give_up)):
         return True
     with suppress(CommitUnknown):
-        return (yield from settle(database, token, keep, clocks, clocks.monotonic()))
+        return (yield from resolve(database, token, keep, clocks, clocks.monotonic()))
     return False
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", [assume(False), assume(True), only_look, look_or_insert])
 def test_the_checker_finds_a_driver_without_a_sound_fence(monkeypatch, mutant):
-    monkeypatch.setattr("dqlite_dbapi.core.retry.settle", mutant)
+    monkeypatch.setattr("dqlite_dbapi.core.retry.resolve", mutant)
     settled = find(SCHEDULES, lambda schedule: violation(schedule) is not None)
     assert violation(settled) is not None
 
@@ -192,7 +192,7 @@ def test_a_token_that_was_given_up_can_be_asked_for_later(world, member, outcome
     token = TransactionToken.parse(caught.value.token)
     script(world)
     for _ in range(2):
-        answer = world.drive(settle(member, token, 3600.0, world.clocks, 0.0))
+        answer = world.drive(resolve(member, token, 3600.0, world.clocks, 0.0))
         assert answer is (outcome == "answer lost")
 
 
@@ -200,7 +200,7 @@ def test_a_token_is_not_judged_when_rows_of_its_age_may_be_gone(world, member):
     token = TransactionToken(b"x" * 16, 1800)
     world.now = 1800.0
     with pytest.raises(CommitUnknown):
-        world.drive(settle(member, token, 3600.0, world.clocks, 9999.0))
+        world.drive(resolve(member, token, 3600.0, world.clocks, 9999.0))
 
 
 def test_a_cancelled_commit_is_not_settled_behind_the_programs_back(world, member):
@@ -266,7 +266,7 @@ def test_what_interrupts_a_commit_says_that_its_outcome_is_unknown(world, member
     assert once.failed(member, caught.value)
     assert isinstance(caught.value.__cause__, CommitUnknown)
     token = TransactionToken.parse(caught.value.__cause__.token)
-    assert world.drive(settle(member, token, 3600.0, world.clocks, 0.0)) is False
+    assert world.drive(resolve(member, token, 3600.0, world.clocks, 0.0)) is False
 
 
 @pytest.mark.parametrize(

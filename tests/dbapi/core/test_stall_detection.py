@@ -36,7 +36,7 @@ class Leader(FakeServer):
 
     def __init__(self, lists, context=None):
         super().__init__(self._talk, context)
-        self.looks = 0
+        self.polls = 0
         self._lists = iter(lists)
         self._committer = None
         self._is_committing = threading.Event()
@@ -57,7 +57,7 @@ class Leader(FakeServer):
 
     def _tell(self, peer):
         if b"dqlite_commits" in peer.recv(65536):
-            self.looks += 1
+            self.polls += 1
             listed = next(self._lists, None)
             if listed is None and self._is_committing.wait(30):
                 self._committer.sendall(DONE)
@@ -68,7 +68,7 @@ class Leader(FakeServer):
 @pytest.fixture(autouse=True)
 def patient_looks(monkeypatch):
     """A stall of the machine must not end a look at the progress."""
-    for name in ("_SHORTEST_LOOK", "_LONGEST_LOOK"):
+    for name in ("_MIN_POLL_TIME", "_MAX_POLL_TIME"):
         monkeypatch.setattr(f"dqlite_dbapi.core.stall_detection.{name}", 30)
 
 
@@ -104,24 +104,24 @@ def test_a_commit_waits_for_its_turn(driver_connect):
     lists = ([[OTHER, "b", step, 9], [OURS, "a", 0, 9]] for step in range(2))
     with Leader(lists) as leader, closing(driver_connect(leader.address, "a")) as db:
         commit_within_the_limit(db)
-        assert leader.looks == 3
+        assert leader.polls == 3
 
 
 @pytest.mark.parametrize(
-    ("lists", "looks"),
+    ("lists", "polls"),
     [
         pytest.param(lambda: sending(repeat(5)), 2, id="has stopped"),
         pytest.param(lambda: ([[OTHER, "b", n, 99]] for n in count()), 1, id="is not listed"),
     ],
 )
-def test_a_commit_without_progress_is_given_up(driver_connect, transport, lists, looks):
+def test_a_commit_without_progress_is_given_up(driver_connect, transport, lists, polls):
     with (
         Leader(lists(), transport.context) as leader,
         closing(driver_connect(leader.address, "a", **transport.options)) as db,
     ):
         with pytest.raises(CommitUnknown, match=f"no answer within {LIMIT} s"):
             commit_within_the_limit(db)
-        assert leader.looks <= looks
+        assert leader.polls <= polls
 
 
 def test_the_limit_of_a_transaction_holds_for_its_commit(driver_connect):
@@ -150,16 +150,16 @@ def short_default(monkeypatch):
 def test_a_change_of_the_schema_may_take_longer_than_the_default(
     connect, single, short_default, monkeypatch
 ):
-    look, looks = RequestProgress.look, count(1)
+    poll, polls = RequestProgress.poll, count(1)
 
-    def look_and_cancel(progress, *arguments):
-        left = yield from look(progress, *arguments)
-        if next(looks) == 2:
+    def poll_and_cancel(progress, *arguments):
+        left = yield from poll(progress, *arguments)
+        if next(polls) == 2:
             with Client(single.addresses) as client:
                 client.cancel(connection.executor.session.number)
         return left
 
-    monkeypatch.setattr(RequestProgress, "look", look_and_cancel)
+    monkeypatch.setattr(RequestProgress, "poll", poll_and_cancel)
     connection = connect()
     with pytest.raises(Interrupted):
         connection.execute(f"CREATE TABLE t AS {ENDLESS}")

@@ -206,7 +206,7 @@ def test_another_error_does_not_hide_it(driver, connect, terminate, other_error,
 
 def test_the_question_ends_with_the_transactions_time(connect, proxy, monkeypatch):
     monkeypatch.setattr("dqlite_dbapi.core.commit_outcome._REASON_TIMEOUT", 3600)
-    monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.MAX_SEARCH", 3600)
+    monkeypatch.setattr("dqlite_dbapi.core.commit_outcome.MAX_SEARCH_TIME", 3600)
     db = connect([proxy.address], timeout=3600, transaction_timeout=3600)
     db.execute(INSERT)
     proxy.is_cut = True

@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 import pytest
 
-from dqlite_dbapi.drop_in.links import VARIABLE, copy_of, find_database, read_link, write_link
+from dqlite_dbapi.drop_in.links import VARIABLE, backup_path, find_database, read_link, write_link
 
 pytestmark = pytest.mark.versions
 
@@ -53,7 +53,7 @@ def test_a_link_keeps_its_password_to_its_owner(tmp_path, caplog, url):
     write_link(file, url)
     file.unlink()
     assert find_database(file) == url
-    assert {each.stat().st_mode & 0o077 for each in (file, copy_of(file))} == {0}
+    assert {each.stat().st_mode & 0o077 for each in (file, backup_path(file))} == {0}
     assert "***" in caplog.text
     assert "hush" not in caplog.text
 
@@ -96,7 +96,7 @@ def test_a_link_never_has_the_size_of_a_database(tmp_path, length):
     assert read_link(tmp_path / "shop.db") == url
 
 
-def test_looking_keeps_the_locks_on_a_database(tmp_path):
+def test_the_check_for_a_link_keeps_the_locks_on_a_database(tmp_path):
     """The system drops a process's locks on a file when the process closes it anywhere."""
     file = tmp_path / "local.db"
     with (
@@ -110,7 +110,7 @@ def test_looking_keeps_the_locks_on_a_database(tmp_path):
             other.execute("INSERT INTO t VALUES (1)")
 
 
-def test_what_run_was_told_counts_without_the_file(tmp_path, monkeypatch):
+def test_a_link_passed_to_run_counts_without_the_file(tmp_path, monkeypatch):
     monkeypatch.setenv(VARIABLE, json.dumps({str(tmp_path / "shop.db"): URL}))
     monkeypatch.chdir(tmp_path)
     assert find_database("shop.db") == find_database("./shop.db") == URL
@@ -176,13 +176,13 @@ def test_a_database_in_place_of_a_link_is_named_once(tmp_path, own_log, monkeypa
     (tmp_path / "new.db").replace(file)
     assert find_database(file) == find_database(file) == (URL if is_told else None)
     (message,) = own_log.messages
-    assert ("is ignored" if is_told else f"`rm -f {copy_of(file)}`") in message
+    assert ("is ignored" if is_told else f"`rm -f {backup_path(file)}`") in message
 
 
 def test_a_link_is_given_up_with_its_copy(tmp_path, own_log):
     file = tmp_path / "shop.db"
     write_link(file, URL)
     file.unlink()
-    copy_of(file).unlink()
+    backup_path(file).unlink()
     assert find_database(file) is None
     assert not own_log.messages

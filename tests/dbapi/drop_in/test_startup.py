@@ -76,7 +76,7 @@ def test_a_missing_file_is_still_the_database(url, run_below, tmp_path):
     assert run_below(WRITE, "--link", f"app.db={url}").stdout == "(2,)\n"
 
 
-def test_a_program_that_deletes_its_link_is_told(linked, run_below):
+def test_a_program_that_deletes_its_link_is_warned(linked, run_below):
     run_below(WRITE)
     done = run_below(f"import os; os.remove('app.db')\n{WRITE}")
     assert done.stdout == "(2,)\n"

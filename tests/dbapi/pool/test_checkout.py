@@ -166,7 +166,7 @@ def test_a_forgotten_lease_is_noticed(pool_of):
         assert other.execute("SELECT 1").fetchone() == (1,)
 
 
-def test_a_pool_takes_back_only_what_it_lent(pool_of):
+def test_a_pool_takes_back_only_its_own_connections(pool_of):
     pool, other = pool_of(min_size=1), pool_of(min_size=1)
     connection = pool.getconn()
     with pytest.raises(InterfaceError):
@@ -193,7 +193,7 @@ def test_a_pool_is_a_generator_function_for_frameworks(kind, is_generator):
     assert is_generator(kind.__call__)
 
 
-def test_a_pool_as_generator_lends_and_takes_back(single, database):
+def test_a_pool_as_generator_checks_out_and_in(single, database):
     with ConnectionPool(single.addresses, database, min_size=1) as pool:
         steps = pool()
         assert next(steps).execute("SELECT 1").fetchone() == (1,)
@@ -233,7 +233,7 @@ def test_the_busy_timeout_is_undone(pool):
         assert again.execute("PRAGMA busy_timeout").fetchone() == (5000,)
 
 
-def test_changes_are_counted_anew(pool):
+def test_the_count_of_changes_is_reset(pool):
     with pool.connection() as connection:
         connection.execute("INSERT INTO t VALUES (1)")
         assert connection.total_changes == 1

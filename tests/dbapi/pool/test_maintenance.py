@@ -37,7 +37,7 @@ def test_configure_prepares_each_connection(pool_of, hook):
 
 
 @pytest.mark.parametrize("sql", ["SELECT * FROM missing", "BEGIN"])
-def test_configure_that_fails_is_told_to_who_waits(pool_of, hook, sql):
+def test_an_error_of_configure_reaches_the_waiters(pool_of, hook, sql):
     pool = pool_of(min_size=1, configure=hook(sql))
     for wait in (pool.getconn, pool.wait):
         with pytest.raises(Error) as caught:
@@ -84,7 +84,7 @@ def test_the_limit_of_a_check_ends_with_it(pool_of, capabilities):
     kind = ConnectionPool if capabilities == "sync" else AsyncConnectionPool
     pool = pool_of(min_size=1, check=kind.check_connection)
     with pool.connection(timeout=10) as connection:
-        assert (connection._io._limit, connection.executor.is_special) == (30, False)
+        assert (connection._io._limit, connection.executor.needs_slow_path) == (30, False)
 
 
 def test_a_check_takes_no_lock(pool_of):
@@ -162,7 +162,7 @@ def test_drain_replaces_every_connection(pool_of):
 # --- opening and closing --------------------------------------------------------------------------
 
 
-def test_a_closed_pool_lends_nothing(pool):
+def test_a_closed_pool_refuses_checkouts(pool):
     connection = pool.getconn()
     pool.close()
     pool.close()

@@ -44,12 +44,12 @@ class Pool(RuleBasedStateMachine):
         """Take in those who were served; they must be the first in the line."""
         while self.line and self.line[0][1]:
             waiter, _ = self.line.pop(0)
-            self.lent.append(self.ledger.settle(waiter, self.now))
+            self.lent.append(self.ledger.finish_wait(waiter, self.now))
         assert not any(woken for _, woken in self.line)
 
     @rule()
     def come(self):
-        found = self.ledger.take(self.now)
+        found = self.ledger.check_out(self.now)
         if found is not None:
             assert not self.line
             self.lent.append(found)
@@ -62,19 +62,19 @@ class Pool(RuleBasedStateMachine):
     def lose_patience(self, data):
         waiter, _ = self.line.pop(data.draw(st.integers(0, len(self.line) - 1)))
         with pytest.raises(PoolTimeout):
-            self.ledger.settle(waiter, self.now)
+            self.ledger.finish_wait(waiter, self.now)
 
     @precondition(lambda self: self.line)
     @rule(data=st.data())
     def be_cancelled(self, data):
         waiter, _ = self.line.pop(data.draw(st.integers(0, len(self.line) - 1)))
-        assert self.ledger.give_up(waiter, self.now) is None
+        assert self.ledger.cancel_wait(waiter, self.now) is None
 
     @precondition(lambda self: self.lent)
     @rule(data=st.data(), keep=st.booleans())
     def go(self, data, keep):
         connection = self.lent.pop(data.draw(st.integers(0, len(self.lent) - 1)))
-        if not self.ledger.give_back(connection, self.now, keep=keep):
+        if not self.ledger.check_in(connection, self.now, keep=keep):
             self.close_all([connection])
         self.seat()
 
@@ -90,7 +90,7 @@ class Pool(RuleBasedStateMachine):
 
     @rule(most=st.sampled_from([1, MANY]))
     def keep_up(self, most):
-        closing, opening = self.ledger.due(self.now, most)
+        closing, opening = self.ledger.maintain(self.now, most)
         self.close_all(closing)
         self.opening += opening
         assert not opening or self.ledger.size <= self.ledger.limits.max_size
@@ -115,10 +115,10 @@ class Pool(RuleBasedStateMachine):
 
     @rule(keep=st.booleans())
     def check(self, keep):
-        borrowed = self.ledger.borrow_idle()
+        borrowed = self.ledger.check_out_idle()
         while borrowed:
             connection = borrowed.pop()
-            if not self.ledger.give_back(connection, self.now, keep=keep, is_check=True):
+            if not self.ledger.check_in(connection, self.now, keep=keep, is_check=True):
                 self.close_all([connection])
             self.seat()
 
@@ -136,7 +136,7 @@ class Pool(RuleBasedStateMachine):
         for waiter, woken in self.line:
             assert woken
             with pytest.raises(PoolClosed):
-                self.ledger.settle(waiter, self.now)
+                self.ledger.finish_wait(waiter, self.now)
         self.line.clear()
 
     @rule()
@@ -148,9 +148,9 @@ class Pool(RuleBasedStateMachine):
         if not hasattr(self, "ledger"):
             return
         stats = self.ledger.stats()
-        held = self.ledger.held()
-        assert set(map(id, held)) == set(map(id, self.alive))
-        assert stats["pool_available"] == len(held) - len(self.lent)
+        connections = self.ledger.connections()
+        assert set(map(id, connections)) == set(map(id, self.alive))
+        assert stats["pool_available"] == len(connections) - len(self.lent)
         assert stats["requests_waiting"] == len(self.line)
         assert not (stats["pool_available"] and self.line)
 
@@ -169,7 +169,7 @@ class Pool(RuleBasedStateMachine):
 
     def go_first(self):
         connection = self.lent.pop()
-        if not self.ledger.give_back(connection, self.now, keep=True):
+        if not self.ledger.check_in(connection, self.now, keep=True):
             self.close_all([connection])
         self.seat()
 

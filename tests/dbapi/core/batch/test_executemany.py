@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from dqlite_dbapi import CommitUnknown, OperationalError, connect
-from dqlite_dbapi.core.batch.sender import Many
+from dqlite_dbapi.core.batch.sender import BatchSender
 from dqlite_dbapi.core.transaction import Transaction
 from dqlite_dbapi.sql import Kind, classify
 from dqlite_dbapi.sql.multi_insert import find_template
@@ -99,7 +99,7 @@ class FullMember:
     """Stands for a connection whose member refuses transactions of more than three rows."""
 
     implied: frozenset[Kind] = frozenset()
-    is_special = False
+    needs_slow_path = False
     changes = 0
 
     def __init__(self):
@@ -121,7 +121,7 @@ class FullMember:
 @pytest.mark.parametrize("last", [[], ["wrong"]])
 def test_rows_that_are_too_much_for_one_transaction_are_committed_in_several(last):
     member, rows = FullMember(), list("abcdefghijk")
-    many = Many(member, list, None, name="rows", implicit=True)
+    many = BatchSender(member, list, None, name="rows", implicit=True)
     with pytest.raises(OperationalError) if last else nullcontext():
         list(many.run(lambda _: classify(INSERT), [*rows, *last, *last]))
     assert member.committed == rows

@@ -15,7 +15,7 @@ from dqlite_dbapi.core.commit_outcome import OutcomeTracker
 from dqlite_dbapi.protocol.receipts import Status
 
 _counter: ContextVar[Counter[bool] | None] = ContextVar("settlements", default=None)
-_settle, _find_outcome = token.settle, OutcomeTracker._find_outcome
+_settle, _find_outcome = token.resolve, OutcomeTracker._find_outcome
 
 
 def _count(*, was_applied: bool) -> None:
@@ -38,7 +38,7 @@ def _by_receipt(*args: Any) -> Any:
 
 
 for _module in (token, retry, aio_retry):
-    _module.settle = _by_token  # type: ignore[attr-defined]
+    _module.resolve = _by_token  # type: ignore[attr-defined]
 OutcomeTracker._find_outcome = _by_receipt  # type: ignore[method-assign]
 
 
