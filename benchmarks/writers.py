@@ -31,11 +31,12 @@ SERVICE = {
     "service-slow": "one request in 100 takes a second",
     "service-lines": "add a row and count one's own, three times",
 }
-#: With TLS and passwords on both sides. Cursors are in autocommit.
+#: With TLS and passwords on both sides. Cursors are in autocommit, unless they commit.
 SECURED = {
     "secured-cursor-connect": "cursor: connect, SELECT, close",
     "secured-cursor-select": "cursor: SELECT by key",
     "secured-cursor-insert": "cursor: INSERT",
+    "secured-cursor-commit": "cursor: INSERT and `commit()`",
     "secured-connect": "SQLAlchemy: connect, SELECT, close",
     "secured-select": "SQLAlchemy: SELECT by key",
     "secured-insert": "SQLAlchemy: INSERT in a transaction",

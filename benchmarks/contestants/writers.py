@@ -80,9 +80,10 @@ def _select(engine: sa.Engine) -> None:
 
 
 class Cursors:
-    """The driver of an engine without SQLAlchemy, in autocommit; threads share its cursors."""
+    """The driver of an engine without SQLAlchemy; threads share its cursors."""
 
-    def __init__(self, engine: sa.Engine, url: str) -> None:
+    def __init__(self, engine: sa.Engine, url: str, *, autocommit: bool) -> None:
+        self._autocommit = autocommit
         self._module, self._url = engine.dialect.loaded_dbapi, url.replace("+psycopg", "")
         mark = "%s" if engine.name == "postgresql" else "?"
         self._select, self._insert = (sql.replace("?", mark) for sql in (SELECT, INSERT))
@@ -107,10 +108,12 @@ class Cursors:
         """Add a row."""
         cursor = self._idle.pop()
         cursor.execute(self._insert, (0, TEXT))
+        if not self._autocommit:
+            cursor.connection.commit()
         self._idle.append(cursor)
 
     def _connect(self) -> Any:
-        return self._module.connect(self._url, autocommit=True)
+        return self._module.connect(self._url, autocommit=self._autocommit)
 
 
 def _place_order(session: Session) -> None:
@@ -153,7 +156,8 @@ class Contestant:
     def __init__(self, url: str) -> None:
         self._engine = sa.create_engine(url, pool_size=16, max_overflow=0)
         self._unpooled = sa.create_engine(url, poolclass=sa.NullPool)
-        self._cursors = Cursors(self._engine, url)
+        self._cursors = Cursors(self._engine, url, autocommit=True)
+        self._committing_cursors = Cursors(self._engine, url, autocommit=False)
         self._window = 0.0  # seconds
         self._failures: list[Exception] = []
         self._requests = itertools.count(25 * PROCESS)  # so that slow ones do not come together
@@ -220,6 +224,11 @@ class Contestant:
         """One INSERT in autocommit, without SQLAlchemy."""
         self._cursors.open(threads)
         return self._repeat(self._cursors.insert, begin, threads)
+
+    def cursor_commit(self, begin: int, threads: int) -> Reply:
+        """One INSERT and `commit()`, without SQLAlchemy."""
+        self._committing_cursors.open(threads)
+        return self._repeat(self._committing_cursors.insert, begin, threads)
 
     def orm(self, begin: int, threads: int) -> Reply:
         """Get an object, change it, add another one, and commit."""

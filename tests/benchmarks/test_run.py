@@ -122,11 +122,11 @@ def test_the_table_of_modelled_workloads_compares_round_by_round() -> None:
     assert [row[1:] for row in rows] == [["20", "1", "3.00", "2.00 to 20.00", "7"]]
 
 
-def test_thirty_cells_are_compared_with_postgresql() -> None:
+def test_the_cells_that_are_compared_with_postgresql() -> None:
     compared = [
         cell for cell in writers.chosen(("writers",)) if writers.POSTGRES in cell.contestants
     ]
-    assert len(compared) == 30
+    assert len(compared) == 32
     assert writers.chosen(("select1",)) == []
 
 
