@@ -208,6 +208,8 @@ def test_the_page_has_the_declared_defaults_and_help():
     rows = text.replace("`", "").splitlines()
     for name, option in DECLARED.items():
         default = "none" if option.default == () else str(option.default).lower() or '""'
+        if name in ("keepalive", "tcp_user_timeout"):  # their declared values apply only if given
+            default = "from peer_timeout"
         assert f"| {name} | {default.removesuffix('.0')} | {option.help} |" in rows
 
 
