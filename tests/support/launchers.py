@@ -23,7 +23,7 @@ def running_first(code: str) -> tuple[str, ...]:
 
 
 def with_constants(constants: dict[str, float]) -> tuple[str, ...]:
-    """Return a launcher that sets constants of `dqlite_node`, such as `archive.writer.LATE`."""
+    """Return a launcher that sets constants of `dqlite_node`, such as `archive.writer.MAX_LAG`."""
     lines = []
     for path, value in constants.items():
         module, _, name = f"dqlite_node.{path}".rpartition(".")

@@ -1,1 +1,1 @@
-"""Archives of a cluster in a folder or a bucket, and going back in time."""
+"""Continuous archiving to a folder or a bucket, and point-in-time restores."""

@@ -1,4 +1,4 @@
-"""Archives in a bucket of an object store: S3 and what is compatible with it, Google's and Azure's.
+"""Stores an archive in a bucket: S3 or a compatible service, Google Cloud Storage, or Azure.
 
 Access keys and the like come from the environment (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL and so on),
 or from the machine's role.
@@ -22,13 +22,13 @@ from dqlite_node.errors import ArchiveError
 #: `peer_timeout`. The store's client has its own sockets, whose options cannot be set.
 TIMEOUT = PEER_TIMEOUT
 CONNECT_TIMEOUT = 5
-LARGE = 1 << 18  #: bytes of a content that gets more time
-SLOWEST = 1 << 17  #: bytes a second in which it has to be sent
-LONGEST = "1d"  #: for an answer that does not stall
+LARGE_UPLOAD = 1 << 18  #: bytes above which an upload gets more time
+MIN_RATE = 1 << 17  #: bytes per second for such an upload
+MAX_DOWNLOAD_TIME = "1d"  #: for an answer that does not stall
 RETRIES = 2
-CONFLICT_PAUSES = (0.0, 0.1, 0.4, 1.6)  #: seconds before each attempt to store a content
+CONFLICT_PAUSES = (0.0, 0.1, 0.4, 1.6)  #: seconds before each attempt to store an object
 MAX_SHOWN = 300  #: characters of an error
-_AT_ONCE = 1000
+_LIST_BATCH = 1000
 _METADATA = "169.254.169.254"  #: where a cloud's machine asks for the keys of its role
 _ANSWER = re.compile(r"<Code>(\w+)</Code>.*?<Message>(.*?)</Message>")
 _WANTS_CHECKSUM = re.compile("Content-MD5|x-amz-checksum|MissingContentMD5", re.IGNORECASE)
@@ -51,10 +51,10 @@ _CLIENT_OPTIONS = (
 def _client_options(location: str) -> dict[str, str]:
     """Return the client's options in the environment, which it ignores once it is given any."""
     start, servers = _VARIABLES[location.partition("://")[0]]
-    found = {each: os.environ.get(start + each.upper(), "") for each in _CLIENT_OPTIONS}
+    options = {each: os.environ.get(start + each.upper(), "") for each in _CLIENT_OPTIONS}
     if any(os.environ.get(start + each, "").lower().startswith("http://") for each in servers):
-        found["allow_http"] = "true"
-    return {name: value for name, value in found.items() if value}
+        options["allow_http"] = "true"
+    return {name: value for name, value in options.items() if value}
 
 
 class Bucket:
@@ -66,7 +66,7 @@ class Bucket:
         self._location = location
         self._is_checked = False
         self._config: dict[str, str] = {}
-        self._store = self._open(timeout=LONGEST, read_timeout=f"{self._timeout}s")
+        self._store = self._open(timeout=MAX_DOWNLOAD_TIME, read_timeout=f"{self._timeout}s")
         self._writers: dict[float, Any] = {}  # by their timeouts
 
     def _open(self, **timeouts: str) -> Any:
@@ -78,7 +78,7 @@ class Bucket:
             "retry_config": {"max_retries": RETRIES, "retry_timeout": timedelta(seconds=5)},
             **self._config,
         }
-        with self._told():
+        with self._translating_errors():
             return from_url(self._location, **options)
 
     def create(self, name: str, content: bytes) -> bool:
@@ -106,15 +106,15 @@ class Bucket:
     def _put(self, name: str, content: bytes) -> bool:
         from obstore.exceptions import AlreadyExistsError
 
-        # The client does not tell how much it has sent, so a large content gets more time.
+        # The client does not report how much it has sent, so a large object gets more time.
         seconds = self._timeout
-        if len(content) > LARGE:
-            seconds += 1 << (len(content) // SLOWEST - 1).bit_length()
+        if len(content) > LARGE_UPLOAD:
+            seconds += 1 << (len(content) // MIN_RATE - 1).bit_length()
         if seconds not in self._writers:
             self._writers[seconds] = self._open(timeout=f"{seconds}s")
         for pause in CONFLICT_PAUSES:
             time.sleep(pause)
-            with self._told():
+            with self._translating_errors():
                 try:
                     self._writers[seconds].put(name, content, mode="create")
                 except AlreadyExistsError as error:
@@ -138,53 +138,53 @@ class Bucket:
 
     def read(self, name: str) -> bytes | None:
         """See `Store`."""
-        with self._told():
+        with self._translating_errors():
             try:
                 return bytes(self._store.get(name).bytes())
             except FileNotFoundError:
                 return None
 
-    def names(self, prefix: str, after: str = "", most: int | None = None) -> list[str]:
+    def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
         """See `Store`."""
-        found: set[str] = set()
+        names: set[str] = set()
         last, is_ordered = "", True
-        with self._told():
+        with self._translating_errors():
             folder, offset = prefix.rstrip("/"), after or None
-            for some in self._store.list(folder, offset=offset, chunk_size=_AT_ONCE):
-                for name in (each["path"] for each in some):
+            for batch in self._store.list(folder, offset=offset, chunk_size=_LIST_BATCH):
+                for name in (each["path"] for each in batch):
                     last, is_ordered = name, is_ordered and last <= name
-                    # The marker of a folder is listed without its slash, like a content.
+                    # The marker of a folder is listed without its slash, like an object.
                     if name.startswith(prefix) and name > after and not is_hidden(name):
-                        found.add(name)
+                        names.add(name)
                 # Some stores, such as S3's directory buckets, list in any order.
-                if is_ordered and most is not None and len(found) >= most:
+                if is_ordered and limit is not None and len(names) >= limit:
                     break
-        return sorted(found)[:most]
+        return sorted(names)[:limit]
 
     def folders(self) -> list[str]:
         """See `Store`."""
-        with self._told():
-            found = self._store.list_with_delimiter()["common_prefixes"]
-        return sorted(each for each in found if not is_hidden(each))
+        with self._translating_errors():
+            names = self._store.list_with_delimiter()["common_prefixes"]
+        return sorted(each for each in names if not is_hidden(each))
 
     def remove(self, names: Iterable[str]) -> None:
         """See `Store`."""
-        with self._told():
+        with self._translating_errors():
             for name in names:
                 with suppress(FileNotFoundError):
                     self._store.delete(name)
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
-        """Raise the store's errors as ArchiveError, with what the server says, if it does."""
+    def _translating_errors(self) -> Iterator[None]:
+        """Convert the store's errors to ArchiveError, with the server's message if there is one."""
         from obstore.exceptions import BaseError
 
         try:
             yield
         except (BaseError, OSError, ValueError) as error:
             text = " ".join(str(error).partition("Debug source")[0].split())
-            said = _ANSWER.search(text)
-            reason = f"{said[2]} ({said[1]})" if said else text[:MAX_SHOWN]
+            answer = _ANSWER.search(text)
+            reason = f"{answer[2]} ({answer[1]})" if answer else text[:MAX_SHOWN]
             hint = None
             if _METADATA in text:
                 hint = "the environment has no access keys, such as AWS_ACCESS_KEY_ID"

@@ -1,4 +1,4 @@
-"""Puts databases together as they were at one moment."""
+"""Rebuilds databases as of a target time, from pages and transactions."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ from dqlite_dbapi.backup.base_files import PagedSink
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.wire.log import PAGE, Assembly, MissingParts, Transaction
 from dqlite_node.archive.restore_points import Stamp, ambiguous, now
-from dqlite_node.archive.streaming_checksum import Summing
+from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.data.history.clock_jumps import SKEW, Ambiguous, Timeline
 from dqlite_node.data.log.packed_segment import Landmark
 from dqlite_node.errors import ArchiveError
 
-MAX_HELD = 1 << 23  #: bytes of pages in memory, before they are written
-TOGETHER = 256  #: pages in one read or write
-RECENT = 60.0  #: seconds for which a moment counts as now
+MAX_BUFFERED = 1 << 23  #: bytes of pages in memory, before they are written
+BATCH_PAGES = 256  #: pages in one read or write
+RECENT = 60.0  #: seconds for which a time counts as now
 
 
 class Reached(NamedTuple):
-    """How far a copy goes: the last transaction in it, and its stamp."""
+    """The entry and timestamp of the last transaction that was applied."""
 
     entry: int
     at: int
 
 
 class Period(NamedTuple):
-    """Transactions without a gap: first and last stamp, landmarks, and the stamps' times.
+    """A restorable range without gaps: its first and last timestamp, landmarks, and timeline.
 
     `limit`: why there are no earlier ones, if that is known. `has_new_owner`: another cluster has
     written the period before it. `writer`: of an archive's period, see `Generation.writer`.
@@ -47,18 +47,18 @@ class Period(NamedTuple):
 
 
 class Survey(NamedTuple):
-    """What can be restored: from when to when, in microseconds since 1970, and the landmarks."""
+    """The restorable time ranges, in microseconds since 1970, and their landmarks."""
 
     spans: list[tuple[int, int]]
     landmarks: list[Landmark]
 
     @classmethod
     def of(cls, periods: Iterable[Period]) -> Survey:
-        """Turn the stamps of some periods into times."""
+        """Turn the timestamps of some periods into times."""
         spans, landmarks = [], []
-        for first, last, found, timeline, *_ in periods:
+        for first, last, own, timeline, *_ in periods:
             spans.append((timeline.time(first), timeline.time(last)))
-            landmarks += [each._replace(at=timeline.time(each.at)) for each in found]
+            landmarks += [each._replace(at=timeline.time(each.at)) for each in own]
         return cls(spans, landmarks)
 
 
@@ -77,13 +77,13 @@ class _Spool:
         self._numbers.extend(pages)
 
     def take(self) -> Iterator[dict[int, memoryview]]:
-        """Yield the pages, the last ones first, so that their room is free again at once."""
-        while self._file is not None and (some := self._numbers[-TOGETHER:]):
-            del self._numbers[-TOGETHER:]
+        """Yield the pages, the last ones first, so that their space is free again at once."""
+        while self._file is not None and (batch := self._numbers[-BATCH_PAGES:]):
+            del self._numbers[-BATCH_PAGES:]
             self._file.seek(len(self._numbers) * PAGE)
-            content = memoryview(self._file.read(len(some) * PAGE))
+            content = memoryview(self._file.read(len(batch) * PAGE))
             self._file.truncate(len(self._numbers) * PAGE)
-            yield {each: content[at * PAGE : (at + 1) * PAGE] for at, each in enumerate(some)}
+            yield {each: content[at * PAGE : (at + 1) * PAGE] for at, each in enumerate(batch)}
 
     def clear(self) -> None:
         if self._file is not None:
@@ -91,8 +91,8 @@ class _Spool:
         self._file, self._numbers = None, array("I")
 
 
-class Copy:
-    """Some databases; each goes to a sink of its own. Call `finish` at the end, or `close`."""
+class Builder:
+    """Rebuilds databases, each into its own sink. Call `finish` or `close` at the end."""
 
     def __init__(
         self,
@@ -116,17 +116,17 @@ class Copy:
         self._sinks: dict[str, PagedSink | None] = {}
         self._pages: dict[tuple[str, int], bytes] = {}
         self._sizes: dict[str, int] = {}
-        self.databases: set[str] = set()  #: those that exist at the moment
+        self.databases: set[str] = set()  #: those that currently exist
         self.reached = Reached(0, 0)
-        self._has_time = True  # the last transaction
-        self._is_now = True  # what was wanted, and got
+        self._has_time = True  # the last transaction has a timestamp
+        self._is_now = True  # the present state was requested, and reached
         self._began = now()
         self.timeline = Timeline()  #: of the history that it comes from
         self._offset = 0  # of the clock at the last transaction
-        self._is_exact = False  # a stamp was asked for
+        self._is_exact = False  # a timestamp was asked for
         #: The checksums of the wanted databases, if `restart` has asked for them.
-        self._sums: dict[str, Summing] | None = None
-        self.compared = 0  #: the entry at which the members' checksums were found to fit; 0: none
+        self._sums: dict[str, ChecksumSink] | None = None
+        self.compared = 0  #: the entry at which the members' checksums matched; 0: none
         self.unverified = ""  #: why nothing proves the result; "" if something does
         self.writer = ""  #: from an archive: `Generation.writer` of the last transaction
 
@@ -139,41 +139,41 @@ class Copy:
         self._has_time, self.compared, self.unverified = True, 0, ""
         self.begin((), Reached(0, 0))
 
-    def checksums(self) -> Mapping[str, Summing]:
+    def checksums(self) -> Mapping[str, ChecksumSink]:
         """Return those of the wanted databases, after the transactions that were applied so far."""
         self.flush()
         return {name: each for name, each in (self._sums or {}).items() if name in self.databases}
 
-    def branch(self) -> Copy:
-        """Return a copy that goes on from here, but writes nothing: it only computes checksums.
+    def branch(self) -> Builder:
+        """Return a builder that continues from here, but only computes checksums.
 
         It takes over the incomplete transaction, so this one must get no further ones.
         """
         self.flush()
-        other = Copy(lambda _: None, lambda _: None)
+        other = Builder(lambda _: None, lambda _: None)
         other._sums = {name: each.detached() for name, each in (self._sums or {}).items()}
         other._sinks.update(other._sums)
         other._assembly, other._spool, self._spool = self._assembly, self._spool, other._spool
         other.begin(self.databases, self.reached)
         return other
 
-    def aim(self, until: int, timeline: Timeline) -> int:
-        """Return the stamp that a time in microseconds since 1970, or a `Stamp`, means.
+    def set_target(self, until: int, timeline: Timeline) -> int:
+        """Convert the target, a time in microseconds since 1970 or a `Stamp`, to a timestamp.
 
-        ArchiveError if a jump of the clock has made the time ambiguous.
+        ArchiveError if a clock jump has made the time ambiguous.
         """
         self.timeline, self._is_exact = timeline, isinstance(until, Stamp)
         try:
-            return until if self._is_exact else timeline.stamp(until, self._began)
-        except Ambiguous as doubt:
-            raise ambiguous(doubt) from None
+            return until if self._is_exact else timeline.timestamp(until, self._began)
+        except Ambiguous as error:
+            raise ambiguous(error) from None
 
     @property
     def time(self) -> float:
         """When the last transaction in it happened, in seconds since 1970."""
-        stamp = self.reached.at
-        known = self.timeline.time(stamp)
-        return (known if self.timeline.jumps or known != stamp else stamp + self._offset) / 1e6
+        at = self.reached.at
+        known = self.timeline.time(at)
+        return (known if self.timeline.jumps or known != at else at + self._offset) / 1e6
 
     def sink(self, database: str) -> PagedSink | None:
         """Return where a database goes, None if it is not wanted."""
@@ -182,18 +182,18 @@ class Copy:
         if database not in self._sinks:
             sink = self._open_sink(database)
             if sink is not None and self._sums is not None:
-                sink = self._sums[database] = Summing(sink)
+                sink = self._sums[database] = ChecksumSink(sink)
             self._sinks[database] = sink
             if sink is not None:
                 sink.begin(0)
         return self._sinks[database]
 
     def begin(self, databases: Iterable[str], reached: Reached) -> None:
-        """Say which state the files have, and which databases there are in it."""
+        """Set the starting state: the existing databases, and their last transaction."""
         self.databases, self.reached = set(databases) - {FREE_PLACE}, reached
 
     def apply(self, transactions: Iterable[Transaction], until: int) -> bool:
-        """Apply transactions in order; False at the first one after the stamp `until`."""
+        """Apply transactions in order; False at the first one after the timestamp `until`."""
         self._is_now = self.timeline.time(until) > self._began - RECENT * 1e6
         for each in transactions:
             if each.at > until:
@@ -207,7 +207,7 @@ class Copy:
         return True
 
     def _add(self, entry: Transaction) -> bool:
-        """Take what an entry has; whether it commits a transaction."""
+        """Apply or spool an entry; return whether it commits a transaction."""
         name, incomplete = entry.database, self._assembly.first
         try:
             completed = self._assembly.add(entry)
@@ -251,14 +251,14 @@ class Copy:
         if self.sink(name) is None:
             return
         for number, page in transaction.pages.items():
-            self._pages[name, number] = bytes(page)  # a view would keep its whole part in memory
+            self._pages[name, number] = bytes(page)  # a view would pin its whole segment
         if transaction.size is not None:
             self._sizes[name] = transaction.size
-        if len(self._pages) * PAGE > MAX_HELD:
+        if len(self._pages) * PAGE > MAX_BUFFERED:
             self.flush()
 
     def finish(self) -> None:
-        """Write what is still in memory; ArchiveError if nobody knows which moment this is."""
+        """Flush the remaining pages; ArchiveError if the time of the result is unknown."""
         self.close()
         if not self._has_time and not self._is_now:
             raise ArchiveError(
@@ -274,13 +274,13 @@ class Copy:
     def flush(self) -> None:
         """Write the pages that are in memory, and give the files their sizes."""
         keys = sorted(key for key in self._pages if key[1] <= self._sizes.get(key[0], key[1]))
-        # Neighbours have the same difference between their numbers and their places.
+        # Within a run of consecutive pages, page number minus list index is constant.
         for (name, _), run in groupby(enumerate(keys), lambda e: (e[1][0], e[1][1] - e[0])):
-            together, sink = [key for _, key in run], self.sink(name)
-            for start in range(0, len(together), TOGETHER):
-                some = together[start : start + TOGETHER]
+            consecutive, sink = [key for _, key in run], self.sink(name)
+            for start in range(0, len(consecutive), BATCH_PAGES):
+                batch = consecutive[start : start + BATCH_PAGES]
                 if sink is not None:
-                    sink.patch((some[0][1] - 1) * PAGE, b"".join(self._pages[e] for e in some))
+                    sink.patch((batch[0][1] - 1) * PAGE, b"".join(self._pages[e] for e in batch))
         for name, size in self._sizes.items():
             sink = self.sink(name)
             if sink is not None:

@@ -1,7 +1,7 @@
-"""One generation of an archive, as far as its objects are intact.
+"""Reads one generation of an archive: an unbroken log, and its base backups.
 
-What a damaged object had is taken from others where they have it too. Damage is never taken for the
-end: `parts` raises it.
+A damaged object is skipped if others hold the same information. Damage is never mistaken for the
+end of the log: `segments` raises it.
 """
 
 from __future__ import annotations
@@ -14,33 +14,33 @@ from typing import NamedTuple
 from dqlite_dbapi.wire.log import Kind
 from dqlite_node.archive.objects import (
     BASE_KEYS,
+    BaseBackup,
     Checksums,
     Contents,
-    Place,
+    Position,
     Start,
-    StoredBase,
     Term,
-    ahead,
     decode_part,
     index_of,
-    part_name,
+    prefetch,
+    segment_name,
 )
 from dqlite_node.archive.restore_points import show_stamp
 from dqlite_node.data.history.clock_jumps import Jump, Tick, Timeline, jumps_in
-from dqlite_node.data.log.packed_segment import Landmark, Part, WrongKey
+from dqlite_node.data.log.packed_segment import Landmark, PackedSegment, WrongKey
 from dqlite_node.errors import FileDamaged
 
-WRITER = "writer"  #: in `Part.about`: host and directory, and the first stamp that they stored
-JUMPS = "jumps"  #: in `Part.about`: the generation's last jumps of the clock, once more
+WRITER = "writer"  #: segment metadata: host and directory, and their first timestamp
+JUMPS = "jumps"  #: segment metadata: a second copy of the generation's latest clock jumps
 #: In place of a base, for a generation that has the log from its first entry on.
-EMPTY = StoredBase("", 0, 0, 0, 0, [], [], 0, 0)
+EMPTY = BaseBackup("", 0, 0, 0, 0, [], [], 0, 0)
 _KEY_ATTEMPTS = 3  #: objects
 
 
 class Tail(NamedTuple):
-    """The last intact part without its pages, its landmarks, and whether a later one is damaged."""
+    """The last intact segment (without pages), its landmarks, and if a later one is damaged."""
 
-    part: Part | None
+    segment: PackedSegment | None
     landmarks: list[Landmark]
     is_damaged: bool
 
@@ -48,7 +48,7 @@ class Tail(NamedTuple):
 class Generation:
     """Reads a generation. Each property is read once, so make a new instance to see changes.
 
-    `damage`: the errors of the objects that were passed over, by name. `intact`: the names of the
+    `damage`: the errors of the objects that were skipped, by name. `intact`: the names of the
     others that were read.
     """
 
@@ -59,16 +59,16 @@ class Generation:
         self.previous = previous
         self.damage: dict[str, FileDamaged] = {}
         self.intact: set[str] = set()
-        self.near_end = 0  #: an entry from which on `tail` has to list the parts, if one is known
+        self.near_end = 0  #: if known, an entry at which `tail` can start listing segments
         self._prefix = f"{number:06}/"
 
     @classmethod
     def all(cls, contents: Contents, numbers: Iterable[int] | None = None) -> list[Generation]:
         """Return the generations of an archive, or those with these `numbers`, in order."""
-        found: list[Generation] = []
+        generations: list[Generation] = []
         for number in contents.generations() if numbers is None else numbers:
-            found.append(cls(contents, number, found[-1] if found else None))
-        return found
+            generations.append(cls(contents, number, generations[-1] if generations else None))
+        return generations
 
     @classmethod
     def newest(cls, contents: Contents) -> Generation | None:
@@ -84,23 +84,23 @@ class Generation:
         return newest
 
     def get(self, name: str) -> bytes:
-        """Return a content; FileDamaged if it is damaged or missing."""
+        """Return an object; FileDamaged if it is damaged or missing."""
         content = self.contents.get(name)
         self.intact.add(name)
         return content
 
     def get_or_empty(self, name: str) -> bytes:
-        """Return a content; nothing if it is damaged, or was removed since it was listed."""
+        """Return an object's content; b"" if it is damaged, or was deleted since it was listed."""
         try:
             content = self.contents.find(name)
         except FileDamaged as error:
-            self._pass_over(name, error)
+            self._skip(name, error)
             return b""
         if content is not None:
             self.intact.add(name)
         return content or b""
 
-    def _pass_over(self, name: str, error: FileDamaged) -> None:
+    def _skip(self, name: str, error: FileDamaged) -> None:
         """Note a damaged object; raise its error if the key fits none of the first few."""
         self.damage[name] = error
         if isinstance(error, WrongKey) and not self.intact and len(self.damage) >= _KEY_ATTEMPTS:
@@ -113,17 +113,17 @@ class Generation:
 
     def read_all(self, names: Iterable[str]) -> Iterator[bytes]:
         """Yield the contents of those objects that are intact."""
-        return filter(None, ahead(self.get_or_empty, names))
+        return filter(None, prefetch(self.get_or_empty, names))
 
     def _newest_first(self, names: list[str]) -> Iterator[bytes]:
         return filter(None, map(self.get_or_empty, reversed(names)))
 
-    def _intact_parts(self, names: Iterable[str]) -> Iterator[Part]:
+    def _intact_segments(self, names: Iterable[str]) -> Iterator[PackedSegment]:
         for name in names:
             try:
                 yield decode_part(name, self.get(name))
             except FileDamaged as error:
-                self._pass_over(name, error)
+                self._skip(name, error)
 
     # --- whose it is, and where it begins ---------------------------------------------------------
 
@@ -146,7 +146,7 @@ class Generation:
     def owners(self) -> dict[str, Term]:
         """The last record of each cluster that has written it, by name. A move makes a new one."""
         names, last = self.names("term"), {}
-        for name, content in zip(names, ahead(self.get_or_empty, names), strict=True):
+        for name, content in zip(names, prefetch(self.get_or_empty, names), strict=True):
             if content:
                 term = Term.of(json.loads(content))
                 last[term.cluster, term.addresses] = name, term
@@ -155,12 +155,12 @@ class Generation:
     def writer(self, entry: int = 0) -> str:
         """Say which host and directory stored an entry, by default the last, and since when."""
         if entry:
-            names = self.contents.part_names(self.number, entry, 1)
-            part = next(self._intact_parts(e for e in names if index_of(e) <= entry), None)
+            names = self.contents.segment_names(self.number, entry, 1)
+            segment = next(self._intact_segments(e for e in names if index_of(e) <= entry), None)
         else:
-            part = self.tail.part
-        if part is not None:
-            home, since = part.about.get(WRITER, ("", 0))
+            segment = self.tail.segment
+        if segment is not None:
+            home, since = segment.meta.get(WRITER, ("", 0))
         else:  # only a base has it
             home, since = next((e.home for e in self.owners.values()), ""), self.begun_at
         if not home:
@@ -169,15 +169,15 @@ class Generation:
 
     @cached_property
     def start(self) -> Start | None:
-        """Where it begins; None if no object that tells is intact."""
+        """Where it begins; None if all objects that record this are damaged."""
         return self._stored_start or (self.term.start if self.term else self._guessed_start())
 
     def _guessed_start(self) -> Start | None:
-        """Return a start by what is left. It follows a gap, since the true one may be earlier."""
+        """Infer the start from the other objects. Assume a gap before it: it may be too late."""
         end, first = self.previous.end if self.previous else 0, 0
-        for part in self._intact_parts(self.names("log")):
-            first = first or part.first
-            for each in part.transactions:
+        for segment in self._intact_segments(self.names("log")):
+            first = first or segment.first
+            for each in segment.transactions:
                 if each.at > end:
                     return Start(first, each.at, 0, each.at)
         for base in self.bases[:1]:
@@ -187,7 +187,7 @@ class Generation:
 
     @cached_property
     def is_superseded(self) -> bool:
-        """Whether a deposed leader has begun it, while the next one went on in an earlier one."""
+        """Whether a deposed leader has begun it, while the next one continued in an earlier one."""
         own, before = self.term, self.previous
         if before is None or self.start is None:
             return False
@@ -204,48 +204,48 @@ class Generation:
     # --- its log ----------------------------------------------------------------------------------
 
     @cached_property
-    def bases(self) -> list[StoredBase]:
+    def bases(self) -> list[BaseBackup]:
         """The complete bases, in order."""
         records = map(json.loads, self.read_all(self.names("base")))
-        return [StoredBase(*(each[key] for key in BASE_KEYS)) for each in records]
+        return [BaseBackup(*(each[key] for key in BASE_KEYS)) for each in records]
 
-    def parts(self, after: int) -> Iterator[Part]:
-        """Read the parts after an entry, up to the last; FileDamaged where one is not intact."""
-        # These first: the leader stores them after the parts, so they show how far those reached.
+    def segments(self, after: int) -> Iterator[PackedSegment]:
+        """Yield all segments after an entry; FileDamaged at one that is damaged or missing."""
+        # Read these first: they are stored after the segments, and show how far those reached.
         stored, base = self._last_stored, self.bases[-1] if self.bases else EMPTY
         last, at = after, base.transaction_at
-        following = after + 1  # the first entry of the next part
-        for part in self._consecutive_parts(after):
-            last, following = max(last, part.last), part.last + 1
-            at = max([at, *(each.at for each in part.transactions)])
-            yield part
+        following = after + 1  # the first entry of the next segment
+        for segment in self._consecutive_segments(after):
+            last, following = max(last, segment.last), segment.last + 1
+            at = max([at, *(each.at for each in segment.transactions)])
+            yield segment
         if last < max(stored, base.transaction) or at < base.at:
-            raise self._lacks(following, f"the entries from {last + 1} on")
+            raise self._gap_error(following, f"the entries from {last + 1} on")
 
-    def _consecutive_parts(self, after: int) -> Iterator[Part]:
+    def _consecutive_segments(self, after: int) -> Iterator[PackedSegment]:
         last, following = after, after + 1
-        names = self.contents.part_names(self.number, following)
-        for name, content in zip(names, ahead(self.get, names), strict=True):
+        names = self.contents.segment_names(self.number, following)
+        for name, content in zip(names, prefetch(self.get, names), strict=True):
             if index_of(name) > last + 1:
-                raise self._lacks(following, f"the entries {last + 1} to {index_of(name) - 1}")
-            part = decode_part(name, content)
-            last, following = max(last, part.last), part.last + 1
-            yield part
+                raise self._gap_error(following, f"the entries {last + 1} to {index_of(name) - 1}")
+            segment = decode_part(name, content)
+            last, following = max(last, segment.last), segment.last + 1
+            yield segment
         yield from self._unlisted(following)
 
-    def _lacks(self, first: int, what: str) -> FileDamaged:
-        return self.contents.missing(part_name(self.number, first), f"therefore lacks {what}")
+    def _gap_error(self, first: int, what: str) -> FileDamaged:
+        return self.contents.missing(segment_name(self.number, first), f"therefore lacks {what}")
 
-    def _unlisted(self, first: int) -> Iterator[Part]:
-        """Read the parts from entry `first` on by their names; some stores list them late."""
-        while (content := self.contents.find(name := part_name(self.number, first))) is not None:
-            part = decode_part(name, content)
-            first = part.last + 1
-            yield part
+    def _unlisted(self, first: int) -> Iterator[PackedSegment]:
+        """Read the segments from entry `first` on by their names; some stores list them late."""
+        while (content := self.contents.find(name := segment_name(self.number, first))) is not None:
+            segment = decode_part(name, content)
+            first = segment.last + 1
+            yield segment
 
     @cached_property
     def _last_stored(self) -> int:
-        """The entry up to which the parts have reached, by the newest checksums; 0 without any."""
+        """The last archived entry according to the newest checksums; 0 without any."""
         names = self.names("checksums", self.bases[-1].transaction if self.bases else 0)
         return next((Checksums.of(each).stored for each in self._newest_first(names)), 0)
 
@@ -253,17 +253,17 @@ class Generation:
     def tail(self) -> Tail:
         """Where its log ends."""
         index = self.near_end or (self.bases[-1].index + 1 if self.bases else 1)
-        names = self.contents.part_names(self.number, index)
-        last = next(self._intact_parts(reversed(names)), None)
+        names = self.contents.segment_names(self.number, index)
+        last = next(self._intact_segments(reversed(names)), None)
         if names and last is None:
-            last = next(self._intact_parts(reversed(self.names("log"))), None)
+            last = next(self._intact_segments(reversed(self.names("log"))), None)
         is_damaged = bool(names) and (last is None or last.first < index_of(names[-1]))
         first = last.last + 1 if last else self.start.first if self.start else 1
         try:
-            for part in () if is_damaged else self._unlisted(first):
-                last, first = part, part.last + 1
+            for segment in () if is_damaged else self._unlisted(first):
+                last, first = segment, segment.last + 1
         except FileDamaged as error:
-            self._pass_over(part_name(self.number, first), error)
+            self._skip(segment_name(self.number, first), error)
             is_damaged = True
         if last is None:
             return Tail(None, [], is_damaged)
@@ -272,60 +272,61 @@ class Generation:
 
     @cached_property
     def last_tick(self) -> Tick:
-        """Its newest stamp, and the offset of the clock then."""
-        part = self.tail.part
-        ticks = [Tick(each.at, each.offset) for each in part.transactions] if part else []
+        """Its newest timestamp, and the offset of the clock then."""
+        segment = self.tail.segment
+        ticks = [Tick(each.at, each.offset) for each in segment.transactions] if segment else []
         ticks += [Tick(each.at) for each in self.bases[-1:]]
         return max(ticks, default=Tick(), key=lambda each: each.at)
 
     @property
     def end(self) -> int:
-        """Its newest stamp."""
+        """Its newest timestamp."""
         return self.last_tick.at
 
     def landmarks(self) -> Iterator[list[Landmark]]:
-        """Yield the landmarks of each part that has some, the newest part first."""
+        """Yield the landmarks of each segment that has some, the newest segment first."""
         names = self.names("landmarks")[::-1]
-        for name, content in zip(names, ahead(self.get_or_empty, names), strict=True):
+        for name, content in zip(names, prefetch(self.get_or_empty, names), strict=True):
             if content:
                 rows = json.loads(content)
                 yield [Landmark(at, database, n, Kind(kind)) for at, database, n, kind in rows]
             elif name in self.damage:
-                for part in self._intact_parts([part_name(self.number, index_of(name))]):
-                    yield Landmark.of(part.transactions)
+                for segment in self._intact_segments([segment_name(self.number, index_of(name))]):
+                    yield Landmark.of(segment.transactions)
 
     # --- its times --------------------------------------------------------------------------------
 
     @cached_property
     def jumps(self) -> list[Jump]:
-        """The jumps of the clock that have an intact object, or are in the last part; in order."""
+        """The clock jumps in order, from their intact objects and from the last segment."""
         stored = [*map(json.loads, self.read_all(self.names("clock")))]
-        repeated = self.tail.part.about.get(JUMPS, []) if self.tail.part else []
-        found = {jump.at: jump for jump in map(Jump._make, (*repeated, *stored))}
-        return [found[at] for at in sorted(found)]
+        repeated = self.tail.segment.meta.get(JUMPS, []) if self.tail.segment else []
+        jumps = {jump.at: jump for jump in map(Jump._make, (*repeated, *stored))}
+        return [jumps[at] for at in sorted(jumps)]
 
     @cached_property
     def timeline(self) -> Timeline:
-        """What turns its stamps into times."""
+        """What turns its timestamps into times."""
         last, known = self.last_tick, self.jumps
         offsets = zip(known, [*(each.old for each in known[1:]), last.offset], strict=False)
-        # A leader of an earlier release may have written parts, and no record of a jump in them.
+        # A leader of an earlier release may have written segments, and no record of a jump in them.
         is_whole = all(old in (jump.new, None) for jump, old in offsets)
         damaged = {index_of(name) for name in self.damage if "/clock/" in name}
         if not is_whole or damaged - {each.at for each in known}:
-            parts = self._intact_parts(self.names("log"))
-            transactions = (each for part in parts for each in part.transactions)
+            segments = self._intact_segments(self.names("log"))
+            transactions = (each for segment in segments for each in segment.transactions)
             before = Tick(self.start.transaction_at if self.start else 0)
-            found = {each.at: each for each in (*jumps_in(transactions, before)[0], *known)}
-            return Timeline(found.values(), last)
+            jumps = {each.at: each for each in (*jumps_in(transactions, before)[0], *known)}
+            return Timeline(jumps.values(), last)
         return Timeline(known, last)
 
     @cached_property
     def begun_at(self) -> int:
-        """The stamp from which on it counts.
+        """The first timestamp that it covers.
 
-        One that was begun before its first transaction has the time of that moment. If a clock was
-        ahead, transactions may have earlier stamps; they count unless older generations go as far.
+        One that was begun before its first transaction has its creation time. If a clock was
+        ahead, transactions may have earlier timestamps; they count unless older generations go as
+        far.
         """
         before = self.previous
         if self.start is None:
@@ -343,7 +344,7 @@ class Generation:
         return at
 
     @cached_property
-    def usable_bases(self) -> list[StoredBase]:
+    def usable_bases(self) -> list[BaseBackup]:
         """The states from which a restore can begin, in order; the first one may be EMPTY.
 
         Others may have deleted the oldest objects, which the first ones need.
@@ -351,30 +352,30 @@ class Generation:
         if self.start is None:
             return []
         oldest = self.contents.names(f"{self._prefix}log/", "", 1)
-        if self.start.first == 1 and oldest in ([], [part_name(self.number, 1)]):
+        if self.start.first == 1 and oldest in ([], [segment_name(self.number, 1)]):
             return [EMPTY, *self.bases]
         usable = (at for at, each in enumerate(self.bases) if self._is_usable(each))
         return self.bases[next(usable, len(self.bases)) :]
 
-    def _is_usable(self, base: StoredBase) -> bool:
-        names = self.contents.part_names(self.number, base.index + 1, 1)
+    def _is_usable(self, base: BaseBackup) -> bool:
+        names = self.contents.segment_names(self.number, base.index + 1, 1)
         if (names and index_of(names[0]) > base.index + 1) or (
             not names and base.at > base.transaction_at
         ):
             return False
         folder = f"{self._prefix}data/{base.folder}/"
-        first = [f"{folder}{place}-{0:06}" for place, count in enumerate(base.pieces) if count]
+        first = [f"{folder}{file_no}-{0:06}" for file_no, count in enumerate(base.chunks) if count]
         return not first or first[0] in self.contents.names(folder)
 
     @property
     def first_at(self) -> int | None:
-        """The first stamp to which it leads; None if it has no base."""
+        """The first restorable timestamp; None without a base backup."""
         return max(self.begun_at, self.usable_bases[0].at) if self.usable_bases else None
 
-    def can_restore(self, place: Place) -> bool:
-        """Whether the state at the end of `place` can be restored, as far as names tell."""
-        has_parts = place.next == place.start.first or bool(
-            self.contents.part_names(self.number, place.next - 1, 1)
+    def can_restore(self, position: Position) -> bool:
+        """Whether the state at `position` can be restored, judging by object names alone."""
+        has_log = position.next == position.start.first or bool(
+            self.contents.segment_names(self.number, position.next - 1, 1)
         )
-        is_in_base = bool(self.bases) and self.bases[-1].index + 1 >= place.next
-        return (has_parts or is_in_base) and bool(self.usable_bases)
+        is_in_base = bool(self.bases) and self.bases[-1].index + 1 >= position.next
+        return (has_log or is_in_base) and bool(self.usable_bases)

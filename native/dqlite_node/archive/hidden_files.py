@@ -1,4 +1,4 @@
-"""Hidden files, which are no part of an archive: unfinished ones, and those of other programs."""
+"""Hidden files, which an archive ignores: unfinished uploads, and files of other programs."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The objects of an archive: their names, and how each is stored and read.
 
-docs/explanation/archive.md says why it is so.
+docs/explanation/archive.md explains the design.
 
 | name | content |
 |---|---|
@@ -9,12 +9,12 @@ docs/explanation/archive.md says why it is so.
 | `N/term/TERM-STAMP` | the cluster that has written it in this term, and what precedes it |
 | `N/owner` | a member of the cluster to which an operator has assigned the generation |
 | `N/claim` | only 0.3.0 uses it |
-| `N/log/FIRST` | a part of the log, from entry FIRST on; the next one begins where it ends |
-| `N/landmarks/FIRST` | the large changes in that part |
-| `N/clock/STAMP` | a jump of the clock before the transaction with this stamp |
+| `N/log/FIRST` | a packed segment from entry FIRST on; the next one begins where it ends |
+| `N/landmarks/FIRST` | the large changes in that segment |
+| `N/clock/STAMP` | a clock jump before the transaction with this timestamp |
 | `N/checksums/ENTRY` | the checksum of each database at this entry, as the voters had it |
-| `N/data/INDEX-ATTEMPT/PLACE-NUMBER` | a piece of a database's file |
-| `N/base/INDEX` | which pieces there are, and from when on they can be used |
+| `N/data/INDEX-ATTEMPT/FILE-CHUNK` | a chunk of a database's file |
+| `N/base/INDEX` | which chunks there are, and from when on they can be used |
 | `branch-N/` | the same for another cluster, with `since` and `closed*`: see `branches.py` |
 
 Earlier releases fail at an unknown value in `generation/N` or in a base, but never read the kinds
@@ -36,16 +36,16 @@ from typing import Any, NamedTuple
 
 from dqlite_node.archive.store import FolderStore, open_store
 from dqlite_node.data.history.clock_jumps import Jump
-from dqlite_node.data.log.packed_segment import Landmark, Part, Seal
+from dqlite_node.data.log.packed_segment import Landmark, PackedSegment, Seal
 from dqlite_node.errors import ArchiveError, FileDamaged
 
-AHEAD = 16  #: contents that are fetched at the same time, if they are small
-MAX_AHEAD = 1 << 24  #: bytes of them
-NEAR = 1000  #: entries before one in which its part is looked for first
-FARTHER = 8
+PREFETCH_COUNT = 16  #: objects that are fetched concurrently, if they are small
+PREFETCH_BYTES = 1 << 24  #: bytes of them
+SEARCH_WINDOW = 1000  #: a search for an entry's segment first lists this many entries back
+SEARCH_GROWTH = 8
 MAIN = "branch-0"  #: the name of an archive without its branches
 SECURED = "cluster.secured"
-#: The stored key of each field of `StoredBase`, in the order of the fields.
+#: The stored key of each field of `BaseBackup`, in the order of the fields.
 BASE_KEYS = "folder index at transaction transaction_at databases pieces bytes parts".split()  # noqa: SIM905
 _GENERATION = re.compile("[0-9]{6}")
 _NAME = re.compile(
@@ -56,10 +56,10 @@ _NAME = re.compile(
 
 
 class Start(NamedTuple):
-    """Where a generation begins: at entry `first`, after a transaction with its index and time.
+    """A generation's `first` entry, and the index and timestamp of the transaction before it.
 
-    `at`: the time, in microseconds since 1970, from which on it counts. The generations before it
-    know what was until then, also if both have it, as after a cluster was restored.
+    `at`: the first timestamp that it covers, in microseconds since 1970. Earlier generations are
+    authoritative until then, even where they overlap with it, as after a restore of the cluster.
     """
 
     first: int
@@ -68,24 +68,24 @@ class Start(NamedTuple):
     transaction_at: int
 
 
-class Place(NamedTuple):
-    """How far the archive is: the generation, the next entry, and what the generation has."""
+class Position(NamedTuple):
+    """The writer's position: its generation, the next entry, and the generation's size so far."""
 
     generation: int
     start: Start
     next: int
     bytes: int = 0
-    parts: int = 0
+    segments: int = 0
     branch: str = MAIN
 
     @property
     def key(self) -> tuple[str, int]:
-        """What tells its generation from those of all branches."""
+        """Identifies the generation across all branches."""
         return self.branch, self.generation
 
 
 class Cluster(NamedTuple):
-    """Tells clusters apart: by the ids of their `members`, and by their `founder`.
+    """Identifies a cluster by the ids of its `members`, and by its `founder`.
 
     That is the id of the first member after a restore or a recovery; 0 if none is known.
     """
@@ -117,10 +117,11 @@ class Cluster(NamedTuple):
 
 
 class Previous(NamedTuple):
-    """What precedes a generation, as the leader that has begun it knew.
+    """What precedes a generation, as known to the leader that began it.
 
-    `end`: the last stamp of the generation before. `is_same_log`: the leader's log had that
-    transaction. `gap`: the stamp after which transactions are in neither generation; 0 if none are.
+    `end`: the last timestamp of the generation before. `is_same_log`: the leader's log had that
+    transaction. `gap`: the timestamp after which transactions are in neither generation; 0 if none
+    are.
     """
 
     end: int = 0
@@ -129,7 +130,7 @@ class Previous(NamedTuple):
 
 
 class Term(NamedTuple):
-    """The leader of Raft's term `number` has written the generation that begins at `start`.
+    """Records that the leader of Raft term `number` wrote the generation that begins at `start`.
 
     `addresses`: of its cluster's members. `home`: its host and directory, by which people tell
     copies apart. Earlier releases may record neither.
@@ -153,7 +154,7 @@ class Term(NamedTuple):
 class Checksums(NamedTuple):
     """The checksum of each of the `databases` at an `entry`.
 
-    They are stored after the parts, which reached up to the entry `stored` then.
+    They are stored after the segments, which reached up to the entry `stored` then.
     """
 
     entry: int
@@ -167,12 +168,12 @@ class Checksums(NamedTuple):
 
 
 @dataclass(frozen=True)
-class StoredBase:
-    """A copy of the databases' files, which has everything up to entry `index`.
+class BaseBackup:
+    """A base backup: a copy of the database files, complete up to entry `index`.
 
     It can be used from the time `at` on, since some pages are as they were then. `transaction` and
-    `transaction_at` are those of the last transaction up to `index`. `folder` has the pieces, and
-    `pieces` their number for each database. `bytes` and `parts`: what the generation had before.
+    `transaction_at` are those of the last transaction up to `index`. `folder` has the chunks, and
+    `chunks` their number for each database. `bytes` and `segments`: what the generation had before.
     """
 
     folder: str
@@ -181,9 +182,9 @@ class StoredBase:
     transaction: int
     transaction_at: int
     databases: list[str]
-    pieces: list[int]
+    chunks: list[int]
     bytes: int
-    parts: int
+    segments: int
 
 
 class Contents:
@@ -198,7 +199,7 @@ class Contents:
         """`location`: a folder, or a bucket such as `s3://bucket/folder`; see `open_store`."""
         self.location = location
         self.key_file, self._timeout = key_file, timeout
-        self.seal = Seal(key_file)
+        self.codec = Seal(key_file)
         self.store = open_store(location, timeout)
         self._branches: dict[str, Contents] = {}
 
@@ -213,17 +214,17 @@ class Contents:
         return self._branches.get(name, self)
 
     def put(self, name: str, *content: bytes | memoryview) -> int:
-        """Store a content, in pieces; return the bytes that it takes, 0 if the name exists."""
-        stored = self.seal.close(name, content)
+        """Store an object, in chunks; return the bytes that it takes, 0 if the name exists."""
+        stored = self.codec.encode(name, content)
         return len(stored) if self.store.create(name, stored) else 0
 
     def find(self, name: str) -> bytes | None:
-        """Return a content, or None if there is none; FileDamaged if it fails its checksum."""
+        """Return an object, or None if there is none; FileDamaged if it fails its checksum."""
         stored = self.store.read(name)
-        return None if stored is None else self.seal.open(name, stored)
+        return None if stored is None else self.codec.decode(name, stored)
 
     def get(self, name: str) -> bytes:
-        """Return a content; FileDamaged if it is missing, or fails its checksum."""
+        """Return an object; FileDamaged if it is missing, or fails its checksum."""
         content = self.find(name)
         if content is None:
             raise self.missing(name)
@@ -234,14 +235,14 @@ class Contents:
         text = f"{name} is missing in the archive {self.location}"
         return FileDamaged(f"{text}, which {consequence}" if consequence else text)
 
-    def names(self, prefix: str, after: str = "", most: int | None = None) -> list[str]:
-        """Do the same as `Store.names`, but leave out names that are not of the archive's form."""
-        found: list[str] = []
+    def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
+        """Like `Store.names`, but leave out names that are not of the archive's form."""
+        names: list[str] = []
         while True:
-            listed = self.store.names(prefix, after, most)
-            found += filter(_NAME.fullmatch, listed)
-            if most is None or len(listed) < most or len(found) >= most:
-                return found[:most]
+            listed = self.store.names(prefix, after, limit)
+            names += filter(_NAME.fullmatch, listed)
+            if limit is None or len(listed) < limit or len(names) >= limit:
+                return names[:limit]
             after = listed[-1]
 
     def generations(self) -> list[int]:
@@ -249,29 +250,29 @@ class Contents:
 
         `generation/N` is the oldest object, and so the first that a lifecycle rule deletes.
         """
-        found = set(map(index_of, self.names("generation/")))
+        numbers = set(map(index_of, self.names("generation/")))
         for each in filter(_GENERATION.fullmatch, self.store.folders()):
             rest = (self.names(f"{each}/{kind}/", "", 1) for kind in ("log", "base", "checksums"))
-            if int(each) not in found and any(rest):
-                found.add(int(each))
-        return sorted(found)
+            if int(each) not in numbers and any(rest):
+                numbers.add(int(each))
+        return sorted(numbers)
 
-    def part_names(self, generation: int, index: int, most: int | None = None) -> list[str]:
-        """Return the names of the part that has entry `index`, or would have it, and all later.
+    def segment_names(self, generation: int, index: int, limit: int | None = None) -> list[str]:
+        """Return the segment names, from the one that contains entry `index`, or would.
 
-        `most`: no more than so many.
+        `limit`: the maximum number of names.
         """
-        prefix, back = f"{generation:06}/log/", NEAR
+        prefix, back = f"{generation:06}/log/", SEARCH_WINDOW
         while True:
-            limit = None if most is None else back + most
-            names = self.names(prefix, part_name(generation, max(index - back, 0)), limit)
+            count = None if limit is None else back + limit
+            names = self.names(prefix, segment_name(generation, max(index - back, 0)), count)
             earlier = sum(index_of(name) <= index for name in names)
             if earlier or back >= index:
-                return names[max(earlier - 1, 0) :][:most]
-            back *= FARTHER
+                return names[max(earlier - 1, 0) :][:limit]
+            back *= SEARCH_GROWTH
 
     def is_begun(self, generation: int) -> bool:
-        """Whether a generation exists, also if the store does not list it yet."""
+        """Whether a generation exists, even if the store does not list it yet."""
         return self.store.read(f"generation/{generation:06}") is not None
 
     def is_secured(self) -> bool:
@@ -315,20 +316,20 @@ class Contents:
         """Record who writes a generation; for a new one, before `begin`."""
         self._put_json(f"{generation:06}/term/{term.number:016}-{term.start.at:020}", term)
 
-    def put_base(self, generation: int, base: StoredBase) -> None:
-        """Make a base known, whose pieces are all there."""
+    def put_base(self, generation: int, base: BaseBackup) -> None:
+        """Publish a base backup, after all its chunks are stored."""
         name = f"{generation:06}/base/{base.index:016}"
         values = dict(zip(BASE_KEYS, astuple(base), strict=True))
         if not self._put_json(name, values):  # the one with this name may be damaged
             self._put_json(f"{name}-{secrets.token_hex(4)}", values)
 
     def put_jumps(self, generation: int, jumps: Iterable[Jump]) -> None:
-        """Store jumps of the clock, before the part in which they are."""
+        """Store clock jumps, before the segment in which they are."""
         for each in jumps:
             self._put_json(f"{generation:06}/clock/{each.at:020}", each)
 
     def put_landmarks(self, generation: int, first: int, landmarks: Iterable[Landmark]) -> None:
-        """Store the landmarks of the part that begins with entry `first`."""
+        """Store the landmarks of the segment that begins with entry `first`."""
         rows = [(*each[:3], int(each.kind)) for each in landmarks]
         if rows:
             self._put_json(f"{generation:06}/landmarks/{first:016}", rows)
@@ -341,8 +342,8 @@ class Contents:
         return self.put(name, json.dumps(values).encode())
 
 
-def part_name(generation: int, first: int) -> str:
-    """Return the name of the part that begins with entry `first`."""
+def segment_name(generation: int, first: int) -> str:
+    """Return the name of the segment that begins with entry `first`."""
     return f"{generation:06}/log/{first:016}"
 
 
@@ -356,28 +357,28 @@ def index_of(name: str) -> int:
     return int(PurePosixPath(name).name)
 
 
-def decode_part(name: str, content: bytes) -> Part:
-    """Read the content of a part; FileDamaged if it belongs under another name."""
-    part = Part.decode(content)
-    if part.first != index_of(name):
-        raise FileDamaged(f"{name} is damaged: it has the entries from {part.first} on")
-    return part
+def decode_part(name: str, content: bytes) -> PackedSegment:
+    """Read the content of a segment; FileDamaged if it belongs under another name."""
+    segment = PackedSegment.decode(content)
+    if segment.first != index_of(name):
+        raise FileDamaged(f"{name} is damaged: it has the entries from {segment.first} on")
+    return segment
 
 
-def ahead(fetch: Callable[[str], bytes], names: Iterable[str]) -> Iterator[bytes]:
-    """Call `fetch` for each name, and for the next ones meanwhile; give the results in order.
+def prefetch(fetch: Callable[[str], bytes], names: Iterable[str]) -> Iterator[bytes]:
+    """Yield `fetch(name)` for each name in order, fetching the next ones concurrently.
 
     The size of each result tells how many are fetched at the same time from then on.
     """
     pending: deque[Future[bytes]] = deque()
     count = 1
-    pool = ThreadPoolExecutor(AHEAD)
+    pool = ThreadPoolExecutor(PREFETCH_COUNT)
     try:
         for name in names:
             pending.append(pool.submit(fetch, name))
             while len(pending) > count:
                 content = pending.popleft().result()
-                count = min(MAX_AHEAD // (len(content) + 1), AHEAD)
+                count = min(PREFETCH_BYTES // (len(content) + 1), PREFETCH_COUNT)
                 yield content
         while pending:
             yield pending.popleft().result()

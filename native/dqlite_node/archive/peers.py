@@ -1,4 +1,4 @@
-"""What the archive's writer asks the members of its cluster, its own one included."""
+"""The archive writer's requests to the members of its cluster, including its own."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ class Peers:
     """The cluster of the member in `directory`. Methods raise the client's errors."""
 
     def __init__(self, settings: Settings, members: MemberList, directory: Path) -> None:
-        self._known = members
+        self._member_list = members
         self._settings = settings
         self._directory = directory
         self._awaited = (-1, 0.0)  # the entry after which `read` waits, and until when (monotonic)
         self.forget_log()
 
     def forget_log(self) -> None:
-        """Forget where the entries of the own log were."""
+        """Discard the cached position in the local log."""
         self._local = LogReader(LocalFiles(self._directory), libdqlite.checksum)
 
     def cluster(self) -> Cluster:
-        """Return what tells the cluster from others."""
+        """Return the cluster's identity."""
         ids, origin = {self._own_id(), *(each.id for each in self._members())} - {0}, self.origin()
         return Cluster(tuple(sorted(ids)), origin.founder if origin else 0)
 
@@ -63,7 +63,7 @@ class Peers:
         """Whether the members of a record were this cluster's, and have all been replaced since."""
         if not set(self.cluster().members).isdisjoint(term.cluster.members):
             return False
-        own = self._known.connect(
+        own = self._member_list.connect(
             MEMBERS_DATABASE, self._settings.address, connect_timeout=ANSWER_TIMEOUT
         )
         # Members note each other there, and never delete a row. A lone member has no such table.
@@ -81,7 +81,7 @@ class Peers:
             try:
                 peer = self._client().profile(address)
             except Error as error:  # a copy for practice often has another secret
-                return address if self._known.is_refused(address, error) else ""
+                return address if self._member_list.is_refused(address, error) else ""
             listed = {each.id: each.address for each in peer.members}
             is_owner = not listed.keys().isdisjoint(term.cluster.members)
             return peer.leader if is_owner and own not in listed.items() else ""
@@ -100,11 +100,11 @@ class Peers:
         own = NodeInfo(self._own_id(), self._settings.address, Role.VOTER, False)
         members = [own, *(each for each in self._members() if each.id != own.id)]
         client = self._client()
-        entry, found = client.checksums(members, CHECKSUMS_TIMEOUT)
-        voters = [e.address for e in members if e.role == Role.VOTER and e.address in found]
+        entry, sums = client.checksums(members, CHECKSUMS_TIMEOUT)
+        voters = [e.address for e in members if e.role == Role.VOTER and e.address in sums]
         profile = cache(client.profile)
-        verdict = judge(entry, found, voters, {}, lambda at, name: profile(at).has_say(name))
-        agreed = [each for address, each in found.items() if address not in verdict.differing]
+        verdict = judge(entry, sums, voters, {}, lambda at, name: profile(at).has_say(name))
+        agreed = [each for address, each in sums.items() if address not in verdict.differing]
         if verdict.undecided or not agreed or profile(own.address).is_undecided:
             raise ArchiveError(f"the members' checksums differ at entry {entry}")
         return entry, {name: int(each, 16) for name, each in agreed[0].items()}
@@ -126,20 +126,20 @@ class Peers:
                 return
         raise ArchiveError("no quorum confirms that this member is the leader")
 
-    def read(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
-        """Do the same as `LogReader.read`; another member helps where the own log fails.
+    def read(self, after: int, until: int, limit: int) -> tuple[int, list[Transaction]]:
+        """Like `LogReader.read`, but fall back on other members if the local log fails.
 
         Others give only what is committed. LogCut if no member has the next entry; ArchiveError,
         for `PEER_TIMEOUT`, while a member that may have it is down or behind.
         """
         try:
-            return self._local.read(after, until, most)
+            return self._local.read(after, until, limit)
         except (LogCut, FileDamaged) as error:
             problem = error
         address, absent = self._settings.address, ""
         for member in (each for each in self._members() if not same(each.address, address)):
             try:
-                return self._read_at(member, after, until, most)
+                return self._read_at(member, after, until, limit)
             except (LogCut, FileDamaged, NotSupportedError):
                 continue
             except (Error, OSError):
@@ -151,14 +151,14 @@ class Peers:
         raise LogCut(problem.message)
 
     def _read_at(
-        self, member: NodeInfo, after: int, until: int, most: int
+        self, member: NodeInfo, after: int, until: int, limit: int
     ) -> tuple[int, list[Transaction]]:
         client = self._client()
         state = client.inspect(member.address)
         if state.id != member.id:
             raise LogCut(f"another member has the address {member.address} by now")
         log = LogReader(RemoteFiles(client, member.address), libdqlite.checksum)
-        last, transactions = log.read(after, min(until, state.entries), most)
+        last, transactions = log.read(after, min(until, state.entries), limit)
         if last == after:
             raise ArchiveError(f"the member {member.address} is behind")
         return last, transactions
@@ -174,7 +174,7 @@ class Peers:
         """Return libdqlite's list; the member's own lags behind, but is there after a stop."""
         with suppress(Error):
             return self._client().cluster(self._settings.address)
-        return self._known.members
+        return self._member_list.members
 
     def _client(self) -> PeerClient:
-        return self._known.client(ANSWER_TIMEOUT)
+        return self._member_list.client(ANSWER_TIMEOUT)

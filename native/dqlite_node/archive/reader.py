@@ -1,4 +1,4 @@
-"""Goes back in an archive: chooses the generation and the base for a moment, or says why none fits.
+"""Restores from an archive: picks the generation and base backup for a time, or says why not.
 
 docs/explanation/archive.md has the rules.
 """
@@ -18,13 +18,13 @@ from dqlite_node.archive.branches import (
     describe_fork,
     split_location,
 )
-from dqlite_node.archive.database_builder import Copy, Period, Survey
+from dqlite_node.archive.database_builder import Builder, Period, Survey
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import MAIN, Contents, Previous, StoredBase, part_name
+from dqlite_node.archive.objects import MAIN, BaseBackup, Contents, Previous, segment_name
 from dqlite_node.archive.owner import source_of
 from dqlite_node.archive.replay import Mismatch, Replay
 from dqlite_node.archive.restore_points import NEWEST, Stamp, show_stamp
-from dqlite_node.archive.streaming_checksum import Summing
+from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.data.lineage import Source
 from dqlite_node.data.log.packed_segment import Landmark
 from dqlite_node.errors import ArchiveError, FileDamaged
@@ -49,17 +49,18 @@ class Archive(Contents):
         self._is_main_only = branch == MAIN
         super().__init__(parent if self._is_main_only else location, key_file, timeout)
 
-    def restore(self, until: int, copy: Copy) -> None:
-        """Put the databases together as they were at `until`, in microseconds since 1970.
+    def restore(self, until: int, builder: Builder) -> None:
+        """Rebuild the databases as they were at `until`, in microseconds since 1970.
 
-        If that is impossible, the error's hint names the nearest moments. See also `Copy.aim`.
+        If that is impossible, the error's hint names the nearest restore points. See also
+        `Builder.set_target`.
         """
         later: list[Generation] = []
         for generation in self._newest_first():
-            stamp = copy.aim(until, generation.timeline)
-            if generation.begun_at <= stamp:
-                self._check_fork(generation, stamp)
-                _Moment(generation, later[::-1], stamp).restore(copy)
+            timestamp = builder.set_target(until, generation.timeline)
+            if generation.begun_at <= timestamp:
+                self._check_fork(generation, timestamp)
+                _Target(generation, later[::-1], timestamp).restore(builder)
                 return
             later.append(generation)
         raise ArchiveError(
@@ -67,16 +68,16 @@ class Archive(Contents):
             hint=_nearest(None, _first_of(later[::-1])),
         )
 
-    def _check_fork(self, generation: Generation, stamp: int) -> None:
-        """Raise Forked if an open branch may differ at a stamp; warn of a closed one."""
-        found = self._other_branches()
-        if any(not each.closed and each.since < stamp for each in found):
-            raise self._forked(found)
-        for each in found:
-            if each.since < stamp and generation.number <= each.closed:
+    def _check_fork(self, generation: Generation, timestamp: int) -> None:
+        """Raise Forked if an open branch may differ at a timestamp; warn of a closed one."""
+        others = self._other_branches()
+        if any(not each.closed and each.since < timestamp for each in others):
+            raise self._forked(others)
+        for each in others:
+            if each.since < timestamp and generation.number <= each.closed:
                 last = Generation.newest(self.branch(each.name))
                 # A main line that was not chosen is in doubt until the assigned generation begins.
-                if last and (stamp <= last.end or self.owner(each.closed + 1)):
+                if last and (timestamp <= last.end or self.owner(each.closed + 1)):
                     _log.warning(
                         "the archive was forked at that time: for the commits of %s, restore %s",
                         last.writer(), last.contents.location,
@@ -85,9 +86,9 @@ class Archive(Contents):
     def _other_branches(self) -> list[Branch]:
         return [] if self._is_main_only else branches(self)
 
-    def _forked(self, found: list[Branch]) -> Forked:
+    def _forked(self, others: list[Branch]) -> Forked:
         hint = "to read one of these branches, name it in place of the archive"
-        return Forked("\n".join(describe_fork(self, found)), hint=hint)
+        return Forked("\n".join(describe_fork(self, others)), hint=hint)
 
     def source(self) -> Source:
         """Return the archive's owner, and how far it has written."""
@@ -96,31 +97,31 @@ class Archive(Contents):
     def _newest_first(self) -> Iterator[Generation]:
         return (each for each in reversed(Generation.all(self)) if not each.is_superseded)
 
-    def survey(self, most: int) -> Survey:
-        """Find out from when to when it reaches, and at least its `most` newest landmarks."""
-        return Survey.of(self.periods(most))
+    def survey(self, limit: int) -> Survey:
+        """Return its restorable ranges, and at least its `limit` newest landmarks."""
+        return Survey.of(self.periods(limit))
 
-    def periods(self, most: int) -> list[Period]:
-        """Do the same as `survey`, with stamps in place of times. Damage is logged."""
+    def periods(self, limit: int) -> list[Period]:
+        """Like `survey`, with timestamps instead of times. Damage is logged."""
         periods: list[Period] = []
         damage: list[FileDamaged] = []
         for generation in self._newest_first():
             first = generation.first_at
             if first is not None:
-                found: list[Landmark] = []
-                for some in generation.landmarks() if most > 0 else ():
+                notable: list[Landmark] = []
+                for batch in generation.landmarks() if limit > 0 else ():
                     # The generations before have what is older.
-                    found += [each for each in some if each.at >= generation.begun_at]
-                    if len(found) >= most:
+                    notable += [each for each in batch if each.at >= generation.begun_at]
+                    if len(notable) >= limit:
                         break
-                most -= len(found)
+                limit -= len(notable)
                 before = _predecessor(generation)
                 has_gap = before and _follows_gap(generation, before)
-                limit = _cause_of_gap(generation, before) if before and has_gap else ""
+                cause = _cause_of_gap(generation, before) if before and has_gap else ""
                 last = max(first, generation.end)
                 is_new = before is not None and _has_new_owner(generation, before)
                 timeline, writer = generation.timeline, generation.writer()
-                periods.insert(0, Period(first, last, found, timeline, limit, is_new, writer))
+                periods.insert(0, Period(first, last, notable, timeline, cause, is_new, writer))
             damage += generation.damage.values()
         if damage and not periods:
             raise damage[0]
@@ -132,12 +133,12 @@ class Archive(Contents):
         return periods
 
     def check(self) -> int:
-        """Read and restore everything, without writing it; return the number of contents.
+        """Read and restore everything, without writing it; return the number of objects.
 
         ArchiveError for the first problem.
         """
-        if found := [each for each in self._other_branches() if not each.closed]:
-            raise self._forked(found)
+        if others := [each for each in self._other_branches() if not each.closed]:
+            raise self._forked(others)
         count, later = 0, list[Generation]()
         for generation in self._newest_first():
             count += self._check_live(generation, later[::-1])
@@ -161,36 +162,36 @@ class Archive(Contents):
         return [self.names(f"{generation:06}/{kind}/", "", 1) for kind in ("base", "log")]
 
 
-class _Moment:
-    """The stamp `until` in the generation that counts for it; `later` are those after that one."""
+class _Target:
+    """A restore to the timestamp `until` in its generation; `later` are the generations after."""
 
     def __init__(self, generation: Generation, later: list[Generation], until: int) -> None:
         self._generation = generation
         self._later = later
         self._until = until
         self._failures: list[ArchiveError] = []
-        self.reached = 0  #: the last stamp before it to which a way has led
+        self.reached = 0  #: the latest earlier timestamp that an attempt has reached
 
-    def restore(self, copy: Copy) -> None:
-        """Try each way to the moment, the shortest first."""
+    def restore(self, builder: Builder) -> None:
+        """Try each base backup that leads to the target, the nearest first."""
         for generation in self._generations():
-            if generation is self._generation and (error := self._beyond_the_end()):
+            if generation is self._generation and (error := self._gap_error()):
                 self._failures.append(error)
                 self.reached = generation.end
-            elif self._replay(generation, copy):
-                copy.finish()
-                copy.writer = generation.writer(copy.reached.entry)
+            elif self._replay(generation, builder):
+                builder.finish()
+                builder.writer = generation.writer(builder.reached.entry)
                 errors = (*generation.damage.values(), *self._failures)
                 for message in dict.fromkeys(each.message for each in errors):
                     _log.warning("%s; the restore did without it", message)
-                self._warn_after_the_end(copy)
+                self._warn_after_the_end(builder)
                 return
-        raise self.refusal(self._failures[0] if self._failures else self.lack_of_base())
+        raise self.refusal(self._failures[0] if self._failures else self.no_base_error())
 
-    def _warn_after_the_end(self, copy: Copy) -> None:
-        """Warn if a named time lies after the last moment that the cluster has archived."""
+    def _warn_after_the_end(self, builder: Builder) -> None:
+        """Warn if an explicit target time is later than all that the cluster has archived."""
         generation, following = self._generation, next(iter(self._later), None)
-        end = max(generation.end, generation.first_at or 0, copy.reached.at)
+        end = max(generation.end, generation.first_at or 0, builder.reached.at)
         previous = following.term.previous if following and following.term else Previous()
         if max(end, previous.gap) < self._until < NEWEST and not previous.is_same_log:
             _log.warning(
@@ -201,11 +202,11 @@ class _Moment:
                 show_stamp(generation.timeline, self._until),
             )
 
-    def _replay(self, generation: Generation, copy: Copy) -> bool:
-        """Whether one of a generation's bases leads to the moment."""
+    def _replay(self, generation: Generation, builder: Builder) -> bool:
+        """Whether one of a generation's bases leads to the target."""
         mismatches = 0
         for base in (each for each in reversed(generation.usable_bases) if each.at <= self._until):
-            replay = Replay(generation, base, copy)
+            replay = Replay(generation, base, builder)
             try:
                 replay.run(self._until)
             except (FileDamaged, Mismatch) as error:
@@ -213,7 +214,7 @@ class _Moment:
                 if generation is self._generation:
                     self.reached = max(self.reached, replay.reached)
                 mismatches += isinstance(error, Mismatch)
-                # Older bases need the same part; and if two differ, neither is the cause.
+                # Older bases need the same segment; and if two differ, neither is the cause.
                 is_final = mismatches > 1 or (isinstance(error, FileDamaged) and replay.is_loaded)
                 if is_final and replay.reached:  # else an older base shows how far one can get
                     break
@@ -222,7 +223,7 @@ class _Moment:
         return False
 
     def _generations(self) -> Iterator[Generation]:
-        """Yield the generation, and its neighbours if they have the same log at that moment."""
+        """Yield the generation, and its neighbours if they have the same log at that time."""
         own, before = self._generation, _predecessor(self._generation)
         yield own
         if own.term and before and before.term and own.term.cluster.is_same(before.term.cluster):
@@ -231,8 +232,8 @@ class _Moment:
             if following.term and following.term.previous.is_same_log:
                 yield from [following] if self._until <= following.end else []
 
-    def _beyond_the_end(self) -> ArchiveError | None:
-        """Return the error if transactions before the moment are lost after the generation."""
+    def _gap_error(self) -> ArchiveError | None:
+        """Return an error if transactions between the generation's end and the target are lost."""
         generation = self._generation
         if not self._later or self._until <= generation.end or not generation.usable_bases:
             return None
@@ -250,8 +251,8 @@ class _Moment:
             )
         return None
 
-    def lack_of_base(self) -> ArchiveError:
-        """Return the error for a moment before the generation's first base."""
+    def no_base_error(self) -> ArchiveError:
+        """Return the error for a time before the generation's first base."""
         generation = self._generation
         location = generation.contents.location
         for error in generation.damage.values():
@@ -263,11 +264,11 @@ class _Moment:
             )
         if generation.start is not None and generation.start.first == 1:
             return generation.contents.missing(
-                part_name(generation.number, 1),
+                segment_name(generation.number, 1),
                 "therefore lacks the entries 1 to the next segment",
             )
         if generation.bases:
-            return _what_is_missing(generation, generation.bases[0])
+            return _missing_error(generation, generation.bases[0])
         return ArchiveError(
             f"the archive {location} lacks a copy of the databases for this time, in"
             f" {generation.number:06}/base",
@@ -275,11 +276,11 @@ class _Moment:
         )
 
     def refusal(self, error: ArchiveError) -> ArchiveError:
-        """Return `error` with the nearest moments that can be restored."""
+        """Return `error` with the nearest usable restore points."""
         generation, until, reached = self._generation, self._until, self.reached
         bases, first = generation.usable_bases, generation.first_at
         before = (generation, reached) if first is not None and first <= reached else None
-        intact = (each for each in bases if each.at > until and _has_parts(generation, each))
+        intact = (each for each in bases if each.at > until and _has_segments(generation, each))
         after = next(((generation, each.at) for each in intact), None) or _first_of(self._later)
         hints = [error.hint, _nearest(before or _last_before(generation), after)]
         if isinstance(error, Mismatch):
@@ -288,27 +289,27 @@ class _Moment:
 
 
 def _check(generation: Generation, later: list[Generation]) -> None:
-    """Restore each moment of a generation: from each base up to the next one."""
+    """Replay a whole generation: from each base backup up to the next one."""
     bases = generation.usable_bases
     # A leader that is replaced before it has stored a base leaves a generation without one.
     needs_none = generation.start is not None and generation.start.first == 1
     if not bases and (not later or needs_none or generation.damage):
-        moment = _Moment(generation, later, NEWEST)
-        raise moment.refusal(moment.lack_of_base())
+        target = _Target(generation, later, NEWEST)
+        raise target.refusal(target.no_base_error())
     for base, until in zip(bases, [*(each.at for each in bases[1:]), NEWEST], strict=False):
-        with _without_files(generation) as copy:
-            replay = Replay(generation, base, copy)
+        with _dry_run_builder(generation) as builder:
+            replay = Replay(generation, base, builder)
             replay.is_strict = True
             try:
                 replay.run(until)
             except (FileDamaged, Mismatch) as error:
                 if not replay.reached:
                     raise
-                moment = _Moment(generation, later, replay.reached + 1)
-                moment.reached = replay.reached
-                raise moment.refusal(error) from None
+                target = _Target(generation, later, replay.reached + 1)
+                target.reached = replay.reached
+                raise target.refusal(error) from None
     for base in (each for each in generation.bases[:1] if each not in bases):
-        raise _what_is_missing(generation, base)
+        raise _missing_error(generation, base)
     kinds = ("term", "log", "landmarks", "checksums")
     rest = (each for kind in kinds for each in generation.names(kind))
     for _ in generation.read_all([each for each in rest if each not in generation.intact]):
@@ -319,31 +320,31 @@ def _check(generation: Generation, later: list[Generation]) -> None:
         raise lost
 
 
-def _without_files(generation: Generation) -> closing[Copy]:
-    """Return a copy of all databases that only computes their checksums."""
-    copy = Copy(lambda _: Summing(), lambda _: None)
-    copy.aim(Stamp(NEWEST), generation.timeline)
-    return closing(copy)
+def _dry_run_builder(generation: Generation) -> closing[Builder]:
+    """Return a builder for all databases that only computes their checksums."""
+    builder = Builder(lambda _: ChecksumSink(), lambda _: None)
+    builder.set_target(Stamp(NEWEST), generation.timeline)
+    return closing(builder)
 
 
-def _has_parts(generation: Generation, base: StoredBase) -> bool:
-    """Whether the parts are intact without which a base is incomplete."""
+def _has_segments(generation: Generation, base: BaseBackup) -> bool:
+    """Whether the segments that make a base backup consistent are intact."""
     if base.at <= base.transaction_at:
         return True
     try:
-        return any(part.transactions[-1].at >= base.at for part in generation.parts(base.index))
+        return any(each.transactions[-1].at >= base.at for each in generation.segments(base.index))
     except FileDamaged:
         return False
 
 
-def _what_is_missing(generation: Generation, base: StoredBase) -> ArchiveError:
-    """Return the error of the first object that a base needs in vain."""
+def _missing_error(generation: Generation, base: BaseBackup) -> ArchiveError:
+    """Return the error for the first missing or damaged object that a base backup needs."""
     try:
-        with _without_files(generation) as copy:
-            Replay(generation, base, copy).run(base.at)
+        with _dry_run_builder(generation) as builder:
+            Replay(generation, base, builder).run(base.at)
     except (FileDamaged, Mismatch) as error:
         return error
-    return generation.contents.missing(part_name(generation.number, base.index + 1))
+    return generation.contents.missing(segment_name(generation.number, base.index + 1))
 
 
 def _predecessor(generation: Generation) -> Generation | None:
@@ -372,8 +373,8 @@ def _lost_end(generation: Generation, following: Generation) -> FileDamaged | No
     """Return the error if a generation no longer reaches as far as when the next one began."""
     if not following.term or following.term.previous.end <= generation.end:
         return None
-    part, start = generation.tail.part, generation.start
-    name = part_name(generation.number, part.last + 1 if part else start.first if start else 1)
+    tail, start = generation.tail.segment, generation.start
+    name = segment_name(generation.number, tail.last + 1 if tail else start.first if start else 1)
     return generation.damage.get(name) or generation.contents.missing(name)
 
 
@@ -386,7 +387,7 @@ def _first_of(generations: list[Generation]) -> tuple[Generation, int] | None:
 
 
 def _last_before(generation: Generation) -> tuple[Generation, int] | None:
-    """Return the last moment of the generations before one."""
+    """Return the last restore point of the generations before one."""
     while (before := _predecessor(generation)) is not None:
         if before.first_at is not None and before.first_at < generation.begun_at:
             return before, min(max(before.first_at, before.end), generation.begun_at - 1)
@@ -395,7 +396,7 @@ def _last_before(generation: Generation) -> tuple[Generation, int] | None:
 
 
 def _nearest(before: tuple[Generation, int] | None, after: tuple[Generation, int] | None) -> str:
-    """Return the hint for a moment that cannot be restored."""
+    """Return the hint for a time that cannot be restored."""
     choices = [
         f"--at {shell_words(show_stamp(each[0].timeline, each[1]))} ({side} it)"
         for each, side in ((before, "before"), (after, "after"))

@@ -1,7 +1,7 @@
-"""One way to a moment: a base, and the parts after it. The members' checksums prove the result.
+"""Replays the log onto one base backup, and verifies the result by the members' checksums.
 
-They are compared at each entry for which the archive has some. The last ones before the moment
-have to fit, and so have the next ones after it, which prove the transactions in between.
+Checksums are compared at each entry for which the archive has them. The last ones before the target
+must match, and so must the first ones after it, which cover the transactions in between.
 """
 
 from __future__ import annotations
@@ -12,66 +12,66 @@ from itertools import chain
 
 from dqlite_dbapi.protocol.verification import name_databases
 from dqlite_dbapi.wire.log import Transaction
-from dqlite_node.archive.database_builder import Copy, Reached
+from dqlite_node.archive.database_builder import Builder, Reached
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import Checksums, StoredBase, ahead, index_of
+from dqlite_node.archive.objects import BaseBackup, Checksums, index_of, prefetch
 from dqlite_node.archive.restore_points import NEWEST
 from dqlite_node.errors import ArchiveError, FileDamaged
 
-MAX_BEYOND = 4096  #: pages after the moment that are read to reach the next checksums
+MAX_LOOKAHEAD = 4096  #: pages after the target that are read to reach the next checksums
 
 
 class Mismatch(ArchiveError):
-    """The databases that an archive gives differ from the checksums that it has."""
+    """The restored databases do not match the archived checksums."""
 
 
 class Replay:
-    """Puts the databases together in a `Copy`, from one base.
+    """Rebuilds the databases in a `Builder`, starting from one base backup.
 
     `is_loaded`: the base was intact.
     """
 
-    def __init__(self, generation: Generation, base: StoredBase, copy: Copy) -> None:
+    def __init__(self, generation: Generation, base: BaseBackup, builder: Builder) -> None:
         self.is_loaded = False
-        self.is_strict = False  #: each comparison has to fit, also if later ones do
+        self.is_strict = False  #: each comparison has to match, even if later ones do
         self._generation = generation
         self._base = base
-        self._copy = copy
-        self._seen = 0  # the stamp of the last entry that was read
-        self._compared = Reached(0, 0)  # at the last checksums that have fitted
+        self._builder = builder
+        self._seen = 0  # the timestamp of the last entry that was read
+        self._compared = Reached(0, 0)  # at the last checksums that matched
         self._mismatch: Mismatch | None = None  # at the last comparison
         self._comparisons = 0
-        self._later: list[Transaction] = []  # the first one after the moment
+        self._later: list[Transaction] = []  # the first one after the target
 
     @property
     def reached(self) -> int:
-        """The last stamp before a failure that can be restored this way; 0 if there is none."""
+        """The last timestamp before a failure that can be restored this way; 0 if there is none."""
         at = self._compared.at if self._mismatch else self._seen
         return at if at >= self._base.at else 0
 
     def run(self, until: int) -> None:
-        """Bring the copy to the stamp `until`, but do not finish it. FileDamaged, or `Mismatch`."""
-        copy = self._copy
-        copy.restart(has_checksums=copy.verifies)
+        """Replay to the timestamp `until`, without `finish`. Raises FileDamaged or `Mismatch`."""
+        builder = self._builder
+        builder.restart(has_checksums=builder.verifies)
         self._load()
         self.is_loaded, self._seen = True, self._base.transaction_at
         with closing(self._transactions()) as transactions:
             try:
-                has_more = not copy.apply(transactions, until)
+                has_more = not builder.apply(transactions, until)
             except FileDamaged:
                 if self._seen < until:  # else the next transaction is later in any case
                     raise
                 has_more = False
-            is_proven = self._compared.entry >= copy.reached.entry or self._mismatch
-            if has_more and copy.verifies and not is_proven:
-                self._look_beyond(transactions)
+            is_proven = self._compared.entry >= builder.reached.entry or self._mismatch
+            if has_more and builder.verifies and not is_proven:
+                self._verify_ahead(transactions)
         if self._mismatch is not None:
             raise self._mismatch
-        copy.compared = self._compared.entry
-        if not copy.verifies:
-            copy.unverified = "it was not compared with the members' checksums"
-        elif not copy.compared:
-            copy.unverified = self._why_unverified()
+        builder.compared = self._compared.entry
+        if not builder.verifies:
+            builder.unverified = "it was not compared with the members' checksums"
+        elif not builder.compared:
+            builder.unverified = self._why_unverified()
 
     def _why_unverified(self) -> str:
         if self._generation.term is None:
@@ -82,27 +82,27 @@ class Replay:
         return "the archive has no checksums of the members near this time"
 
     def _load(self) -> None:
-        base, copy = self._base, self._copy
+        base, builder = self._base, self._builder
         folder = f"{self._generation.number:06}/data/{base.folder}"
-        pieces = [
-            (sink, f"{folder}/{place}-{number:06}")
-            for place, database in enumerate(base.databases)
-            if (sink := copy.sink(database)) is not None
-            for number in range(base.pieces[place])
+        chunks = [
+            (sink, f"{folder}/{file_no}-{number:06}")
+            for file_no, database in enumerate(base.databases)
+            if (sink := builder.sink(database)) is not None
+            for number in range(base.chunks[file_no])
         ]
-        contents = ahead(self._generation.get, (name for _, name in pieces))
-        for (sink, _), content in zip(pieces, contents, strict=True):
+        contents = prefetch(self._generation.get, (name for _, name in chunks))
+        for (sink, _), content in zip(chunks, contents, strict=True):
             sink.write(content)
-        copy.begin(base.databases, Reached(base.transaction, base.transaction_at))
+        builder.begin(base.databases, Reached(base.transaction, base.transaction_at))
 
     def _transactions(self) -> Generator[Transaction]:
-        """Yield those after the base; in between, compare what the copy has made of them."""
+        """Yield the transactions after the base backup, comparing checksums along the way."""
         generation, base = self._generation, self._base
-        names = generation.names("checksums", base.transaction) if self._copy.verifies else []
-        stored = zip(names, ahead(generation.get_or_empty, names), strict=True)
+        names = generation.names("checksums", base.transaction) if self._builder.verifies else []
+        stored = zip(names, prefetch(generation.get_or_empty, names), strict=True)
         name, content = next(stored, ("", b""))
-        for part in generation.parts(base.index):
-            for each in part.transactions:
+        for segment in generation.segments(base.index):
+            for each in segment.transactions:
                 while name and index_of(name) < each.entry:
                     self._compare(name, content)
                     name, content = next(stored, ("", b""))
@@ -110,29 +110,29 @@ class Replay:
                     self._later = [each]
                     yield each
                     self._seen = max(self._seen, each.at)
-            while name and index_of(name) <= part.last:  # before the next part, which may fail
+            while name and index_of(name) <= segment.last:  # now: the next segment may fail
                 self._compare(name, content)
                 name, content = next(stored, ("", b""))
         for last in chain([(name, content)], stored):
             self._compare(*last)
 
-    def _look_beyond(self, transactions: Iterator[Transaction]) -> None:
-        """Go on up to the next checksums without writing, if they are near."""
+    def _verify_ahead(self, transactions: Iterator[Transaction]) -> None:
+        """Continue up to the next checksums without writing, if they are near."""
         before, pages = self._comparisons, 0
-        with closing(self._copy.branch()) as self._copy, suppress(FileDamaged):
+        with closing(self._builder.branch()) as self._builder, suppress(FileDamaged):
             for each in chain(self._later, transactions):
                 pages += len(each.pages)
-                if self._comparisons > before or pages > MAX_BEYOND:
+                if self._comparisons > before or pages > MAX_LOOKAHEAD:
                     return
-                self._copy.apply([each], NEWEST)
+                self._builder.apply([each], NEWEST)
 
     def _compare(self, name: str, content: bytes) -> None:
-        copy = self._copy
-        if not content or copy.reached.at < self._base.at:  # some pages may be newer until then
+        builder = self._builder
+        if not content or builder.reached.at < self._base.at:  # some pages may be newer until then
             return
-        expected, found = Checksums.of(content), copy.checksums()
-        differing = {each for each in expected.databases if each not in copy.databases}
-        for database, summed in found.items():
+        expected, actual = Checksums.of(content), builder.checksums()
+        differing = {each for each in expected.databases if each not in builder.databases}
+        for database, summed in actual.items():
             checksum = expected.databases.get(database)
             # Members leave out an empty database, which has one page.
             if summed.pages > 1 if checksum is None else summed.checksum != checksum:
@@ -147,4 +147,4 @@ class Replay:
             if self.is_strict:
                 raise self._mismatch
         else:
-            self._compared = Reached(expected.entry, copy.reached.at)
+            self._compared = Reached(expected.entry, builder.reached.at)

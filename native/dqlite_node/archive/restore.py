@@ -1,4 +1,4 @@
-"""Gives databases as they were at a moment: from an archive, a member's directory or a cluster."""
+"""Point-in-time restores from an archive, a member's directory or a running cluster."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from dqlite_dbapi.util.durable import write_file
 from dqlite_dbapi.util.escaping import get_logger
 from dqlite_dbapi.wire.log import PAGE
 from dqlite_node.addresses import PRIVATE, check_advertised
-from dqlite_node.archive.database_builder import TOGETHER, Copy, Period, Survey
-from dqlite_node.archive.history_reader import SEE, TOO_OLD, MemberHistory
+from dqlite_node.archive.database_builder import BATCH_PAGES, Builder, Period, Survey
+from dqlite_node.archive.history_reader import HISTORY_HINT, TOO_OLD, MemberHistory
 from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore_files import Folder
+from dqlite_node.archive.restore_files import RestoreFiles
 from dqlite_node.archive.restore_points import Stamp, duration
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.cluster.peer_client import PeerClient
@@ -41,24 +41,24 @@ from dqlite_node.data.lineage import Source, cluster_ids, restored_origin
 from dqlite_node.data.log.reader import LocalFiles, RemoteFiles
 from dqlite_node.data.log.segments import encode_members
 from dqlite_node.data.manifest import check_not_mixed, note_change, rescue_warning
-from dqlite_node.data.offline.recovery import make_alone
+from dqlite_node.data.offline.recovery import make_sole_member
 from dqlite_node.errors import ArchiveError, NodeError
 
 T = TypeVar("T")
-NOTHING = "there was no database at that time"
+NO_DATABASE = "there was no database at that time"
 _FIRST_TERM = 1
 _PRIVATE_ADDRESS = f"{PRIVATE}restored"  #: its first start chooses the real one
-_OWN = frozenset({MEMBERS_DATABASE, USERS_DATABASE})  #: restored only with a whole cluster
+_INTERNAL = frozenset({MEMBERS_DATABASE, USERS_DATABASE})  #: restored only with a whole cluster
 _MAX_NAMED = 50  #: databases in a message
 
 _log = get_logger("dqlite_node")
 
 
 class History(Protocol):
-    """Something that can go back in time."""
+    """A source of point-in-time restores: an archive, or a member's history."""
 
-    def restore(self, until: int, copy: Copy) -> None:
-        """Put the databases together as they were at `until`, in microseconds since 1970."""
+    def restore(self, until: int, builder: Builder) -> None:
+        """Rebuild the databases as they were at `until`, in microseconds since 1970."""
 
     def source(self) -> Source:
         """Return whose history it is, and how far it goes."""
@@ -66,18 +66,18 @@ class History(Protocol):
     def is_secured(self) -> bool:
         """Whether its cluster is known to have had a secret or certificates."""
 
-    def survey(self, most: int) -> Survey:
-        """Find out from when to when it reaches, and at least its `most` newest landmarks."""
+    def survey(self, limit: int) -> Survey:
+        """Return its restorable ranges, and at least its `limit` newest landmarks."""
 
-    def periods(self, most: int) -> list[Period]:
-        """Do the same as `survey`, with stamps in place of times."""
+    def periods(self, limit: int) -> list[Period]:
+        """Like `survey`, with timestamps instead of times."""
 
     def check(self) -> int:
-        """Read all that any moment needs; return the number of files. ArchiveError for damage."""
+        """Verify all that any restore needs; return the number of files, or raise ArchiveError."""
 
 
 class Restored(NamedTuple):
-    """A finished copy: the time of its last transaction, in seconds since 1970, and its bytes.
+    """A restore's result: the time of its last transaction (seconds since 1970), and its bytes.
 
     `entry`: that transaction's entry in the log. `proof`: what the copy was verified by, as a
     phrase; "" if it could not be, which is logged. `writer`: the host and the directory that
@@ -93,9 +93,9 @@ class Restored(NamedTuple):
 
 @contextmanager
 def open_histories(source: Options | str, key_file: str | None = None) -> Iterator[list[History]]:
-    """Open what can give back the databases of `source`, the best first.
+    """Open the histories from which `source` can be restored, the best first.
 
-    `source`: a cluster, or the place of an archive or of a member's directory. `key_file`: of an
+    `source`: a cluster, or the location of an archive or of a member's directory. `key_file`: of an
     encrypted archive.
     """
     if isinstance(source, str):
@@ -110,14 +110,14 @@ def open_histories(source: Options | str, key_file: str | None = None) -> Iterat
         kept.keep_only(each.address for each in members)
         leader = members[-1].address
         try:
-            least = client.inspect(leader).entries
+            min_entry = client.inspect(leader).entries
         except NotSupportedError:  # another program hosts it
-            least = 0
+            min_entry = 0
         profiles = {each.address: _follower_profile(source, each.address) for each in members[:-1]}
         profiles[leader] = profile = client.profile(leader)
         yield [
             MemberHistory(
-                RemoteFiles(client, address, least),
+                RemoteFiles(client, address, min_entry),
                 partial(_ids_at, client, leader),
                 [difference_warning(profiles[address].copy_state, address)],
                 is_secured=_is_secured(source, profile.access),
@@ -144,7 +144,8 @@ def _is_secured(cluster: Options, access: str) -> bool:
 
 
 def _directory_history(folder: Path) -> MemberHistory:
-    warnings = [difference_warning(read_finding(folder).state, str(folder)), rescue_warning(folder)]
+    state = read_finding(folder).state
+    warnings = [difference_warning(state, str(folder)), rescue_warning(folder)]
     with suppress(NodeError):  # a restore can do without that file
         if (own := read_identity(folder)) and own.role == Role.SPARE:
             warnings.append(f"{folder} belongs to a spare, so the result may lack newer commits")
@@ -168,25 +169,25 @@ def _ids_at(client: Client, address: str) -> list[int]:
     return [*(each.id for each in profile.members), *founder]
 
 
-def survey(source: Options | str, key_file: str | None = None, most: int = 20) -> Survey:
-    """Find out what `source` can give back, with `most` landmarks or more: see `open_histories`."""
-    return Survey.of(periods(source, key_file, most))
+def survey(source: Options | str, key_file: str | None = None, limit: int = 20) -> Survey:
+    """Return the restorable ranges, with at least `limit` landmarks; see `open_histories`."""
+    return Survey.of(periods(source, key_file, limit))
 
 
-def periods(source: Options | str, key_file: str | None = None, most: int = 20) -> list[Period]:
-    """Do the same as `survey`, with stamps in place of times, and with the jumps of the clock."""
+def periods(source: Options | str, key_file: str | None = None, limit: int = 20) -> list[Period]:
+    """Like `survey`, but with timestamps instead of times, and with the clock jumps."""
     incomplete: list[list[Period]] = []
 
     def intact_periods(history: History) -> list[Period]:
-        found = history.periods(most)
+        result = history.periods(limit)
         if isinstance(history, MemberHistory) and history.damage:  # another member may have more
-            incomplete.append(found)
+            incomplete.append(result)
             raise history.damage[0]
-        return found
+        return result
 
     with open_histories(source, key_file) as histories:
         try:
-            return _first(histories, intact_periods)
+            return _try_each(histories, intact_periods)
         except Error:
             if not incomplete:
                 raise
@@ -194,7 +195,7 @@ def periods(source: Options | str, key_file: str | None = None, most: int = 20) 
 
 
 def check_all(source: Options | str, key_file: str | None = None) -> int:
-    """Read all that `source` needs for any moment; return the number of files or objects.
+    """Read all that `source` needs for any restore point; return the number of files or objects.
 
     In a cluster, that of each voter and standby. ArchiveError for the first damage.
     """
@@ -226,18 +227,18 @@ def restore_file(
     """
 
     def is_wanted(name: str) -> bool:
-        return name not in _OWN and database in (None, name)
+        return name not in _INTERNAL and database in (None, name)
 
     def restore(history: History) -> Restored:
-        with beside(target.absolute()) as place:
-            with closing(Folder(place.path.parent, is_wanted)) as files:
-                copy = _copy(history, until, files, verify=verify)
-            files.paths[_chosen(copy, database)].rename(place.path)
-            size = place.finish(target.absolute(), check=check)
-        return _restored(copy, size)
+        with beside(target.absolute()) as staged:
+            with closing(RestoreFiles(staged.path.parent, is_wanted)) as files:
+                builder = _build(history, until, files, verify=verify)
+            files.paths[_chosen(builder, database)].rename(staged.path)
+            size = staged.finish(target.absolute(), check=check)
+        return _restored(builder, size)
 
     with open_histories(source, key_file) as histories:
-        return _first(histories, restore)
+        return _try_each(histories, restore)
 
 
 def restore_member(
@@ -267,38 +268,38 @@ def restore_member(
         restoring(directory, wants_subfolder=not address) as folder,
         open_histories(source, key_file) as histories,
     ):
-        return _first(histories, restore)
+        return _try_each(histories, restore)
 
 
-def _copy(history: History, until: float, files: Folder, *, verify: bool) -> Copy:
-    with closing(Copy(files.open_sink, files.drop_sink, files.path, verifies=verify)) as copy:
-        history.restore(_moment(until), copy)
-    return copy
+def _build(history: History, until: float, files: RestoreFiles, *, verify: bool) -> Builder:
+    with closing(Builder(files.open_sink, files.drop_sink, files.path, verifies=verify)) as builder:
+        history.restore(_microseconds(until), builder)
+    return builder
 
 
 def _restore_all(
     history: History, directory: Path, address: str, until: float, *, verify: bool
 ) -> Restored:
-    source = history.source()  # first: nobody has chosen to leave out what comes meanwhile
+    source = history.source()  # first, so that later commits do not count as omitted on purpose
     base = directory / BASE
     base.mkdir(mode=0o700, exist_ok=True)
     # The next member's history has to begin without the files of a failed attempt.
     with tempfile.TemporaryDirectory(dir=base) as folder:
-        with closing(Folder(Path(folder))) as files:
-            copy = _copy(history, until, files, verify=verify)
-        names = [name for name in files.paths if name in copy.databases]
-        for place, name in enumerate(names):
-            _write_sums(files.paths[name].rename(base / str(place)))
+        with closing(RestoreFiles(Path(folder))) as files:
+            builder = _build(history, until, files, verify=verify)
+        names = [name for name in files.paths if name in builder.databases]
+        for number, name in enumerate(names):
+            _write_sums(files.paths[name].rename(base / str(number)))
     if not set(names) - {MEMBERS_DATABASE}:
-        raise _NoSuchDatabase(NOTHING, hint=SEE)
+        raise _NoSuchDatabase(NO_DATABASE, hint=HISTORY_HINT)
     identity = Identity(generate_id(), address, int(Role.VOTER))
-    index = max(copy.reached.entry, 1)
+    last = max(builder.reached.entry, 1)
     listed = encode_members([NodeInfo(identity.id, address, int(Role.VOTER), False)]).hex()
-    mark = Mark(index, _FIRST_TERM, index, index, listed, tuple(names), *copy.reached)
-    write_file(base / "mark", mark.to_json())
+    record = Mark(last, _FIRST_TERM, last, last, listed, tuple(names), *builder.reached)
+    write_file(base / "mark", record.to_json())
     own = base / str(names.index(MEMBERS_DATABASE)) if MEMBERS_DATABASE in names else None
     origin = restored_origin(identity, own).with_sources(source)
-    make_alone(directory, identity, _FIRST_TERM, origin)
+    make_sole_member(directory, identity, _FIRST_TERM, origin)
     if USERS_DATABASE in names or history.is_secured():
         mark_secured(directory)
         note_change(directory)  # or its first start would take it for a directory of 0.2.0
@@ -307,23 +308,23 @@ def _restore_all(
             "users and passwords are those of that time, also if they were removed later: check"
             " `dqlite-py user list`"
         )
-    size = sum((base / str(place)).stat().st_size for place in range(len(names)))
-    return _restored(copy, size)
+    size = sum((base / str(number)).stat().st_size for number in range(len(names)))
+    return _restored(builder, size)
 
 
 def _write_sums(path: Path) -> None:
     """Write the checksums of a database's pages beside its file."""
     with path.open("rb") as file:
-        sums = b"".join(map(page_sums, iter(lambda: file.read(TOGETHER * PAGE), b"")))
+        sums = b"".join(map(page_sums, iter(lambda: file.read(BATCH_PAGES * PAGE), b"")))
     write_file(path.with_name(f"{path.name}.sums"), sums)
 
 
 class _NoSuchDatabase(ArchiveError):
-    """The moment was reached, so other members would say the same."""
+    """The database did not exist at the target time, so no other member needs to be tried."""
 
 
-def _first(histories: list[History], call: Callable[[History], T]) -> T:
-    """Return what the first history gives that can; if none can, raise the most telling error."""
+def _try_each(histories: list[History], call: Callable[[History], T]) -> T:
+    """Return the first successful result of `call`; or raise the most informative error."""
     problems: list[Error] = []
     for history in histories:
         try:
@@ -333,57 +334,57 @@ def _first(histories: list[History], call: Callable[[History], T]) -> T:
         except Error as error:
             problems.append(error)
     none = ArchiveError("the cluster has no member with a history")
-    raise max(reversed(problems), key=_weight, default=none)
+    raise max(reversed(problems), key=_error_rank, default=none)
 
 
-def _weight(error: Error) -> tuple[bool, ...]:
-    """Damage says most, then a short history with its reason, one without, and no answer."""
+def _error_rank(error: Error) -> tuple[bool, ...]:
+    """Rank errors: damage first, then a short history with a reason, one without, and no answer."""
     is_answer = isinstance(error, ArchiveError)
     is_ours = not isinstance(error, NotSupportedError)  # else another program hosts the member
     is_damage = is_answer and not error.message.startswith(TOO_OLD)
     return is_answer, is_damage, is_answer and error.message != TOO_OLD, is_ours
 
 
-def _chosen(copy: Copy, database: str | None) -> str:
+def _chosen(builder: Builder, database: str | None) -> str:
     """Return the name of the wanted database, by default of the only one that there was."""
-    names = sorted(copy.databases - _OWN)
+    names = sorted(builder.databases - _INTERNAL)
     if database in names or (database is None and len(names) == 1):
         return database or names[0]
     if not names:
-        raise _NoSuchDatabase(NOTHING, hint=SEE)
+        raise _NoSuchDatabase(NO_DATABASE, hint=HISTORY_HINT)
     more = f" and {len(names) - _MAX_NAMED:,} more" if len(names) > _MAX_NAMED else ""
-    found = f"the databases at that time were: {', '.join(names[:_MAX_NAMED])}{more}"
+    listing = f"the databases at that time were: {', '.join(names[:_MAX_NAMED])}{more}"
     if database is None:
-        raise _NoSuchDatabase(f"name one database; {found}", hint="use database='NAME'")
-    raise _NoSuchDatabase(f"there was no database {database!r}; {found}")
+        raise _NoSuchDatabase(f"name one database; {listing}", hint="use database='NAME'")
+    raise _NoSuchDatabase(f"there was no database {database!r}; {listing}")
 
 
-def _moment(seconds: float) -> int:
+def _microseconds(seconds: float) -> int:
     return seconds if isinstance(seconds, Stamp) else round(seconds * 1e6)
 
 
-def _restored(copy: Copy, size: int) -> Restored:
-    """Return the result of a copy, and log what makes it doubtful, such as jumps of the clock."""
-    for period in copy.timeline.wrong:
-        if period.before <= copy.reached.at < period.after:
+def _restored(builder: Builder, size: int) -> Restored:
+    """Return a builder's result, and log warnings about it, such as for clock jumps."""
+    for period in builder.timeline.wrong:
+        if period.before <= builder.reached.at < period.after:
             text = "the leader's clock was %s %s around that time, which was taken into account"
             _log.warning(text, duration(period.error), "ahead" if period.error > 0 else "behind")
-    for jump in copy.timeline.open[-1:]:
+    for jump in builder.timeline.open[-1:]:
         text = "the leader's clock jumped %s by %s, so times may be wrong: see `dqlite-py history`"
         _log.warning(text, "ahead" if jump.step > 0 else "back", duration(jump.step))
-    if copy.unverified:
-        _log.warning("the result cannot be verified: %s", copy.unverified)
-    return Restored(copy.time, size, copy.reached.entry, _proof(copy), copy.writer)
+    if builder.unverified:
+        _log.warning("the result cannot be verified: %s", builder.unverified)
+    return Restored(builder.time, size, builder.reached.entry, _proof(builder), builder.writer)
 
 
-def _proof(copy: Copy) -> str:
-    if copy.unverified:
+def _proof(builder: Builder) -> str:
+    if builder.unverified:
         return ""
-    if not copy.compared:
+    if not builder.compared:
         return "verified by the checksums of the member's files"
-    if copy.compared < copy.reached.entry:
+    if builder.compared < builder.reached.entry:
         return (
-            f"verified by the members' checksums up to entry {copy.compared}; the archive has none"
-            " for the later entries, whose segments are intact"
+            f"verified by the members' checksums up to entry {builder.compared}; the archive has"
+            " none for the later entries, whose segments are intact"
         )
     return "verified by the members' checksums"

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 
-class Folder:
-    """Gives a `Copy` its sinks, each a file in the folder `path`. `paths`: these, by database."""
+class RestoreFiles:
+    """Provides a `Builder` with sinks: files in the folder `path`, by database in `paths`."""
 
     def __init__(self, path: Path, is_wanted: Callable[[str], bool] = lambda _: True) -> None:
         """`is_wanted` gets the name of a database."""
@@ -56,14 +56,14 @@ class _PagedFile:
         self.resize(0)
         self._written = 0
 
-    def write(self, piece: bytes) -> None:
-        self.patch(self._written, piece)
-        self._written += len(piece)
+    def write(self, chunk: bytes) -> None:
+        self.patch(self._written, chunk)
+        self._written += len(chunk)
 
-    def patch(self, offset: int, piece: bytes) -> None:
+    def patch(self, offset: int, chunk: bytes) -> None:
         file = self._opened()
         file.seek(offset)
-        file.write(piece)
+        file.write(chunk)
 
     def resize(self, size: int) -> None:
         self._opened().truncate(size)

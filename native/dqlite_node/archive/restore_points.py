@@ -1,4 +1,4 @@
-"""Names the moments of a history, also where a jump of the clock has made times ambiguous."""
+"""Formats restore points, including those whose time a clock jump has made ambiguous."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from dqlite_node.data.history.clock_jumps import Ambiguous, Timeline
 from dqlite_node.errors import ArchiveError
 
 PREFIX = "stamp:"
-NEWEST = 2**58  #: later than every stamp, but not than the time that `--at now` stands for
+NEWEST = 2**58  #: later than every timestamp, but not than the time that `--at now` stands for
 _UNITS = (("days", 86400), ("h", 3600), ("min", 60))
 
 
 class Stamp(int):
-    """In place of a time: the state after the transactions with this stamp or an earlier one.
+    """An exact restore point, `--at stamp:N`: all transactions up to this timestamp.
 
-    Stamps follow the order of the transactions, whatever the clock did.
+    Timestamps follow the order of the transactions, whatever the clock did.
     """
 
     def __str__(self) -> str:
@@ -28,10 +28,10 @@ def now() -> int:
     return round(time.time() * 1e6)
 
 
-def show_stamp(timeline: Timeline, stamp: int) -> str:
-    """Return what `restore --at` needs for a stamp: its time, unless that is ambiguous."""
-    moment = timeline.name(stamp, now())
-    return str(Stamp(stamp)) if moment is None else show_moment(moment / 1e6)
+def show_stamp(timeline: Timeline, timestamp: int) -> str:
+    """Return what `restore --at` needs for a timestamp: its time, unless that is ambiguous."""
+    wall_time = timeline.name(timestamp, now())
+    return str(Stamp(timestamp)) if wall_time is None else show_moment(wall_time / 1e6)
 
 
 def duration(microseconds: int) -> str:
@@ -41,11 +41,11 @@ def duration(microseconds: int) -> str:
     return f"{seconds / size:.0f} {unit}"
 
 
-def ambiguous(doubt: Ambiguous) -> ArchiveError:
+def ambiguous(error: Ambiguous) -> ArchiveError:
     """Return the error for a time that may mean several states."""
-    choices = " or ".join(f"--at {Stamp(max(each, 0))}" for each in doubt.stamps)
+    choices = " or ".join(f"--at {Stamp(max(each, 0))}" for each in error.timestamps)
     return ArchiveError(
         "cannot know which transactions came before this time: the leader's clock jumped"
-        f" {'ahead' if doubt.step > 0 else 'back'} by {duration(doubt.step)} near it",
+        f" {'ahead' if error.step > 0 else 'back'} by {duration(error.step)} near it",
         hint=f"try {choices}; `dqlite-py history` shows the jump, and the times of large changes",
     )

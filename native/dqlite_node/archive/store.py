@@ -1,4 +1,4 @@
-"""Where an archive is: in a folder, or in a bucket (`bucket.py`)."""
+"""The archive's storage interface, and its implementation for folders; see also `bucket.py`."""
 
 from __future__ import annotations
 
@@ -22,26 +22,26 @@ _FOLDER_MODE, _FILE_MODE = 0o770, 0o660
 
 
 class Store(Protocol):
-    """Named contents. Methods raise ArchiveError if the store does not do it."""
+    """An object store. Methods raise ArchiveError if it fails."""
 
     def create(self, name: str, content: bytes) -> bool:
-        """Store a content as a whole; False, without a change, only if the name exists."""
+        """Create an object atomically; False, without a change, only if the name exists."""
 
     def read(self, name: str) -> bytes | None:
-        """Return a content; None if there is none of this name."""
+        """Return an object; None if there is none of this name."""
 
-    def names(self, prefix: str, after: str = "", most: int | None = None) -> list[str]:
+    def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
         """Return the names that begin with `prefix`, which ends in a slash, in order.
 
-        `after`: only those behind this name. `most`: no more than so many. Hidden files and the
+        `after`: only those behind this name. `limit`: the maximum count. Hidden files and the
         markers of folders, which other programs leave behind, do not count.
         """
 
     def folders(self) -> list[str]:
-        """Return what names have before their first slash, in order; not hidden folders."""
+        """Return the top-level folders in order, except hidden ones."""
 
     def remove(self, names: Iterable[str]) -> None:
-        """Remove contents; those that do not exist are left out."""
+        """Delete objects, ignoring those that do not exist."""
 
 
 class FolderStore:
@@ -92,17 +92,17 @@ class FolderStore:
         except OSError as error:
             raise self._failure(error) from error
 
-    def names(self, prefix: str, after: str = "", most: int | None = None) -> list[str]:
+    def names(self, prefix: str, after: str = "", limit: int | None = None) -> list[str]:
         """See `Store`."""
         self._check()
-        found = []
+        names = []
         try:
             for folder, _, files in os.walk(self._folder / prefix, onerror=_expect_missing):
-                place = Path(folder).relative_to(self._folder).as_posix()
-                found += [f"{place}/{name}" for name in files]
+                parent = Path(folder).relative_to(self._folder).as_posix()
+                names += [f"{parent}/{name}" for name in files]
         except OSError as error:
             raise self._failure(error) from error
-        return sorted(name for name in found if name > after and not is_hidden(name))[:most]
+        return sorted(name for name in names if name > after and not is_hidden(name))[:limit]
 
     def folders(self) -> list[str]:
         """See `Store`."""
@@ -121,7 +121,7 @@ class FolderStore:
                 path = self._folder / name
                 path.unlink(missing_ok=True)
                 folders.add(path.parent)
-            for folder in folders:  # so that no name comes back whose pieces are removed next
+            for folder in folders:  # so that no name comes back whose chunks are removed next
                 with suppress(FileNotFoundError):
                     sync(folder)
         except OSError as error:
@@ -152,7 +152,7 @@ class FolderStore:
 
 
 def _expect_missing(error: OSError) -> None:
-    """Raise what `os.walk` would pass over, unless a folder has had no content yet."""
+    """Raise what `os.walk` would ignore, unless a folder has had no content yet."""
     if not isinstance(error, FileNotFoundError):
         raise error
 

@@ -13,8 +13,8 @@ from dqlite_node.data.base.reader import SUM
 _CHUNK = 256  #: pages whose share of the checksum is computed together
 
 
-class Summing:
-    """Implements `PagedSink` for whole pages, and passes them on to `sink`, if there is one."""
+class ChecksumSink:
+    """A `PagedSink` for whole pages that checksums them, and forwards them to `sink`, if any."""
 
     def __init__(self, sink: PagedSink | None = None) -> None:
         self._sink = sink
@@ -39,9 +39,9 @@ class Summing:
             self._shares[chunk] = share
         return self._total % 2**64
 
-    def detached(self) -> Summing:
+    def detached(self) -> ChecksumSink:
         """Return one with the same pages, and without a sink."""
-        other = Summing()
+        other = ChecksumSink()
         other._put(0, self._crcs)
         return other
 
@@ -51,17 +51,17 @@ class Summing:
         if self._sink is not None:
             self._sink.begin(index)
 
-    def write(self, piece: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         """See `PagedSink`."""
-        self._put(self.pages, page_sums(piece))
+        self._put(self.pages, page_sums(chunk))
         if self._sink is not None:
-            self._sink.write(piece)
+            self._sink.write(chunk)
 
-    def patch(self, offset: int, piece: bytes) -> None:
+    def patch(self, offset: int, chunk: bytes) -> None:
         """See `PagedSink`."""
-        self._put(offset // PAGE, page_sums(piece))
+        self._put(offset // PAGE, page_sums(chunk))
         if self._sink is not None:
-            self._sink.patch(offset, piece)
+            self._sink.patch(offset, chunk)
 
     def resize(self, size: int) -> None:
         """See `PagedSink`."""

@@ -1,1 +1,1 @@
-"""What a member keeps on disk, room for it, and recovery."""
+"""A member's data on disk: the log, the database files, their history, and recovery."""

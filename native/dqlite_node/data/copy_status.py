@@ -1,6 +1,6 @@
-"""The file `base/finding`: what comparisons with other members have shown about this copy.
+"""The copy status, `base/finding`: the result of comparing this copy with the other members'.
 
-It outlasts a restart, and goes away with the base that it speaks of.
+It survives a restart, and is deleted with the base that it describes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dqlite_node.data.resync_request import Replacement
 
 _FILE = f"{BASE}/finding"
 _FLAGS = ("is_withheld", "is_undecided", "abstains", "is_suspect")
-_ADDED = {"outvoted_in": (), "is_suspect": False}  #: not in files of 0.2.0
+_DEFAULTS = {"outvoted_in": (), "is_suspect": False}  #: not in files of 0.2.0
 
 
 class Finding(NamedTuple):
@@ -40,7 +40,7 @@ class Finding(NamedTuple):
 
     @property
     def profile(self) -> Profile:
-        """The flags that a member with this finding reports, by which its copy is ranked."""
+        """The flags that a member with this status reports, by which its copy is ranked."""
         return Profile(**{name: getattr(self, name) for name in _FLAGS})
 
     @property
@@ -50,24 +50,24 @@ class Finding(NamedTuple):
 
 
 def read_finding(directory: Path) -> Finding:
-    """Return the stored finding, without `replacement`, which only a new comparison may ask for."""
+    """Return the stored status, without `replacement`, which only a new comparison may ask for."""
     try:
-        found = _ADDED | json.loads((directory / _FILE).read_bytes())
-        flags = {name: bool(found[name]) for name in _FLAGS}
-        outvoted = tuple(map(str, found["outvoted_in"]))
-        return Finding(str(found["trouble"]), replacement=None, outvoted_in=outvoted, **flags)
+        values = _DEFAULTS | json.loads((directory / _FILE).read_bytes())
+        flags = {name: bool(values[name]) for name in _FLAGS}
+        outvoted = tuple(map(str, values["outvoted_in"]))
+        return Finding(str(values["trouble"]), replacement=None, outvoted_in=outvoted, **flags)
     except FileNotFoundError:
         return Finding()
     except (OSError, ValueError, TypeError, KeyError):
         return Finding(f"{directory / _FILE} cannot be read", abstains=True)
 
 
-def write_finding(directory: Path, finding: Finding) -> None:
-    """Write the file, or remove it if `finding` is empty; that is on disk when this returns."""
+def write_finding(directory: Path, status: Finding) -> None:
+    """Write the file, or remove it if `status` is empty; that is on disk when this returns."""
     path = directory / _FILE
-    if finding != Finding():
+    if status != Finding():
         path.parent.mkdir(mode=0o700, exist_ok=True)
-        fields = {name: getattr(finding, name) for name in ("trouble", "outvoted_in", *_FLAGS)}
+        fields = {name: getattr(status, name) for name in ("trouble", "outvoted_in", *_FLAGS)}
         write_file(path, json.dumps(fields).encode())
     elif path.exists():
         clear_flag(path)

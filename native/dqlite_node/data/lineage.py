@@ -1,7 +1,7 @@
-"""Two files in a data directory: which cluster this one replaces, and which one has replaced it.
+"""Records which cluster this one replaces (`origin.yaml`), or was replaced by (`replaced.yaml`).
 
-Each names the member that it was written for, and counts for no other one.
-`cluster/membership/fencing.py` draws the conclusions.
+Each file is valid only for the member that it names. `cluster/membership/fencing.py` acts on them.
+A cluster's "founder" is the member that bootstrapped it. The field names are the stored keys.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from dqlite_node.data.log.reader import Files
 from dqlite_node.errors import ArchiveError, NodeStartError
 
 RECOVERED, RESTORED, MOVED = "recovered", "restored", "moved"
-_MAX_IDS = 1000  #: so that a member can tell them in one response
+_MAX_IDS = 1000  #: so that a member can report them in one response
 _MAX_SOURCES = 16
 _DAMAGE = (ValueError, TypeError, KeyError, OverflowError, yaml.YAMLError)
 
 
 @dataclass(frozen=True)
 class Source:
-    """A cluster whose data was taken: the `ids` of its members and founder, and its last stamp.
+    """A cluster that the data came from: `ids` of its members and founder, and its last timestamp.
 
-    A restore to an earlier moment leaves out on purpose what follows, up to this `end`.
+    A restore to an earlier time deliberately omits the transactions from then up to this `end`.
     """
 
     ids: tuple[int, ...]
@@ -52,7 +52,7 @@ class Origin:
     `how`: RECOVERED or RESTORED. `at`: when, as text. `founder`: the id of its first member. `ids`:
     those of the predecessor's members. `addresses`: where the founder found no leader before it
     began to serve; while it `is_pending`, where the predecessor's members were. `rivals`: the
-    voters of a cluster that the founder has seen at work instead. `sources`: the clusters whose
+    voters of a cluster that the founder has seen running instead. `sources`: the clusters whose
     archive it may take over (`archive/owner.py`); earlier releases record none.
 
     A cluster that was only MOVED replaces none: it has `sources`, and its `founder` is 0.
@@ -117,14 +117,14 @@ def read_origin(directory: Path, member_id: int | None) -> Origin | None:
 
     `member_id` None: whichever member the file was written for.
     """
-    found: Origin | None = _read(directory / ORIGIN_FILE, member_id, Origin)
-    return found
+    origin: Origin | None = _read(directory / ORIGIN_FILE, member_id, Origin)
+    return origin
 
 
 def read_successor(directory: Path, member_id: int) -> Successor | None:
     """Return what has replaced the member's cluster, if anything; NodeStartError if damaged."""
-    found: Successor | None = _read(directory / REPLACED_FILE, member_id, Successor)
-    return found
+    successor: Successor | None = _read(directory / REPLACED_FILE, member_id, Successor)
+    return successor
 
 
 def write_lineage(directory: Path, member_id: int, content: Origin | Successor) -> None:
@@ -155,25 +155,25 @@ def cluster_ids(directory: Path) -> tuple[int, ...]:
 
 
 def last_tick(files: Files) -> Tick:
-    """Return the stamp of a member's last intact transaction; it is 0 if none has one."""
+    """Return the timestamp of a member's last intact transaction; it is 0 if none has one."""
     tick = Tick()
     with suppress(ArchiveError):
-        mark = read_mark(files)
-        tick = Tick(mark.at)
-        for transactions in WholeLog(files, mark.index):
+        checkpoint = read_mark(files)
+        tick = Tick(checkpoint.at)
+        for transactions in WholeLog(files, checkpoint.index):
             tick = jumps_in(transactions, tick)[1]
     return tick
 
 
 def restored_origin(founder: Identity, database: Path | None) -> Origin:
-    """Return the origin of a restored cluster; `database`: the file of the members' own one.
+    """Return the origin of a restored cluster; `database`: the file of the members' database.
 
     The founder looks for the predecessor only if it takes the address of one of its members.
     """
     members = _members_in(database) if database else {}
     addresses = [each for each in members.values() if each]
-    takes_place = any(same(each, founder.address) for each in addresses)
-    return Origin.begin(RESTORED, founder.id, list(members), addresses if takes_place else [])
+    is_reused = any(same(each, founder.address) for each in addresses)
+    return Origin.begin(RESTORED, founder.id, list(members), addresses if is_reused else [])
 
 
 def _members_in(database: Path) -> dict[int, str]:
@@ -181,12 +181,12 @@ def _members_in(database: Path) -> dict[int, str]:
 
     The address is "" in the data of versions that did not store it. Former members are included.
     """
-    found: dict[int, str] = {}
+    members: dict[int, str] = {}
     with closing(sqlite3.connect(f"{database.absolute().as_uri()}?immutable=1", uri=True)) as copy:
         for query in ("SELECT member, '' FROM token", "SELECT member, value FROM address"):
             with suppress(sqlite3.Error):  # it lacks the table
-                found.update((int(member), address) for member, address in copy.execute(query))
-    return found
+                members.update((int(member), address) for member, address in copy.execute(query))
+    return members
 
 
 def _read(path: Path, member_id: int | None, kind: type[Origin | Successor]) -> Any:

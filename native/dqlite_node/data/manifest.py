@@ -1,4 +1,4 @@
-"""Notices a copy that was put over a data directory, as by `tar x` or `cp -a`.
+"""Detects a backup that was copied over an existing data directory, as by `tar x` or `cp -a`.
 
 Such a copy replaces the files of the same names, and leaves the others: a log from two states.
 So a directory has one empty file `member.state-ID-RANDOM`, which is renamed whenever the set of
@@ -55,7 +55,7 @@ _written: dict[Path, _Manifest] = {}  #: by this process, last
 
 
 class _Manifest(NamedTuple):
-    """Only a stopped member's has real sizes. 0.3.0 ignores the others, for their `phase`."""
+    """The list of a member's files. Unless it has stopped, sizes are 0 and 0.3.0 ignores it."""
 
     committed: int  #: the last committed entry; unless stopped, the last one in closed segments
     sizes: dict[str, int]  #: in bytes, by relative path
@@ -63,14 +63,14 @@ class _Manifest(NamedTuple):
 
 
 def directory_id(directory: Path) -> str:
-    """Return a text that stays over restarts, but differs for a new directory at the same path."""
+    """Return an id that survives restarts, but differs for a new directory at the same path."""
     names = [path.name.rpartition("-")[0] for path in _states(directory)]
     return f"{directory.stat().st_ino} {names[0]}" if names else ""
 
 
 def note_change(directory: Path) -> None:
-    """Give the state a new name, since the files no longer fit those of earlier copies."""
-    with suppress(OSError):  # the member goes on with a full disk, and reports other errors
+    """Rename the state file, because the files no longer match those of earlier copies."""
+    with suppress(OSError):  # the member continues with a full disk, and reports other errors
         states, ending = _states(directory), os.urandom(6).hex()
         if not states:
             (directory / f"{STATE}{os.urandom(6).hex()}-{ending}").touch(0o600)
@@ -94,7 +94,7 @@ def open_for_changes(directory: Path) -> None:
             sync(directory)
         (directory / name).unlink()
     if not _states(directory):  # if 0.2.0 has restored it, only its users show that it was secured
-        with suppress(ArchiveError, OSError):  # the mark's next reader reports damage
+        with suppress(ArchiveError, OSError):  # the record's next reader reports damage
             if USERS_DATABASE in read_mark(LocalFiles(directory)).databases:
                 mark_secured(directory)
     note_change(directory)
@@ -106,7 +106,8 @@ def open_for_changes(directory: Path) -> None:
 def rescue_warning(directory: Path) -> str:
     """Return a warning if the state files were deleted, as to rescue a backup; otherwise "".
 
-    Segments of an abandoned state can fit the log in entries, terms and stamps: no check finds all.
+    Segments of an abandoned state can fit the log in entries, terms and timestamps: no check finds
+    all.
     """
     if _states(directory) or not (directory / MANIFEST).exists():
         return ""
@@ -122,7 +123,7 @@ def update_manifest(directory: Path, *, renames_state: bool = False) -> None:
         if not is_frozen() and not _is_copied_over(directory):
             if renames_state:
                 note_change(directory)
-            _write(directory, _listed(directory, _RUNNING))
+            _write(directory, _live_manifest(directory, _RUNNING))
 
 
 def freeze(directory: Path) -> None:
@@ -130,7 +131,7 @@ def freeze(directory: Path) -> None:
     _frozen.set()
     with _lock, suppress(OSError):
         if not _is_copied_over(directory):
-            _write(directory, _listed(directory, _FROZEN))
+            _write(directory, _live_manifest(directory, _FROZEN))
 
 
 def is_frozen() -> bool:
@@ -160,20 +161,20 @@ def check_not_mixed(directory: Path) -> list[str]:
     manifest, states = _read(directory), _states(directory)
     if len(states) > 1:
         if manifest is None:
-            raise _mixed(directory, [])
+            raise _mixed_error(directory, [])
         return _outdated(directory, manifest)
     # The copies of earlier releases have no state file.
-    least = manifest.committed if manifest and manifest.phase == _STOPPED else 0
-    if least and 0 < read_committed(LocalFiles(directory)) < least:
-        raise _mixed(directory, [])
+    committed = manifest.committed if manifest and manifest.phase == _STOPPED else 0
+    if committed and 0 < read_committed(LocalFiles(directory)) < committed:
+        raise _mixed_error(directory, [])
     names = os.listdir(directory)
-    if NEXT in names:  # the member is exchanging its log for another one
+    if NEXT in names:  # the member is installing another member's copy
         return []
     stale = stale_open_segments(directory, names)
     if stale and states:  # the copy may lack a newer file of that name
-        raise _mixed(directory, [])
+        raise _mixed_error(directory, [])
     if not states:
-        with suppress(ArchiveError, OSError):  # the mark's next reader reports damage
+        with suppress(ArchiveError, OSError):  # the record's next reader reports damage
             stale += stale_closed_segments(names, read_mark(LocalFiles(directory)).index)
     return stale
 
@@ -184,20 +185,20 @@ def _outdated(directory: Path, manifest: _Manifest) -> list[str]:
     closed, opened = Segments.of(listed)
     if manifest.phase == _STOPPED:
         is_whole = manifest.sizes.items() <= sizes.items()
-    else:  # a checkpoint may have added databases; the mark tells a start which ones count
+    else:  # a checkpoint may have added databases; its record tells a start which ones count
         is_whole = sizes.keys() >= {*opened, *(each.name for each in closed[-1:])}
         listed |= {name for name in sizes if re.match(rf"{BASE}/\d", name)}
     if not is_whole or stale_open_segments(directory, listed):
-        raise _mixed(directory, [])
+        raise _mixed_error(directory, [])
 
     def is_newer(name: str) -> bool:
         if is_open_segment(name):
             names = [name, *(each.name for each in closed)]
             return has_transactions(directory / name) and not stale_open_segments(directory, names)
-        if found := Segments.of([name]).closed:
-            # A look into a backup adds a list of members, where the next copy has an open segment.
-            is_look = manifest.phase != _STOPPED and not has_transactions(directory / name)
-            return found[0].last > manifest.committed and not is_look
+        if segments := Segments.of([name]).closed:
+            # Opening a backup adds a list of members, where the next copy has an open segment.
+            was_opened = manifest.phase != _STOPPED and not has_transactions(directory / name)
+            return segments[0].last > manifest.committed and not was_opened
         return not name.startswith((STATE, f"{HISTORY}/", f"{BASE}/"))
 
     is_unlisted = manifest.phase == _RUNNING and not opened and is_newer(_FIRST_OPEN)
@@ -206,11 +207,11 @@ def _outdated(directory: Path, manifest: _Manifest) -> list[str]:
     surplus = sorted(sizes.keys() - listed)
     if any(map(is_newer, surplus)):
         # A running member may have written some of these after its last list.
-        raise _mixed(directory, [] if manifest.phase == _RUNNING else surplus)
+        raise _mixed_error(directory, [] if manifest.phase == _RUNNING else surplus)
     return surplus
 
 
-def _mixed(directory: Path, surplus: list[str]) -> NodeStartError:
+def _mixed_error(directory: Path, surplus: list[str]) -> NodeStartError:
     if surplus:
         other = f"; or move these files, which the copy lacks, out of it: {shell_words(*surplus)}"
     else:
@@ -224,8 +225,8 @@ def _mixed(directory: Path, surplus: list[str]) -> NodeStartError:
     )
 
 
-def _listed(directory: Path, phase: str) -> _Manifest:
-    """Return the manifest of files that are in use, without the segments that are only prepared."""
+def _live_manifest(directory: Path, phase: str) -> _Manifest:
+    """Return the manifest of a running member, without preallocated segments."""
     names = os.listdir(directory)
     closed, opened = Segments.of(names)
     listed = [*METADATA_FILES, *(name for name in names if name.startswith(STATE))]
@@ -249,8 +250,8 @@ def _states(directory: Path) -> list[Path]:
 
 
 def _sizes(directory: Path) -> dict[str, int]:
-    found = [*_states(directory), *data_files(directory)]
-    files = [each for path in found for each in (path.iterdir() if path.is_dir() else [path])]
+    paths = [*_states(directory), *data_files(directory)]
+    files = [each for path in paths for each in (path.iterdir() if path.is_dir() else [path])]
     return {str(each).removeprefix(f"{directory}/"): each.stat().st_size for each in files}
 
 

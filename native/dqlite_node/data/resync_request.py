@@ -1,6 +1,6 @@
-"""The file `base/replace`: the member has given up its data, and must take a new copy first.
+"""The resync request, `base/replace`: the member must fetch a new copy before it runs again.
 
-It goes away with the base that it speaks of.
+The file is deleted with the base that it refers to.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _FILE = f"{BASE}/replace"
 
 @dataclass(frozen=True)
 class Replacement:
-    """Why a member needs a new copy, as a sentence.
+    """A request to replace the member's copy; `reason` is a sentence.
 
     `sources`: if its copy differs from a majority, the addresses of the members whose copies were
     right. Empty if its files are damaged; any member can be copied then.
@@ -36,10 +36,10 @@ class Replacement:
 
 
 def read_replacement(directory: Path) -> Replacement | None:
-    """Return what the file says, None without it."""
+    """Return the stored request; None if there is none."""
     try:
-        found = json.loads((directory / _FILE).read_bytes())
-        return Replacement(str(found["reason"]), tuple(map(str, found["sources"])))
+        values = json.loads((directory / _FILE).read_bytes())
+        return Replacement(str(values["reason"]), tuple(map(str, values["sources"])))
     except FileNotFoundError:
         return None
     except (ValueError, TypeError, KeyError):
@@ -47,26 +47,26 @@ def read_replacement(directory: Path) -> Replacement | None:
 
 
 def damaged_mark(directory: Path) -> Replacement | None:
-    """Return the need for a copy if the base's mark is damaged, and a copy can take its place.
+    """Return a request if the checkpoint record is damaged, and a resync can repair that.
 
-    It cannot without a closed segment: then only the mark tells what the member has acknowledged.
+    It cannot without a closed segment: then only the record shows what the member has acknowledged.
     """
     try:
         Base(directory).mark  # noqa: B018
     except NodeStartError as error:
         return Replacement(error.message) if closed_segments(directory) else None
-    except OSError:  # the start names the error, which may pass
+    except OSError:  # may be temporary; the start reports it
         return None
     return None
 
 
-def write_replacement(directory: Path, replacement: Replacement) -> None:
+def write_replacement(directory: Path, request: Replacement) -> None:
     """Write the file; it is on disk when this returns."""
     (directory / _FILE).parent.mkdir(mode=0o700, exist_ok=True)
-    write_file(directory / _FILE, json.dumps(asdict(replacement)).encode())
+    write_file(directory / _FILE, json.dumps(asdict(request)).encode())
 
 
 def forget_replacement(directory: Path) -> None:
-    """Let a member start with the data in the directory, whatever it is."""
+    """Delete the request, so that the member starts with the data that it has."""
     if (directory / _FILE).exists():
         clear_flag(directory / _FILE)

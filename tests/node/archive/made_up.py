@@ -8,8 +8,8 @@ import struct
 from contextlib import closing
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE
-from dqlite_node.archive.base_backups import Upkeep
-from dqlite_node.archive.database_builder import Copy
+from dqlite_node.archive.base_backups import BaseBackups
+from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.history_reader import MemberHistory
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.data.checkpoint.apply import Base
@@ -128,7 +128,7 @@ class Pages(io.BytesIO):
 def restored(source, stamp):
     """Return the pages of all databases at a stamp."""
     sinks = {}
-    with closing(Copy(lambda name: sinks.setdefault(name, Pages()), sinks.pop)) as copy:
+    with closing(Builder(lambda name: sinks.setdefault(name, Pages()), sinks.pop)) as copy:
         source.restore(Stamp(stamp), copy)
     files = {name: sinks[name].getvalue() for name in copy.databases}
     return {
@@ -158,6 +158,8 @@ def follow(base, log):
 def store_base(log, writer, *, follows=True):
     """Store the files of the writer's member; `follows`: after they have all of the log."""
     if follows:
-        follow(writer._keeper.base, log)
-    place = writer._place
-    Upkeep(writer._settings, writer._keeper, lambda: place)._store(writer._archive, place)
+        follow(writer._checkpointer.base, log)
+    place = writer._position
+    BaseBackups(writer._settings, writer._checkpointer, lambda: place)._store(
+        writer._archive, place
+    )

@@ -8,9 +8,9 @@ from itertools import repeat
 import pytest
 
 from dqlite_node.archive import base_backups
-from dqlite_node.archive.base_backups import Abandoned, Upkeep, remove_older
+from dqlite_node.archive.base_backups import Abandoned, BaseBackups, remove_older
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import Place, Start, StoredBase
+from dqlite_node.archive.objects import BaseBackup, Position, Start
 from dqlite_node.archive.reader import Archive
 from dqlite_node.binding import libdqlite
 from dqlite_node.data.base.checkpoint_record import Mark
@@ -21,17 +21,17 @@ from dqlite_node.errors import ArchiveError
 pytestmark = pytest.mark.slow
 
 
-def test_few_names_are_listed_to_remove_older_parts(monkeypatch, tmp_path):
+def test_few_names_are_listed_to_remove_older_segments(monkeypatch, tmp_path):
     """A week has some hundred thousand parts."""
     archive, listed = Archive(str(tmp_path)), []
     archive.begin(1, Start(1, 1, 0, 0))
     for index in (1500, 2500):
-        archive.put_base(1, StoredBase("", index, index, index, index, [], [], 0, 0))
+        archive.put_base(1, BaseBackup("", index, index, index, index, [], [], 0, 0))
     (tmp_path / "000001" / "log").mkdir()
     for first in range(1, 5000, 2):
         (tmp_path / "000001" / "log" / f"{first:016}").touch()
     names = archive.store.names
-    monkeypatch.setattr(base_backups, "_AT_ONCE", 100)
+    monkeypatch.setattr(base_backups, "_LIST_BATCH", 100)
     monkeypatch.setattr(archive.store, "names", lambda *at: listed.append(names(*at)) or listed[-1])
     remove_older(archive, 2000 / 1e6)
     assert max(map(len, listed)) <= 1001
@@ -41,35 +41,35 @@ def test_few_names_are_listed_to_remove_older_parts(monkeypatch, tmp_path):
 def test_the_last_jumps_before_a_base_stay(tmp_path):
     archive = Archive(str(tmp_path))
     archive.begin(1, Start(1, 1, 0, 0))
-    archive.put_base(1, StoredBase("", 20, 20, 20, 20, [], [], 0, 0))
+    archive.put_base(1, BaseBackup("", 20, 20, 20, 20, [], [], 0, 0))
     archive.put_jumps(1, [Jump(at - 1, at, 0, 0, False) for at in range(2, 30)])
     remove_older(archive, 25 / 1e6)
     assert [each.at for each in Generation(archive, 1).jumps] == list(range(20 - MAX_JUMPS, 30))
 
 
-def test_files_that_have_parts_of_later_entries(monkeypatch, make_node, tmp_path):
+def test_files_that_have_some_later_entries(monkeypatch, make_node, tmp_path):
     """A step has failed, for example on a full disk: nobody knows the time of the pages."""
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
-    node, place = make_node(), Place(1, Start(1, 0, 0, 0), 9)
+    node, place = make_node(), Position(1, Start(1, 0, 0, 0), 9)
     keeper = BaseKeeper(node._settings, threading.Event())
     keeper.base.folder.mkdir(parents=True)
     (keeper.base.folder / "mark").write_bytes(Mark(index=5).up_to(8).to_json())
     archive = Archive(str(tmp_path))
     with pytest.raises(ArchiveError, match=r"checkpoint .* is incomplete"):
-        Upkeep(node._settings, keeper, lambda: place)._store(archive, place)
+        BaseBackups(node._settings, keeper, lambda: place)._store(archive, place)
     assert not Generation(archive, 1).bases
 
 
 def test_a_copy_outlives_a_failure_of_the_store(monkeypatch, make_node):
     """The writer has no place for a moment then; what counts is whether it finds the same again."""
     monkeypatch.setattr(libdqlite, "leads", lambda: True)
-    place, settings = Place(1, Start(1, 0, 0, 0), 5), make_node()._settings
+    place, settings = Position(1, Start(1, 0, 0, 0), 5), make_node()._settings
     places = iter([None, place, None, place._replace(generation=2)])
-    copies = Upkeep(settings, BaseKeeper(settings, threading.Event()), lambda: next(places))
+    copies = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: next(places))
     assert copies._check(place) == place
     with pytest.raises(Abandoned):
         copies._check(place)
-    monkeypatch.setattr(base_backups, "PATIENCE", 0.1)
+    monkeypatch.setattr(base_backups, "RETRY_TIMEOUT", 0.1)
     places = repeat(None)
     with pytest.raises(Abandoned):
         copies._check(place)

@@ -95,7 +95,7 @@ class _Slow(BaseHTTPRequestHandler):
 def test_a_large_content_on_a_slow_line(monkeypatch):
     """It may take longer than other requests, as long as something arrives."""
     monkeypatch.setattr(bucket_module, "TIMEOUT", 4)
-    monkeypatch.setattr(bucket_module, "LARGE", 1 << 16)
+    monkeypatch.setattr(bucket_module, "LARGE_UPLOAD", 1 << 16)
     content = bytes(2 << 20)
     monkeypatch.setattr(_Slow, "contents", {"/backups/books/a/1": content})
     with ThreadingHTTPServer(("127.0.0.1", 0), _Slow) as server:

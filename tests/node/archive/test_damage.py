@@ -14,16 +14,16 @@ from click.testing import CliRunner
 from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.wire.log import PAGE, Elapsed, Transaction
 from dqlite_node.archive.base_backups import remove_older
-from dqlite_node.archive.database_builder import Copy
+from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.generation import JUMPS, Generation
 from dqlite_node.archive.objects import Checksums, Start
 from dqlite_node.archive.reader import Archive
 from dqlite_node.archive.replay import Mismatch
 from dqlite_node.archive.restore_points import Stamp
-from dqlite_node.archive.streaming_checksum import Summing
+from dqlite_node.archive.streaming_checksum import ChecksumSink
 from dqlite_node.cli.history import read_time
 from dqlite_node.data.history.clock_jumps import Jump
-from dqlite_node.data.log.packed_segment import Part
+from dqlite_node.data.log.packed_segment import PackedSegment
 from dqlite_node.errors import ArchiveError, FileDamaged
 from tests.node.archive.made_up import Pages, check, restored, store_base
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slow
 
 
 def checksum(pages):
-    summing = Summing()
+    summing = ChecksumSink()
     summing.write(b"".join(pages))
     return summing.checksum
 
@@ -44,7 +44,7 @@ def write(log, writer, rounds=1):
         log.close()
         writer._write()
         sums = {name: checksum(pages) for name, pages in log.files.items()}
-        place = writer._place
+        place = writer._position
         writer._archive.put_checksums(place.generation, Checksums(log.index, log.index, sums))
 
 
@@ -127,7 +127,7 @@ def test_the_only_base_is_damaged(archive, log, folder):
         path.write_bytes(content)
 
 
-def test_a_base_reveals_that_the_last_parts_are_missing(log, folder, make_writer):
+def test_a_base_reveals_that_the_last_segments_are_missing(log, folder, make_writer):
     """It was copied while the files changed, so it is no state at all without them."""
     writer, archive = make_writer(), Archive(str(folder))
     write(log, writer)
@@ -147,7 +147,7 @@ def test_a_base_reveals_that_the_last_parts_are_missing(log, folder, make_writer
         archive.check()
 
 
-def test_a_check_reads_parts_that_no_moment_needs(archive, log, folder):
+def test_a_check_reads_segments_that_no_restore_point_needs(archive, log, folder):
     first, second, *_ = archive.names("000001/log/")
     archive.store.remove([first])
     (folder / second).write_bytes(b"")
@@ -155,7 +155,7 @@ def test_a_check_reads_parts_that_no_moment_needs(archive, log, folder):
         archive.check()
 
 
-def test_a_leader_goes_on_past_a_damaged_last_part(archive, log, folder, make_writer):
+def test_a_leader_goes_on_past_a_damaged_last_segment(archive, log, folder, make_writer):
     """The next generation has that part's transactions again."""
     max(folder.glob("*/log/*")).write_bytes(b"")
     writer = make_writer()
@@ -197,7 +197,7 @@ def test_a_damaged_jump_of_the_clock(folder, is_repeated):
     archive = Archive(str(folder))
     archive.begin(1, Start(1, 1, 0, 0))
     about = {JUMPS: [jump]} if is_repeated else {}
-    archive.put(f"000001/log/{1:016}", *Part(1, 2, transactions, about).encode())
+    archive.put(f"000001/log/{1:016}", *PackedSegment(1, 2, transactions, about).encode())
     archive.put_jumps(1, [jump])
     (path,) = folder.glob("*/clock/*")
     path.unlink() if is_repeated else path.write_bytes(b"damage")
@@ -211,19 +211,19 @@ def spoil(archive, name):
     archive.put(name, content[:-1], bytes([content[-1] ^ 1]))
 
 
-def test_a_part_that_differs_from_the_checksums(archive, log):
+def test_a_segment_that_differs_from_the_checksums(archive, log):
     """Its last page is one of `other`. Also moments within that part are refused."""
     name = archive.names("000001/log/")[-1]
     spoil(archive, name)
     errors = refusals(archive, log)
-    part = Part.decode(archive.get(name))
+    part = PackedSegment.decode(archive.get(name))
     first_commit = next(each for each in part.transactions if each.commits)
     assert list(errors) == [each for each in log.states if each >= first_commit.at]
     assert isinstance(errors[log.stamp], Mismatch)
     assert "database 'other'" in errors[log.stamp].message
     with pytest.raises(Mismatch, match="000001/checksums/"):
         archive.check()
-    with closing(Copy(lambda _: Pages(), print, verifies=False)) as copy:
+    with closing(Builder(lambda _: Pages(), print, verifies=False)) as copy:
         archive.restore(Stamp(log.stamp), copy)
     assert copy.unverified
     assert copy.reached.at == log.stamp
@@ -243,7 +243,7 @@ def test_a_base_that_differs_from_the_checksums(log, folder, make_writer, caplog
 
 def test_an_archive_of_an_earlier_release_proves_nothing(archive, log, folder):
     archive.store.remove([*archive.names("000001/term/"), *archive.names("000001/checksums/")])
-    with closing(Copy(lambda _: Pages(), print)) as copy:
+    with closing(Builder(lambda _: Pages(), print)) as copy:
         archive.restore(Stamp(log.stamp), copy)
     assert "an earlier release" in copy.unverified
     check(archive, log)
@@ -259,7 +259,7 @@ def test_earlier_releases_find_no_unknown_values(archive):
 
 
 def test_checksums_follow_each_write():
-    chance, summing, file = random.Random(1), Summing(), Pages()
+    chance, summing, file = random.Random(1), ChecksumSink(), Pages()
     for _ in range(200):
         offset, piece = (
             chance.randrange(700) * PAGE,

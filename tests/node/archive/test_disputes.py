@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 SOON = """
 from dqlite_node.archive import base_backups
 from dqlite_node.cluster.replica import verifier
-base_backups.MIN_COST, base_backups.PAUSE, verifier.INTERVAL = 4 << 20, 0.05, 0.5
+base_backups.MIN_COST, base_backups.INTERVAL, verifier.INTERVAL = 4 << 20, 0.05, 0.5
 """
 FULL_DISK = """
 import errno
@@ -30,22 +30,22 @@ verifier.write_finding = write_finding
 """
 #: Adds a byte to a file each time the member has decided whether a base is due.
 COUNT_LOOKS = """
-def look(self, place, real=base_backups.Upkeep._look):
+def look(self, place, real=base_backups.BaseBackups._maintain):
     real(self, place)
     with open({!r}, "ab") as file:
         file.write(b".")
-base_backups.Upkeep._look = look
+base_backups.BaseBackups._maintain = look
 """
 #: Creates a file when the first base is begun, and waits until that file is removed.
 HOLD_BASE = """
 import os, time
-def store_file(self, *arguments, real=base_backups.Upkeep._store_file):
-    base_backups.Upkeep._store_file = real
+def store_file(self, *arguments, real=base_backups.BaseBackups._store_file):
+    base_backups.BaseBackups._store_file = real
     open({0!r}, "x").close()
     while os.path.exists({0!r}):
         time.sleep(0.05)
     return real(self, *arguments)
-base_backups.Upkeep._store_file = store_file
+base_backups.BaseBackups._store_file = store_file
 """
 
 

@@ -80,7 +80,7 @@ def test_a_member_stores_its_history_before_a_copy(
     before, archived = log.files, log.index
     log.commit("app", 2)
     log.close()
-    follow(follower._keeper.base, log)
+    follow(follower._checkpointer.base, log)
 
     def read_late(peers, after, *limits):
         if after >= archived and not is_in_time:
@@ -88,7 +88,7 @@ def test_a_member_stores_its_history_before_a_copy(
         return read(peers, after, *limits)
 
     monkeypatch.setattr(Peers, "read", read_late)
-    monkeypatch.setattr("dqlite_node.archive.writer.FINISH", 0)
+    monkeypatch.setattr("dqlite_node.archive.writer.STOP_TIMEOUT", 0)
     follower.begin_flush()
     for _ in range(2):
         lead(follower, monkeypatch, 0)
@@ -119,8 +119,8 @@ def test_no_gap_while_a_member_may_return(
 
     writer = make_writer()
     write(log, writer, 3)
-    follow(writer._keeper.base, log)
-    writer._keeper.base.history.discard()
+    follow(writer._checkpointer.base, log)
+    writer._checkpointer.base.history.discard()
     monkeypatch.setattr("dqlite_node.archive.peers.PEER_TIMEOUT", timeout)
     monkeypatch.setattr(Peers, "_members", lambda _: [NodeInfo(7, "db2:9001", role, False)])
     monkeypatch.setattr(Peers, "_read_at", read_at)

@@ -206,15 +206,15 @@ def test_a_single_voter_does_not_outvote_its_standby_on_the_checksums(monkeypatc
 
 
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["new", "earlier release"])
-def test_moments_in_a_gap_are_refused(log, folder, make_writer, is_recorded):
+def test_restore_points_in_a_gap_are_refused(log, folder, make_writer, is_recorded):
     write(log, make_writer())
     end, archive = log.stamp, Archive(str(folder))
     for _ in range(3):
         log.commit("app", 9)
         log.close()
     writer = make_writer()
-    follow(writer._keeper.base, log)
-    writer._keeper.base.history.discard()
+    follow(writer._checkpointer.base, log)
+    writer._checkpointer.base.history.discard()
     first = log.stamp
     write(log, writer)
     store_base(log, writer, follows=False)
@@ -236,8 +236,8 @@ def test_no_generation_begins_before_damage_in_the_log(log, folder, make_writer,
     write(log, writer)
     log.commit("app", 9)
     log.close()
-    follow(writer._keeper.base, log)
-    writer._keeper.base.history.discard()
+    follow(writer._checkpointer.base, log)
+    writer._checkpointer.base.history.discard()
     log.commit("app", 9)
     log.close()
     segment = max(log.directory.glob("0*-0*"))
@@ -275,7 +275,7 @@ def test_which_cluster_goes_on(log, make_writer, monkeypatch, recorded, own, goe
         monkeypatch.setattr(Peers, "cluster", lambda _, cluster=cluster: cluster)
         writer = make_writer()
         write(log, writer)
-    assert writer._place.generation == (1 if goes_on else 2)
+    assert writer._position.generation == (1 if goes_on else 2)
 
 
 def lead(writer, monkeypatch, term):
@@ -296,7 +296,7 @@ def test_a_leader_looks_again_in_another_term(log, folder, make_writer, monkeypa
     lead(writer, monkeypatch, 1)
     archive.begin(2, Start(1, 1, 0, 0))
     lead(writer, monkeypatch, 3)
-    assert writer._place.generation == 2
+    assert writer._position.generation == 2
     assert Generation(archive, 2).term.number == 3
 
 
@@ -307,7 +307,7 @@ def test_the_generation_of_a_deposed_leader(log, folder, make_writer, monkeypatc
     log.commit("app", 2)
     log.close()
     lead(writer, monkeypatch, 5)
-    monkeypatch.setattr(writer_module, "LOOK", -1)
+    monkeypatch.setattr(writer_module, "AUDIT_INTERVAL", -1)
     write(log, writer)
     start = Start(log.index + 1, log.stamp + 1, log.index, log.stamp)
     write(log, writer)
@@ -316,11 +316,11 @@ def test_the_generation_of_a_deposed_leader(log, folder, make_writer, monkeypatc
     archive.begin(2, start)
     check(archive, log)
     assert restored(archive, 2**57) == log.files
-    follow(writer._keeper.base, log)
-    writer._next_look = 0
+    follow(writer._checkpointer.base, log)
+    writer._next_audit = 0
     write(log, writer)
     store_base(log, writer, follows=False)
-    assert writer._place.generation == 3
+    assert writer._position.generation == 3
     check(archive, log)
     assert archive.check()
 
@@ -388,6 +388,6 @@ def test_a_restore_is_verified(folder, tmp_path):
         cluster.stop(0)
     words = [str(folder), str(tmp_path / "new"), "--at", "now", "--address", "127.0.0.1:9001"]
     shown = CliRunner().invoke(cli, ["restore", *words])
-    entry = Generation(Archive(str(folder)), 1).tail.part.last
+    entry = Generation(Archive(str(folder)), 1).tail.segment.last
     assert f"reached entry {entry} of the log; verified by the members' checksums\n" in shown.stdout
     assert Archive(str(folder)).check()

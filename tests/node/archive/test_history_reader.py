@@ -9,7 +9,7 @@ import re
 import pytest
 
 from dqlite_dbapi.wire.log import COMMAND, PAGE, Entry, encode_segment
-from dqlite_node.archive.database_builder import Copy
+from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.restore_points import NEWEST, Stamp
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.history import log_scan, undo_pages
@@ -49,10 +49,10 @@ def small(monkeypatch):
     """Steps of one segment; no syncs and no pauses."""
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, lambda _file: None)
-    monkeypatch.setattr(base_module, "AT_ONCE", 1)
-    monkeypatch.setattr(undo_pages, "MAX_IN_ONE", 8 * PAGE)
+    monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
+    monkeypatch.setattr(undo_pages, "MAX_UNCHUNKED", 8 * PAGE)
     monkeypatch.setattr(history_module, "MAX_COPIED", 4 * PAGE)
-    monkeypatch.setattr(log_scan, "PAUSE", 0)
+    monkeypatch.setattr(log_scan, "POLL_INTERVAL", 0)
 
 
 @pytest.fixture
@@ -105,7 +105,7 @@ def killed(log, base):
     step(log, base)
     write(log)
     step(log, base)
-    base.history._note("it was cut")
+    base.history._write_reason("it was cut")
     write(log)
     log.close()
     assert base.follow(log.index, lag=0)
@@ -147,7 +147,7 @@ def assert_right_or_named(log, name, moments):
     return is_whole
 
 
-def test_without_damage_each_moment_is_restored(killed):
+def test_without_damage_each_restore_point_is_restored(killed):
     assert assert_right_or_named(killed, "no file", [*killed.states, NEWEST])
 
 
@@ -189,7 +189,7 @@ def test_a_missing_file(killed, kind):
     assert_right_or_named(killed, name, [*killed.states, NEWEST])
 
 
-def test_moments_before_damage_in_the_log_are_restored(killed):
+def test_restore_points_before_damage_in_the_log_are_restored(killed):
     path = killed.directory / "open-2"
     flip(path, len(path.read_bytes().rstrip(b"\0")) - 1)
     *_, before, last = killed.states
@@ -198,7 +198,7 @@ def test_moments_before_damage_in_the_log_are_restored(killed):
         restored(member(killed), last)
 
 
-def test_damage_in_a_log_that_the_base_has_stops_no_later_moment(killed, caplog):
+def test_damage_in_a_log_that_the_base_has_stops_no_later_restore_point(killed, caplog):
     path = closed_segments(killed.directory)[0].path
     flip(path, 100)
     assert restored(member(killed), killed.stamp) == killed.files
@@ -301,7 +301,7 @@ def only(name, log, moment):
     """Restore one database."""
 
     sink = Pages()
-    member(log).restore(Stamp(moment), Copy(lambda each: sink if each == name else None, str))
+    member(log).restore(Stamp(moment), Builder(lambda each: sink if each == name else None, str))
     return sink.getvalue()
 
 

@@ -14,7 +14,7 @@ from dqlite_dbapi.wire.log import PAGE, Transaction
 from dqlite_node.archive.objects import Start
 from dqlite_node.archive.reader import Archive
 from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.log.packed_segment import Part
+from dqlite_node.data.log.packed_segment import PackedSegment
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def test_more_databases_than_open_files(folder, tmp_path):
     transactions = [Transaction(f"db{n}", pages, 2, n, n) for n in range(1, DATABASES + 1)]
     archive = Archive(str(folder))
     archive.begin(1, Start(1, 1, 0, 0))
-    archive.put(f"000001/log/{1:016}", *Part(1, DATABASES, transactions, {}).encode())
+    archive.put(f"000001/log/{1:016}", *PackedSegment(1, DATABASES, transactions, {}).encode())
 
     def restore(*words):
         return subprocess.run(

@@ -16,7 +16,7 @@ from dqlite_dbapi.cli.main import cli
 from dqlite_dbapi.options import parse
 from dqlite_dbapi.wire.log import Elapsed, Transaction
 from dqlite_node import LocalCluster, Node
-from dqlite_node.archive.base_backups import Upkeep
+from dqlite_node.archive.base_backups import BaseBackups
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import Start
 from dqlite_node.archive.reader import Archive
@@ -24,7 +24,7 @@ from dqlite_node.archive.restore import restore_file, restore_member
 from dqlite_node.archive.restore_points import now
 from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
 from dqlite_node.data.history.clock_jumps import Jump
-from dqlite_node.data.log.packed_segment import PAGE, Part
+from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import KEPT, SOON, begin, insert, numbers
 
@@ -158,11 +158,11 @@ def _archive_with(tmp_path, *transactions):
     pages = {1: memoryview(b"\1" * PAGE)}
     whole = [Transaction("app", pages, 1, n, **each) for n, each in enumerate(transactions, 1)]
     about = {"bytes": 0, "parts": 0}
-    archive.put(f"000001/log/{1:016}", *Part(1, len(whole), whole, about).encode())
+    archive.put(f"000001/log/{1:016}", *PackedSegment(1, len(whole), whole, about).encode())
     return archive
 
 
-def test_stamps_of_an_earlier_release_that_are_still_to_come(tmp_path):
+def test_timestamps_of_an_earlier_release_that_are_still_to_come(tmp_path):
     _archive_with(tmp_path, {"at": now() - 60 * 10**6}, {"at": now() + HOUR * 10**6})
     with pytest.raises(ArchiveError, match="clock jumped ahead by 60 min"):
         restore_file(str(tmp_path), "app", tmp_path / "then", time.time() - 1)
@@ -174,7 +174,7 @@ def test_a_jump_that_an_earlier_release_has_not_recorded(tmp_path):
     wrong = {"at": second, "offset": -HOUR * 10**6, "elapsed": Elapsed.MEASURED}
     archive = _archive_with(tmp_path, {"at": first}, wrong, {"at": third})
     archive.put_jumps(1, [Jump(first, second, 0, wrong["offset"], True)])
-    assert Generation(archive, 1).timeline.stamp(second + 1, now()) == second + 1
+    assert Generation(archive, 1).timeline.timestamp(second + 1, now()) == second + 1
 
 
 @pytest.mark.parametrize("how", ["measured", "restart", "not in the log yet"])
@@ -190,7 +190,7 @@ def test_a_clock_that_is_ahead_removes_nothing(make_node, monkeypatch, tmp_path,
         archive.put_jumps(1, [Jump(true - 1, true + error, 0, 0, False)])
     monkeypatch.setattr("dqlite_node.archive.base_backups.now", lambda: true + error)
     settings = make_node(archive_keep=7)._settings
-    upkeep = Upkeep(settings, BaseKeeper(settings, threading.Event()), lambda: None)
+    upkeep = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: None)
     assert upkeep._kept_since(archive, 1) == pytest.approx(true - 7 * DAY * 10**6, abs=HOUR * 10**6)
 
 
@@ -200,12 +200,12 @@ def test_retention_counts_all_stops_but_the_longest(make_node, tmp_path):
     archive = _archive_with(tmp_path, {"at": true})
     archive.put_jumps(1, [Jump(at - day, at, 0, 0, False) for at in range(true, 0, -day)[:12]])
     settings = make_node(archive_keep=7)._settings
-    upkeep = Upkeep(settings, BaseKeeper(settings, threading.Event()), lambda: None)
+    upkeep = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: None)
     assert upkeep._kept_since(archive, 1) == pytest.approx(true - 8 * day, abs=HOUR * 10**6)
 
 
 def test_an_archive_can_be_kept_for_ever(make_node, tmp_path):
     archive = _archive_with(tmp_path, {"at": now()})
     settings = make_node(archive_keep=float("inf"))._settings
-    upkeep = Upkeep(settings, BaseKeeper(settings, threading.Event()), lambda: None)
+    upkeep = BaseBackups(settings, BaseKeeper(settings, threading.Event()), lambda: None)
     assert upkeep._kept_since(archive, 1) == 0

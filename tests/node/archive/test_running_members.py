@@ -86,7 +86,7 @@ def test_damage_in_the_logs_of_the_followers(cluster, tmp_path, monkeypatch):
 
 @pytest.mark.release
 @pytest.mark.parametrize("is_running", [False, True])
-def test_a_member_with_a_damaged_mark_takes_a_copy(cluster, is_running):
+def test_a_member_with_a_damaged_checkpoint_record_takes_a_copy(cluster, is_running):
     member = followers(cluster)[0]
     identity, path = member.id, member.data_dir / "base" / "mark"
     if not is_running:

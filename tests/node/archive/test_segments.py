@@ -12,18 +12,18 @@ from click.testing import CliRunner
 from dqlite_dbapi.wire.log import PAGE, Kind
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.base_backups import remove_older
-from dqlite_node.archive.database_builder import Copy
+from dqlite_node.archive.database_builder import Builder
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.history_reader import TOO_OLD
 from dqlite_node.archive.objects import Start
 from dqlite_node.archive.reader import Archive
-from dqlite_node.archive.restore import _first, survey
-from dqlite_node.archive.restore_files import Folder
+from dqlite_node.archive.restore import _try_each, survey
+from dqlite_node.archive.restore_files import RestoreFiles
 from dqlite_node.archive.restore_points import Stamp
 from dqlite_node.cli.history import history as history_command
 from dqlite_node.data.base.database_file import DatabaseFile
 from dqlite_node.data.checkpoint import apply as base_module
-from dqlite_node.data.directory.contents import START_NEEDS, DiskSpace
+from dqlite_node.data.directory.contents import START_SPACE, DiskSpace
 from dqlite_node.data.history import retention, undo_pages
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.errors import ArchiveError
@@ -52,14 +52,14 @@ def without_syncs(monkeypatch):
 @pytest.fixture
 def small(monkeypatch):
     """Steps of one segment or transaction, which are large from some pages on."""
-    monkeypatch.setattr(base_module, "AT_ONCE", 1)
-    monkeypatch.setattr(undo_pages, "MAX_IN_ONE", 8 * PAGE)
-    monkeypatch.setattr(undo_pages, "TOGETHER", 3)
-    monkeypatch.setattr(undo_pages, "_AT_ONCE", 100)
-    monkeypatch.setattr(retention, "LARGE_STEP", 16 * PAGE)
+    monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
+    monkeypatch.setattr(undo_pages, "MAX_UNCHUNKED", 8 * PAGE)
+    monkeypatch.setattr(undo_pages, "CHUNK_PAGES", 3)
+    monkeypatch.setattr(undo_pages, "_READ_SIZE", 100)
+    monkeypatch.setattr(retention, "LARGE_UNDO", 16 * PAGE)
 
 
-def test_each_moment_comes_back_from_a_member(small, log):
+def test_each_restore_point_comes_back_from_a_member(small, log):
     """Also while a transaction is incomplete, and while the files lack it."""
     base = base_of(log)
     for _ in log.work(8):
@@ -72,7 +72,7 @@ def test_each_moment_comes_back_from_a_member(small, log):
     check(member(log), log)
 
 
-def test_each_moment_comes_back_from_an_archive(small, log, folder, make_writer):
+def test_each_restore_point_comes_back_from_an_archive(small, log, folder, make_writer):
     """Other leaders go on in the middle of transactions, and store copies of their files there."""
     writer, archive = make_writer(), Archive(str(folder))
     for _ in log.work(8):
@@ -81,8 +81,8 @@ def test_each_moment_comes_back_from_an_archive(small, log, folder, make_writer)
             writer = make_writer() if log.chance.random() < 0.5 else writer
             writer._write()
             assert restored(archive, log.stamp + 1) == log.files
-            follow(writer._keeper.base, log)
-            if writer._keeper.base.mark.index:
+            follow(writer._checkpointer.base, log)
+            if writer._checkpointer.base.mark.index:
                 store_base(log, writer)
     writer._write()
     assert archive.generations() == [1]
@@ -98,14 +98,14 @@ def test_an_archive_that_begins_within_a_transaction(log, folder, make_writer):
     log.commit("app", 5)
     log.close()
     writer, archive = make_writer(), Archive(str(folder))
-    follow(writer._keeper.base, log)
+    follow(writer._checkpointer.base, log)
     sending = log.send("app", 40)
     for _ in range(5):
         next(sending)
     log.close()
-    follow(writer._keeper.base, log)
+    follow(writer._checkpointer.base, log)
     writer._write()
-    place = writer._place
+    place = writer._position
     store_base(log, writer)
     list(sending)
     log.close()
@@ -114,7 +114,7 @@ def test_an_archive_that_begins_within_a_transaction(log, folder, make_writer):
     check(archive, log)
 
 
-def test_earlier_releases_refuse_parts_in_an_archive(log, folder, make_writer):
+def test_earlier_releases_refuse_chunks_in_an_archive(log, folder, make_writer):
     """They turn the fourth value of each row into a `Kind`."""
     log.migrate("app", 20)
     log.close()
@@ -157,7 +157,7 @@ def begin(log, base, size=40):
 
 
 @pytest.mark.parametrize("goes_on", [False, True], ids=["start", "further"])
-def test_a_kill_within_a_large_step(small, tmp_path, monkeypatch, goes_on):
+def test_a_kill_within_a_large_checkpoint(small, tmp_path, monkeypatch, goes_on):
     """The files have a part of the transaction then. The next attempt may have more entries."""
     calls = [(base_module.os, "rename"), (DatabaseFile, "write"), (base_module, "write_file")]
     for number in range(2, 14, 3):
@@ -173,7 +173,7 @@ def test_a_kill_within_a_large_step(small, tmp_path, monkeypatch, goes_on):
         log.close()
         base = base_of(log)
         with monkeypatch.context() as patch:
-            patch.setattr(base_module, "AT_ONCE", 1 << 30)
+            patch.setattr(base_module, "BATCH_BYTES", 1 << 30)
             base.follow(log.index, lag=0) if goes_on else base.repair()
         follow(base, log)
         check(member(log), log, since)
@@ -212,7 +212,7 @@ def test_a_cluster_names_the_limit_of_any_member(place):
         raise ArchiveError(message)
 
     with pytest.raises(ArchiveError, match="kept_history"):
-        _first(refusals, refuse)
+        _try_each(refusals, refuse)
 
 
 def test_a_limit_that_is_too_small(small, log, caplog):
@@ -244,9 +244,9 @@ def test_the_history_gives_way_as_the_disk_fills(small, log, monkeypatch, caplog
         log.close()
         follow(base, log)
     monkeypatch.setattr(DiskSpace, "is_enough", property(lambda space: space.free > space.limit))
-    space = DiskSpace(START_NEEDS + 10 * PAGE, START_NEEDS)
+    space = DiskSpace(START_SPACE + 10 * PAGE, START_SPACE)
     monkeypatch.setattr(retention, "disk_space", lambda *_: space)
-    base.history.make_room()
+    base.history.reclaim_space()
     assert "no longer reaches back before a large transaction" in caplog.text
     with pytest.raises(ArchiveError, match="was too full"):
         restored(member(log), moments[0])
@@ -254,7 +254,7 @@ def test_the_history_gives_way_as_the_disk_fills(small, log, monkeypatch, caplog
 
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "zeros"])
-def test_damage_in_a_large_step(small, log, damage):
+def test_damage_in_a_large_undo_file(small, log, damage):
     base = base_of(log)
     since = begin(log, base)
     log.migrate("app", 40)
@@ -304,18 +304,18 @@ def test_a_file_that_is_replaced_while_it_is_read(log, monkeypatch, name):
 def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp_path, monkeypatch):
     """With all buffers at a sixteenth, 16 MB stand for 256."""
     for name in (
-        "archive.database_builder.MAX_HELD",
-        "archive.database_builder.TOGETHER",
-        "data.history.log_scan.AT_ONCE",
-        "archive.objects.MAX_AHEAD",
+        "archive.database_builder.MAX_BUFFERED",
+        "archive.database_builder.BATCH_PAGES",
+        "data.history.log_scan.BATCH_BYTES",
+        "archive.objects.PREFETCH_BYTES",
         "archive.writer.MAX_BYTES",
-        "data.checkpoint.apply.AT_ONCE",
-        "data.history.undo_pages.TOGETHER",
-        "data.history.undo_pages._AT_ONCE",
-        "data.history.undo_pages.MAX_IN_ONE",
-        "data.history.retention.LARGE_STEP",
-        "data.log.reader._AT_ONCE",
-        "data.base.reader.AT_ONCE",
+        "data.checkpoint.apply.BATCH_BYTES",
+        "data.history.undo_pages.CHUNK_PAGES",
+        "data.history.undo_pages._READ_SIZE",
+        "data.history.undo_pages.MAX_UNCHUNKED",
+        "data.history.retention.LARGE_UNDO",
+        "data.log.reader._READ_SIZE",
+        "data.base.reader.READ_SIZE",
     ):
         module, _, constant = f"dqlite_node.{name}".rpartition(".")
         monkeypatch.setattr(
@@ -329,11 +329,11 @@ def test_memory_does_not_grow_with_the_transaction(log, folder, make_writer, tmp
     log.close()
     writer = make_writer()
     with allocates_less_than(8 << 20):
-        follow(writer._keeper.base, log)
+        follow(writer._checkpointer.base, log)
         Archive(str(folder)).begin(1, Start(1, FIRST_STAMP, 0, 0))
         writer._write()
         for source in (member(log), Archive(str(folder))):
-            with closing(Folder(tmp_path)) as files:
-                source.restore(Stamp(before), Copy(files.open_sink, files.drop_sink, tmp_path))
+            with closing(RestoreFiles(tmp_path)) as files:
+                source.restore(Stamp(before), Builder(files.open_sink, files.drop_sink, tmp_path))
             with files.paths["app"].open("rb") as written:
                 assert all(written.read(PAGE) == page for page in log.states[before]["app"])

@@ -11,7 +11,7 @@ import pytest
 from dqlite_dbapi.wire.log import Transaction
 from dqlite_node.archive import writer as writer_module
 from dqlite_node.archive.generation import Generation
-from dqlite_node.archive.objects import Cluster, Place, Start, StoredBase
+from dqlite_node.archive.objects import BaseBackup, Cluster, Position, Start
 from dqlite_node.archive.owner import assign
 from dqlite_node.archive.peers import Peers
 from dqlite_node.archive.reader import Archive
@@ -20,7 +20,7 @@ from dqlite_node.archive.writer import ArchiveWriter
 from dqlite_node.binding import libdqlite
 from dqlite_node.cluster.member_list import MemberList
 from dqlite_node.data.checkpoint.checkpointer import BaseKeeper
-from dqlite_node.data.log.packed_segment import PAGE, Part
+from dqlite_node.data.log.packed_segment import PAGE, PackedSegment
 from dqlite_node.errors import ArchiveError
 from tests.node.archive.test_archive import begin, insert, last_number
 
@@ -34,7 +34,9 @@ def test_a_new_cluster_whose_clock_is_behind(monkeypatch, make_node, tmp_path):
     ended_at = round(time.time() * 1e6) + 600_000_000
     archive.begin(1, Start(1, 1, 0, 0))
     last = Transaction("app", {1: memoryview(bytes(PAGE))}, 1, 5, ended_at)
-    archive.put(f"000001/log/{5:016}", *Part(5, 5, [last], {"bytes": 0, "parts": 0}).encode())
+    archive.put(
+        f"000001/log/{5:016}", *PackedSegment(5, 5, [last], {"bytes": 0, "parts": 0}).encode()
+    )
     monkeypatch.setattr(Peers, "cluster", lambda _: Cluster((7,), 0))
     assign(archive, 7)
     ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))._write()
@@ -50,7 +52,7 @@ def test_a_store_that_fails_again_and_again(monkeypatch, make_node, tmp_path, ow
     writer = ArchiveWriter(settings, MemberList(settings), BaseKeeper(settings, threading.Event()))
     for _ in range(3):
         writer._write()
-        writer._place = None  # as after each error
+        writer._position = None  # as after each error
     assert len(own_log.records) == 1
 
 
@@ -62,11 +64,11 @@ def test_two_clusters_in_one_archive(monkeypatch, make_node, tmp_path):
     start = Start(5, 1, 4, 1)
     archive.begin(1, start)
     archive.begin(2, start)
-    writer._place = Place(1, start, 5)
+    writer._position = Position(1, start, 5)
     for _ in range(2):
         with pytest.raises(ArchiveError, match="belongs to another cluster"):
             writer._write()
-        writer._place = None  # as after each error
+        writer._position = None  # as after each error
     assert archive.generations() == [1, 2]
 
 
@@ -79,7 +81,7 @@ def _writer(make_node, folder, monkeypatch):
     keeper = BaseKeeper(settings, threading.Event())
     monkeypatch.setattr(libdqlite, "committed", lambda: keeper.base.last_entry)
     monkeypatch.setattr(writer_module, "MAX_BYTES", 1)
-    monkeypatch.setattr(writer_module, "LOOK", -1)
+    monkeypatch.setattr(writer_module, "AUDIT_INTERVAL", -1)
     return ArchiveWriter(settings, MemberList(settings), keeper)
 
 
@@ -87,12 +89,12 @@ def test_a_store_that_lists_late(monkeypatch, make_node, folder, tmp_path):
     """The next leader finds the end without a listing, and uploads nothing again."""
     writer = _writer(make_node, folder, monkeypatch)
     writer._write()
-    end, writer._place = writer._place, None
+    end, writer._position = writer._position, None
     monkeypatch.setattr(FolderStore, "names", lambda *_: [])
     monkeypatch.setattr(FolderStore, "folders", lambda _: [])
     monkeypatch.setattr(FolderStore, "create", lambda *_: pytest.fail("it is all there"))
     writer._write()
-    assert writer._place[:3] == end[:3]
+    assert writer._position[:3] == end[:3]
 
 
 def test_a_lifecycle_rule(monkeypatch, make_node, folder, tmp_path, caplog):
@@ -111,10 +113,10 @@ def test_a_lifecycle_rule(monkeypatch, make_node, folder, tmp_path, caplog):
     assert last_number(folder, tmp_path / "then") == 10
 
 
-def test_a_base_of_which_a_piece_has_expired(tmp_path):
-    archive, place = Archive(str(tmp_path)), Place(1, Start(5, 1, 4, 1), 5)
+def test_a_base_of_which_a_chunk_has_expired(tmp_path):
+    archive, place = Archive(str(tmp_path)), Position(1, Start(5, 1, 4, 1), 5)
     archive.begin(1, place.start)
-    archive.put_base(1, StoredBase("copy", 4, 1, 4, 1, ["app"], [2], 0, 0))
+    archive.put_base(1, BaseBackup("copy", 4, 1, 4, 1, ["app"], [2], 0, 0))
     for number in range(2):
         archive.put(f"000001/data/copy/0-{number:06}", b"")
     assert Generation(archive, 1).can_restore(place)

@@ -8,12 +8,12 @@ import yaml
 
 from dqlite_node.archive.generation import Generation
 from dqlite_node.archive.objects import (
+    BaseBackup,
     Checksums,
     Cluster,
     Contents,
     Previous,
     Start,
-    StoredBase,
     Term,
 )
 from dqlite_node.data.base.checkpoint_record import Mark
@@ -87,7 +87,7 @@ def test_the_manifest(tmp_path):
 
 
 def test_a_base_backup(tmp_path):
-    archive, backup = Contents(str(tmp_path)), StoredBase("f", 1, 2, 3, 4, ["app"], [5], 6, 7)
+    archive, backup = Contents(str(tmp_path)), BaseBackup("f", 1, 2, 3, 4, ["app"], [5], 6, 7)
     archive.put_base(1, backup)
     assert archive.get(f"000001/base/{1:016}") == (
         b'{"folder": "f", "index": 1, "at": 2, "transaction": 3, "transaction_at": 4,'

@@ -1,4 +1,4 @@
-"""The file `base/mark`: which entries of the log the base has, and which databases."""
+"""The checkpoint record, `base/mark`: which log entries and databases the base contains."""
 
 from __future__ import annotations
 
@@ -16,13 +16,12 @@ _KEYS = ("index", "term", "begun", "changed", "configuration", "databases", "tra
 
 @dataclass(frozen=True)
 class Mark:
-    """The state of a base.
+    """The state of the base after a checkpoint.
 
-    `index` and `term` are those of the last entry in it, `begun` is the last of which it may have
-    parts. `changed` is the entry with the list of members, which is `configuration` in libdqlite's
-    format, as hexadecimal digits. `databases`: names; the files have their places in this list.
-    `transaction` is the entry of the last transaction, and `at` its time, or a later one if it has
-    none: see `Transaction`.
+    `index`, `term`: of the last entry that the files contain. `begun`: the last entry that may be
+    partly written. `configuration`: the member list in libdqlite's format, in hexadecimal, from the
+    entry `changed`. `databases`: their names, by file number. `transaction`: the entry of the last
+    transaction. `at`: its timestamp, or a later time if it has none (see `Transaction`).
     """
 
     index: int = 0
@@ -47,18 +46,18 @@ class Mark:
 
     @property
     def places(self) -> dict[str, int]:
-        """The place of each database that exists."""
-        return {name: place for place, name in enumerate(self.databases) if name != FREE_PLACE}
+        """The file number of each existing database."""
+        return {name: number for number, name in enumerate(self.databases) if name != FREE_PLACE}
 
     def up_to(self, begun: int) -> Mark:
-        """Return the mark of files that may have parts of the entries up to `begun`."""
+        """Return the record for files in which entries up to `begun` may be partly written."""
         return replace(self, begun=max(begun, self.begun))
 
     def at_end_of(self, changes: Changes) -> Mark:
-        """Return the mark with the last entry of `changes`, and with the members at that entry."""
-        changed, configuration = changes.configuration or (self.changed, self.configuration)
+        """Return the record advanced to the last entry of `changes`, with its member list."""
+        changed, members = changes.configuration or (self.changed, self.configuration)
         last = replace(self, index=changes.index, term=changes.term)
-        return replace(last, changed=changed, configuration=configuration)
+        return replace(last, changed=changed, configuration=members)
 
     def to_dict(self) -> dict[str, Any]:
         """Return the fields under their stored keys."""

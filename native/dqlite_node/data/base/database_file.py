@@ -1,4 +1,4 @@
-"""One file of the base, with the checksums of its pages beside it, 4 bytes each."""
+"""Writes a database file of the base, and its page checksums (4 bytes each) in `N.sums`."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from dqlite_dbapi.wire.log import PAGE, is_tombstone, listed_pages
 from dqlite_node.binding.libdqlite import page_sums
 from dqlite_node.data.directory.file_errors import read_whole, reading
 
-TOGETHER = 256  #: pages in one write
-UNSYNCED = 1 << 20  #: Sync after this many bytes, so that writes of the log are not delayed.
+BATCH_PAGES = 256  #: pages in one write
+SYNC_BYTES = 1 << 20  #: Sync after this many bytes, so that writes of the log are not delayed.
 
 
 def sums_of(path: Path) -> Path:
@@ -30,7 +30,7 @@ def file_size(path: Path) -> int:
 
 
 class DatabaseFile:
-    """A file of the base with the checksums of its pages; it is on disk after the `with` block."""
+    """A database file and its checksums, open for writing. Leaving the `with` block syncs both."""
 
     def __init__(self, path: Path) -> None:
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
@@ -38,26 +38,26 @@ class DatabaseFile:
         self._unsynced = 0
 
     def write(self, number: int, content: bytes) -> None:
-        """Write some pages; `number` is that of the first, beginning with 1."""
+        """Write consecutive pages, starting at page `number` (counted from 1)."""
         pages, sums = self._files
         _write_all(pages, content, (number - 1) * PAGE)
         _write_all(sums, page_sums(content), (number - 1) * 4)
         self._unsynced += len(content)
-        if self._unsynced >= UNSYNCED:
+        if self._unsynced >= SYNC_BYTES:
             os.fdatasync(pages)
             self._unsynced = 0
 
     def write_pages(self, numbers: Sequence[int], pages: Mapping[int, memoryview]) -> None:
-        """Write those of `pages` that have these numbers, which ascend."""
-        # Neighbours have the same difference between their numbers and their places.
+        """Write the `pages` with the given `numbers`, which must be in ascending order."""
+        # Within a run of consecutive pages, page number minus list index is constant.
         for _, run in groupby(enumerate(numbers), key=lambda each: each[1] - each[0]):
-            together = [number for _, number in run]
-            for start in range(0, len(together), TOGETHER):
-                some = together[start : start + TOGETHER]
-                self.write(some[0], b"".join(pages[number] for number in some))
+            consecutive = [number for _, number in run]
+            for start in range(0, len(consecutive), BATCH_PAGES):
+                batch = consecutive[start : start + BATCH_PAGES]
+                self.write(batch[0], b"".join(pages[number] for number in batch))
 
     def begin_sync(self) -> None:
-        """Let the system begin to write, so that one commit of its journal serves several files."""
+        """Start writeback, so that one commit of the file system's journal covers several files."""
         for file in self._files:
             os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -69,13 +69,13 @@ class DatabaseFile:
 
     @staticmethod
     def is_tombstone(path: Path) -> bool:
-        """Whether a file is all that a removed database leaves, and intact."""
+        """Whether a file is the intact tombstone of a dropped database."""
         try:
             if path.stat().st_size != PAGE:
                 return False
             page, sums = path.read_bytes(), sums_of(path).read_bytes()
         except OSError:
-            return False  # whoever loads the file names the error
+            return False  # the error is reported when the file is loaded
         return page.startswith(b"SQLite") and is_tombstone(page) and page_sums(page) == sums
 
     @staticmethod
@@ -90,7 +90,7 @@ class DatabaseFile:
 
     @staticmethod
     def accept_damage(path: Path) -> list[int]:
-        """Make the checksums those of the pages; return the numbers of pages that had others."""
+        """Recompute the checksums; return the numbers of the pages that did not match theirs."""
         sums_path = sums_of(path)
         stored = read_whole(sums_path) if sums_path.exists() else b""
         actual = bytearray()
@@ -100,13 +100,13 @@ class DatabaseFile:
             if listed and page_sums(first) == stored[:4]:  # no member starts with another size
                 file.truncate(listed * PAGE)
             file.seek(0)
-            while part := file.read(TOGETHER * PAGE):
-                actual += page_sums(part.ljust(-(-len(part) // PAGE) * PAGE, b"\0"))
+            while chunk := file.read(BATCH_PAGES * PAGE):
+                actual += page_sums(chunk.ljust(-(-len(chunk) // PAGE) * PAGE, b"\0"))
         if stored == actual:
             return []
         write_file(sums_path, bytes(actual))
-        places = range(0, max(len(stored), len(actual)), 4)
-        return [at // 4 + 1 for at in places if stored[at : at + 4] != actual[at : at + 4]]
+        offsets = range(0, max(len(stored), len(actual)), 4)
+        return [at // 4 + 1 for at in offsets if stored[at : at + 4] != actual[at : at + 4]]
 
     def resize(self, count: int) -> None:
         """Set the number of pages. SQLite does not write unused ones at the end: they are zeros."""

@@ -1,7 +1,7 @@
-"""Works out what some entries of the log do to the files of the base.
+"""Collects the page changes that a range of log entries makes to the database files.
 
-A step of the base ends only where no large transaction is incomplete, so it can span gigabytes of
-the log. Then only the numbers of its pages are kept, and their contents are read a second time.
+A checkpoint cannot end inside a chunked transaction, so it can span gigabytes of log. In that case
+only the page numbers are kept in memory, and the contents are read in a second pass.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from dqlite_dbapi.options import FREE_PLACE
 from dqlite_dbapi.wire.log import CHANGE, Assembly, Completed, Entry, read_transaction
 
-#: Pages by the place of their file, and by their number.
-Contents = dict[int, dict[int, memoryview]]
-IN_MEMORY = 32 << 20  #: bytes of entries, beyond which their pages are left in the log
+#: Page contents, by file number and page number.
+PagesByFile = dict[int, dict[int, memoryview]]
+MAX_IN_MEMORY = 32 << 20  #: bytes of entries, beyond which their pages are left in the log
 _NOT_ZERO = re.compile(rb"[^\0]")
 _BITS = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
 
@@ -53,10 +53,10 @@ class PageNumbers:
 
 @dataclass
 class FileChange:
-    """What a step does to one file of the base: the pages that it writes, and the size in pages.
+    """A checkpoint's change to one file: the pages to write, and the new size in pages.
 
-    `is_replaced`: a database is removed or created there, so that no old page stays; entries before
-    `first` do not count then. `last`: the entry of the last transaction.
+    `is_replaced`: its database is dropped or created, so no old page remains, and entries before
+    `first` are ignored. `last`: the entry of the last transaction.
     """
 
     pages: PageNumbers = field(default_factory=PageNumbers)
@@ -66,17 +66,17 @@ class FileChange:
     last: int = 0
 
 
-#: The place of each database that a step changes, and the change, by its name before the step.
-Step = Mapping[str, tuple[int, FileChange]]
+#: The file number and the change of each database, by its name before the checkpoint.
+ChangedFiles = Mapping[str, tuple[int, FileChange]]
 
 
 def now() -> int:
-    """Return the time in the unit of the log's stamps."""
+    """Return the time in the unit of the log's timestamps."""
     return round(time.time() * 1e6)
 
 
 class Changes:
-    """What the entries after `start`, up to `index`, do to the files, by place.
+    """The changes of the entries after `start` and up to `index`, by file number.
 
     `contents` has the newest pages, or is None if these are left in the log: see `contents_in`.
     `configuration`: the last entry with a list of members, and that list as hexadecimal digits.
@@ -84,20 +84,20 @@ class Changes:
     """
 
     def __init__(self, start: int, databases: Sequence[str]) -> None:
-        """`databases`: the names at the entry `start`, by place."""
+        """`databases`: the names at the entry `start`, by file number."""
         self.start = self.index = start
         self.term = self.transaction = self.at = 0
         self.configuration: tuple[int, str] | None = None
         self.databases = list(databases)
         self.files: dict[int, FileChange] = {}
-        self.contents: Contents | None = {}
-        self.tombstones: Contents = {}
-        self._places = {name: at for at, name in enumerate(databases) if name != FREE_PLACE}
+        self.contents: PagesByFile | None = {}
+        self.tombstones: PagesByFile = {}
+        self._numbers = {name: at for at, name in enumerate(databases) if name != FREE_PLACE}
         self._free = [at for at, name in enumerate(databases) if name == FREE_PLACE]  # a heap
         self._assembly = Assembly()
         self._size = 0  # bytes of all entries
-        self._in_parts = PageNumbers()  # of the last large transaction
-        self._committed_parts: set[int] = set()
+        self._chunk_pages = PageNumbers()  # of the last large transaction
+        self._committed_chunks: set[int] = set()
 
     @property
     def incomplete(self) -> int:
@@ -109,12 +109,12 @@ class Changes:
         self._assembly.note_term(entry.term)
         self._size += len(entry.content)
         if transaction := read_transaction(entry):
-            if transaction.place or self._size > IN_MEMORY:
+            if transaction.place or self._size > MAX_IN_MEMORY:
                 self.contents = None
             if transaction.place == 1:
-                self._in_parts = PageNumbers()
+                self._chunk_pages = PageNumbers()
             if transaction.place:
-                self._in_parts.update(transaction.pages)
+                self._chunk_pages.update(transaction.pages)
             if completed := self._assembly.add(transaction):
                 self._commit(completed)
         elif entry.kind == CHANGE:
@@ -122,46 +122,46 @@ class Changes:
         self.index, self.term = entry.index, entry.term
 
     def _commit(self, completed: Completed) -> None:
-        transaction, parts = completed
+        transaction, chunks = completed
         self.transaction, self.at = transaction.entry, max(self.at, transaction.at or now())
         name, databases = transaction.database, self.databases
-        is_new, is_removed = name not in self._places, transaction.removes or name == FREE_PLACE
+        is_new, is_removed = name not in self._numbers, transaction.removes or name == FREE_PLACE
         if is_new and not self._free:
             self._free.append(len(databases))
             databases.append(FREE_PLACE)
-        place = heapq.heappop(self._free) if is_new else self._places.pop(name)
+        file_no = heapq.heappop(self._free) if is_new else self._numbers.pop(name)
         if is_new or is_removed:
-            first = parts[0] if parts else transaction.entry
-            self.files[place] = FileChange(is_replaced=True, first=first)
-            self.tombstones.pop(place, None)
+            first = chunks[0] if chunks else transaction.entry
+            self.files[file_no] = FileChange(is_replaced=True, first=first)
+            self.tombstones.pop(file_no, None)
             if self.contents is not None:
-                self.contents.pop(place, None)
+                self.contents.pop(file_no, None)
         if is_removed:
-            databases[place] = FREE_PLACE
-            heapq.heappush(self._free, place)
+            databases[file_no] = FREE_PLACE
+            heapq.heappush(self._free, file_no)
             pages = transaction.pages.items()  # copied, since a view keeps its segment in memory
-            self.tombstones[place] = {number: memoryview(bytes(page)) for number, page in pages}
+            self.tombstones[file_no] = {number: memoryview(bytes(page)) for number, page in pages}
         else:
-            databases[place], self._places[name] = name, place
+            databases[file_no], self._numbers[name] = name, file_no
             if self.contents is not None:
-                self.contents.setdefault(place, {}).update(transaction.pages)
-        file = self.files.get(place) or self.files.setdefault(place, FileChange())
-        file.pages.update(self._in_parts if transaction.place else transaction.pages)
+                self.contents.setdefault(file_no, {}).update(transaction.pages)
+        file = self.files.get(file_no) or self.files.setdefault(file_no, FileChange())
+        file.pages.update(self._chunk_pages if transaction.place else transaction.pages)
         file.size, file.last = transaction.size or file.size, transaction.entry
         if transaction.place:
-            self._committed_parts.update(parts, [transaction.entry])
+            self._committed_chunks.update(chunks, [transaction.entry])
 
-    def contents_in(self, entries: Iterable[Entry]) -> Contents:
-        """Return the newest pages that count among some entries, which are read a second time."""
-        found: Contents = {}
+    def contents_in(self, entries: Iterable[Entry]) -> PagesByFile:
+        """Second pass: return the newest committed version of each page in `entries`."""
+        pages: PagesByFile = {}
         for entry in entries:
             is_within = self.start < entry.index <= self.index
             transaction = read_transaction(entry) if is_within else None
             if transaction is None or not transaction.pages:
                 continue
-            if transaction.place and entry.index not in self._committed_parts:
+            if transaction.place and entry.index not in self._committed_chunks:
                 continue
-            place = self._places.get(transaction.database)
-            if place is not None and entry.index >= self.files[place].first:
-                found.setdefault(place, {}).update(transaction.pages)
-        return found
+            file_no = self._numbers.get(transaction.database)
+            if file_no is not None and entry.index >= self.files[file_no].first:
+                pages.setdefault(file_no, {}).update(transaction.pages)
+        return pages

@@ -12,64 +12,64 @@ from dqlite_node.data.base.checkpoint_record import Mark
 from dqlite_node.data.directory.state_files import BASE
 from dqlite_node.data.log.reader import Files, run_on
 
-AT_ONCE = 1 << 23  #: bytes that are read at a time
+READ_SIZE = 1 << 23  #: bytes that are read at a time
 SUM = 4  #: bytes of a page's checksum
 COMMITTED = f"{BASE}/committed"
-_NUMBER = 8  #: bytes
+_INT_SIZE = 8  #: bytes
 
 
 def read_mark(files: Files) -> Mark:
-    """Return the mark, that of an empty log if there is no base yet; or raise FileDamaged."""
+    """Return the checkpoint record, an empty one if there is no base yet; or raise FileDamaged."""
     values = run_on(files, log_files.read_mark)
     return Mark.of(values) if values else Mark()
 
 
 def encode_committed(entry: int) -> bytes:
     """Return the content of the file COMMITTED."""
-    number = entry.to_bytes(_NUMBER, "little")
+    number = entry.to_bytes(_INT_SIZE, "little")
     return number + checksum(number).to_bytes(SUM, "little")
 
 
 def read_committed(files: Files) -> int:
-    """Return an entry that is committed, and was on the disk; 0 if the note is lost or damaged."""
+    """Return an entry known to be committed and on disk; 0 if the file is missing or damaged."""
     try:
         content = files.read(COMMITTED)
     except OSError:
         return 0
-    entry = int.from_bytes(content[:_NUMBER], "little")
+    entry = int.from_bytes(content[:_INT_SIZE], "little")
     return entry if content == encode_committed(entry) else 0
 
 
 def wrong_pages(pages: bytes, stored: bytes, numbers: Sequence[int]) -> list[int]:
-    """Return those `numbers` whose pages are missing, or do not fit the `stored` checksums."""
+    """Return those `numbers` whose pages are missing, or do not match the `stored` checksums."""
     actual = page_sums(pages)
     if actual == stored and len(actual) == len(numbers) * SUM:
         return []
-    places = zip(numbers, range(0, len(numbers) * SUM, SUM), strict=True)
+    offsets = zip(numbers, range(0, len(numbers) * SUM, SUM), strict=True)
     return [
         number
-        for number, at in places
+        for number, at in offsets
         if at >= len(actual) or actual[at : at + SUM] != stored[at : at + SUM]
     ]
 
 
-class Stretch(NamedTuple):
-    """The next bytes of a database's file, and the numbers of pages that must not be used."""
+class PageRange(NamedTuple):
+    """Consecutive pages of a database file, and the numbers of those that must not be used."""
 
     content: bytes
     wrong: Sequence[int]
 
 
-def read_pages(files: Files, name: str, *, has_sums: bool = True) -> Iterator[Stretch]:
+def read_pages(files: Files, name: str, *, has_sums: bool = True) -> Iterator[PageRange]:
     """Read a database's file, and compare it with `name`.sums; FileNotFoundError without it.
 
-    A page that the member writes meanwhile may be wrong, too. The last stretch names the pages that
+    A page that the member writes meanwhile may be wrong, too. The last range names the pages that
     the file has lost at its end. `has_sums`: False if an earlier release has kept none.
     """
     done, total, sums = 0, None, b""  # pages read, and expected; checksums of the next ones
     while True:
-        content = files.read(name, done * PAGE, AT_ONCE)
-        is_last = len(content) < AT_ONCE
+        content = files.read(name, done * PAGE, READ_SIZE)
+        is_last = len(content) < READ_SIZE
         count = len(content) // PAGE
         content, size = content[: count * PAGE], count * SUM
         wrong = []
@@ -82,13 +82,13 @@ def read_pages(files: Files, name: str, *, has_sums: bool = True) -> Iterator[St
         if count and not done and 1 not in wrong[:1]:
             total = listed_pages(content)
         done += count
-        yield Stretch(content, wrong)
+        yield PageRange(content, wrong)
         if is_last:
             break
-    if total is None:  # without an intact first page, only the checksums tell the size
+    if total is None:  # without an intact first page, only the checksums give the size
         total = max(done + len(_read_sums(files, name, done * SUM, None)) // SUM, 1)
     if done < total:
-        yield Stretch(b"", range(done + 1, total + 1))
+        yield PageRange(b"", range(done + 1, total + 1))
 
 
 def _read_sums(files: Files, name: str, start: int, size: int | None) -> bytes:

@@ -1,16 +1,15 @@
-"""The base: a member's databases as ordinary files, which follow the log.
+"""Checkpoints: applies committed log entries to the base, a member's database files.
 
-The log has whole pages of the databases, the same on all members. So the base is brought up to a
-later entry by writing the pages of the entries between, in order. That may be repeated, and may
-begin with files that were being written, or were copied meanwhile.
+The log contains whole pages, identical on all members, so a checkpoint just writes them in order.
+That is idempotent, and also repairs files that were half written, or copied while they changed.
 
-`mark` has the last entry that the files have, and the one up to which they may have parts. It is on
-disk before the first page is changed. Only committed entries in closed segments get into the files,
-so they never have to go back. Neither entry of the mark is ever within a large transaction.
+The checkpoint record names the last entry that the files contain, and the last that may be partly
+written; neither is ever inside a chunked transaction. It is synced before the first page changes.
+Only committed entries of closed segments are applied, so the files never need a rollback.
 
-A database keeps its place until it is removed. Then a tombstone of one page stands there, until a
-new database takes the place. All pages of that one are in the log, so it does no harm if somebody
-who copies the files gets parts of both.
+A database keeps its file number until it is dropped. A one-page tombstone then holds the number
+until a new database reuses it. All pages of the new database are in the log, so a concurrent copy
+of the file may safely mix the two.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from itertools import accumulate, groupby
@@ -30,8 +29,8 @@ from dqlite_dbapi.util.durable import sync, write_file
 from dqlite_dbapi.wire.log import PAGE, Entry, MissingParts
 from dqlite_node.binding.libdqlite import find_damage, page_sums, suspect
 from dqlite_node.data.base.checkpoint_record import Mark
-from dqlite_node.data.base.database_file import TOGETHER, DatabaseFile
-from dqlite_node.data.base.page_changes import Changes, Contents, FileChange, now
+from dqlite_node.data.base.database_file import BATCH_PAGES, DatabaseFile
+from dqlite_node.data.base.page_changes import Changes, FileChange, PagesByFile, now
 from dqlite_node.data.base.reader import encode_committed, read_committed
 from dqlite_node.data.directory.contents import damage_hint
 from dqlite_node.data.directory.file_errors import damaged, read_whole
@@ -42,13 +41,13 @@ from dqlite_node.data.log.repair import repair_log
 from dqlite_node.data.log.segments import (
     Segment,
     closed_segments,
+    infer_committed,
     intact,
     open_segments,
     read_segment,
-    shown_committed,
 )
 from dqlite_node.data.log.snapshots import (
-    NAMED,
+    BY_PATH,
     Snapshot,
     newest_snapshot,
     remove_snapshots,
@@ -56,27 +55,27 @@ from dqlite_node.data.log.snapshots import (
 )
 from dqlite_node.errors import NodeStartError
 
-AT_ONCE = 16 << 20  #: bytes of the log in a step, unless one segment or transaction has more
-SYNCED_TOGETHER = 8  #: databases; each takes two descriptors of the member's reserve meanwhile
-#: Bytes of the log that are kept for members that were away: an eighth of the databases, in bounds.
+BATCH_BYTES = 16 << 20  #: log bytes per checkpoint; one segment or transaction may exceed it
+SYNC_BATCH = 8  #: databases; each uses two of the member's reserved descriptors
+#: Bytes of the log retained for offline members: an eighth of the databases, within these bounds.
 MIN_KEPT, MAX_KEPT = 32 << 20, 256 << 20
 #: Bytes of the log for a member that catches up, unless the databases have more.
 MAX_HELD = 1 << 30
-_NUMBER = 8  #: bytes
+_INT_SIZE = 8  #: bytes
 
 
-def _numbers(*numbers: int) -> bytes:
-    return b"".join(each.to_bytes(_NUMBER, "little") for each in numbers)
+def _pack(*numbers: int) -> bytes:
+    return b"".join(each.to_bytes(_INT_SIZE, "little") for each in numbers)
 
 
-def _in_runs(numbers: Sequence[int]) -> Iterator[str]:
+def _page_ranges(numbers: Sequence[int]) -> Iterator[str]:
     """Yield ascending page numbers as `page 3` and `pages 7 to 90`."""
     for _, run in groupby(enumerate(numbers), key=lambda each: each[1] - each[0]):
         first, *others = (number for _, number in run)
         yield f"pages {first} to {others[-1]}" if others else f"page {first}"
 
 
-def _without_free_end(databases: Sequence[str]) -> tuple[str, ...]:
+def _trim_free(databases: Sequence[str]) -> tuple[str, ...]:
     end = len(databases)
     while end and databases[end - 1] == FREE_PLACE:
         end -= 1
@@ -87,7 +86,7 @@ class PageStore(Protocol):
     """The page store of a running member, which reads the files while the base changes them."""
 
     def hold(self, database: str, numbers: Sequence[int], size: int | None) -> None:
-        """Save what readers need of these pages, and of those behind `size`, before they change."""
+        """Preserve these pages, and those beyond `size`, for readers before they change."""
 
     def settle(self, database: str, path: Path, entry: int) -> None:
         """Note that the file at `path` has the database as it was at `entry`."""
@@ -103,26 +102,26 @@ class Base:
         history: History | None = None,
         store: PageStore | None = None,
     ) -> None:
-        """`kept_log`: bytes of the log to keep, instead of what the databases ask for.
+        """`kept_log`: bytes of log to retain; by default derived from the size of the databases.
 
-        `history` gets what would be lost otherwise. `store` is told before and after files change.
+        `history` receives old pages and segments. `store` is notified before and after each change.
         """
         self._directory = directory
         self._kept_log = kept_log
         self.history = history
         self._store = store
-        #: Is called before a segment is read or deleted, and before a step writes a mark.
-        self.meanwhile: Callable[[], None] = lambda: None
-        self._changes: Changes | None = None  # of a step that waits for entries, or has failed
+        #: Called before a segment is read or deleted, and before a checkpoint record is written.
+        self.on_progress: Callable[[], None] = lambda: None
+        self._changes: Changes | None = None  # of a waiting or failed checkpoint
         self._drops_damage = False
         self.folder = directory / BASE
-        # Both are needed several times a second, and cost as much as there are databases.
+        # Both are needed several times a second, and their cost grows with the number of databases.
         self._parsed: tuple[bytes, Mark] | None = None
         self._sized: tuple[Mark, int] | None = None
 
     @property
     def mark(self) -> Mark:
-        """The state that the files have; that of an empty log if there are none."""
+        """The current checkpoint record; an empty one if there are no files."""
         path = self.folder / "mark"
         try:
             content, parsed = read_whole(path), self._parsed
@@ -140,7 +139,7 @@ class Base:
         return self.last_entry_after(self.mark.index)
 
     def last_entry_after(self, saved: int) -> int:
-        """Return `last_entry` without reading the mark; the files have the entry `saved`."""
+        """Like `last_entry`, but take the checkpoint's index from `saved`, not from its record."""
         segments = closed_segments(self._directory)
         index, _ = newest_snapshot(self._directory) or (0, None)
         closed = max(saved, index, segments[-1].last if segments else 0)
@@ -154,57 +153,57 @@ class Base:
         return sum(path.stat().st_size for path in files)
 
     @property
-    def marked_size(self) -> int:
-        """`size`, measured once for each mark: the files change only with that."""
-        mark, sized = self.mark, self._sized
-        if sized is None or sized[0] != mark:
-            sized = self._sized = mark, self.size
+    def cached_size(self) -> int:
+        """`size`, measured once per checkpoint: the files do not change in between."""
+        record, sized = self.mark, self._sized
+        if sized is None or sized[0] != record:
+            sized = self._sized = record, self.size
         return sized[1]
 
     @property
     def kept_log(self) -> int:
-        """Bytes of the log that members keep for others, which may have been away."""
+        """Bytes of log that are retained for members that have been offline."""
         if self._kept_log is not None:
             return self._kept_log
-        return min(max(MIN_KEPT, self.marked_size // 8), MAX_KEPT)
+        return min(max(MIN_KEPT, self.cached_size // 8), MAX_KEPT)
 
     # --- following the log ------------------------------------------------------------------------
 
     def follow(self, committed: int, lag: int | None = None) -> bool:
-        """Apply the older part of what the log has up to `committed`; whether there was some.
+        """Checkpoint the oldest entries up to `committed`; return whether any were applied.
 
-        `lag`: bytes of it that are left, by default `kept_log` or MIN_KEPT, whichever is less.
-        Until they are applied, the files are the databases of some time ago.
+        `lag`: bytes of log to leave unapplied, by default the smaller of `kept_log` and MIN_KEPT.
+        The files are that far behind the live databases.
         """
         if self.history is not None:
-            self.history.make_room()
+            self.history.reclaim_space()
         lag = min(self.kept_log, MIN_KEPT) if lag is None else lag
-        mark = self.mark
-        committed = max(committed, mark.begun)
+        record = self.mark
+        committed = max(committed, record.begun)
         segments = closed_segments(self._directory)
-        new = [each for each in segments if mark.index < each.last and each.first <= committed]
-        if not new or new[0].first > mark.index + 1:
+        new = [each for each in segments if record.index < each.last and each.first <= committed]
+        if not new or new[0].first > record.index + 1:
             return False
-        if self._changes is not None and self._changes.start == mark.index:
-            return self._step(mark, new, max(self._changes.index, mark.index + 1), committed)
-        if mark.index < mark.begun:
-            return self._step(mark, new, mark.begun, committed)
+        if self._changes is not None and self._changes.start == record.index:
+            return self._advance(record, new, max(self._changes.index, record.index + 1), committed)
+        if record.index < record.begun:
+            return self._advance(record, new, record.begun, committed)
         sizes = [each.weight for each in new if each.last <= committed]
         older = sum(sizes) - lag
-        most = min(older, max([AT_ONCE, *sizes[:1]]))
-        count = sum(size <= most for size in accumulate(sizes))
+        limit = min(older, max([BATCH_BYTES, *sizes[:1]]))
+        count = sum(size <= limit for size in accumulate(sizes))
         if not count or older < lag // 4:
             return False
-        return self._step(mark, new, new[count - 1].last, committed)
+        return self._advance(record, new, new[count - 1].last, committed)
 
     @property
-    def awaited(self) -> int:
-        """The entry that the base needs next, within a large transaction; 0 if it needs none."""
+    def next_needed(self) -> int:
+        """The next entry needed to complete a chunked transaction; 0 if none is incomplete."""
         changes = self._changes
         return changes.index + 1 if changes is not None and changes.incomplete else 0
 
-    def forget_step(self) -> None:
-        """Forget the entries that were read for a step which waits, or has failed."""
+    def discard_pending(self) -> None:
+        """Discard the entries that were read for a waiting or failed checkpoint."""
         self._changes = None
 
     def note_committed(self, entry: int) -> None:
@@ -222,37 +221,37 @@ class Base:
             os.close(file)
 
     def forget_committed(self) -> None:
-        """Let the next start go on with a log that has lost its end."""
+        """Let the next start continue with a log that has lost its end."""
         (self.folder / "committed").unlink(missing_ok=True)
 
     def accept_damaged_end(self) -> None:
-        """Let `shown` go on with a log whose end is lost or damaged."""
+        """Let `shown` continue with a log whose end is lost or damaged."""
         self.forget_committed()
         self._drops_damage = True
 
     def _committed(self) -> int:
         return read_committed(LocalFiles(self._directory))
 
-    def _step(self, mark: Mark, segments: Sequence[Segment], least: int, most: int) -> bool:
-        """Bring the base to the first entry from `least` on that is outside of large transactions.
+    def _advance(self, record: Mark, segments: list[Segment], target: int, limit: int) -> bool:
+        """Checkpoint up to the first entry from `target` on that is not in a chunked transaction.
 
-        False if `segments` have none up to `most`. The next call goes on reading from there.
+        False if `segments` have none up to `limit`. The next call continues reading from there.
         """
-        if self._changes is None or self._changes.start != mark.index:
-            self._changes = Changes(mark.index, mark.databases)
+        if self._changes is None or self._changes.start != record.index:
+            self._changes = Changes(record.index, record.databases)
         changes = self._changes
-        self._read(changes, segments, least, most)
-        if changes.index < least:
-            raise self._lacks_entries(f"after {changes.index}")
+        self._read(changes, segments, target, limit)
+        if changes.index < target:
+            raise self._gap_error(f"after {changes.index}")
         if changes.incomplete:
             return False
-        self._apply(mark, changes, segments)
+        self._apply(record, changes, segments)
         self._changes = None
         return True
 
-    def _read(self, changes: Changes, segments: Sequence[Segment], least: int, most: int) -> None:
+    def _read(self, changes: Changes, segments: Sequence[Segment], target: int, limit: int) -> None:
         def is_done() -> bool:
-            return changes.index >= (most if changes.incomplete else least)
+            return changes.index >= (limit if changes.incomplete else target)
 
         for segment in segments:
             if is_done() or segment.first > changes.index + 1:
@@ -263,158 +262,158 @@ class Base:
                         changes.add(entry)
                     except MissingParts as error:
                         self._changes = None
-                        raise self._lacks_entries(f"before {entry.index}") from error
+                        raise self._gap_error(f"before {entry.index}") from error
 
     def _entries(self, segment: Segment) -> Iterator[Entry]:
-        self.meanwhile()
+        self.on_progress()
         if self.history is not None:
-            self.history.make_room()
+            self.history.reclaim_space()
         return read_segment(segment)
 
-    def _lacks_entries(self, where: str) -> NodeStartError:
+    def _gap_error(self, where: str) -> NodeStartError:
         return NodeStartError(
             f"{self._directory} lacks entries of the log {where}, which its databases need",
             hint=damage_hint(self._directory),
         )
 
-    def _apply(self, mark: Mark, changes: Changes, segments: Sequence[Segment]) -> None:
-        """Bring the base from `mark` to the last entry of `changes`, which is in these segments."""
+    def _apply(self, record: Mark, changes: Changes, segments: list[Segment]) -> None:
+        """Bring the base from `record` to the last entry of `changes`, which is in `segments`."""
         self.folder.mkdir(mode=0o700, exist_ok=True)
         sync(self._directory)  # libdqlite may have closed a segment just now
-        if mark.begun == mark.index:
+        if record.begun == record.index:
             self._check_sizes(changes)
         if self.history is not None:
-            known = mark.places.items()
+            known = record.places.items()
             old = {name: (at, changes.files[at]) for name, at in known if at in changes.files}
-            self.history.keep_pages(mark.to_dict(), changes.index, old)
-        begun = mark.up_to(changes.index)
-        self.meanwhile()
+            self.history.keep_pages(record.to_dict(), changes.index, old)
+        begun = record.up_to(changes.index)
+        self.on_progress()
         write_file(self.folder / "mark", begun.to_json())
-        databases = _without_free_end(changes.databases)
+        databases = _trim_free(changes.databases)
         files = {at: file for at, file in changes.files.items() if at < len(databases)}
         self._change_files(changes, files, segments)
-        # `begun` stays: an earlier attempt, which the disk has ended, may have gone further.
+        # `begun` stays: an earlier attempt, stopped by a disk error, may have gone further.
         done = replace(begun.at_end_of(changes), databases=databases)
         if changes.transaction:
-            done = replace(done, transaction=changes.transaction, at=max(mark.at, changes.at))
-        self.meanwhile()
+            done = replace(done, transaction=changes.transaction, at=max(record.at, changes.at))
+        self.on_progress()
         write_file(self.folder / "mark", done.to_json())
-        self._settle(done, {place: file.last for place, file in files.items()})
+        self._notify_store(done, {file_no: file.last for file_no, file in files.items()})
         self._remove_unlisted(done)
 
     def _check_sizes(self, changes: Changes) -> None:
-        """A step would fill what a file has lost with zeros, which fit their checksums."""
-        for place, change in changes.files.items():
-            path = self.folder / str(place)
+        """Refuse truncated files: a checkpoint would pad them with zeros, which pass as intact."""
+        for file_no, change in changes.files.items():
+            path = self.folder / str(file_no)
             if not change.is_replaced and DatabaseFile.is_short(path):
-                suspect(place, 1)
+                suspect(file_no, 1)
                 raise damaged(path, "it is missing, or truncated")
 
-    def _settle(self, mark: Mark, entries: Mapping[int, int]) -> None:
-        """Tell the store up to which entry the files at these places have their databases."""
-        for place, entry in entries.items():
-            if self._store is not None and mark.databases[place] != FREE_PLACE:
-                self._store.settle(mark.databases[place], self.folder / str(place), entry)
+    def _notify_store(self, record: Mark, entries: Mapping[int, int]) -> None:
+        """Report to the store the last entry that each file contains, given by file number."""
+        for file_no, entry in entries.items():
+            if self._store is not None and record.databases[file_no] != FREE_PLACE:
+                self._store.settle(record.databases[file_no], self.folder / str(file_no), entry)
 
     def _change_files(
         self, changes: Changes, files: Mapping[int, FileChange], segments: Sequence[Segment]
     ) -> None:
-        replaced = [place for place, file in files.items() if file.is_replaced]
-        for place in replaced:  # not truncated: the history may link to it
-            DatabaseFile.remove(self.folder / str(place))
+        replaced = [file_no for file_no, file in files.items() if file.is_replaced]
+        for file_no in replaced:  # not truncated: the history may link to it
+            DatabaseFile.remove(self.folder / str(file_no))
         if changes.contents is None:
             for segment in (each for each in segments if each.first <= changes.index):
-                self._write_files(changes, changes.contents_in(self._entries(segment)), cuts=False)
+                self._write_files(changes, changes.contents_in(self._entries(segment)), final=False)
         rest = {**(changes.contents or {}), **changes.tombstones}
-        self._write_files(changes, {place: rest.get(place, {}) for place in files}, cuts=True)
+        self._write_files(changes, {at: rest.get(at, {}) for at in files}, final=True)
         if replaced:
-            sync(self.folder)  # else a power cut could leave the new mark with the old file
+            sync(self.folder)  # else a power cut could leave the new record with the old file
 
-    def _write_files(self, changes: Changes, contents: Contents, *, cuts: bool) -> None:
-        """Write some pages of a step; `cuts`: and give the files their sizes after that step."""
-        places = list(contents)
-        for start in range(0, len(places), SYNCED_TOGETHER):
+    def _write_files(self, changes: Changes, contents: PagesByFile, *, final: bool) -> None:
+        """Write pages of a checkpoint. `final`: also give the files their final sizes."""
+        file_numbers = list(contents)
+        for start in range(0, len(file_numbers), SYNC_BATCH):
             with ExitStack() as files:
-                for place in places[start : start + SYNCED_TOGETHER]:
-                    change, pages = changes.files[place], contents[place]
+                for file_no in file_numbers[start : start + SYNC_BATCH]:
+                    change, pages = changes.files[file_no], contents[file_no]
                     numbers = sorted(each for each in pages if each <= (change.size or each))
-                    size = change.size if cuts else None
+                    size = change.size if final else None
                     if self._store is not None and not change.is_replaced:
-                        self._store.hold(changes.databases[place], numbers, size)
-                    file = files.enter_context(DatabaseFile(self.folder / str(place)))
+                        self._store.hold(changes.databases[file_no], numbers, size)
+                    file = files.enter_context(DatabaseFile(self.folder / str(file_no)))
                     file.write_pages(numbers, pages)
                     if size is not None:
                         file.resize(size)
-                    if len(places) > SYNCED_TOGETHER:
+                    if len(file_numbers) > SYNC_BATCH:
                         file.begin_sync()
 
-    def _remove_unlisted(self, mark: Mark) -> None:
-        """Delete the files behind the last place of `mark`, which is on disk."""
+    def _remove_unlisted(self, record: Mark) -> None:
+        """Delete the files numbered beyond those in `record`, which must be on disk."""
         for name in os.listdir(self.folder):
-            place = name.removesuffix(".sums")
-            if place.isdecimal() and int(place) >= len(mark.databases):
+            file_no = name.removesuffix(".sums")
+            if file_no.isdecimal() and int(file_no) >= len(record.databases):
                 (self.folder / name).unlink()
 
     def _free_removed(self) -> None:
-        """Free the places of tombstones that have a name, as older versions and snapshots have.
+        """Free the file numbers of named tombstones, which older versions and snapshots contain.
 
-        The mark of an older version gets its checksum here.
+        This also adds the checksum to an older version's checkpoint record.
         """
-        mark = self.mark
+        record = self.mark
         names = [
-            FREE_PLACE if DatabaseFile.is_tombstone(self.folder / str(place)) else name
-            for place, name in enumerate(mark.databases)
+            FREE_PLACE if DatabaseFile.is_tombstone(self.folder / str(file_no)) else name
+            for file_no, name in enumerate(record.databases)
         ]
-        freed = replace(mark, databases=_without_free_end(names))
+        freed = replace(record, databases=_trim_free(names))
         path = self.folder / "mark"
         if path.exists() and read_whole(path) != freed.to_json():
             write_file(path, freed.to_json())
-        if mark.index:
+        if record.index:
             self._remove_unlisted(freed)
 
     def accept_damage(self) -> list[str]:
-        """Go on with damaged pages as they are; return their names.
+        """Accept damaged pages as they are, and return descriptions of them.
 
-        None are left if the whole log is there, from which the databases can be made again.
+        If the log is complete, the base is deleted instead, to be rebuilt without loss.
         """
-        found = [
+        damage = [
             f"{pages} of database {name!r}"
-            for place, name in enumerate(self.mark.databases)
-            for pages in _in_runs(DatabaseFile.accept_damage(self.folder / str(place)))
+            for file_no, name in enumerate(self.mark.databases)
+            for pages in _page_ranges(DatabaseFile.accept_damage(self.folder / str(file_no)))
         ]
         segments = closed_segments(self._directory)
-        if found and segments and segments[0].first == 1:
+        if damage and segments and segments[0].first == 1:
             shutil.rmtree(self.folder)
             return []
-        return found
+        return damage
 
     def drop_segments(self, held: int | None = None) -> None:
-        """Delete segments that the base has, if twice as much as `kept_log` is left.
+        """Compact the log: delete checkpointed segments, but retain twice `kept_log`.
 
-        That goes back to the state of all other members' files, so that a copy can have parts of
-        several. `held`: the last entry of a member that catches up. It stays with all later ones,
-        unless the databases are smaller than the part of those that the base has.
+        That reaches back to every other member's checkpoint, so a copy can combine several sources.
+        `held`: the last entry of a member that is catching up. The log is retained from there,
+        unless its checkpointed portion is larger than the databases.
         """
         index, segments = self.mark.index, closed_segments(self._directory)
         kept = 2 * self.kept_log
-        most_held = 0 if held is None else max(MAX_HELD, self.size)
-        most_held += sum(each.weight for each in segments if each.last > index)
+        max_held = 0 if held is None else max(MAX_HELD, self.size)
+        max_held += sum(each.weight for each in segments if each.last > index)
         left = sum(each.weight for each in segments)
         for segment in segments:
             left -= segment.weight
-            is_held = held is not None and segment.last >= held and left < most_held
+            is_held = held is not None and segment.last >= held and left < max_held
             if segment.last > index or left < kept or is_held:
                 break
             if self.history is not None:
                 self.history.keep_log(segment)
-            self.meanwhile()
+            self.on_progress()
             segment.path.unlink(missing_ok=True)
 
     # --- libdqlite's view of it -------------------------------------------------------------------
 
     @contextmanager
     def shown(self) -> Iterator[None]:
-        """Let libdqlite find the base as a snapshot, while it reads the directory.
+        """Present the base to libdqlite as a snapshot, while it loads the directory.
 
         First repairs what a crash, or copying while pages changed, has left. NodeStartError if the
         log lacks what that needs or what was acknowledged, or if a snapshot is damaged.
@@ -430,16 +429,17 @@ class Base:
         self._free_removed()
         self.forget_committed()  # libdqlite may drop a damaged end
         remove_snapshots(self._directory)
-        mark = self.mark
-        end = mark if self._changes is None else mark.at_end_of(self._changes)
+        record = self.mark
+        end = record if self._changes is None else record.at_end_of(self._changes)
         if not end.index:
             yield
             return
         names = (
-            f"{name}\0{self.folder / str(place)}\0".encode(errors="surrogateescape")
-            for name, place in mark.places.items()
+            f"{name}\0{self.folder / str(file_no)}\0".encode(errors="surrogateescape")
+            for name, file_no in record.places.items()
         )
-        header, rest = _numbers(NAMED, len(mark.places)), _numbers(mark.at, mark.index, end.index)
+        header = _pack(BY_PATH, len(record.places))
+        rest = _pack(record.at, record.index, end.index)
         self._write_snapshot(end, [header, *names, rest])
         try:
             yield
@@ -447,63 +447,63 @@ class Base:
             remove_snapshots(self._directory)
 
     def repair(self) -> None:
-        """Apply what the files may have in parts, and what else is known to be committed.
+        """Finish an interrupted checkpoint, and apply all other entries known to be committed.
 
         libdqlite would apply the latter one by one, and answer nobody meanwhile.
         """
         self._changes = None
         segments = closed_segments(self._directory)
-        mark, closed = self.mark, segments[-1].last if segments else 0
-        last = max(min(self._committed(), closed), mark.begun)
-        last = max(last, shown_committed([each for each in segments if each.last > last]))
-        while (mark := self.mark).index < last:
-            new = [each for each in segments if each.last > mark.index and each.first <= last]
-            if mark.index < mark.begun:  # in one step, for which the history has the old pages
-                least = mark.begun
-            elif new and new[0].first <= mark.index + 1:
+        record, closed = self.mark, segments[-1].last if segments else 0
+        last = max(min(self._committed(), closed), record.begun)
+        last = max(last, infer_committed([each for each in segments if each.last > last]))
+        while (record := self.mark).index < last:
+            new = [each for each in segments if each.last > record.index and each.first <= last]
+            if record.index < record.begun:  # in one go, to match the history's undo file
+                target = record.begun
+            elif new and new[0].first <= record.index + 1:
                 sizes = accumulate(each.path.stat().st_size for each in new)
-                least = min(last, new[max(sum(size <= AT_ONCE for size in sizes), 1) - 1].last)
+                target = min(last, new[max(sum(size <= BATCH_BYTES for size in sizes), 1) - 1].last)
             else:
                 break
-            if not self._step(mark, new, least, last):
-                if mark.index < mark.begun:
-                    raise self._lacks_entries(f"after {last}")
-                break  # a large transaction goes on in entries that may not be committed
+            if not self._advance(record, new, target, last):
+                if record.index < record.begun:
+                    raise self._gap_error(f"after {last}")
+                break  # a large transaction continues in entries that may not be committed
 
-    def _write_snapshot(self, mark: Mark, content: Iterator[bytes] | Sequence[bytes]) -> None:
-        moment = int(time.time() * 1000)
-        path = self._directory / f"snapshot-{mark.term}-{mark.index}-{moment}"
-        write_snapshot(path, mark.changed, bytes.fromhex(mark.configuration), content)
+    def _write_snapshot(self, record: Mark, content: Iterable[bytes]) -> None:
+        millis = int(time.time() * 1000)
+        path = self._directory / f"snapshot-{record.term}-{record.index}-{millis}"
+        write_snapshot(path, record.changed, bytes.fromhex(record.configuration), content)
 
     def write_snapshot(self) -> int:
         """Write a snapshot in libdqlite's format; return its last entry, 0 without a base."""
         remove_snapshots(self._directory)
-        mark = self.mark
-        if mark.index:
+        record = self.mark
+        if record.index:
             try:
-                self._write_snapshot(mark, self._snapshot_content(mark))
+                self._write_snapshot(record, self._snapshot_content(record))
             except (NodeStartError, OSError):
                 remove_snapshots(self._directory)  # libdqlite would send a part of one
                 raise
-        return mark.index
+        return record.index
 
-    def _snapshot_content(self, mark: Mark) -> Iterator[bytes]:
-        yield _numbers(1, len(mark.places))
-        for name, place in mark.places.items():
-            path = self.folder / str(place)
+    def _snapshot_content(self, record: Mark) -> Iterator[bytes]:
+        yield _pack(1, len(record.places))
+        for name, file_no in record.places.items():
+            path = self.folder / str(file_no)
             text = name.encode(errors="surrogateescape")
             yield text.ljust(len(text) // 8 * 8 + 8, b"\0")
             yield path.stat().st_size.to_bytes(8, "little") + bytes(8)
             with path.open("rb") as file, path.with_suffix(".sums").open("rb") as sums:
-                for first in range(1, os.fstat(sums.fileno()).st_size // 4 + 1, TOGETHER):
-                    part = file.read(TOGETHER * PAGE)
-                    if page_sums(part) != sums.read(TOGETHER * 4):
-                        suspect(place, first)
+                for first in range(1, os.fstat(sums.fileno()).st_size // 4 + 1, BATCH_PAGES):
+                    chunk = file.read(BATCH_PAGES * PAGE)
+                    if page_sums(chunk) != sums.read(BATCH_PAGES * 4):
+                        suspect(file_no, first)
                         raise damaged(path, f"a page from {first} on does not match its checksum")
-                    yield part
+                    yield chunk
 
     def adopt_snapshot(self, applied: int | None = None) -> bool:
-        """Make a new base from a snapshot of libdqlite, if that has more; whether it had.
+        """Replace the base with a newer snapshot of libdqlite; return whether there was one.
 
         It comes from an older version, or from a leader that another program hosts. `applied`: the
         last entry of a running member, which reads the old files until it has loaded the snapshot.
@@ -518,35 +518,36 @@ class Base:
         new.mkdir(mode=0o700)
         snapshot = Snapshot(newest[1])
         names = []
-        for place, (name, pages) in enumerate(snapshot.databases()):
+        for file_no, (name, pages) in enumerate(snapshot.databases()):
             names.append(name)
-            with DatabaseFile(new / str(place)) as file:
+            with DatabaseFile(new / str(file_no)) as file:
                 for number, content in pages:
                     file.write(number, content)
-            check_database(new / str(place), newest[1])
-        mark = Mark(
+            check_database(new / str(file_no), newest[1])
+        record = Mark(
             snapshot.index,
             snapshot.term,
             snapshot.index,
-            snapshot.changed,
+            snapshot.config_index,
             snapshot.configuration.hex(),
             tuple(names),
             at=now(),
         )
         if self.history is not None:
             self.history.discard()  # it does not lead to the new files
-        write_file(new / "mark", mark.to_json())
+        write_file(new / "mark", record.to_json())
         shutil.rmtree(self.folder, ignore_errors=True)
         new.rename(self.folder)
         sync(self._directory)
         self._changes = None
         remove_snapshots(self._directory)
         self._free_removed()
-        self._settle(self.mark, dict.fromkeys(self.mark.places.values(), mark.index))
+        record = self.mark
+        self._notify_store(record, dict.fromkeys(record.places.values(), record.index))
         return True
 
 
 def check_database(path: Path, source: Path) -> None:
     """Raise NodeStartError, which names `source`, if SQLite finds damage in a database file."""
-    if found := find_damage(path):
-        raise damaged(source, found)
+    if damage := find_damage(path):
+        raise damaged(source, damage)

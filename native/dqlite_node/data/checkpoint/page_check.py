@@ -1,7 +1,7 @@
-"""Compares the files of the base with the checksums of their pages.
+"""Verifies the database files against their page checksums.
 
-A result counts only while the base takes no step and its mark has none begun: a page and its
-checksum are written one after the other.
+A result is valid only while no checkpoint is running or interrupted, because a page and its
+checksum are not written atomically.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from dqlite_node.data.directory.contents import damage_hint
 from dqlite_node.data.directory.file_errors import unreadable_hint
 
 STRETCH = 256  #: pages that are compared at a time
-AT_EACH_START = (48 << 20) // PAGE  #: pages that a start compares, beside each first one
+STARTUP_PAGES = (48 << 20) // PAGE  #: pages that a start compares, besides each file's first
 #: A file in the base that names a damaged page. While it exists, a start compares all pages.
 DOUBTED = "doubted"
 #: Errors that concern a file's content. Others, such as a lack of descriptors, are raised.
@@ -37,7 +37,7 @@ _NAMED = re.compile(r"/base/(\d+)\b"), re.compile(r"\bpage ([1-9]\d{0,8})\b")
 
 @dataclass
 class Damage:
-    """What is wrong with one database: `pages` in ascending order, none if a file is too long.
+    """The damage in one database. `pages` ascend, and are empty if a file is merely too long.
 
     `problem` describes the first fault. `is_unreadable`: the disk has reported an error.
     """
@@ -48,14 +48,14 @@ class Damage:
     pages: array[int] = field(default_factory=lambda: array("I"))
 
     @classmethod
-    def of(cls, parts: Iterable[Damage | None]) -> Damage | None:
-        """Join what was found in several stretches of one database, given in their order."""
-        whole = None
-        for part in filter(None, parts):
-            whole = whole or cls(part.file, part.problem)
-            whole.is_unreadable |= part.is_unreadable
-            whole.pages += part.pages
-        return whole
+    def of(cls, results: Iterable[Damage | None]) -> Damage | None:
+        """Merge the results for several page ranges of one database, given in order."""
+        merged = None
+        for result in filter(None, results):
+            merged = merged or cls(result.file, result.problem)
+            merged.is_unreadable |= result.is_unreadable
+            merged.pages += result.pages
+        return merged
 
     @property
     def hint(self) -> str:
@@ -82,8 +82,8 @@ class StoredDatabase:
     @classmethod
     def at(cls, base: Base, name: str) -> StoredDatabase | None:
         """Return the database of this name, None if the base no longer has it."""
-        place = base.mark.places.get(name)
-        return None if place is None else cls(base.folder / str(place), name)
+        number = base.mark.places.get(name)
+        return None if number is None else cls(base.folder / str(number), name)
 
     @property
     def exists(self) -> bool:
@@ -91,7 +91,7 @@ class StoredDatabase:
         return self.path.exists() and self.sums_path.exists()
 
     def is_whole(self, count: int) -> bool:
-        """Whether both files have the size for so many pages."""
+        """Whether both files have the size for this many pages."""
         return self._sizes() == (count * PAGE, count * SUM)
 
     def page_count(self) -> int:
@@ -109,20 +109,20 @@ class StoredDatabase:
         is_whole = self.is_whole(total)
         if not pages and (is_whole or first > 1):
             return None
-        how = (
+        reason = (
             f"page {pages[0]} does not match its checksum"
             if is_whole
             else "their sizes do not match"
         )
-        problem = f"{self.path} (database {self.name}) or {self.sums_path} is damaged: {how}"
+        problem = f"{self.path} (database {self.name}) or {self.sums_path} is damaged: {reason}"
         return Damage(self, self._unreadable or problem, bool(self._unreadable), pages)
 
     def compare_all(self) -> Iterator[Damage]:
-        """Yield what is wrong, stretch by stretch."""
+        """Yield what is wrong, range by range."""
         return filter(None, map(self.compare, range(1, self.page_count() + 1, STRETCH)))
 
     def compare_again(self, pages: Iterable[int]) -> Damage | None:
-        """Compare the sizes, and the stretches that have some pages, given in ascending order."""
+        """Compare the sizes, and the ranges that have some pages, given in ascending order."""
         firsts = (number - (number - 1) % STRETCH for number in (1, *pages))
         return Damage.of(self.compare(first) for first, _ in groupby(firsts))
 
@@ -171,14 +171,14 @@ def _read(path: Path, offset: int, size: int, flags: int) -> bytes:
 
 
 def compare_at_start(base: Base) -> Iterator[Damage]:
-    """Yield damage: of all pages if the base is doubted, else of as many as take little time.
+    """Yield the damage in a quick sample of pages, or in all if damage is suspected.
 
-    A database with a fault is compared whole.
+    A database with any damage is checked completely.
     """
-    is_doubted = read_doubt(base) is not None
-    left = AT_EACH_START
-    for name, place in base.mark.places.items():
-        path = base.folder / str(place)
+    is_doubted = read_suspicion(base) is not None
+    left = STARTUP_PAGES
+    for name, number in base.mark.places.items():
+        path = base.folder / str(number)
         if not is_doubted:
             file = StoredDatabase(path, name, bypasses_cache=False)
             count = max(min(left, file_size(path) // PAGE), 1)
@@ -190,16 +190,16 @@ def compare_at_start(base: Base) -> Iterator[Damage]:
 
 
 def compare_doubted(base: Base) -> Damage | None:
-    """Compare the one page that the file DOUBTED names, if any."""
-    place, page = (each.findall(read_doubt(base) or "") for each in _NAMED)
+    """Verify the page that DOUBTED names, if any."""
+    number, page = (each.findall(read_suspicion(base) or "") for each in _NAMED)
     for name, at in base.mark.places.items():
-        if page and place[-1:] == [str(at)]:
+        if page and number[-1:] == [str(at)]:
             return StoredDatabase(base.folder / str(at), name).compare(int(page[0]), 1)
     return None
 
 
-def read_doubt(base: Base) -> str | None:
-    """Return why the base is doubted; None if it is not."""
+def read_suspicion(base: Base) -> str | None:
+    """Return the description of the suspected damage; None if there is none."""
     try:
         return (base.folder / DOUBTED).read_text(errors="replace")
     except FileNotFoundError:
@@ -207,13 +207,13 @@ def read_doubt(base: Base) -> str | None:
 
 
 def note_doubt(base: Base, damage: Damage | None) -> None:
-    """Name a damaged page to the next start, and to those who copy it; None: all is well."""
+    """Record a damaged page for the next start and for readers of the files; None clears it."""
     path = base.folder / DOUBTED
     with suppress(OSError):  # a full disk; the damage is found again when the page is read
         if damage is not None:
             what = f"page {damage.pages[0]}" if damage.pages else "the size"
             text = f"{what} of database {damage.file.name!r} is damaged in {damage.file.path}"
-            if text != read_doubt(base):
+            if text != read_suspicion(base):
                 write_file(path, text.encode(errors="replace"))
         elif path.exists():
             clear_flag(path)

@@ -29,7 +29,7 @@ from dqlite_dbapi.wire.log import Segments, is_open_segment
 from dqlite_node.channel import in_use
 from dqlite_node.data.directory.member_files import (
     move_files,
-    own_parts,
+    own_paths,
     snapshot_files,
     temporary_file,
 )
@@ -49,23 +49,23 @@ from dqlite_node.data.directory.state_files import (
 from dqlite_node.errors import NodeStartError
 from dqlite_node.pinned_directory import with_real_path
 
-#: libdqlite founds a cluster when a member with one of these ids starts in an empty directory.
+#: libdqlite bootstraps a cluster when a member with one of these ids starts in an empty directory.
 BOOTSTRAP_ID = 0x2DC171858C3155BE
 BOOTSTRAP_IDS = frozenset({1, BOOTSTRAP_ID})
 
 MIB = 2**20
 #: Bounds of the default limit for free disk space. libdqlite allocates the segments of its log in
-#: advance, 8 MiB each, so the lower bound has room for four of them.
+#: advance, 8 MiB each, so the lower bound has space for four of them.
 MAX_RESERVED, MIN_RESERVED = 256 * MIB, 32 * MIB
-START_NEEDS = 32 * MIB  # libdqlite lays out three files of 8 MiB ahead
+START_SPACE = 32 * MIB  # libdqlite preallocates three files of 8 MiB
 METADATA_SIZE = 32
 _LOCK_POLL = 0.05  #: seconds
-_UNFINISHED = "unfinished"  #: a file in that folder until all others are there
+_UNFINISHED = "unfinished"  #: exists in the quarantine folder until all files are moved
 STAGING_HINT = (
     "To use a copy beside its running cluster, run `dqlite-py restore DIRECTORY NEW --at now"
     " --address HOST:PORT`"
 )
-_ONE_USER = (
+_OWNER_HINT = (
     "a member's files belong to one user: run this program as that user, or give the member an"
     " address and connect to it. Use chown -R only to hand the member over to this user for good"
 )
@@ -107,7 +107,7 @@ def read_identity(directory: Path) -> Identity | None:
 
 
 def check_has_identity(directory: Path) -> None:
-    """Raise NodeStartError if the directory has data, but does not say whose."""
+    """Raise NodeStartError if the directory has data, but no identity file."""
     if has_data(directory) and read_identity(directory) is None:
         raise NodeStartError(
             f"data directory {directory} has a member's data but no {INFO_FILE}",
@@ -164,8 +164,7 @@ def prepare_directory(directory: Path) -> None:
     for path in (*map(directory.joinpath, names), *data_files(directory)):
         if path.exists() and not os.access(path, os.R_OK | os.W_OK):
             raise NodeStartError(
-                f"{path} cannot be used: this user may not read and write it",
-                hint=_ONE_USER,
+                f"{path} cannot be used: this user may not read and write it", hint=_OWNER_HINT
             )
 
 
@@ -176,7 +175,7 @@ def unusable(directory: Path, error: OSError) -> NodeStartError:
         words = shell_words(directory_of(directory), "FILE", "--at", "now", "--database", "NAME")
         hint += f"; `dqlite-py restore {words}` copies a database out of this one"
     elif error.errno == errno.EACCES and _belongs_to_another_user(directory):
-        hint += f". If it has data already: {_ONE_USER}"
+        hint += f". If it has data already: {_OWNER_HINT}"
     return NodeStartError(f"data directory {directory} cannot be used: {error.strerror}", hint=hint)
 
 
@@ -192,8 +191,8 @@ def has_data(directory: Path) -> bool:
 
 def has_log(directory: Path) -> bool:
     """Whether the directory has entries of a log; libdqlite writes its metadata before them."""
-    is_there = (directory / BASE / "mark").exists()
-    return is_there or any(not is_open_segment(each.name) for each in log_files(directory))
+    has_base = (directory / BASE / "mark").exists()
+    return has_base or any(not is_open_segment(each.name) for each in log_files(directory))
 
 
 def log_files(directory: Path) -> list[Path]:
@@ -220,7 +219,7 @@ def end_join(directory: Path) -> None:
 
 
 def remove_data(directory: Path) -> None:
-    """Remove libdqlite's files, so that a member can begin anew in the directory."""
+    """Remove libdqlite's files, so that a member can start over in the directory."""
     for path in data_files(directory):
         if path.is_dir():
             shutil.rmtree(path)
@@ -229,28 +228,28 @@ def remove_data(directory: Path) -> None:
 
 
 def put_aside(directory: Path) -> Path:
-    """Move libdqlite's files to a folder in the directory, which loses what it had; returns it."""
-    aside = directory / ASIDE
+    """Move the member's data to the quarantine folder, which is emptied first; return that."""
+    folder = directory / ASIDE
     if not is_putting_aside(directory):
-        _empty_aside(directory)
-        set_flag(aside / _UNFINISHED)
-    move_files(data_files(directory), directory, aside)
+        _clear_quarantine(directory)
+        set_flag(folder / _UNFINISHED)
+    move_files(data_files(directory), directory, folder)
     sync(directory)
-    clear_flag(aside / _UNFINISHED)
-    return aside
+    clear_flag(folder / _UNFINISHED)
+    return folder
 
 
-def link_aside(directory: Path) -> Path:
-    """Give the member's data second names in the folder of `put_aside`, and return that.
+def link_to_quarantine(directory: Path) -> Path:
+    """Hard-link the member's data into the quarantine folder, and return that folder.
 
-    The folder loses what it had, and is a data directory like any other. libdqlite must not run
-    again before the member has other data: it would change these files.
+    It is emptied first, and becomes a valid data directory. libdqlite must not run again until the
+    member's data is replaced: it would change the linked files.
     """
-    aside = directory / ASIDE
-    _empty_aside(directory)
+    folder = directory / ASIDE
+    _clear_quarantine(directory)
     segments = set(log_files(directory))
     for path in (*data_files(directory), directory / INFO_FILE, directory / MEMBERS_FILE):
-        new = aside / path.relative_to(directory)
+        new = folder / path.relative_to(directory)
         new.parent.mkdir(mode=0o700, exist_ok=True)
         if path.is_dir():
             shutil.copytree(path, new, copy_function=_link_or_copy)
@@ -258,11 +257,11 @@ def link_aside(directory: Path) -> Path:
             _link_or_copy(path, new)
         else:  # it stays in use
             shutil.copy2(path, new)
-    sync_tree(aside)
-    return aside
+    sync_tree(folder)
+    return folder
 
 
-def _empty_aside(directory: Path) -> None:
+def _clear_quarantine(directory: Path) -> None:
     shutil.rmtree(directory / ASIDE, ignore_errors=True)
     make_folder(directory / ASIDE, 0o700)
     if is_secured(directory):
@@ -282,16 +281,16 @@ def is_putting_aside(directory: Path) -> bool:
 
 
 def finish_putting_aside(directory: Path) -> None:
-    """Do what is left of `put_aside`, if it was killed: a part of a log is of no use."""
+    """Complete an interrupted `put_aside`, since a partial log is useless."""
     if is_putting_aside(directory):
         put_aside(directory)
 
 
 def data_files(directory: Path) -> list[Path]:
     """Return the files and folders with the member's term, log and databases."""
-    found = [path for pattern in (*METADATA_FILES, BASE) for path in directory.glob(pattern)]
-    found += [part for name in (HISTORY, NEXT) for part in own_parts(directory / name)]
-    return [*found, *log_files(directory)]
+    paths = [path for pattern in (*METADATA_FILES, BASE) for path in directory.glob(pattern)]
+    paths += [path for name in (HISTORY, NEXT) for path in own_paths(directory / name)]
+    return [*paths, *log_files(directory)]
 
 
 def check_damage(directory: Path) -> None:
@@ -334,14 +333,14 @@ class DirectoryLock:
     The kernel releases it when the process ends, however that happens.
     """
 
-    def __init__(self, directory: Path, patience: float = 0.0) -> None:
+    def __init__(self, directory: Path, timeout: float = 0.0) -> None:
         """Take the lock; NodeStartError if another member holds it, in any process.
 
-        `patience`: seconds to wait for that.
+        `timeout`: seconds to wait for that.
         """
-        path, deadline = directory / LOCK_FILE, time.monotonic() + patience
+        path, deadline = directory / LOCK_FILE, time.monotonic() + timeout
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        while not self._try():
+        while not self._try_lock():
             if time.monotonic() >= deadline:
                 os.close(self._descriptor)
                 raise in_use(directory)
@@ -351,7 +350,7 @@ class DirectoryLock:
         """Return the descriptor of the lock file."""
         return self._descriptor
 
-    def _try(self) -> bool:
+    def _try_lock(self) -> bool:
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -371,7 +370,7 @@ UNLIMITED = 2**60
 
 
 class DiskSpace(NamedTuple):
-    """Bytes that are free for this user, and the limit below which a member stops in order.
+    """Bytes that are free for this user, and the limit below which a member shuts down cleanly.
 
     It stops early because libdqlite hangs when the disk is full.
     """
@@ -387,13 +386,13 @@ class DiskSpace(NamedTuple):
     @property
     def is_enough(self) -> bool:
         """Whether a member that stopped would have enough after it has started again."""
-        return self.free >= self.limit + START_NEEDS
+        return self.free >= self.limit + START_SPACE
 
     def shortage(self, directory: Path) -> str:
         """Say that the disk of `directory` is full, and how much a stopped member waits for."""
         return (
             f"too little free disk space in {directory}: {self}; the member starts again with"
-            f" {(self.limit + START_NEEDS) / MIB:.0f} MiB"
+            f" {(self.limit + START_SPACE) / MIB:.0f} MiB"
         )
 
     def __str__(self) -> str:

@@ -24,16 +24,16 @@ def unreadable_hint(directory: Path | str) -> str:
     )
 
 
-def damaged(path: Path, how: str) -> NodeStartError:
+def damaged(path: Path, reason: str) -> NodeStartError:
     """Return the error for a data directory, a file in it, or one in its folder `base`."""
     directory = path.parent if path.is_file() else path
     directory = directory.parent if directory.name == BASE else directory
-    return NodeStartError(f"{path} is damaged: {how}", hint=damage_hint(directory))
+    return NodeStartError(f"{path} is damaged: {reason}", hint=damage_hint(directory))
 
 
 @contextmanager
 def reading(path: Path) -> Iterator[None]:
-    """Let an OSError in the block name the file; those of `read` do not."""
+    """Add the file name to an OSError from the block; errors of `read` lack it."""
     try:
         yield
     except OSError as error:

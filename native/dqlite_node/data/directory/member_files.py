@@ -1,4 +1,4 @@
-"""Tells a member's files from the user's, in a directory that has both.
+"""Distinguishes a member's files from the user's, in a directory that contains both.
 
 Most names prove that a member has made the file. Where users could choose the same name, such as
 `users.json` or `history`, the content decides. A damaged file still counts as the member's.
@@ -29,7 +29,7 @@ def temporary_file(directory: Path) -> IO[bytes]:
 def is_own(path: Path) -> bool:
     """Whether a member has made this entry of a data directory; for a folder, all that is in it."""
     if path.is_dir():
-        return own_parts(path) == [path]
+        return own_paths(path) == [path]
     if SNAPSHOT.fullmatch(path.name) and os.path.exists(f"{path}.meta"):
         return True
     kind = look_up(path.name)
@@ -53,8 +53,8 @@ def _has_signature(path: Path, signature: bytes) -> bool:
     return is_allocated or not sample.strip(b"\0") or bool(re.search(signature, sample, re.S))
 
 
-def own_parts(path: Path) -> list[Path]:
-    """Return `[path]` if all of it is the member's; else those files in it that are."""
+def own_paths(path: Path) -> list[Path]:
+    """Return `[path]` if it belongs to the member entirely; else the member's files in it."""
     if not path.is_dir():
         return [path] if path.exists() and is_own(path) else []
     kind = look_up(path.name)
@@ -69,7 +69,7 @@ def own_parts(path: Path) -> list[Path]:
 
 def own_files(directory: Path) -> list[Path]:
     """Return the member's files and folders in a data directory."""
-    return [part for path in directory.iterdir() for part in own_parts(path)]
+    return [entry for path in directory.iterdir() for entry in own_paths(path)]
 
 
 def snapshot_files(directory: Path) -> list[Path]:
@@ -79,19 +79,19 @@ def snapshot_files(directory: Path) -> list[Path]:
 
 
 def is_foreign(path: Path) -> bool:
-    """Whether a file or folder is there that the member must not replace."""
+    """Whether the path exists and belongs to the user, so that the member must not replace it."""
     return path.exists() and not is_own(path) and path.parent.resolve().name != SUBFOLDER
 
 
 def remove_own(path: Path) -> None:
     """Remove what the member has made of a file or folder, as far as the disk allows."""
     with suppress(OSError):
-        for part in own_parts(path):
-            shutil.rmtree(part, ignore_errors=True) if part.is_dir() else part.unlink()
+        for entry in own_paths(path):
+            shutil.rmtree(entry, ignore_errors=True) if entry.is_dir() else entry.unlink()
 
 
 def move_files(paths: list[Path], directory: Path, target: Path) -> None:
-    """Give files of `directory`, or of a folder in it, the same places in `target`."""
+    """Move `paths` from `directory` to the same relative paths in `target`."""
     for path in paths:
         new = target / path.relative_to(directory)
         new.parent.mkdir(mode=0o700, exist_ok=True)

@@ -19,7 +19,7 @@ from dqlite_node.data.directory.state_files import RESTORING_FILE
 from dqlite_node.data.directory.subfolder import find_folder, has_member, nest
 from dqlite_node.errors import ArchiveError, NodeStartError
 
-_OF_VOLUME = re.compile(r"backup-|lost\+found$")  #: what `recover` and ext4 put there
+_IGNORED = re.compile(r"backup-|lost\+found$")  #: what `recover` and ext4 put there
 _HINT = "wait for `dqlite-py restore`; if it was interrupted, empty {} and run it again"
 
 
@@ -31,14 +31,14 @@ def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
     `wants_subfolder`. ArchiveError if the directory has a member's files.
     """
     folder = find_folder(directory)
-    has_files = any(not _OF_VOLUME.match(path.name) for path in folder.glob("*"))
+    has_files = any(not _IGNORED.match(path.name) for path in folder.glob("*"))
     if has_files and (folder.name == SUBFOLDER or has_member(folder)):
-        remedy = "name a new directory, or stop that member and move this folder away"
-        hint = _HINT.format(folder) if (folder / RESTORING_FILE).exists() else remedy
+        usual_hint = "name a new directory, or stop that member and move this folder away"
+        hint = _HINT.format(folder) if (folder / RESTORING_FILE).exists() else usual_hint
         raise ArchiveError(f"{folder} is not empty: it has a member's files", hint=hint)
     prepare_directory(folder)
     nests = folder.name != SUBFOLDER and (has_files or wants_subfolder)
-    made = list(nest(directory)) if nests else []
+    created = list(nest(directory)) if nests else []
     folder = find_folder(directory)
     flag = folder / RESTORING_FILE
     try:
@@ -49,7 +49,7 @@ def restoring(directory: Path, *, wants_subfolder: bool) -> Iterator[Path]:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         clear_flag(flag)
         with suppress(OSError):
-            for path in made:
+            for path in created:
                 path.rmdir() if path.is_dir() else path.unlink()
         raise
     clear_flag(flag)

@@ -1,4 +1,4 @@
-"""The file `member.secured`, which keeps a member from opening data that has been secured.
+"""The flag `member.secured`, which prevents serving secured data without authentication.
 
 A secret is easily lost, as under `sudo`. To open a directory, an operator removes the file.
 """
@@ -23,13 +23,13 @@ def mark_secured(directory: Path) -> None:
 
 def is_secured(directory: Path) -> bool:
     """Whether the data has had a secret or certificates, and no operator has opened it since."""
-    return bool(_signs(directory))
+    return bool(_evidence(directory))
 
 
 def check_not_secured(directory: Path, address: str) -> None:
     """Raise NodeStartError if a member must not serve the directory to everybody at `address`."""
-    if signs := _signs(directory):
-        files = shell_words(*(with_real_path(str(each)) for each in signs))
+    if evidence := _evidence(directory):
+        files = shell_words(*(with_real_path(str(each)) for each in evidence))
         raise NodeStartError(
             f"data directory {directory} has been secured, but the member has neither a secret nor"
             " a certificate, so anybody could read and change its data",
@@ -40,7 +40,7 @@ def check_not_secured(directory: Path, address: str) -> None:
         )
 
 
-def _signs(directory: Path) -> list[Path]:
+def _evidence(directory: Path) -> list[Path]:
     # Only members with a secret write USERS_FILE; 0.2.0 leaves no other sign.
     flag, users = directory / SECURED_FILE, directory / USERS_FILE
     return [*filter(Path.exists, [flag]), *filter(has_own_content, [users])]

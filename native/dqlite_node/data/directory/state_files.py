@@ -1,6 +1,6 @@
 """The table of all files and folders that a member makes in its data directory.
 
-`ownership` tells them from the user's by this table, so a new one has to be declared here.
+`member_files` uses it to distinguish them from the user's, so declare each new one here.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ class StateFile(NamedTuple):
     """One kind of file or folder, with a regular expression for its `names`."""
 
     names: str
-    #: What the first bytes of the member's file have somewhere. None: the name is proof enough.
+    #: A pattern that occurs in the file's first bytes. None: the name proves ownership.
     signature: bytes | None = None
     #: A member cannot run beside a file of the user's that has this name.
     is_reserved: bool = False
@@ -78,7 +78,7 @@ FOUNDING_FILE = _file("founding", _EMPTY, is_reserved=True)
 MOVING_FILE = _file("moving", _EMPTY, is_reserved=True)
 RESTORING_FILE = _file("restoring", _EMPTY, is_reserved=True)
 OLD_DATA_FILE = _file("old-data", _EMPTY)  #: in NEXT, until the old data is gone
-FIRST_VOTERS_FILE = _file("first-voters", ending=_OR_NEW)  #: the founder's id, and how many
+FIRST_VOTERS_FILE = _file("first-voters", ending=_OR_NEW)  #: first member's id, voter count
 TEMPORARY = _file(".member-tmp", ending=r"\w{8}")
 
 # About the directory itself.

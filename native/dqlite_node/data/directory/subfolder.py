@@ -66,7 +66,7 @@ def claim_folder(settings: Settings, *, is_shared: bool, wants_subfolder: bool) 
 def nest(directory: Path) -> Iterator[Path]:
     """Make the marker and the subfolder where they are missing, and yield each new path."""
     marker, subfolder = directory / LOCK_FILE, directory / SUBFOLDER
-    # Of two new members, the one decides that first makes this name, as a folder or as its lock.
+    # If two new members race, the first to create this name (folder or lock file) sets the layout.
     with suppress(OSError):
         marker.mkdir()
         with open(marker / "README", "x", encoding="utf-8") as file:  # git drops empty folders
@@ -100,13 +100,13 @@ def has_member(directory: Path) -> bool:
 def _has_other_files(settings: Settings) -> bool:
     """Whether the directory has more than `lost+found`, and the files that configure the member."""
     tls = settings.tls
-    named = [settings.archive, settings.archive_key, settings.secret_file, *settings.extensions]
-    named += (tls.ca, tls.cert, tls.key) if tls else ()
+    config = [settings.archive, settings.archive_key, settings.secret_file, *settings.extensions]
+    config += (tls.ca, tls.cert, tls.key) if tls else ()
     # A member with an address joins those that such a file lists, as in go-dqlite.
     if settings.address and has_own_content(listed := Path(settings.data_dir, MEMBERS_FILE)):
-        named.append(listed)
-    paths = [Path(each).resolve() for each in named if each]
+        config.append(listed)
+    paths = [Path(each).resolve() for each in config if each]
     return any(
-        entry.name != "lost+found" and not any(it.is_relative_to(entry.resolve()) for it in paths)
+        entry.name != "lost+found" and not any(p.is_relative_to(entry.resolve()) for p in paths)
         for entry in Path(settings.data_dir).iterdir()
     )

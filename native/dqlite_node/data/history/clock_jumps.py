@@ -1,8 +1,8 @@
-"""Jumps of the leaders' clocks, and which transaction a time means in spite of them.
+"""Maps wall-clock times to transactions, even if a leader's clock has jumped.
 
-Each transaction has a stamp, which never goes back and does not follow a jump of the clock, and
-the offset of the clock from the stamp (native/member/replication/stamps.c). Histories and archives
-are ordered by stamps. All numbers are microseconds. docs/explanation/archive.md has the rules.
+Each transaction has a monotonic timestamp, which ignores clock jumps, and the wall clock's offset
+from it (native/member/replication/stamps.c). Histories and archives are ordered by timestamp; a
+"time" is a wall-clock time. Both are in microseconds. See docs/explanation/archive.md.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ from dqlite_dbapi.wire.log import Elapsed, Transaction
 
 TOLERANCE = 1_000_000  #: smaller steps of a clock are no jumps, as in stamps.c
 SKEW = 60_000_000  #: by which the clock of a reader may be behind that of the leader
-_LONGEST_WRONG = 3_600_000_000  #: for a clock that became wrong or right while nobody watched
+_MAX_WRONG_PERIOD = 3_600_000_000  #: for a clock that was changed while no member ran
 MAX_JUMPS = 8  #: within one period with a wrong clock
 
 
 class Tick(NamedTuple):
-    """The stamp of a transaction, and the offset of the clock then; None if that is not known."""
+    """A transaction's timestamp, and the wall clock's offset from it (None if unknown)."""
 
     at: int = 0
     offset: int | None = None
 
 
 class Jump(NamedTuple):
-    """Between the transactions with the stamps `before` and `at`, the clock may have jumped.
+    """A possible clock jump between the transactions with the timestamps `before` and `at`.
 
-    `old` and `new` are their offsets. `is_measured`: the stamps tell how much time has passed.
-    Otherwise, as after a restart, they only tell what the clock showed.
+    `old` and `new` are their offsets. `is_measured`: the timestamps reflect the elapsed time.
+    Otherwise, as after a restart, they only reflect what the clock showed.
     """
 
     before: int
@@ -51,20 +51,20 @@ class Jump(NamedTuple):
 
 
 def jumps_in(transactions: Iterable[Transaction], last: Tick) -> tuple[list[Jump], Tick]:
-    """Return the jumps up to the end of some transactions, which follow `last`, and their last."""
-    found = []
+    """Return the jumps in `transactions`, which follow the tick `last`, and their last tick."""
+    jumps = []
     for each in transactions:
         if each.at:
             old = each.offset if last.offset is None else last.offset
             if old != each.offset or each.elapsed is Elapsed.UNKNOWN:
                 is_measured = each.elapsed is Elapsed.MEASURED
-                found.append(Jump(last.at, each.at, old, each.offset, is_measured))
+                jumps.append(Jump(last.at, each.at, old, each.offset, is_measured))
             last = Tick(each.at, each.offset)
-    return found, last
+    return jumps, last
 
 
 class WrongClock(NamedTuple):
-    """The clock was `error` ahead, after the stamp `before` and until before the stamp `after`."""
+    """The clock was ahead by `error` strictly between the timestamps `before` and `after`."""
 
     before: int
     after: int
@@ -72,16 +72,16 @@ class WrongClock(NamedTuple):
 
 
 class Ambiguous(Exception):
-    """A time may mean each of two stamps, because the clock has jumped by `step`."""
+    """A time maps to two timestamps, because the clock jumped by `step`."""
 
-    def __init__(self, step: int, *stamps: int) -> None:
-        super().__init__(step, *stamps)
+    def __init__(self, step: int, *timestamps: int) -> None:
+        super().__init__(step, *timestamps)
         self.step = step
-        self.stamps = sorted(set(stamps))
+        self.timestamps = sorted(set(timestamps))
 
 
 class Timeline:
-    """Turns times into stamps and back.
+    """Converts between wall-clock times and timestamps.
 
     `wrong`: the periods in which a clock has left the right time and has come back to it. Times in
     them are corrected. `open`: other jumps, which may have made the clock right or wrong.
@@ -106,11 +106,11 @@ class Timeline:
             (first, last)
             for first in range(len(jumps))
             for last in range(first + 1, min(first + MAX_JUMPS, len(jumps)))
-            if _undo_each_other(jumps[first : last + 1])
+            if _cancel_out(jumps[first : last + 1])
         ]
 
         def unlikeliness(pair: tuple[int, int]) -> tuple[bool, int]:
-            """A clock that goes to and fro was rather right when it agreed with the stamps."""
+            """If a clock jumps back and forth, trust it where it agreed with the timestamps."""
             return jumps[pair[0]].old != 0, jumps[pair[1]].at - jumps[pair[0]].at
 
         for first, last in sorted(pairs, key=unlikeliness):
@@ -129,7 +129,7 @@ class Timeline:
     def _remaining(self) -> Iterator[tuple[Jump, int]]:
         """Yield the jumps with the right offsets.
 
-        Those around transactions whose times are unknown become one. The number is the stamp of
+        Those around transactions whose times are unknown become one. The number is the timestamp of
         the last such transaction, or 0.
         """
         before, old = 0, 0
@@ -141,25 +141,25 @@ class Timeline:
                 untimed = jump.before if earlier is None else 0
                 yield Jump(before, jump.at, old, new, is_measured), untimed
 
-    def time(self, stamp: int) -> int:
-        """Return the time of a stamp; by the clock of the leader, where no better one is known."""
-        run = bisect_right(self.jumps, stamp, key=lambda each: each.at)
+    def time(self, timestamp: int) -> int:
+        """Return the time of a timestamp: corrected if possible, else by the leader's clock."""
+        run = bisect_right(self.jumps, timestamp, key=lambda each: each.at)
         offset = self._offsets[run]
-        return stamp + (self.jumps[run - 1].new if offset is None else offset)
+        return timestamp + (self.jumps[run - 1].new if offset is None else offset)
 
-    def stamp(self, time: int, now: int) -> int:
-        """Return the stamp up to which transactions were before `time`; or raise `Ambiguous`.
+    def timestamp(self, time: int, now: int) -> int:
+        """Return the timestamp up to which transactions were before `time`; or raise `Ambiguous`.
 
         `now`: by the clock of the reader, which shows that a clock was wrong if it was later.
         """
-        stamp, own = time - self._first, -1
-        for place, (jump, _) in enumerate(self._borders):
+        timestamp, own = time - self._first, -1
+        for index, (jump, _) in enumerate(self._borders):
             if jump.at + jump.new <= time:
-                stamp, own = time - jump.new, place
+                timestamp, own = time - jump.new, index
         if own + 1 < len(self._borders):  # the time is before the next jump
             following, untimed = self._borders[own + 1]
-            stamp = min(stamp, following.at - 1)
-            if stamp > following.before and not following.is_measured:
+            timestamp = min(timestamp, following.at - 1)
+            if timestamp > following.before and not following.is_measured:
                 if untimed:
                     error = next(e.error for e in self.wrong if e.before <= untimed < e.after)
                     raise Ambiguous(error, following.before, untimed)
@@ -168,21 +168,21 @@ class Timeline:
         begun = 0
         for jump, _ in self._borders:
             if jump.is_certain and time >= begun + min(jump.old, jump.new):
-                stamp = self._near(jump, time, now, stamp)
+                timestamp = self._resolve_near(jump, time, now, timestamp)
             begun = jump.at
-        return stamp
+        return timestamp
 
-    def _near(self, jump: Jump, time: int, now: int, stamp: int) -> int:
-        """Return `stamp`, unless the time is so close to a jump that it may mean another one."""
+    def _resolve_near(self, jump: Jump, time: int, now: int, timestamp: int) -> int:
+        """Return `timestamp`, unless `time` is so close to the jump that it may map elsewhere."""
         margin = max(-jump.step, 0)
         lowest, highest = sorted((jump.old, jump.new))
         if not jump.before + lowest - margin <= time < jump.at + highest + margin:
-            return stamp
+            return timestamp
         by_old, by_new = time - jump.old, time - jump.new
         if time <= now + TOLERANCE:
             if jump.step < 0 and jump.before + jump.old > now + TOLERANCE:  # it is right now
                 if by_new >= jump.at:
-                    return stamp
+                    return timestamp
                 if jump.is_measured:
                     return by_new
             elif jump.step > 0 and jump.at + jump.new > now + TOLERANCE:  # it is wrong now
@@ -192,24 +192,24 @@ class Timeline:
         raise Ambiguous(jump.step, *(min(each, self.last) for each in (by_old, by_new)))
 
     def is_same(self, one: int, other: int) -> bool:
-        """Whether it is known that no transaction is between two stamps."""
+        """Whether it is known that no transaction is between two timestamps."""
         low, high = sorted((one, other))
         is_between = any(each.before <= low and high < each.at for each in self.jumps)
         return low == high or low >= self.last or is_between
 
-    def name(self, stamp: int, now: int) -> int | None:
-        """Return a time that means this stamp; None if there is no such time."""
-        for time in (self.time(stamp + 1) - 1, self.time(stamp)):
+    def name(self, timestamp: int, now: int) -> int | None:
+        """Return a time that means this timestamp; None if there is no such time."""
+        for time in (self.time(timestamp + 1) - 1, self.time(timestamp)):
             try:
-                if self.is_same(self.stamp(time, now), stamp):
+                if self.is_same(self.timestamp(time, now), timestamp):
                     return time
             except Ambiguous:
                 continue
         return None
 
 
-def _undo_each_other(jumps: Sequence[Jump]) -> bool:
-    """Whether the clock goes on after these jumps as if they had not been."""
+def _cancel_out(jumps: Sequence[Jump]) -> bool:
+    """Whether these jumps cancel out."""
     first, last = jumps[0], jumps[-1]
     back = -min(first.step, last.step)
     if back <= TOLERANCE or not first.before:
@@ -219,5 +219,5 @@ def _undo_each_other(jumps: Sequence[Jump]) -> bool:
         return abs(rest) <= TOLERANCE
     # The rest is the time for which no member ran. If that is not much less than the jump, the
     # clock may as well have been right after a long stop.
-    is_brief = last.before - first.at <= max(back, _LONGEST_WRONG)
+    is_brief = last.before - first.at <= max(back, _MAX_WRONG_PERIOD)
     return -TOLERANCE <= rest <= back // 2 and is_brief

@@ -1,8 +1,8 @@
-"""Reads a member's log up to its end, and tells that end from damage.
+"""Reads a member's log to its end, and distinguishes that end from damage.
 
-A closed segment has its entries in its name. An open one has not: it may have lost its end, and
-its entries get wrong numbers if a segment before it is lost. So open segments count only once they
-are seen to reach an entry that the member is known to have had.
+A closed segment's name gives its range of entries. An open segment has no such check: it may be
+truncated, and is misnumbered if an earlier segment is lost. So open segments are trusted only once
+they reach an entry that the member is known to have stored.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from dqlite_node.data.base.reader import read_committed, read_mark
 from dqlite_node.data.log.reader import ALL, Files, LogReader, all_segments, piece_of
 from dqlite_node.errors import FileDamaged, LogCut
 
-AT_ONCE = 1 << 23  #: bytes of pages that are yielded at a time
-PATIENCE = 5.0  #: seconds for a running member to write an entry that it has applied
-PAUSE = 0.05  #: seconds between two looks at a segment that may be being written
+BATCH_BYTES = 1 << 23  #: bytes of pages that are yielded at a time
+WRITE_TIMEOUT = 5.0  #: seconds for a running member to write an entry that it has applied
+POLL_INTERVAL = 0.05  #: seconds between reads of a segment that may still be written
 _HEADER = 16  #: bytes at the beginning of a batch: its checksums, and its number of entries
 _SECTOR, _BLOCK = 512, 4096  #: bytes that any disk writes as a whole, and that most do
 
 
 class _OpenSegment(NamedTuple):
-    """The size of its file in bytes, and whether anything was written to it."""
+    """An open segment's size in bytes, and whether anything was written to it."""
 
     size: int
     is_begun: bool
@@ -48,7 +48,7 @@ class WholeLog:
         self._reader = LogReader(files, checksum)
         self._on_disk = self._known_entry()
         self._until = files.last_entry()
-        self._least = self._on_disk if self._until == ALL else self._until
+        self._min_entry = self._on_disk if self._until == ALL else self._until
 
     def _known_entry(self) -> int:
         """Return the last entry that is known to have been on the disk."""
@@ -58,16 +58,17 @@ class WholeLog:
         return entry
 
     def __iter__(self) -> Iterator[list[Transaction]]:
-        """Yield the transactions, some at a time.
+        """Yield the transactions, in batches.
 
-        Then raises FileDamaged if the log is damaged behind them, LogCut if it was cut meanwhile.
+        Then raises FileDamaged if the log is damaged behind them, LogCut if it was compacted
+        meanwhile.
         """
         closed = all_segments(self._files.names()).closed
         yield from self._up_to(min(closed[-1].last if closed else 0, self._until))
         yield from self._open_segments()
 
     def skip(self) -> bool:
-        """After FileDamaged: go on behind the damaged or lost segment; False if none follows."""
+        """After FileDamaged: continue behind the damaged or lost segment; False if none follows."""
         for each in all_segments(self._files.names()).closed:
             if each.last > self.last:
                 self.last = each.first - 1 if each.first > self.last + 1 else each.last
@@ -78,90 +79,90 @@ class WholeLog:
         while self.last < entry:
             before = self.last
             try:
-                self.last, transactions = self._reader.read(before, entry, AT_ONCE)
+                self.last, transactions = self._reader.read(before, entry, BATCH_BYTES)
             except LogCut:
-                self._check_cut()
+                self._check_compacted()
                 raise
             if self.last == before:
                 return
             yield transactions
 
-    def _check_cut(self) -> None:
+    def _check_compacted(self) -> None:
         """Raise FileDamaged if the member cannot have deleted the segment with the next entry."""
-        closed = all_segments(self._files.names()).closed
-        later = [each for each in closed if each.first > self.last + 1]
-        if later and (closed[0].last <= self.last or 0 < read_mark(self._files).index <= self.last):
-            raise lost_entries(self._files, self.last + 1, later[0].first - 1)
+        closed, last = all_segments(self._files.names()).closed, self.last
+        later = [each for each in closed if each.first > last + 1]
+        if later and (closed[0].last <= last or 0 < read_mark(self._files).index <= last):
+            raise lost_entries(self._files, last + 1, later[0].first - 1)
 
     def _open_segments(self) -> Iterator[list[Transaction]]:
         first, held = self.last + 1, list[list[Transaction]]()
-        seen, deadline = None, time.monotonic() + PATIENCE
+        seen, deadline = None, time.monotonic() + WRITE_TIMEOUT
         while self.last < self._until:
             for transactions in self._up_to(self._until):
                 held.append(transactions)
-                if self.last >= self._least:
+                if self.last >= self._min_entry:
                     yield from held
                     held = []
             if self.last >= self._until:
                 return
             opened = self._list_open()
-            piece = piece_of(self._files, self.last + 1, find=all_segments, checksum=checksum)
-            if piece is None or piece.last is not None or _last_entry(piece) > self.last:
+            segment = piece_of(self._files, self.last + 1, find=all_segments, checksum=checksum)
+            if segment is None or segment.last is not None or _last_entry(segment) > self.last:
                 continue  # the member has written or closed it meanwhile
-            end = _End(piece, opened)
-            if end.is_clean and self.last >= self._least:
+            end = _Tail(segment, opened)
+            if end.is_clean and self.last >= self._min_entry:
                 return
-            may_come = self._on_disk <= self.last < self._least and time.monotonic() < deadline
-            # Later writes would make up for lost entries, so a clean end gets no second look.
+            may_come = self._on_disk <= self.last < self._min_entry and time.monotonic() < deadline
+            # Later writes would make up for lost entries, so a clean end is not read again.
             is_new = not end.is_clean and end.batch != seen
             if is_new or (may_come and not end.is_damaged):
                 seen = end.batch
-                time.sleep(PAUSE)
+                time.sleep(POLL_INTERVAL)
             elif end.is_clean:
-                raise lost_entries(self._files, first, self._least, list(opened))
-            elif end.is_damaged or self.last < self._least:
+                raise lost_entries(self._files, first, self._min_entry, list(opened))
+            elif end.is_damaged or self.last < self._min_entry:
                 yield from held  # the damage explains why the log is short
-                raise self._files.damaged(piece.name, piece.damaged(self.last).how)
+                raise self._files.damaged(segment.name, segment.damaged(self.last).how)
             else:
-                self.torn = piece.name  # a write that never ended, and so was not acknowledged
+                self.torn = segment.name  # a write that never ended, and so was not acknowledged
                 return
 
     def _list_open(self) -> dict[str, _OpenSegment]:
-        sizes, found = self._files.names(), {}
+        sizes, segments = self._files.names(), {}
         for name in all_segments(sizes).opened:
             with suppress(FileNotFoundError):  # it was closed meanwhile
                 version = self._files.read(name, 0, VERSION_SIZE)[:VERSION_SIZE]
-                found[name] = _OpenSegment(sizes[name], any(version))
-        return found
+                segments[name] = _OpenSegment(sizes[name], any(version))
+        return segments
 
 
 def lost_entries(files: Files, first: int, last: int, opened: Sequence[str] = ()) -> FileDamaged:
-    """Return the error for entries that are in no segment; `opened`: those that may be cut."""
+    """Return the error for entries that are in no segment; `opened`: possibly truncated ones."""
     names = " or ".join([f"{first:016}-*", *opened])
     return files.damaged("", f"its log lacks entries between {first} and {last}; see {names}")
 
 
-def _last_entry(piece: Piece) -> int:
-    return piece.place.entry + intact(piece.content, checksum)[1] - 1
+def _last_entry(segment: Piece) -> int:
+    return segment.place.entry + intact(segment.content, checksum)[1] - 1
 
 
-class _End:
-    """What an open segment has behind its intact entries, beginning with `batch`.
+class _Tail:
+    """The bytes after an open segment's intact entries, beginning with `batch`.
 
     `is_clean`: only zeros. `is_damaged`: a batch that no interrupted write can explain.
     """
 
-    def __init__(self, piece: Piece, opened: Mapping[str, _OpenSegment]) -> None:
-        """`opened`: all open segments, in order, as they were before `piece` was read."""
-        content = piece.content
+    def __init__(self, segment: Piece, opened: Mapping[str, _OpenSegment]) -> None:
+        """`opened`: all open segments, in order, as they were before `segment` was read."""
+        content = segment.content
         start = intact(content, checksum)[0]
         end = batch_end(content, start, checksum)
         self.batch = content[start : end or start + _HEADER]
         self.is_clean = len(content.rstrip(b"\0")) <= max(start, VERSION_SIZE)
-        later = list(dropwhile(lambda name: name != piece.name, opened))[1:]
+        later = list(dropwhile(lambda name: name != segment.name, opened))[1:]
         if end > len(content):
-            # libdqlite makes them ahead, all of one size; only a large write makes one longer.
-            sizes = (each.size for name, each in opened.items() if name != piece.name)
+            # libdqlite preallocates them, all of one size; only a large write makes one longer.
+            sizes = (each.size for name, each in opened.items() if name != segment.name)
             is_torn = len(content) % _SECTOR == 0 and min(sizes, default=end) <= len(content)
         else:
             is_torn = _lacks_sectors(content, start, end)

@@ -1,8 +1,8 @@
-"""How much of the disk a member's history may take, and which of its files have to go.
+"""The retention policy: how much disk space the history may use, and which files to delete.
 
 By default the history has 1 GiB, and on top of that what large transactions have left in it: a
 migration replaces several times the size of its database, and that is when people want to go back.
-With any limit, it has at most half of the room that the member does not need.
+With any limit, it has at most half of the space that the member does not need.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from dqlite_node.data.directory.contents import MIB, disk_space
 from dqlite_node.data.directory.state_files import BASE
 
 MAX_BYTES = 2**30  #: bytes, by default; less on a small disk
-TIMES = 10  #: large transactions may add so many times the size of the databases to the default
-LARGE_STEP = 2**25  #: bytes of old pages, beyond which they are those of a large transaction
-_SHARE = 10  #: the part of the disk that is the default on a small one
-BEFORE, LANDMARKS, LOG, SEGMENT = "before", "landmarks", "log", "segment"
-PARTS, REMOVED = "parts", "removed"
+FACTOR = 10  #: large transactions may add this multiple of the databases' size to the default
+LARGE_UNDO = 2**25  #: bytes of old pages, beyond which they are those of a large transaction
+_DISK_DIVISOR = 10  #: on a small disk, the default is its size divided by this
+UNDO, LANDMARKS, LOG, SEGMENT = "before", "landmarks", "log", "segment"
+CHUNKED, REMOVED = "parts", "removed"
 _NAME = re.compile(
-    rf"(\d{{16}})-(\d{{16}})\.(?:\d+\.)?({BEFORE}|{LANDMARKS}|{LOG}|{SEGMENT}|{PARTS}|{REMOVED})"
+    rf"(\d{{16}})-(\d{{16}})\.(?:\d+\.)?({UNDO}|{LANDMARKS}|{LOG}|{SEGMENT}|{CHUNKED}|{REMOVED})"
     r"(?:\.sums)?"
 )
-NO_ROOM = "the member's disk was too full; the history uses at most half of the free space"
+NO_SPACE = "the member's disk was too full; the history uses at most half of the free space"
 
 
-class Kept(NamedTuple):
+class KeptFile(NamedTuple):
     """A file of the history, for the entries from `first` to `last`, and its size in bytes."""
 
     first: int
@@ -39,7 +39,7 @@ class Kept(NamedTuple):
     size: int
 
     @classmethod
-    def of(cls, path: Path) -> Kept | None:
+    def of(cls, path: Path) -> KeptFile | None:
         """Describe a file; None if its name has no entries."""
         match = _NAME.fullmatch(path.name)
         return match and cls(int(match[1]), int(match[2]), match[3], path, path.stat().st_size)
@@ -47,18 +47,18 @@ class Kept(NamedTuple):
     @property
     def is_large(self) -> bool:
         """Whether it is there because of a large transaction."""
-        return self.kind == PARTS or (self.kind == BEFORE and self.size > LARGE_STEP)
+        return self.kind == CHUNKED or (self.kind == UNDO and self.size > LARGE_UNDO)
 
     @property
     def age(self) -> tuple[int, int]:
-        """Sorts the oldest first. A step is of no use without the log after its first entry."""
-        if self.kind in (BEFORE, REMOVED):
+        """Sort key, oldest first. An undo file is useless without the log after its first entry."""
+        if self.kind in (UNDO, REMOVED):
             return self.first + 1, self.kind == REMOVED
         return self.last, 2
 
 
-class Room:
-    """The limits of one member's history."""
+class Retention:
+    """The size limits of one member's history."""
 
     def __init__(self, directory: Path, limit: int | None, min_free: int | None) -> None:
         """See `History` for the arguments."""
@@ -72,7 +72,7 @@ class Room:
         return not disk_space(self._directory, self._min_free).is_enough
 
     def allowed(self, used: int, growth: int = 0) -> int:
-        """Return the bytes that the disk allows a history which has `used` now.
+        """Return the maximum size that the disk allows, for a history of currently `used` bytes.
 
         `growth`: bytes that the member is about to need.
         """
@@ -80,22 +80,22 @@ class Room:
         return max((used + space.free - space.limit - growth) // 2, 0)
 
     def excess(
-        self, kept: Sequence[Kept], allowed: int, most_files: int
-    ) -> Iterator[tuple[Kept, str]]:
+        self, kept: Sequence[KeptFile], allowed: int, max_files: int
+    ) -> Iterator[tuple[KeptFile, str]]:
         """Yield the files that have to go, oldest first like `kept`, each with the reason."""
         used = sum(each.size for each in kept)
         large = sum(each.size for each in kept if each.is_large)
         count = sum(not each.is_large for each in kept)
         disk = os.statvfs(self._directory)
-        limit = self._limit or min(MAX_BYTES, disk.f_frsize * disk.f_blocks // _SHARE)
-        extra = TIMES * self._size(kept) if large and not self._limit else 0
+        limit = self._limit or min(MAX_BYTES, disk.f_frsize * disk.f_blocks // _DISK_DIVISOR)
+        extra = FACTOR * self._size(kept) if large and not self._limit else 0
         for each in kept:
             if used - min(large, extra) > limit:
-                more = f", and {TIMES} times the databases' size" if large > extra > 0 else ""
+                more = f", and {FACTOR} times the databases' size" if large > extra > 0 else ""
                 yield each, f"the history may have {limit / MIB:.0f} MiB{more} (kept_history)"
             elif used > allowed:
-                yield each, NO_ROOM
-            elif count > most_files:
+                yield each, NO_SPACE
+            elif count > max_files:
                 yield each, "the history had too many files"
             else:
                 return
@@ -103,8 +103,8 @@ class Room:
             large -= each.size if each.is_large else 0
             count -= not each.is_large
 
-    def _size(self, kept: Sequence[Kept]) -> int:
-        """Return the size of the databases; or what a step has replaced, if they have shrunk."""
+    def _size(self, kept: Sequence[KeptFile]) -> int:
+        """Return the size of the databases or, if they have shrunk, of the largest undo file."""
         files = (each for each in (self._directory / BASE).glob("*") if each.name.isdecimal())
-        steps = (each.size for each in kept if each.kind == BEFORE)
-        return max([sum(each.stat().st_size for each in files), *steps])
+        undo_sizes = (each.size for each in kept if each.kind == UNDO)
+        return max([sum(each.stat().st_size for each in files), *undo_sizes])

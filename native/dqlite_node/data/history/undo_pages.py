@@ -1,11 +1,11 @@
-"""The pages that a step of the base writes over, and the history's file that keeps them.
+"""Undo files: the old versions of the pages that a checkpoint overwrites.
 
-A few pages are one sealed `Part`. More follow each other in several parts, each behind its length,
-so that neither the member nor a reader has them all in memory. Then the first part only describes
-the step, and the length 0 ends the file.
+A small file is one encoded `PackedSegment`. A larger one is a sequence of length-prefixed chunks,
+so that neither writer nor reader holds all pages in memory. Its first chunk only describes the
+checkpoint, and a length of 0 ends it.
 
-A damaged page is not kept. In its place the file has a part that names it, behind a word at which
-earlier releases report damage: they would otherwise go on with the newer page.
+A damaged page is not saved. A chunk names it instead, with a prefix that makes earlier releases
+report damage: they would otherwise use the newer page.
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ from dqlite_dbapi.wire.log import PAGE, Transaction, listed_pages
 from dqlite_node.data.base.database_file import file_size, sums_of
 from dqlite_node.data.base.page_changes import FileChange, PageNumbers
 from dqlite_node.data.base.reader import SUM, wrong_pages
-from dqlite_node.data.log.packed_segment import Part, Seal
-from dqlite_node.data.log.reader import Files, open_part
+from dqlite_node.data.log.packed_segment import PackedSegment, Seal
+from dqlite_node.data.log.reader import Files, decode_packed
 
-MAX_IN_ONE = 1 << 23  #: bytes of pages in a file of one part, which earlier releases can read
-TOGETHER = 512  #: pages in each of several parts
-_AT_ONCE = 1 << 22  #: bytes that are read at a time
-_SEVERAL = b"dqsteps\1"
-_NOT_KEPT = b"damaged"
+MAX_UNCHUNKED = 1 << 23  #: bytes of pages in a file of one chunk, which earlier releases can read
+CHUNK_PAGES = 512  #: pages per chunk, if there are several
+_READ_SIZE = 1 << 22  #: bytes that are read at a time
+_CHUNKED_MAGIC = b"dqsteps\1"
+_LOST_PREFIX = b"damaged"
 _LENGTH = struct.Struct("<I")
 
 
-class NotKept(NamedTuple):
-    """Pages that were damaged when a step wrote over them."""
+class LostPages(NamedTuple):
+    """Pages that were already damaged when a checkpoint overwrote them."""
 
     database: str
     pages: list[int]
 
 
 class OldPages(NamedTuple):
-    """The pages of one file that a step is about to change or cut off.
+    """The pages of one file that a checkpoint is about to change or cut off.
 
-    `growth`: bytes by which the step makes the file larger.
+    `growth`: bytes by which the checkpoint makes the file larger.
     """
 
     database: str
@@ -53,26 +53,24 @@ class OldPages(NamedTuple):
     @classmethod
     def of(cls, database: str, path: Path, change: FileChange, known: PageNumbers) -> OldPages:
         """Choose the pages, without those that are `known`."""
-        size = max(
-            file_size(path) // PAGE, file_size(sums_of(path)) // SUM
-        )  # one may have lost its end
+        size = max(file_size(path) // PAGE, file_size(sums_of(path)) // SUM)  # one may be short
         staying = 0 if change.is_replaced else min(change.size or size, size)
         changed = (number for number in change.pages if number <= staying)
         lost = chain(changed, range(staying + 1, size + 1))
         numbers = PageNumbers(number for number in lost if number not in known)
         return cls(database, path, numbers, max((change.size or size) - size, 0) * PAGE)
 
-    def read(self) -> Iterator[Transaction | NotKept]:
-        """Read the pages, some at a time. Those with the first page have the database's size."""
+    def read(self) -> Iterator[Transaction | LostPages]:
+        """Read the pages, in batches. Those with the first page have the database's size."""
         numbers = iter(self.numbers)
-        while some := list(islice(numbers, TOGETHER)):
-            pages = _read_items(self.path, PAGE, some)
-            sums = _read_items(sums_of(self.path), SUM, some)
-            wrong = wrong_pages(b"".join(pages.values()), b"".join(sums.values()), some)
+        while batch := list(islice(numbers, CHUNK_PAGES)):
+            pages = _read_items(self.path, PAGE, batch)
+            sums = _read_items(sums_of(self.path), SUM, batch)
+            wrong = wrong_pages(b"".join(pages.values()), b"".join(sums.values()), batch)
             for number in wrong:
                 del pages[number]
             if wrong:
-                yield NotKept(self.database, wrong)
+                yield LostPages(self.database, wrong)
             size = listed_pages(pages[1]) if 1 in pages else 0
             yield Transaction(self.database, pages, size or None)
 
@@ -89,59 +87,64 @@ def _read_items(path: Path, size: int, numbers: list[int]) -> dict[int, memoryvi
     return {each: run[(each - first) * size : (each - first + 1) * size] for each in numbers}
 
 
-def encode_step(
-    name: str, head: Part, pages: Iterable[Transaction | NotKept], size: int, *, compresses: bool
+def encode_undo(
+    name: str,
+    head: PackedSegment,
+    pages: Iterable[Transaction | LostPages],
+    size: int,
+    *,
+    compresses: bool,
 ) -> Iterator[bytes]:
-    """Yield the content of the file `name`, in pieces; `size`: bytes that the pages have."""
-    seal = Seal()
+    """Yield the content of the file `name`, in chunks; `size`: bytes that the pages have."""
+    codec = Seal()
 
-    def framed(part: Part, word: bytes = b"") -> bytes:
-        sealed = seal.close(name, part.encode(), compresses=compresses)
-        return _LENGTH.pack(len(word) + len(sealed)) + word + sealed
+    def framed(chunk: PackedSegment, prefix: bytes = b"") -> bytes:
+        data = codec.encode(name, chunk.encode(), compresses=compresses)
+        return _LENGTH.pack(len(prefix) + len(data)) + prefix + data
 
-    if size <= MAX_IN_ONE:
+    if size <= MAX_UNCHUNKED:
         pages = list(pages)
         intact = [each for each in pages if isinstance(each, Transaction)]
         if len(intact) == len(pages):
-            yield seal.close(name, head._replace(transactions=intact).encode())
+            yield codec.encode(name, head._replace(transactions=intact).encode())
             return
-    yield _SEVERAL + framed(head)
+    yield _CHUNKED_MAGIC + framed(head)
     for each in pages:
-        if isinstance(each, NotKept):
-            yield framed(Part(head.first, head.last, [], {"not_kept": each}), _NOT_KEPT)
+        if isinstance(each, LostPages):
+            yield framed(PackedSegment(head.first, head.last, [], {"not_kept": each}), _LOST_PREFIX)
         else:
-            yield framed(Part(head.first, head.last, [each], {}))
+            yield framed(PackedSegment(head.first, head.last, [each], {}))
     yield _LENGTH.pack(0)
 
 
-def read_step(files: Files, name: str) -> tuple[dict[str, Any], Iterator[Transaction | NotKept]]:
-    """Return what the file `name` says about its step, and its pages, which are read on demand.
+def read_undo(files: Files, name: str) -> tuple[dict[str, Any], Iterator[Transaction | LostPages]]:
+    """Return the metadata of the undo file `name`, and its pages, which are read lazily.
 
     Raises FileDamaged or FileNotFoundError, also while the pages are read.
     """
-    parts = _parts(files, name)
-    head = next(parts)
+    chunks = _read_chunks(files, name)
+    head = next(chunks)
 
-    def pages() -> Iterator[Transaction | NotKept]:
+    def pages() -> Iterator[Transaction | LostPages]:
         yield from head.transactions
-        for part in parts:
-            yield from [NotKept(*part.about["not_kept"])] if part.about else part.transactions
+        for chunk in chunks:
+            yield from [LostPages(*chunk.meta["not_kept"])] if chunk.meta else chunk.transactions
 
-    return head.about, pages()
+    return head.meta, pages()
 
 
-def _parts(files: Files, name: str) -> Iterator[Part]:
-    content = files.read(name, 0, _AT_ONCE)
+def _read_chunks(files: Files, name: str) -> Iterator[PackedSegment]:
+    content = files.read(name, 0, _READ_SIZE)
     offset = len(content)
-    if not content.startswith(_SEVERAL):
-        content += files.read(name, offset) if offset >= _AT_ONCE else b""
-        yield open_part(files, name, content)
+    if not content.startswith(_CHUNKED_MAGIC):
+        content += files.read(name, offset) if offset >= _READ_SIZE else b""
+        yield decode_packed(files, name, content)
         return
 
     def take(size: int) -> bytes:
         nonlocal content, offset
-        if len(content) < size <= 2 * MAX_IN_ONE + _AT_ONCE:  # a larger one is a damaged length
-            more = files.read(name, offset, max(size - len(content), _AT_ONCE))
+        if len(content) < size <= 2 * MAX_UNCHUNKED + _READ_SIZE:  # else the length is damaged
+            more = files.read(name, offset, max(size - len(content), _READ_SIZE))
             content, offset = content + more, offset + len(more)
         if len(content) < size:
             raise files.damaged(name, "it ends in the middle of a chunk")
@@ -151,9 +154,9 @@ def _parts(files: Files, name: str) -> Iterator[Part]:
     def take_length() -> int:
         return int(_LENGTH.unpack(take(_LENGTH.size))[0])
 
-    take(len(_SEVERAL))
-    yield open_part(files, name, take(take_length()))
+    take(len(_CHUNKED_MAGIC))
+    yield decode_packed(files, name, take(take_length()))
     while size := take_length():
-        yield open_part(files, name, take(size).removeprefix(_NOT_KEPT))
+        yield decode_packed(files, name, take(size).removeprefix(_LOST_PREFIX))
     if content or files.read(name, offset, 1):  # zeros in place of a length are not the end
         raise files.damaged(name, "it has extra bytes after its last chunk")

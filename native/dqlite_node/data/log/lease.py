@@ -1,4 +1,4 @@
-"""Lets a running member keep its log while its files are read."""
+"""Prevents log compaction while a running member's files are read."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from dqlite_dbapi.protocol.membership import DONE, LOAN, new_loan
 
 @contextmanager
 def loan(client: Client, address: str) -> Iterator[None]:
-    """Have a loan at a member during the block, however that ends; see `membership.begin_loan`.
+    """Hold a lease on a member's log during the block, and release it however the block ends.
 
-    Raises the client's errors at the beginning only: a loan that cannot be ended expires.
+    Raises the client's errors at the beginning only: a lease that cannot be ended expires.
     """
     number, is_silent = new_loan(), False
     client.read_file(address, LOAN, number, number + 1, bytes)

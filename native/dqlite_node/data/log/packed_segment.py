@@ -1,8 +1,7 @@
-"""Parts: some transactions of the log in one compressed file, for the history and the archive.
+"""Packed segments: a range of log transactions in one compressed file, for history and archive.
 
-A part has a line of JSON, and the pages of all its transactions. Those with the same number stand
-side by side, in the order of the transactions. So what is left after compression is little more
-than what the transactions have changed.
+The content is a line of JSON, followed by all pages. Versions of the same page are adjacent, in
+transaction order, so they compress to little more than the bytes that changed.
 """
 
 from __future__ import annotations
@@ -19,21 +18,21 @@ from typing import Any, NamedTuple
 from dqlite_dbapi.wire.log import PAGE, Elapsed, Kind, Transaction
 from dqlite_node.errors import ArchiveError, FileDamaged
 
-_PLAIN, _SECRET = b"dqpart\1\0", b"dqpart\1\1"  #: the first bytes of a sealed content
+_PLAIN, _ENCRYPTED = b"dqpart\1\0", b"dqpart\1\1"  #: magic numbers
 _SUM, _NONCE, _KEY = 32, 12, 32
-_CLOCKS, _PLACES = "clocks", "places"
-#: In place of the kind of an entry that has only some pages of a transaction. Earlier releases
-#: would apply that as a whole one; they fail at this text instead, and show it.
-_UNKNOWN = "a large transaction, which needs a later release of dqlite-python"
-_FAST = 1  #: zlib's level; others take several times as long for a tenth less
+_CLOCKS, _CHUNKS = "clocks", "places"
+#: Stored as the kind of a transaction's chunk. Earlier releases would apply the chunk as a whole
+#: transaction; they fail at this text instead, and show it.
+_CHUNK_KIND = "a large transaction, which needs a later release of dqlite-python"
+_ZLIB_LEVEL = 1  #: zlib's level; others take several times as long for a tenth less
 
 
 class WrongKey(FileDamaged):
-    """A content needs another key, or none; or it is damaged, which looks the same."""
+    """The data needs another key, or none; or it is damaged, which is indistinguishable."""
 
 
 class Seal:
-    """Compresses contents and protects them: by a checksum or, with a key, by encryption."""
+    """Compresses data, and adds a checksum or, given a key, encrypts it."""
 
     def __init__(self, key_file: str | os.PathLike[str] | None = None) -> None:
         """`key_file` has 64 hexadecimal digits; ArchiveError if it cannot be used.
@@ -41,7 +40,7 @@ class Seal:
         The same for a key without the package `cryptography`.
         """
         self._cipher: Any = None
-        self.fingerprint = ""  #: tells keys apart without giving them away
+        self.fingerprint = ""  #: identifies the key without revealing it
         if key_file is not None:
             try:
                 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -54,32 +53,32 @@ class Seal:
             self._cipher = AESGCM(key)
             self.fingerprint = f"fingerprint {hashlib.sha256(b'archive key' + key).hexdigest()[:8]}"
 
-    def close(
+    def encode(
         self, name: str, content: Iterable[bytes | memoryview], *, compresses: bool = True
     ) -> bytes:
-        """Return what is stored. With a key, it can only be opened under the same name.
+        """Return the bytes to store. If encrypted, they can only be decoded under the same name.
 
-        `content` comes in pieces, so that it need not be in memory twice.
+        `content` comes in chunks, so that it need not be in memory twice.
         """
-        packer = zlib.compressobj(_FAST if compresses else zlib.Z_NO_COMPRESSION)
+        packer = zlib.compressobj(_ZLIB_LEVEL if compresses else zlib.Z_NO_COMPRESSION)
         packed = [*map(packer.compress, content), packer.flush()]
         if self._cipher is None:
             digest = hashlib.sha256()
-            for piece in packed:
-                digest.update(piece)
+            for chunk in packed:
+                digest.update(chunk)
             return b"".join([_PLAIN, *packed, digest.digest()])
         nonce = os.urandom(_NONCE)
-        sealed: bytes = self._cipher.encrypt(nonce, b"".join(packed), name.encode())
-        return _SECRET + nonce + sealed
+        encrypted: bytes = self._cipher.encrypt(nonce, b"".join(packed), name.encode())
+        return _ENCRYPTED + nonce + encrypted
 
-    def open(self, name: str, stored: bytes) -> bytes:
+    def decode(self, name: str, stored: bytes) -> bytes:
         """Return the content; FileDamaged if it fails its checksum, WrongKey for another key."""
         kind, rest = stored[: len(_PLAIN)], memoryview(stored)[len(_PLAIN) :]  # it may be large
         if kind == _PLAIN and self._cipher is not None:  # anybody could have written it
             raise WrongKey(f"{name} is not encrypted; with a key, all of an archive has to be")
         if kind == _PLAIN and hashlib.sha256(rest[:-_SUM]).digest() == rest[-_SUM:]:
             return zlib.decompress(rest[:-_SUM])
-        if kind != _SECRET or len(rest) < _NONCE:
+        if kind != _ENCRYPTED or len(rest) < _NONCE:
             raise FileDamaged(f"{name} is damaged")
         if self._cipher is None:
             raise WrongKey(f"{name} is encrypted", hint="name the file with its key")
@@ -111,41 +110,41 @@ def _text(content: bytes) -> str:
     return content.decode("utf-16" if is_wide else "utf-8-sig")
 
 
-class Part(NamedTuple):
-    """Some transactions, in order: all that the log has from entry `first` to entry `last`.
+class PackedSegment(NamedTuple):
+    """All transactions from log entry `first` to `last`, in order.
 
     A large transaction has one item for each of its entries, which may be in several files.
-    `about`: other values that JSON knows.
+    `meta`: additional JSON values.
     """
 
     first: int
     last: int
     transactions: Sequence[Transaction]
-    about: dict[str, Any]
+    meta: dict[str, Any]
 
     def encode(self) -> list[bytes | memoryview]:
-        """Return the content of a file, in pieces."""
+        """Return the content of a file, in chunks."""
         databases = list(dict.fromkeys(each.database for each in self.transactions))
         rows, pages = [], []
         for order, each in enumerate(self.transactions):
-            place = databases.index(each.database)
-            kind = _UNKNOWN if each.place else int(each.kind)
-            about = (each.entry, each.at, each.rows, kind, place, each.size)
-            rows.append((*about, sorted(each.pages)))
-            pages += [(place, number, order, page) for number, page in each.pages.items()]
+            database = databases.index(each.database)
+            kind = _CHUNK_KIND if each.place else int(each.kind)
+            fields = (each.entry, each.at, each.rows, kind, database, each.size)
+            rows.append((*fields, sorted(each.pages)))
+            pages += [(database, number, order, page) for number, page in each.pages.items()]
         pages.sort(key=lambda each: each[:3])
-        head = {"first": self.first, "last": self.last, "databases": databases, **self.about}
+        head = {"first": self.first, "last": self.last, "databases": databases, **self.meta}
         # Not in the rows, of which earlier releases expect each value.
         clocks = [(each.offset, int(each.elapsed)) for each in self.transactions]
         if any(map(any, clocks)):
             head[_CLOCKS] = clocks
         if any(each.place for each in self.transactions):
-            head[_PLACES] = [(e.place, e.commits, int(e.kind)) for e in self.transactions]
+            head[_CHUNKS] = [(e.place, e.commits, int(e.kind)) for e in self.transactions]
         text = json.dumps({**head, "transactions": rows}, separators=(",", ":"))
         return [text.encode(), b"\n", *(each[3] for each in pages)]
 
     @classmethod
-    def decode(cls, content: bytes) -> Part:
+    def decode(cls, content: bytes) -> PackedSegment:
         """Read the content of a file, which must not be damaged."""
         end = content.index(b"\n") + 1
         head = json.loads(content[:end])
@@ -158,13 +157,13 @@ class Part(NamedTuple):
         for count, (_, number, order) in enumerate(keys):
             start = end + count * PAGE
             pages[order][number] = view[start : start + PAGE]
-        places = head.pop(_PLACES, None) or [(0, True, row[3]) for row in rows]
+        chunks = head.pop(_CHUNKS, None) or [(0, True, row[3]) for row in rows]
         transactions = []
-        for row, found, (place, commits, kind) in zip(rows, pages, places, strict=True):
+        for row, own, (chunk, commits, kind) in zip(rows, pages, chunks, strict=True):
             index, at, changed, _, database, size, _ = row
-            about = (size, index, at, changed, Kind(kind))
+            fields = (size, index, at, changed, Kind(kind))
             transactions.append(
-                Transaction(databases[database], found, *about, place=place, commits=commits)
+                Transaction(databases[database], own, *fields, place=chunk, commits=commits)
             )
         for order, (offset, elapsed) in enumerate(head.pop(_CLOCKS, ())):
             if offset or elapsed:
@@ -174,7 +173,7 @@ class Part(NamedTuple):
 
 
 class Landmark(NamedTuple):
-    """A transaction that people remember: it has changed much, or dropped a table or database.
+    """A notable transaction: it changed many rows, or dropped a table or database.
 
     `at`: in microseconds since 1970.
     """
@@ -195,8 +194,8 @@ class Landmark(NamedTuple):
             )
             for each in transactions
             if each.commits and each.pages
-            if each.place or each.rows >= MANY or each.kind & Kind.DROPPED or each.removes
+            if each.place or each.rows >= LANDMARK_ROWS or each.kind & Kind.DROPPED or each.removes
         ]
 
 
-MANY = 20  #: rows that make a landmark
+LANDMARK_ROWS = 20  #: rows that make a landmark

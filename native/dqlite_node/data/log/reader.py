@@ -1,7 +1,7 @@
-"""Reads the transactions of a member's log in order, while it is written and cut.
+"""Reads the transactions of a member's log in order, while it is written and compacted.
 
 The newest are in libdqlite's open segments, older ones in closed segments, and the oldest in the
-folder `history`, in parts or segments.
+folder `history`, packed or unchanged.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ from dqlite_dbapi.wire.log import PAGE, Segment, Segments, Transaction, is_open_
 from dqlite_node.data.directory.file_errors import reading
 from dqlite_node.data.directory.state_files import BASE, HISTORY
 from dqlite_node.data.log.lease import loan
-from dqlite_node.data.log.packed_segment import Part, Seal
+from dqlite_node.data.log.packed_segment import PackedSegment, Seal
 from dqlite_node.errors import ArchiveError, FileDamaged, LogCut
 
 T = TypeVar("T")
 ALL = 2**62  #: an entry after all others
-_AT_ONCE = 1 << 20
-_ONE_CALL = 1 << 25  #: bytes that are read by one
-_PATIENCE, _PAUSE = 2.0, 0.01  #: seconds for which a member may be behind, and between looks
-_ELSEWHERE = "use another member's data, or an archive"
+_READ_SIZE = 1 << 20
+_MAX_REQUEST = 1 << 25  #: bytes
+_CATCH_UP_TIMEOUT, _POLL_INTERVAL = 2.0, 0.01  #: seconds, waiting for a member that is behind
+_DAMAGE_HINT = "use another member's data, or an archive"
 _KEPT = re.compile(rf"{HISTORY}/(\d+)-(\d+)\.(?:log|segment|parts)")
 
 
@@ -58,10 +58,10 @@ class Files(Protocol):
     def last_entry(self) -> int:
         """Return the last entry that may be read: later ones may not be committed."""
 
-    def damaged(self, name: str, how: str) -> FileDamaged:
+    def damaged(self, name: str, reason: str) -> FileDamaged:
         """Return the error for one of the files; for all of them if `name` is empty."""
 
-    def loan(self) -> AbstractContextManager[None]:
+    def lease(self) -> AbstractContextManager[None]:
         """Return a context in which a running member keeps its log, within limits."""
 
 
@@ -74,14 +74,14 @@ class LocalFiles:
 
     def names(self) -> dict[str, int]:
         """See `Files`."""
-        found = {}
+        sizes = {}
         for folder in ("", f"{BASE}/", f"{HISTORY}/"):
             if (self._directory / folder).is_dir():
                 with os.scandir(self._directory / folder) as entries:
                     for each in entries:
                         with suppress(FileNotFoundError):
-                            found[folder + each.name] = each.stat().st_size
-        return {name: size for name, size in found.items() if name not in self._ignored}
+                            sizes[folder + each.name] = each.stat().st_size
+        return {name: size for name, size in sizes.items() if name not in self._ignored}
 
     def read(self, name: str, start: int = 0, size: int | None = None) -> bytes:
         """See `Files`."""
@@ -90,20 +90,20 @@ class LocalFiles:
             file.seek(start)
             if size is not None or not is_open_segment(name):
                 return file.read(size)
-            parts = [file.read(_AT_ONCE)]
-            while parts[-1].strip(b"\0"):
-                parts.append(file.read(_AT_ONCE))
-        return b"".join(parts)
+            chunks = [file.read(_READ_SIZE)]
+            while chunks[-1].strip(b"\0"):
+                chunks.append(file.read(_READ_SIZE))
+        return b"".join(chunks)
 
     def last_entry(self) -> int:
         """See `Files`. A member that was lost may have acknowledged all that it has."""
         return ALL
 
-    def damaged(self, name: str, how: str) -> FileDamaged:
+    def damaged(self, name: str, reason: str) -> FileDamaged:
         """See `Files`."""
-        return FileDamaged(f"{self._directory / name} is damaged: {how}", hint=_ELSEWHERE)
+        return FileDamaged(f"{self._directory / name} is damaged: {reason}", hint=_DAMAGE_HINT)
 
-    def loan(self) -> AbstractContextManager[None]:
+    def lease(self) -> AbstractContextManager[None]:
         """See `Files`."""
         return nullcontext()
 
@@ -111,11 +111,11 @@ class LocalFiles:
 class RemoteFiles:
     """Implements `Files` for a running member."""
 
-    def __init__(self, client: Client, address: str, least: int = 0) -> None:
-        """`least`: the entry that the member must have, since the leader had it."""
+    def __init__(self, client: Client, address: str, min_entry: int = 0) -> None:
+        """`min_entry`: an entry that the leader had, and which this member must therefore reach."""
         self._client = client
         self._address = address
-        self._least = least
+        self._min_entry = min_entry
 
     def names(self) -> dict[str, int]:
         """See `Files`."""
@@ -129,40 +129,40 @@ class RemoteFiles:
         listed = self.names().get(name)
         if listed is None:
             raise FileNotFoundError(name)
-        return self._read(name, start, size) if listed > start else b""  # it has come meanwhile
+        return self._read(name, start, size) if listed > start else b""  # created meanwhile
 
     def _read(self, name: str, start: int, size: int | None) -> bytes:
-        parts: list[bytes] = []
+        chunks: list[bytes] = []
         at, end = start, start + (ALL if size is None else size)
         while at < end:
-            step = 1 if is_open_segment(name) else min(end - at, _ONE_CALL)
+            step = 1 if is_open_segment(name) else min(end - at, _MAX_REQUEST)
             before = at
-            at = self._client.read_file(self._address, name, at, at + step, parts.append)
-            if at < before + step or (step == 1 and not parts[-1].strip(b"\0")):
+            at = self._client.read_file(self._address, name, at, at + step, chunks.append)
+            if at < before + step or (step == 1 and not chunks[-1].strip(b"\0")):
                 break
-        return b"".join(parts)
+        return b"".join(chunks)
 
     def last_entry(self) -> int:
         """See `Files`. ArchiveError if the member remains behind the leader."""
-        until = time.monotonic() + _PATIENCE
-        while (last := self._client.inspect(self._address).entries) < self._least:
-            if time.monotonic() > until:
+        deadline = time.monotonic() + _CATCH_UP_TIMEOUT
+        while (last := self._client.inspect(self._address).entries) < self._min_entry:
+            if time.monotonic() > deadline:
                 raise ArchiveError(f"the member {self._address} lacks the newest transactions")
-            time.sleep(_PAUSE)
+            time.sleep(_POLL_INTERVAL)
         return last
 
-    def damaged(self, name: str, how: str) -> FileDamaged:
+    def damaged(self, name: str, reason: str) -> FileDamaged:
         """See `Files`."""
         what = f"the member's file {name}" if name else "the member's directory"
-        return FileDamaged(f"{what} is damaged: {how}", address=self._address, hint=_ELSEWHERE)
+        return FileDamaged(f"{what} is damaged: {reason}", address=self._address, hint=_DAMAGE_HINT)
 
-    def loan(self) -> AbstractContextManager[None]:
+    def lease(self) -> AbstractContextManager[None]:
         """See `Files`."""
         return loan(self._client, self._address)
 
 
 class _Blocking:
-    """Implements `LogFiles` by flows that never wait for a runner."""
+    """Adapts `Files` to `LogFiles`, with flows that block instead of yielding."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
@@ -195,22 +195,22 @@ def piece_of(files: Files, entry: int, **options: Any) -> Piece | None:
     return run_on(files, lambda each: read_piece(each, entry, **options))
 
 
-def read_part(files: Files, name: str) -> Part:
-    """Read a file of the history that is one part; FileDamaged or FileNotFoundError."""
+def read_packed(files: Files, name: str) -> PackedSegment:
+    """Read a history file that is one packed segment; FileDamaged or FileNotFoundError."""
     content = files.read(name)
     while True:
         try:
-            return open_part(files, name, content)
+            return decode_packed(files, name, content)
         except FileDamaged:  # a file that the member replaces meanwhile may end like the new one
             earlier, content = content, files.read(name)
             if content == earlier:
                 raise
 
 
-def open_part(files: Files, name: str, content: bytes) -> Part:
-    """Return the part in the content of a file of the history; or raise FileDamaged."""
+def decode_packed(files: Files, name: str, content: bytes) -> PackedSegment:
+    """Decode the content of a history file; or raise FileDamaged."""
     try:
-        return Part.decode(Seal().open(name, content))
+        return PackedSegment.decode(Seal().decode(name, content))
     except ArchiveError:
         raise files.damaged(name, "it does not match its checksum") from None
 
@@ -231,51 +231,51 @@ class LogReader:
         self._files = files
         self._checksum = checksum
         #: Name and first entry of the segment that was read last, and how far it was read.
-        self._known = "", 0, Place(0, 0)
+        self._cursor = "", 0, Place(0, 0)
         self._listed: list[Segment] = []  # the closed segments that this call of `read` has seen
 
-    def read(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
+    def read(self, after: int, until: int, limit: int) -> tuple[int, list[Transaction]]:
         """Return the last entry that was read, and the transactions after entry `after` up to it.
 
-        It is `until`, or less if that is all there is yet, or if they have `most` bytes of pages.
-        Each entry of a large transaction comes by itself, also if that is never committed.
+        Stops at `until`, at the current end of the log, or after `limit` bytes of pages.
+        Each entry of a large transaction comes by itself, even if that is never committed.
         LogCut if the entry after `after` is no longer there, FileDamaged if it is in a damaged
         file, unless that is an open segment.
         """
-        found: list[Transaction] = []
+        transactions: list[Transaction] = []
         last, size, self._listed = after, 0, []
-        while last < until and size < most:
+        while last < until and size < limit:
             before = last
             try:
-                last, some = self._next(last, until, most - size)
+                last, batch = self._next(last, until, limit - size)
             except (FileDamaged, LogCut):
                 if last == after:
                     raise
                 break  # the caller may need no more than this
             if last == before:
                 break
-            found += some
-            size += sum(len(each.pages) for each in some) * PAGE
-        return last, found
+            transactions += batch
+            size += sum(len(each.pages) for each in batch) * PAGE
+        return last, transactions
 
-    def _next(self, after: int, until: int, most: int) -> tuple[int, list[Transaction]]:
+    def _next(self, after: int, until: int, limit: int) -> tuple[int, list[Transaction]]:
         """Read from the file that has the next entry; LogCut if none can have it."""
-        piece = self._fetch(after + 1)
-        if piece is None:
+        segment = self._fetch(after + 1)
+        if segment is None:
             raise LogCut(f"the log no longer has the entries after entry {after}")
-        if not piece.name.endswith(".log"):
-            return self._segment(piece, after, until, most)
-        part = open_part(self._files, piece.name, piece.content)
-        wanted = [each for each in part.transactions if after < each.entry <= until]
-        return min(part.last, until), wanted
+        if not segment.name.endswith(".log"):
+            return self._parse(segment, after, until, limit)
+        packed = decode_packed(self._files, segment.name, segment.content)
+        wanted = [each for each in packed.transactions if after < each.entry <= until]
+        return min(packed.last, until), wanted
 
-    def _begin(self, name: str, first: int, entry: int) -> Place:
+    def _start_position(self, name: str, first: int, entry: int) -> Place:
         """Return where to begin in a segment to find `entry`."""
-        known_name, known_first, place = self._known
+        known_name, known_first, position = self._cursor
         # An empty open segment has the same first entry as the next one.
         is_same = first == known_first and (name == known_name or not is_open_segment(name))
-        is_usable = is_same and place.entry <= entry and not name.endswith(".log")
-        return place if is_usable else from_its_start(name, first)
+        is_usable = is_same and position.entry <= entry and not name.endswith(".log")
+        return position if is_usable else from_its_start(name, first)
 
     def _fetch(self, entry: int) -> Piece | None:
         """Read the segment that contains `entry`; list the files only if the last listing fails.
@@ -283,13 +283,13 @@ class LogReader:
         With a long history, a listing takes far longer than a read. A file that is deleted during
         the read may seem damaged: `read` then returns what it has, and its next call lists again.
         """
-        begin = partial(self._begin, entry=entry)
+        begin = partial(self._start_position, entry=entry)
         with suppress(FileNotFoundError):
             for first, last, name in reversed(self._listed):
                 if first <= entry <= last:
-                    place = begin(name, first)
-                    content = self._files.read(name, place.offset - log.VERSION_SIZE)
-                    return Piece(name, first, last, place, content)
+                    position = begin(name, first)
+                    content = self._files.read(name, position.offset - log.VERSION_SIZE)
+                    return Piece(name, first, last, position, content)
         return piece_of(self._files, entry, find=self._list, begin=begin, checksum=self._checksum)
 
     def _list(self, names: Iterable[str]) -> Segments:
@@ -297,13 +297,13 @@ class LogReader:
         self._listed = segments.closed
         return segments
 
-    def _segment(
-        self, piece: Piece, after: int, until: int, most: int
+    def _parse(
+        self, segment: Piece, after: int, until: int, limit: int
     ) -> tuple[int, list[Transaction]]:
         wanted: list[Transaction] = []
         size, last = 0, after
         try:
-            for place, entries in piece.batches(self._checksum):
+            for position, entries in segment.batches(self._checksum):
                 for entry in entries:
                     if after < entry.index <= until:
                         last = entry.index
@@ -312,8 +312,8 @@ class LogReader:
                         wanted += [transaction] if transaction else []
                 if entries[-1].index > until:
                     break
-                self._known = piece.name, piece.first, place
-                if size >= most:
+                self._cursor = segment.name, segment.first, position
+                if size >= limit:
                     break
         except Damaged as error:
             if last == after:

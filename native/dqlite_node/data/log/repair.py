@@ -1,6 +1,6 @@
-"""Removes what a kill or a power cut has left in a log, before libdqlite misreads or refuses it.
+"""Cleans up a log after a kill or a power cut, before libdqlite misreads or refuses it.
 
-No entry goes that the member has acknowledged: what cannot be such a leftover is damage.
+Acknowledged entries are never removed: whatever a crash cannot explain is reported as damage.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _log = get_logger("dqlite_node")
 
 
 class _Torn(NamedTuple):
-    """An open segment that has something else than zeros after its `size` intact bytes."""
+    """An open segment with non-zero bytes after its `size` intact ones."""
 
     path: Path
     size: int
@@ -44,12 +44,12 @@ class _Torn(NamedTuple):
 def repair_log(
     directory: Path, saved: int, acknowledged: int, *, drops_damage: bool = False
 ) -> None:
-    """Make the segments one log; sync the directory afterwards. NodeStartError for damage.
+    """Make the segments contiguous; the caller syncs the directory. NodeStartError for damage.
 
     `saved`: the last entry that the databases' files have. `acknowledged`: one that is known to
     have been on the disk, or 0. `drops_damage`: also cut off an end that no power cut explains.
     """
-    _drop_twins(directory, saved)
+    _drop_duplicates(directory, saved)
     saved = max(saved, (newest_snapshot(directory) or (0,))[0])
     closed = closed_segments(directory)
     if closed and closed[0].first > 1 and not saved:
@@ -57,14 +57,14 @@ def repair_log(
     last = saved
     for segment in closed:
         if segment.first > last + 1:
-            raise _lost(directory, last + 1, segment.first - 1)
+            raise _gap_error(directory, last + 1, segment.first - 1)
         last = max(last, segment.last)
     count, torn = _read_open_segments(directory)
     if count:
         last = (closed[-1].last if closed else saved) + count
     needed = max(saved, acknowledged)
     if 0 < last < needed:
-        raise torn.error() if torn else _lost(directory, last + 1, needed)
+        raise torn.error() if torn else _gap_error(directory, last + 1, needed)
     if torn:
         if not drops_damage and torn.is_damaged():
             raise torn.error()
@@ -75,17 +75,17 @@ def repair_log(
             segment.path.unlink()
 
 
-def _lost(directory: Path, first: int, last: int) -> Exception:
+def _gap_error(directory: Path, first: int, last: int) -> Exception:
     names = ", ".join([f"{first:016}-*", *(each.name for each in open_segments(directory))])
     return damaged(directory, f"no file of its log has the entries {first} to {last}; see {names}")
 
 
-def _drop_twins(directory: Path, saved: int) -> None:
-    """Keep one of two segments with the same first entry.
+def _drop_duplicates(directory: Path, saved: int) -> None:
+    """Keep only one of two segments that have the same first entry.
 
-    To take entries back, libdqlite writes the shorter one, and then removes the longer one and
-    those after it. Until then the member has not answered its new leader, so both ways are right:
-    it has the old log as far as that is left, or it has cut it.
+    To truncate the log, libdqlite writes the shorter segment, then removes the longer one and all
+    later ones. Until then the member has not answered its new leader, so either state is valid:
+    what remains of the old log, or the truncated one.
     """
     closed = closed_segments(directory)
     firsts = {each.first for each in closed}
@@ -95,7 +95,7 @@ def _drop_twins(directory: Path, saved: int) -> None:
         if longer.last + 1 in firsts and shorter.last + 1 not in firsts:
             shorter.path.unlink(missing_ok=True)
             continue
-        if saved > shorter.last:  # an earlier version has gone on with both
+        if saved > shorter.last:  # an earlier version has continued with both
             _log.error(
                 "%s has entries that were never committed, and the databases may have them: stop"
                 " the member, move its directory away, and start it again to copy those of others",

@@ -25,8 +25,8 @@ _ROLES = {Role.STANDBY: 0, Role.VOTER: 1, Role.SPARE: 2}  #: their numbers in th
 
 #: Bytes of memory that an entry takes in libdqlite, even an empty one as for a named lock.
 _MIN_ENTRY = 256
-#: A leader writes a part of a large transaction only when the one so many before it is committed.
-UNCOMMITTED_PARTS = 16
+#: A leader writes chunk N of a transaction only after chunk N - CHUNK_WINDOW is committed.
+CHUNK_WINDOW = 16
 
 
 class Segment(NamedTuple):
@@ -62,22 +62,22 @@ def read_metadata(directory: Path) -> dict[Path, Metadata]:
 
 def closed_segments(directory: Path) -> list[Segment]:
     """Return the closed segments in a directory, in order."""
-    found = log.Segments.of(os.listdir(directory)).closed if directory.is_dir() else []
-    return [Segment(each.first, each.last, directory / each.name) for each in found]
+    closed = log.Segments.of(os.listdir(directory)).closed if directory.is_dir() else []
+    return [Segment(each.first, each.last, directory / each.name) for each in closed]
 
 
 def open_segments(directory: Path) -> list[Path]:
     """Return the open segments in a directory, in order."""
-    found = log.Segments.of(os.listdir(directory)).opened if directory.is_dir() else []
-    return [directory / name for name in found]
+    names = log.Segments.of(os.listdir(directory)).opened if directory.is_dir() else []
+    return [directory / name for name in names]
 
 
 def read_segment(segment: Segment) -> Iterator[log.Entry]:
     """Read a closed segment; NodeStartError if it is damaged."""
     first, last, path = segment
-    piece = Piece(path.name, first, last, from_its_start(path.name, first), read_whole(path))
+    data = Piece(path.name, first, last, from_its_start(path.name, first), read_whole(path))
     try:
-        yield from piece.entries(checksum)
+        yield from data.entries(checksum)
     except Damaged as error:
         raise damaged(path, error.how) from None
 
@@ -89,18 +89,18 @@ def write_segment(directory: Path, entries: Sequence[log.Entry]) -> None:
         write_file(directory / name, log.encode_segment(entries, checksum))
 
 
-def shown_committed(segments: Sequence[Segment]) -> int:
-    """Return the last entry that the parts in these segments show to be committed; 0 for none.
+def infer_committed(segments: Sequence[Segment]) -> int:
+    """Return the last entry that the chunks in these segments prove committed; 0 for none.
 
-    A member that has lost its note of that would load all of a large transaction at its start.
+    Without this, a member that has lost `base/committed` would load a whole transaction at startup.
     """
     committed, assembly = 0, log.Assembly()
     with suppress(NodeStartError):  # libdqlite reports the damage, or drops the log from there
         for entry in chain.from_iterable(map(read_segment, segments)):
             with suppress(log.MissingParts):  # the transaction began before these segments
                 assembly.read(entry)
-            if len(assembly.parts) > UNCOMMITTED_PARTS:
-                committed = assembly.parts[-1 - UNCOMMITTED_PARTS]
+            if len(assembly.parts) > CHUNK_WINDOW:
+                committed = assembly.parts[-1 - CHUNK_WINDOW]
     return committed
 
 

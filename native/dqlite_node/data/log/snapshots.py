@@ -3,9 +3,9 @@
 libdqlite decides from its option, not from the file, how it reads a snapshot. With the wrong value
 a healthy directory looks damaged.
 
-A snapshot has two numbers, the format and that of the databases. Each database has its name, filled
-up to 8 bytes, the sizes of its file and of a log, and both. The file `.meta`, which is written
-first, has the list of members.
+A snapshot starts with its format and the number of databases. For each there follow its name,
+padded to 8 bytes, the sizes of its file and its WAL, and their contents. The file `.meta`, which is
+written first, has the list of members.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from dqlite_node.data.directory.file_errors import damaged, read_whole, reading
 from dqlite_node.data.directory.member_files import snapshot_files, temporary_file
 from dqlite_node.data.directory.state_files import SNAPSHOT
 
-NAMED = 2  #: format of the snapshot that names the files of the base, for native/member/replication
-_TOGETHER = 256  #: pages that are read at a time
-_LONGEST_NAME = 1024  #: bytes
+BY_PATH = 2  #: format of a snapshot that only names the files, for native/member/replication
+_BATCH_PAGES = 256  #: pages that are read at a time
+_MAX_NAME = 1024  #: bytes
 _NUMBERS = struct.Struct("<QQ")
 _META = struct.Struct("<4Q")  #: format, checksum, entry with the list of members, its size
 _LOG_HEADER, _FRAME_HEADER = 32, 24  #: of the log that libdqlite 1.16 and older wrote
 #: Whether a snapshot is compressed, by its first bytes: an LZ4 frame, or libdqlite's own header.
-_KINDS = {b"\x04\x22\x4d\x18": True, b"\x01\x00\x00\x00": False}
+_IS_COMPRESSED = {b"\x04\x22\x4d\x18": True, b"\x01\x00\x00\x00": False}
 
 
 def newest_snapshot(directory: Path) -> tuple[int, Path] | None:
@@ -50,13 +50,13 @@ def newest_snapshot(directory: Path) -> tuple[int, Path] | None:
 
 def _has_databases(path: Path) -> bool:
     with reading(path), path.open("rb") as file:
-        return file.read(8) not in (b"", NAMED.to_bytes(8, "little"))
+        return file.read(8) not in (b"", BY_PATH.to_bytes(8, "little"))
 
 
 def drop_newest_snapshot(directory: Path) -> tuple[int, Path] | None:
     """Remove the newest snapshot, and return what `newest_snapshot` did.
 
-    None if there is no older one, from which the log could go on.
+    None if there is no older one, from which the log could continue.
     """
     newest = newest_snapshot(directory)
     if newest is None or len(list(directory.glob("snapshot-*.meta"))) == 1:
@@ -69,7 +69,8 @@ def drop_newest_snapshot(directory: Path) -> tuple[int, Path] | None:
 class Snapshot:
     """A complete snapshot. `index` and `term` are those of its last entry.
 
-    `changed` is the entry with the list of members, `configuration` the list in libdqlite's format.
+    `config_index` is the entry with the list of members, `configuration` the list in libdqlite's
+    format.
     """
 
     def __init__(self, path: Path) -> None:
@@ -80,15 +81,15 @@ class Snapshot:
         content = read_whole(meta)
         if len(content) < _META.size:
             raise damaged(meta, "it is cut short")
-        _, stored, self.changed, size = _META.unpack_from(content)
+        _, stored, self.config_index, size = _META.unpack_from(content)
         self.configuration = content[_META.size : _META.size + size]
         if checksum(content[16 : _META.size + size]) != stored:
             raise damaged(meta, "it does not match its checksum")
 
     def databases(self) -> Iterator[tuple[str, Iterator[tuple[int, bytes]]]]:
-        """Read the databases in turn: the name, and parts with the number of their first page.
+        """Read the databases in turn: the name, and chunks with the number of their first page.
 
-        NodeStartError if the file does not have what it says.
+        NodeStartError if the file does not match its headers.
         """
         with reading(self._path), self._opened() as file:
             length = os.fstat(file.fileno()).st_size
@@ -97,7 +98,7 @@ class Snapshot:
                 raise damaged(self._path, "it does not begin like a snapshot")
             for _ in range(count):
                 name = b""
-                while b"\0" not in name and len(name) < _LONGEST_NAME:
+                while b"\0" not in name and len(name) < _MAX_NAME:
                     name += self._read(file, 8)
                 size, log_size = _NUMBERS.unpack(self._read(file, _NUMBERS.size))
                 end = file.tell() + size + log_size
@@ -117,8 +118,8 @@ class Snapshot:
         return content
 
     def _pages(self, file: IO[bytes], size: int, log_size: int) -> Iterator[tuple[int, bytes]]:
-        for start in range(0, size // PAGE, _TOGETHER):
-            yield start + 1, self._read(file, min(_TOGETHER * PAGE, size - start * PAGE))
+        for start in range(0, size // PAGE, _BATCH_PAGES):
+            yield start + 1, self._read(file, min(_BATCH_PAGES * PAGE, size - start * PAGE))
         if log_size > _LOG_HEADER:
             file.seek(_LOG_HEADER, os.SEEK_CUR)
             for _ in range((log_size - _LOG_HEADER) // (_FRAME_HEADER + PAGE)):
@@ -127,7 +128,7 @@ class Snapshot:
 
     def _opened(self) -> IO[bytes]:
         file = self._path.open("rb")
-        if not _KINDS.get(file.read(4)):
+        if not _IS_COMPRESSED.get(file.read(4)):
             file.seek(0)
             return file
         file.close()
@@ -138,14 +139,14 @@ class Snapshot:
 
 
 def write_snapshot(
-    path: Path, changed: int, configuration: bytes, content: Iterable[bytes]
+    path: Path, config_index: int, configuration: bytes, content: Iterable[bytes]
 ) -> None:
     """Write a snapshot; it is on disk when this returns. For the arguments, see `Snapshot`."""
-    rest = changed.to_bytes(8, "little") + len(configuration).to_bytes(8, "little") + configuration
+    rest = _NUMBERS.pack(config_index, len(configuration)) + configuration
     meta = _NUMBERS.pack(1, checksum(rest)) + rest
-    for target, parts in ((path.with_name(f"{path.name}.meta"), [meta]), (path, content)):
+    for target, chunks in ((path.with_name(f"{path.name}.meta"), [meta]), (path, content)):
         with target.open("wb") as file:
-            file.writelines(parts)
+            file.writelines(chunks)
             file.flush()
             os.fsync(file.fileno())
 

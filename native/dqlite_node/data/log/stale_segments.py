@@ -1,8 +1,8 @@
 """Finds the segments that an earlier copy of a directory has left beside those of a later one.
 
 An open segment has no entry numbers, so libdqlite would apply a stale one after all others, and
-put old pages back. A current one begins with a later term or a later stamp than the log before it.
-Stamps alone do not tell: they can go back in a new term, if the clock was set back.
+put old pages back. A current one begins with a later term or a later timestamp than the log before
+it. Timestamps alone are not enough: they can go back in a new term, if the clock was set back.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ def stale_open_segments(directory: Path, names: Iterable[str]) -> list[str]:
     closed, opened = Segments.of(names)
     stale, newest = [], None
     for name in opened:
-        if first := next(_stamps(directory / name), None):
-            newest = newest or _last_stamp(directory, closed)
+        if first := next(_timestamps(directory / name), None):
+            newest = newest or _last_timestamp(directory, closed)
             if first[0] <= newest[0] and first[1] <= newest[1]:
                 stale.append(name)
             else:
@@ -42,24 +42,24 @@ def stale_closed_segments(names: Iterable[str], saved: int) -> list[str]:
 
 def has_transactions(path: Path) -> bool:
     """Whether a segment changes any database."""
-    return any(_stamps(path))
+    return any(_timestamps(path))
 
 
 def is_of_later_term(directory: Path, name: str) -> bool:
     """Whether a segment has a term that the directory's metadata has not reached."""
     known = max((each.term for each in read_metadata(directory).values()), default=0)
-    return any(term > known for term, _ in _stamps(directory / name))
+    return any(term > known for term, _ in _timestamps(directory / name))
 
 
-def _last_stamp(directory: Path, closed: Sequence[Segment]) -> tuple[int, int]:
+def _last_timestamp(directory: Path, closed: Sequence[Segment]) -> tuple[int, int]:
     for each in reversed(closed):
-        if stamps := list(_stamps(directory / each.name)):
-            return stamps[-1]
+        if timestamps := list(_timestamps(directory / each.name)):
+            return timestamps[-1]
     return 0, 0
 
 
-def _stamps(path: Path) -> Iterator[tuple[int, int]]:
-    """Yield term and stamp of the intact transactions; other programs' leaders write no stamps."""
+def _timestamps(path: Path) -> Iterator[tuple[int, int]]:
+    """Yield (term, timestamp) of each intact transaction; other programs' leaders write none."""
     try:
         content = path.read_bytes()
     except OSError:  # a running member has renamed it; the next reader reports a fault of the disk

@@ -1,9 +1,8 @@
-"""Tells whether an interrupted write can explain a broken batch at the end of a log.
+"""Decides whether a torn write can explain a broken batch at the end of the log.
 
-A power cut leaves any of a write's sectors as they were: zeros. Most pages have such sectors too,
-so zeros alone decide nothing. A member has to start by itself after a power cut, and so takes only
-proof for damage. A restore, which a person can repeat, already fails in doubt
-(`history/log_scan.py`).
+A power cut can leave any sector of a write zeroed. Most pages contain zeroed sectors too, so zeros
+alone prove nothing. A member must restart unattended after a power cut, so it reports only proven
+damage. A restore, which an operator can repeat, fails on suspicion (`history/log_scan.py`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Founds a cluster whose first member has an id of its own.
+"""Bootstraps a cluster whose first member has a unique id.
 
-libdqlite founds one only under two fixed ids, by which nobody could tell clusters apart. So it does
-that once, and then the member gets its own id by the function with which clusters are recovered.
+libdqlite bootstraps only under two fixed ids, which would make clusters indistinguishable. So it
+bootstraps under one of those, and its recovery function then gives the member its real id.
 """
 
 from __future__ import annotations
@@ -48,14 +48,14 @@ def found(identity: Identity, directory: Path) -> None:
 
 
 def undo_founding(directory: Path) -> None:
-    """Remove what an interrupted founding has left, that of `found` or of libdqlite itself."""
+    """Clean up after an interrupted bootstrap, whether ours or libdqlite's own."""
     if (directory / FOUNDING_FILE).exists():
         if is_joining(directory):  # otherwise `found` has failed after its last write
             remove_data(directory)
         clear_flag(directory / FOUNDING_FILE)
     elif data_files(directory) == [directory / METADATA_FILES[0]]:
         # libdqlite writes the first term, and then the first entry. With only the term it would
-        # neither found the cluster again, nor ever have one.
+        # neither bootstrap the cluster again, nor ever have one.
         identity = read_identity(directory)
         if identity is not None and identity.id in BOOTSTRAP_IDS:
             remove_data(directory)

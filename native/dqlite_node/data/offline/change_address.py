@@ -1,4 +1,4 @@
-"""Gives the only member of a cluster another address; a start finishes a move that was killed."""
+"""Changes the address of a cluster's only member. The next start completes an interrupted move."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from dqlite_node.data.lineage import (
 )
 from dqlite_node.data.log.reader import LocalFiles
 from dqlite_node.data.log.segments import closed_segments, member_ids, open_segments, read_segment
-from dqlite_node.data.offline.recovery import make_alone
+from dqlite_node.data.offline.recovery import make_sole_member
 from dqlite_node.settings import Settings
 
 
@@ -36,10 +36,10 @@ def is_alone(directory: Path, identity: Identity) -> bool:
     """
     if not has_data(directory) or is_joining(directory) or read_successor(directory, identity.id):
         return False
-    mark = Base(directory).mark
-    closed = (read_segment(each) for each in closed_segments(directory) if each.last > mark.index)
+    record = Base(directory).mark
+    closed = (read_segment(each) for each in closed_segments(directory) if each.last > record.index)
     opened = (read_entries(read_whole(each), 0, checksum) for each in open_segments(directory))
-    members = bytes.fromhex(mark.configuration)
+    members = bytes.fromhex(record.configuration)
     for entry in chain.from_iterable(chain(closed, opened)):
         if entry.kind == CHANGE:
             members = bytes(entry.content)
@@ -52,7 +52,7 @@ def is_moving(directory: Path) -> bool:
 
 
 def move(settings: Settings, new: Identity) -> None:
-    """Let the only member go on under another identity; NodeError if libdqlite refuses."""
+    """Let the only member continue under another identity; NodeError if libdqlite refuses."""
     directory = Path(settings.data_dir)
     set_flag(directory / MOVING_FILE)
     # A recovered or restored cluster still has to stop the members of the one that it replaces.
@@ -61,5 +61,5 @@ def move(settings: Settings, new: Identity) -> None:
     # Its archive knows it by the old id.
     source = Source(cluster_ids(directory), last_tick(LocalFiles(directory)).at)
     origin = replace(origin, founder=new.id if origin.founder else 0).with_sources(source)
-    make_alone(directory, new, 1, origin, History.of(settings))
+    make_sole_member(directory, new, 1, origin, History.of(settings))
     clear_flag(directory / MOVING_FILE)

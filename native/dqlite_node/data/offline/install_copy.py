@@ -1,4 +1,4 @@
-"""Replaces a member's data by the copy of another member's, while libdqlite does not run.
+"""Replaces a member's data with a copy of another member's, while libdqlite is not running.
 
 The copy is complete, and on disk, in the folder `next` before anything of the old data is removed.
 What follows is repeated at each start until it is done.
@@ -15,7 +15,7 @@ from dqlite_dbapi.util.durable import clear_flag, sync, sync_tree, write_file
 from dqlite_dbapi.wire.log import Entry, read_entries
 from dqlite_node.binding.libdqlite import checksum
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.directory.contents import link_aside, log_files
+from dqlite_node.data.directory.contents import link_to_quarantine, log_files
 from dqlite_node.data.directory.file_errors import damaged, read_whole
 from dqlite_node.data.directory.member_files import check_not_foreign, is_foreign, remove_own
 from dqlite_node.data.directory.state_files import (
@@ -47,34 +47,34 @@ def exchange(
     is_damaged: bool = False,
     keeps_old: bool = False,
 ) -> bool:
-    """Let a copied folder take the place of a member's data; False if the member has more.
+    """Replace the member's data with the folder `copy`; False if its own log goes further.
 
     `committed`: the last entry that the copied member knew to be committed.
-    Others may count on each entry that this member has: without them it must not go on.
+    Others may count on each entry that this member has: without them it must not continue.
     `is_damaged`: its data is of no use, so one that has more adds its later entries to the copy.
-    `keeps_old`: the old data is put aside, not deleted.
+    `keeps_old`: the old data is quarantined, not deleted.
     """
-    saved = _saved(directory)
+    saved = _checkpoint_index(directory)
     if is_damaged:  # libdqlite has not read this log yet
         repair_log(directory, saved, 0)
     reached = min(committed, Base(copy).last_entry)
     has_more = Base(directory).last_entry_after(saved) > reached
     if has_more and not (is_damaged and _keep_later_entries(directory, copy, reached)):
         return False
-    for path in open_segments(copy):  # nothing tells which entries these have
+    for path in open_segments(copy):  # their entries' indexes are unknown
         path.unlink()
     (copy / OLD_DATA_FILE).touch()
     sync_tree(copy)
     check_not_foreign(directory / NEXT)
     if keeps_old:
-        link_aside(directory)
+        link_to_quarantine(directory)
     copy.rename(directory / NEXT)
     finish_exchange(directory)
     return True
 
 
-def _saved(directory: Path) -> int:
-    """Return the last entry in a base; if its mark is damaged, the last one before its log."""
+def _checkpoint_index(directory: Path) -> int:
+    """Return the checkpoint's index; if its record is damaged, the entry before the log begins."""
     try:
         return Base(directory).mark.index
     except NodeStartError:
@@ -84,12 +84,12 @@ def _saved(directory: Path) -> int:
 
 
 def _keep_later_entries(directory: Path, copy: Path, reached: int) -> bool:
-    """Let the copy's log go on with the member's, if that is needed; False if they do not meet.
+    """Append the member's later entries to the copy's log if needed; False if there is a gap.
 
     `reached`: the last entry of the copy that is known to be committed. Up to there the copy's log
     counts: the member's own may be damaged, or have other entries under the same numbers.
     """
-    saved = _saved(directory)
+    saved = _checkpoint_index(directory)
     if reached > saved and _term(directory, reached) != _term(copy, reached):
         return True  # what follows an entry that another leader has replaced is never committed
     closed = closed_segments(directory)
@@ -117,7 +117,7 @@ def _segments(directory: Path, index: int) -> Iterator[Iterator[Entry]]:
 
 def _term(directory: Path, index: int) -> int:
     """Return the term of an entry that the log has, or that is the last one in the base."""
-    if _saved(directory) == index:
+    if _checkpoint_index(directory) == index:
         return Base(directory).mark.term
     for entry in chain.from_iterable(_segments(directory, index)):
         if entry.index == index:
@@ -126,17 +126,17 @@ def _term(directory: Path, index: int) -> int:
 
 
 def is_unfinished(directory: Path) -> bool:
-    """Whether an exchange was interrupted."""
+    """Whether the installation of a copy was interrupted."""
     return (directory / NEXT).exists() and not is_foreign(directory / NEXT)
 
 
 def finish_exchange(directory: Path) -> None:
-    """Do what is left of an exchange, if there was one."""
+    """Complete the installation of a copy, if one has begun."""
     if not is_unfinished(directory):
         return
     new = directory / NEXT
     if (new / OLD_DATA_FILE).exists():
-        sync(directory)  # for the name `next`, also if the member was killed after the renaming
+        sync(directory)  # for the name `next`, even if the member was killed after the renaming
         segments = closed_segments(new)
         terms = [entry.term for segment in segments[-1:] for entry in read_segment(segment)]
         _raise_term(directory, max([Base(new).mark.term, *terms]))
@@ -156,7 +156,7 @@ def finish_exchange(directory: Path) -> None:
 
 
 def _raise_term(directory: Path, term: int) -> None:
-    """Let the member be in `term` at least. It cannot have voted there if that is new to it."""
+    """Raise the member's term to at least `term`. It cannot have voted in a term new to it."""
     known = read_metadata(directory).values()
     _, version, own, _ = max(known, key=lambda each: each.version, default=Metadata())
     if own < term:

@@ -1,7 +1,7 @@
 """Merges the small segments of a log at a start, since each run of a member leaves one.
 
-Only segments that the base has are merged. The result is on disk as `merged-FIRST-LAST` before its
-parts are removed, and the next start finishes what a kill has interrupted.
+Only segments before the checkpoint are merged. The result is on disk as `merged-FIRST-LAST` before
+its inputs are removed, and the next start finishes what a kill has interrupted.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ MAX_SMALL = 16  #: segments that are left as they are
 
 def merge_segments(directory: Path) -> None:
     """Merge small segments, if there are many. libdqlite must not run."""
-    _replace_parts(directory)
+    _install_merged(directory)
     with suppress(NodeStartError, OSError):  # the start reports damage, and a full disk
         saved = Base(directory).mark.index
         # The last one stays, since it tells which entries the open segments have.
@@ -33,11 +33,11 @@ def merge_segments(directory: Path) -> None:
         groups = [group for group in _groups(old) if len(group) > 1]
         for group in groups if sum(map(len, groups)) > MAX_SMALL else ():
             _merge(directory, group)
-    _replace_parts(directory)
+    _install_merged(directory)
 
 
 def _groups(segments: Sequence[Segment]) -> Iterator[list[Segment]]:
-    """Yield consecutive small segments, so many at a time that the result is not small."""
+    """Yield consecutive small segments, this many at a time that the result is not small."""
     group: list[Segment] = []
     size = 0
     for segment in segments:
@@ -58,7 +58,7 @@ def _merge(directory: Path, group: Sequence[Segment]) -> None:
         write_file(directory / f"{MERGED}{log.Segment.name_of(first, last)}", content)
 
 
-def _replace_parts(directory: Path) -> None:
+def _install_merged(directory: Path) -> None:
     names = [each[len(MERGED) :] for each in os.listdir(directory) if each.startswith(MERGED)]
     segments = closed_segments(directory) if names else []
     for first, last, name in log.Segments.of(names).closed:

@@ -1,4 +1,4 @@
-"""Recovery after the loss of a majority: the surviving member with the newest log goes on alone.
+"""Recovery after the loss of a majority: the surviving member with the newest log continues alone.
 
 The other members then join it with empty directories. So nobody has to copy a directory, or to run
 this more than once.
@@ -75,13 +75,13 @@ class RecoveryError(NodeError):
 
 @dataclass(frozen=True)
 class Survivor:
-    """A data directory that is left.
+    """The data directory of a surviving member.
 
     `last`: the highest term in its log, and the index of the last entry. `damaged`: names of the
     files whose end is lost. `differs`: the member has found that its copy must not be served.
-    `obstacle`: damage to pages or log with which a member cannot start; "" for none.
+    `blocker`: damage to pages or log with which a member cannot start; "" for none.
     `damaged_segment`: damage to an older part of its log, which a start does not read.
-    `last_commit`: the stamp of its last transaction. `state`: what was known about its copy.
+    `last_commit`: the timestamp of its last transaction. `state`: what was known about its copy.
     """
 
     directory: Path
@@ -90,7 +90,7 @@ class Survivor:
     last: tuple[int, int]
     damaged: tuple[str, ...] = ()
     differs: bool = False
-    obstacle: str = ""
+    blocker: str = ""
     damaged_segment: str = ""
     last_commit: Tick = field(default_factory=Tick)
     state: Trust = Trust.CONFIRMED
@@ -98,7 +98,7 @@ class Survivor:
     @property
     def rank(self) -> tuple[tuple[int, int], bool, bool, int, bool]:
         """Greater for a better choice: the newest log counts most, since it has all writes."""
-        is_whole = not self.obstacle and not self.damaged
+        is_whole = not self.blocker and not self.damaged
         return self.last, not self.differs, is_whole, -self.state, not self.damaged_segment
 
 
@@ -121,10 +121,10 @@ class Recovery:
     ) -> None:
         """Take the data directories of all survivors that are on this machine.
 
-        report: called with a sentence about each step. newest: the directory to go on with, instead
-        of the one with the newest log. address: the survivor's new address, if it has changed.
-        node_id: its new id, by default a random one. gone: addresses that other programs use by
-        now. drop_damaged: go on without the damaged end of a log.
+        report: called with a sentence about each step. newest: the directory to continue with,
+        instead of the one with the newest log. address: the survivor's new address, if it has
+        changed. node_id: its new id, by default a random one. gone: addresses that other programs
+        use by now. drop_damaged: continue without the damaged end of a log.
         """
         self._directories = [find_folder(path.absolute()) for path in directories]
         self._newest = find_folder(newest.absolute()) if newest else None
@@ -147,7 +147,7 @@ class Recovery:
             raise RecoveryError(f"{self._newest} is not among the directories given")
         for directory in self._directories:
             self._lock(directory)
-        survivors = [self._survey(directory) for directory in self._directories]
+        survivors = [self._inspect(directory) for directory in self._directories]
         self._check_all_stopped(survivors)
         for survivor in survivors:
             self._report(f"found {describe(survivor)}")
@@ -157,8 +157,8 @@ class Recovery:
 
     def carry_out(self, chosen: Survivor) -> None:
         """Back up the chosen directory, recover it, and rename the other directories."""
-        stamp = self._stamp()
-        backup = _beside(chosen.directory, stamp)
+        suffix = self._backup_suffix()
+        backup = _backup_path(chosen.directory, suffix)
         with _copied(chosen.directory) as copy:
             keep_owner(copy, chosen.directory)
             sync_tree(copy)
@@ -171,18 +171,18 @@ class Recovery:
             keep_owner(chosen.directory)
         for directory in self._directories:
             if directory != chosen.directory:
-                _move(directory, _beside(directory, stamp))
-                self._report(f"moved {directory} to {_beside(directory, stamp)}")
+                _move(directory, _backup_path(directory, suffix))
+                self._report(f"moved {directory} to {_backup_path(directory, suffix)}")
         for line in next_steps(chosen, identity):
             self._report(line)
 
-    def _stamp(self) -> str:
-        """Return an ending with the time for the backups, which no earlier one has."""
+    def _backup_suffix(self) -> str:
+        """Return an unused suffix for the backups, made of the current time."""
         now = int(time.time())
         while True:
-            stamp = time.strftime(".backup-%Y%m%dT%H%M%SZ", time.gmtime(now))
-            if not any(_beside(each, stamp).exists() for each in self._directories):
-                return stamp
+            suffix = time.strftime(".backup-%Y%m%dT%H%M%SZ", time.gmtime(now))
+            if not any(_backup_path(each, suffix).exists() for each in self._directories):
+                return suffix
             now += 1
 
     def _recover(self, chosen: Survivor) -> Identity:
@@ -194,12 +194,12 @@ class Recovery:
         if self._drops_damaged:
             _read(chosen.identity, chosen.directory, history, drops_damaged=True)
         identity = Identity(self._id, self._address or chosen.identity.address, int(Role.VOTER))
-        make_alone(chosen.directory, identity, chosen.last[0], self._origin(chosen), history)
+        make_sole_member(chosen.directory, identity, chosen.last[0], self._origin(chosen), history)
         self._report(f"made member {identity.id} at {identity.address} the only one of its cluster")
         return identity
 
     def _origin(self, chosen: Survivor) -> Origin:
-        """Return whom the new cluster replaces: the lost one, and all that this had replaced."""
+        """Return the new cluster's origin: it replaces the lost one, and all its predecessors."""
         ids = [*(each.id for each in chosen.members), chosen.identity.id]
         addresses = [*(each.address for each in chosen.members), chosen.identity.address]
         sources = [Source(cluster_ids(chosen.directory), chosen.last_commit.at)]
@@ -247,20 +247,20 @@ class Recovery:
         """Return the best or the named one; never an older one in place of a damaged one."""
         best = sorted(survivors, key=lambda each: each.rank, reverse=True)
         chosen = next(each for each in best if self._newest in (None, each.directory))
-        if not chosen.obstacle:
+        if not chosen.blocker:
             return chosen
-        intact = next((each for each in best if not each.obstacle), None)
+        intact = next((each for each in best if not each.blocker), None)
         other = (
             f"use --newest {intact.directory}, which loses what only {chosen.directory} has"
             if intact
             else "recover another member's directory"
         )
         raise RecoveryError(
-            f"a member could not start in {chosen.directory}: {chosen.obstacle}",
+            f"a member could not start in {chosen.directory}: {chosen.blocker}",
             hint=f"{other}; or use --drop-damaged to continue with what is left of it",
         )
 
-    def _survey(self, directory: Path) -> Survivor:
+    def _inspect(self, directory: Path) -> Survivor:
         """Find out which member the directory belongs to, how far its log goes, and its damage."""
         identity = read_identity(directory)
         if identity is None:
@@ -272,14 +272,14 @@ class Recovery:
             open_for_changes(copy)
             finish_exchange(copy)
 
-            def about_original(text: str) -> str:
+            def with_real_path(text: str) -> str:
                 return text.replace(str(copy), str(directory))
 
             try:
-                last, damaged, obstacle = self._measure(identity, copy)
+                last, damaged, blocker = self._measure(identity, copy)
             except NodeError as error:
                 raise RecoveryError(
-                    f"the log in {directory} cannot be read: {about_original(error.message)}",
+                    f"the log in {directory} cannot be read: {with_real_path(error.message)}",
                     hint="leave this directory out, or restore a backup into a new cluster",
                 ) from error
             if not last[1]:
@@ -295,8 +295,8 @@ class Recovery:
                 (last[0] if last[0] > 1 else _highest_term(copy), last[1]),
                 damaged,
                 state is Trust.DIFFERS or (replacement is not None and replacement.differs),
-                about_original(obstacle or _damaged_pages(copy)),
-                about_original(_damaged_segment(copy)),
+                with_real_path(blocker or _damaged_pages(copy)),
+                with_real_path(_damaged_segment(copy)),
                 last_tick(LocalFiles(copy)),
                 state,
             )
@@ -340,10 +340,10 @@ def _read(
 
 
 def _damaged_pages(directory: Path) -> str:
-    """Compare all pages of a base that has no step under way; describe the first damage."""
+    """Compare all pages of a base without an unfinished checkpoint; describe the first damage."""
     base = Base(directory)
-    for name, place in base.mark.places.items():
-        file = StoredDatabase(base.folder / str(place), name, bypasses_cache=False)
+    for name, number in base.mark.places.items():
+        file = StoredDatabase(base.folder / str(number), name, bypasses_cache=False)
         if damage := Damage.of(file.compare_all()):
             return str(damage)
     return ""
@@ -367,7 +367,7 @@ def _highest_term(directory: Path) -> int:
     return max(Base(directory).mark.term, 1)
 
 
-def make_alone(
+def make_sole_member(
     directory: Path,
     identity: Identity,
     term: int,
@@ -402,15 +402,15 @@ def keep_owner(directory: Path, model: Path | None = None) -> None:
         return
     own = _member_files(directory)
     inner = [each for path in own if not path.is_symlink() for each in path.rglob("*")]
-    _give_to((model or directory).stat(), (*inner, *own, directory))
+    _chown((model or directory).stat(), (*inner, *own, directory))
 
 
-def _give_to(owner: os.stat_result, paths: Iterable[Path]) -> None:
-    """Give files to the owner of another one; only root may."""
+def _chown(owner: os.stat_result, paths: Iterable[Path]) -> None:
+    """Change the owner of `paths` to that in `owner`; needs root."""
     for path in paths:
-        found = path.lstat()
+        status = path.lstat()
         # A file with several names may be one from elsewhere, which the owner must not get.
-        if found.st_uid != owner.st_uid and (found.st_nlink == 1 or stat.S_ISDIR(found.st_mode)):
+        if status.st_uid != owner.st_uid and (status.st_nlink == 1 or stat.S_ISDIR(status.st_mode)):
             os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
@@ -419,14 +419,14 @@ def describe(survivor: Survivor) -> str:
     term, index = survivor.last
     who = f"member {survivor.identity.id} at {survivor.identity.address}"
     lost = f", without the damaged end of {', '.join(survivor.damaged)}" if survivor.damaged else ""
-    doubt = "; its copy differed from others, and was not served" if survivor.differs else ""
+    warning = "; its copy differed from others, and was not served" if survivor.differs else ""
     if survivor.state in (Trust.DISPUTED, Trust.SUSPECT):
-        doubt += "; its copy differed from another member's, and no majority decided"
-    damage = "".join(f"; {it}" for it in (survivor.obstacle, survivor.damaged_segment) if it)
+        warning += "; its copy differed from another member's, and no majority decided"
+    damage = "".join(f"; {e}" for e in (survivor.blocker, survivor.damaged_segment) if e)
     at, offset = survivor.last_commit
     when = f", last commit {show_moment((at + (offset or 0)) / 1e6)}" if at else ""
     log = f"log term {term}, index {index}{when}"
-    return f"{who} in {survivor.directory}: {log}{lost}{doubt}{damage}"
+    return f"{who} in {survivor.directory}: {log}{lost}{warning}{damage}"
 
 
 def next_steps(chosen: Survivor, identity: Identity) -> Iterator[str]:
@@ -442,11 +442,11 @@ def next_steps(chosen: Survivor, identity: Identity) -> Iterator[str]:
 
 @contextmanager
 def _copied(directory: Path) -> Iterator[Path]:
-    """Give a temporary copy of a locked directory; RecoveryError if it cannot be made.
+    """Yield a temporary copy of a locked directory; RecoveryError if that fails.
 
     It always has the same name, so that the next run removes what a kill has left.
     """
-    copy = _beside(directory, ".backup-unfinished")
+    copy = _backup_path(directory, ".backup-unfinished")
     shutil.rmtree(copy, ignore_errors=True)
     try:
         _copy(directory, copy)
@@ -459,12 +459,12 @@ def _copy(directory: Path, target: Path) -> None:
     """Copy the member's files."""
     wanted = {path.relative_to(directory).parts[0] for path in _member_files(directory)}
 
-    def left_out(folder: str, names: list[str]) -> set[str]:
+    def ignored(folder: str, names: list[str]) -> set[str]:
         return set(names) - wanted if Path(folder) == directory else set()
 
     try:
         target.mkdir(mode=0o700)
-        shutil.copytree(directory, target, ignore=left_out, dirs_exist_ok=True)
+        shutil.copytree(directory, target, ignore=ignored, dirs_exist_ok=True)
     except OSError as error:
         problems = error.args[0] if isinstance(error, shutil.Error) else [(0, 0, error)]
         raise RecoveryError(
@@ -498,8 +498,8 @@ def _is_running(directory: Path) -> bool:
     return False
 
 
-def _beside(directory: Path, suffix: str) -> Path:
-    """Return the place for a backup: beside the directory, or in it if that is a volume.
+def _backup_path(directory: Path, suffix: str) -> Path:
+    """Return the path for a backup: beside the directory, or in it if that is a volume.
 
     A container can seldom write beside its volume, and loses what it has written there.
     """

@@ -22,8 +22,8 @@ from dqlite_node.data.log.snapshots import newest_snapshot
 def drop_damaged(directory: Path) -> list[str]:
     """Shorten the log to what is intact; returns the names of the files that lost something.
 
-    Files that libdqlite has put aside are among them. Damaged files whose entries are all in the
-    databases are not: they are removed, and nothing is lost.
+    Files that libdqlite has renamed as corrupt are among them. Damaged files whose entries are all
+    in the databases are not: they are removed, and nothing is lost.
     """
     lost = corrupt_segments(directory)
     for path in lost:

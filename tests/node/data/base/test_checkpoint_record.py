@@ -23,7 +23,7 @@ def is_refused(content):
     return False
 
 
-def test_each_flipped_bit_and_each_cut_is_noticed():
+def test_each_flipped_bit_and_each_truncation_is_noticed():
     content = MARK.to_json()
     assert Mark.from_json(content) == MARK
     flipped = [
@@ -40,7 +40,7 @@ def test_earlier_releases_read_it():
     assert Mark(**{**values, "databases": tuple(values["databases"])}) == MARK
 
 
-def test_the_mark_of_an_earlier_release_gets_its_checksum_at_the_start(tmp_path):
+def test_the_checkpoint_record_of_an_earlier_release_gets_its_checksum_at_the_start(tmp_path):
     path = tmp_path / "base" / "mark"
     path.parent.mkdir()
     path.write_text(json.dumps(Mark(5, 1, 5, databases=("app",)).to_dict()))
@@ -49,7 +49,7 @@ def test_the_mark_of_an_earlier_release_gets_its_checksum_at_the_start(tmp_path)
         assert path.read_bytes() == mark.to_json()
 
 
-def test_a_lost_mark_is_not_that_of_an_empty_base(tmp_path):
+def test_a_lost_checkpoint_record_is_not_that_of_an_empty_base(tmp_path):
     assert read_mark(LocalFiles(tmp_path)) == Mark()
     (tmp_path / "base").mkdir()
     (tmp_path / "base" / "0").touch()

@@ -14,7 +14,7 @@ from dqlite_node import NodeStartError
 from dqlite_node.data.base.page_changes import PageNumbers
 from dqlite_node.data.checkpoint import apply as base_module
 from dqlite_node.data.checkpoint.apply import Base
-from dqlite_node.data.log.segments import UNCOMMITTED_PARTS, closed_segments, shown_committed
+from dqlite_node.data.log.segments import CHUNK_WINDOW, closed_segments, infer_committed
 from dqlite_node.data.offline.salvage_log import drop_damaged
 from tests.support.allocations import allocates_less_than
 from tests.support.killed import killed_at
@@ -55,7 +55,7 @@ def one_large(size=40, part=2):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_each_mark_is_outside_of_transactions_and_has_all_before(seed, tmp_path):
+def test_each_checkpoint_record_is_outside_of_transactions_and_has_all_before(seed, tmp_path):
     log, base = random_log(seed), Base(tmp_path)
     log.save(tmp_path, seed % 4 * 3 + 1)
     for committed in range(len(log.entries) + 1):
@@ -67,7 +67,7 @@ def test_each_mark_is_outside_of_transactions_and_has_all_before(seed, tmp_path)
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_one_step_gives_the_same_places_as_many(seed, tmp_path):
+def test_one_checkpoint_gives_the_same_file_numbers_as_many(seed, tmp_path):
     log, whole, stepped = random_log(seed), Base(tmp_path / "1"), Base(tmp_path / "2")
     log.save(tmp_path / "1", 1000)
     log.save(tmp_path / "2", 1)
@@ -86,9 +86,9 @@ def test_the_log_is_read_twice_however_long_it_takes(tmp_path, monkeypatch):
     for segment in segments[:-1]:
         for _ in range(3):
             assert not base.follow(segment.last, lag=0)
-        assert base.awaited == segment.last + 1
+        assert base.next_needed == segment.last + 1
     assert base.follow(segments[-1].last, lag=0)
-    assert not base.awaited
+    assert not base.next_needed
     assert list(reads.values()) == [2] * len(segments)
 
 
@@ -151,7 +151,7 @@ class Store:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_store_is_told_before_and_after(seed, tmp_path):
+def test_the_store_is_notified_before_and_after(seed, tmp_path):
     log = random_log(seed)
     store = Store(log)
     base = store.base = Base(tmp_path, store=store)
@@ -184,16 +184,16 @@ def test_a_log_that_lacks_the_beginning_of_a_transaction(tmp_path):
     assert not Base(tmp_path).mark.begun
 
 
-def test_parts_show_what_is_committed(tmp_path):
+def test_chunks_show_what_is_committed(tmp_path):
     log = MadeLog()
     log.begin("a", 100)
-    log.go_on(UNCOMMITTED_PARTS - 1)
+    log.go_on(CHUNK_WINDOW - 1)
     log.save(tmp_path, 1)
-    assert not shown_committed(closed_segments(tmp_path))
+    assert not infer_committed(closed_segments(tmp_path))
     log.go_on(5)
     log.elect()
     log.save(tmp_path, 1)
-    assert shown_committed(closed_segments(tmp_path)) == 1 + 5
+    assert infer_committed(closed_segments(tmp_path)) == 1 + 5
 
 
 def test_segments_stay_for_a_member_that_catches_up(tmp_path, monkeypatch):
@@ -241,12 +241,12 @@ def entry(index, *arguments, **options):
     return Entry(index, 1, COMMAND, memoryview(command(*arguments, **options)))
 
 
-def test_a_place_counts_only_with_a_stamp():
+def test_a_chunk_number_counts_only_with_a_timestamp():
     found = read_transaction(entry(1, "a", {2: page(2, 0, 0)}, 7, commits=False, at=0))
     assert (found.place, found.commits) == (0, True)
 
 
-def test_the_last_part_has_the_size_of_the_first():
+def test_the_last_chunk_has_the_size_of_the_first():
     assembly = Assembly()
     assert assembly.read(entry(4, "a", {1: page(1, 9, 0)}, 1, commits=False)) is None
     assert assembly.read(entry(5, "b", {2: page(2, 0, 0)})).parts == ()
@@ -264,7 +264,7 @@ def test_page_numbers_are_a_sorted_set():
 
 
 @pytest.mark.parametrize("left", [None, 0, 2])
-def test_no_step_fills_what_a_file_has_lost_with_zeros(tmp_path, monkeypatch, left):
+def test_no_checkpoint_fills_what_a_file_has_lost_with_zeros(tmp_path, monkeypatch, left):
     log, base, suspect = MadeLog(), Base(tmp_path), Mock()
     monkeypatch.setattr(base_module, "suspect", suspect)
     log.write("a", 5)

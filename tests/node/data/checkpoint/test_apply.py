@@ -118,9 +118,9 @@ def test_it_has_what_the_member_has(make_node, eventually, tmp_path):
                 assert connection.execute("SELECT * FROM t").fetchall() == expected[name]
 
 
-def test_a_step_is_less_than_what_may_be_left(directory, monkeypatch):
+def test_a_checkpoint_is_less_than_what_may_be_left(directory, monkeypatch):
     """As with large databases, for which much of the log may be left."""
-    monkeypatch.setattr(base_module, "AT_ONCE", 1)
+    monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
     sizes = {each.last: each.path.stat().st_size for each in closed_segments(directory)}
     kept = sum(sizes.values()) // 2
     base = Base(directory, kept)

@@ -76,7 +76,7 @@ def test_it_leaves_the_disk_without_further_writes(make_node, eventually):
         write([member.address], "next", "row of next")
     with make_node(node_id=None) as member, Client(member.address) as client:
         assert sorted(client.databases()) == ["first", "last", "next"]
-        assert FREE_PLACE not in Base(member.data_dir).mark.databases  # its place was used again
+        assert FREE_PLACE not in Base(member.data_dir).mark.databases  # number reused
 
 
 def test_many_databases_come_and_go(make_node, eventually):

@@ -79,8 +79,8 @@ def test_files_that_end_at_the_same_page(file):
     assert "sizes do not match" in damage.problem
 
 
-def test_a_start_compares_all_pages_only_after_a_doubt(file, healer, monkeypatch):
-    monkeypatch.setattr(page_check, "AT_EACH_START", STRETCH + 10)
+def test_a_start_compares_all_pages_only_after_a_suspicion(file, healer, monkeypatch):
+    monkeypatch.setattr(page_check, "STARTUP_PAGES", STRETCH + 10)
     flip(file.path, (PAGES - 1) * PAGE)
     healer.examine()
     file.path.with_name(DOUBTED).write_text("anything")
@@ -111,7 +111,7 @@ def test_no_snapshot_for_other_programs_has_a_damaged_page(file, healer, tmp_pat
     assert "page 601 does not match" in healer.trouble
 
 
-def test_a_page_that_a_step_has_begun_is_no_damage(file, healer, a_round):
+def test_a_page_that_a_checkpoint_has_begun_is_no_damage(file, healer, a_round):
     file.path.with_name("mark").write_bytes(MARK.up_to(6).to_json())
     flip(file.path, 600 * PAGE)
     a_round()

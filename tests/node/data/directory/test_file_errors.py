@@ -142,7 +142,7 @@ def test_the_command_of_the_hint_also_helps_if_a_database_is_short(killed, direc
         assert connection.execute("SELECT name FROM sqlite_schema").fetchall() == [("t",)]
 
 
-def test_a_lost_mark(directory, rows):
+def test_a_lost_checkpoint_record(directory, rows):
     (directory / "base" / "mark").unlink()
     with pytest.raises(NodeStartError, match="base/mark is missing"):
         rows()
@@ -151,7 +151,7 @@ def test_a_lost_mark(directory, rows):
 @pytest.mark.parametrize(
     "change", ['"index": "7"', '"begun": -1', '"configuration": "xyz"', '"databases": [1]']
 )
-def test_a_mark_with_wrong_values(directory, change):
+def test_a_checkpoint_record_with_wrong_values(directory, change):
     path = directory / "base" / "mark"
     path.write_text(f"{path.read_text()[:-1]}, {change}}}")
     with pytest.raises(NodeStartError, match="base/mark is damaged"):

@@ -13,7 +13,7 @@ from dqlite_dbapi import Client, Error, connect, parse_options
 from dqlite_node import App, Node, NodeStartError
 from dqlite_node.archive.restore import restore_member
 from dqlite_node.cli.time_format import NEWEST
-from dqlite_node.data.directory.contents import link_aside
+from dqlite_node.data.directory.contents import link_to_quarantine
 from dqlite_node.data.directory.secured_flag import is_secured
 from dqlite_node.data.directory.state_files import SECURED_FILE, STATE, USERS_FILE
 from dqlite_node.data.offline.recovery import Recovery
@@ -83,7 +83,7 @@ def test_restored_and_recovered_without_users(address, data_dir, tmp_path, event
         eventually((archive / "cluster.secured").exists)
     restore_member(str(data_dir), tmp_path / "b", address, NEWEST)
     restore_member(str(archive), tmp_path / "c", address, NEWEST)
-    assert all(map(is_secured, (tmp_path / "a", tmp_path / "b", link_aside(data_dir))))
+    assert all(map(is_secured, (tmp_path / "a", tmp_path / "b", link_to_quarantine(data_dir))))
     refusal(address, tmp_path / "c")
     with Recovery([data_dir], print) as recovery:
         recovery.carry_out(recovery.prepare())

@@ -46,7 +46,7 @@ class Log:
         timeline, found = Timeline(*jumps_in(self.transactions, Tick())), []
         for count, time in enumerate(self.times, 1):
             try:
-                stamp = timeline.stamp(time + SECOND, self.now + later)
+                stamp = timeline.timestamp(time + SECOND, self.now + later)
             except Ambiguous:
                 found.append(None)
             else:
@@ -86,7 +86,7 @@ def test_a_wrong_clock_between_two_restarts(error):
 
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize("is_corrected", [False, True])
-def test_one_jump_gives_no_wrong_moment(error, is_corrected):
+def test_one_jump_gives_no_wrong_restore_point(error, is_corrected):
     """Nothing tells whether it has made the clock right, except a time that is still to come."""
     for seed in range(20):
         log = Log(seed).write(error * is_corrected).write(error * (not is_corrected))

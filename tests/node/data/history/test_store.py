@@ -218,10 +218,10 @@ def test_a_full_segment_is_still_open(stopped, tmp_path):
     assert rows(tmp_path / "then") == moments[-1][1]
 
 
-def test_a_step_that_begins_meanwhile(stopped, monkeypatch, tmp_path):
+def test_a_checkpoint_that_begins_meanwhile(stopped, monkeypatch, tmp_path):
     """Its old pages are there before the files change."""
     directory, _ = stopped
-    monkeypatch.setattr(base_module, "AT_ONCE", 1)
+    monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
     base = Base(directory, 0, History(directory, None, 0))
     last = base.last_entry
     while "app" not in base.mark.databases:
@@ -245,7 +245,7 @@ def test_a_step_that_begins_meanwhile(stopped, monkeypatch, tmp_path):
 def test_a_recovery_keeps_the_history(stopped, monkeypatch, tmp_path):
     """It brings the files up to date, as a start does."""
     directory, moments = stopped
-    monkeypatch.setattr(base_module, "AT_ONCE", 1)
+    monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
     base = Base(directory, 0, History(directory, None, 0))
     base.follow(base.last_entry, lag=0)
     first = base.mark
@@ -262,10 +262,10 @@ def test_a_recovery_keeps_the_history(stopped, monkeypatch, tmp_path):
         assert rows(tmp_path / "then") == expected
 
 
-def test_a_survey_reads_one_step(stopped, monkeypatch):
+def test_a_survey_reads_one_undo_file(stopped, monkeypatch):
     """The oldest: all of them together may have a gigabyte."""
     directory, _ = stopped
-    monkeypatch.setattr(base_module, "AT_ONCE", 1)
+    monkeypatch.setattr(base_module, "BATCH_BYTES", 1)
     base = Base(directory, 0, History(directory, None, 0))
     while base.follow(base.last_entry, lag=0):
         base.drop_segments()
@@ -310,7 +310,7 @@ def test_the_log_need_not_wait_long(stopped, monkeypatch):
         sync(file)
 
     monkeypatch.setattr(history_module.os, "fsync", counted)
-    monkeypatch.setattr(history_module, "UNSYNCED", 10_000)
+    monkeypatch.setattr(history_module, "SYNC_BYTES", 10_000)
     base = Base(directory, 0, History(directory, None, 0))
     base.follow(base.last_entry, lag=0)
     base.drop_segments()

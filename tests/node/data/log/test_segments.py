@@ -179,7 +179,7 @@ def test_a_large_write_that_did_not_end(make_node, tear):
         assert connection.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
-def test_a_large_write_that_was_acknowledged_is_cut(make_node):
+def test_a_large_write_that_was_acknowledged_is_truncated(make_node):
     member = make_node(kept_log=4 << 20)
     with member, closing(connect(member.address, autocommit=True)) as connection:
         connection.execute("CREATE TABLE t (a)")

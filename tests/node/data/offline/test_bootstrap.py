@@ -53,7 +53,7 @@ def test_a_kill_between_the_first_term_and_the_first_entry(make_node):
 
 
 @pytest.mark.parametrize(("node_id", "folders"), [(2, []), (1, ["base"])])
-def test_a_term_that_no_founding_has_left_stays(tmp_path, node_id, folders):
+def test_a_term_that_no_bootstrap_has_left_stays(tmp_path, node_id, folders):
     """The member may have voted in it, or has lost its log."""
     write_identity(tmp_path, Identity(node_id, "127.0.0.1:1", 0))
     (tmp_path / "metadata1").write_bytes(FIRST_TERM)

@@ -84,7 +84,7 @@ def test_a_copy_that_does_not_reach_the_log_is_refused(own):
 
 
 @pytest.mark.parametrize("index", [2, 5], ids=["an older base", "a newer base"])
-def test_a_member_with_a_damaged_mark_keeps_its_later_entries(own, index):
+def test_a_member_with_a_damaged_checkpoint_record_keeps_its_later_entries(own, index):
     (own / "base" / "mark").write_bytes(Mark(4, 1, 4).to_json().replace(b": 4", b": 6"))
     assert "base/mark is damaged" in damaged_mark(own).reason
     copy = member(own / "copy", index, index + 1, [1] * (5 - index) + [2])
@@ -92,7 +92,7 @@ def test_a_member_with_a_damaged_mark_keeps_its_later_entries(own, index):
     assert (damaged_mark(own), Base(own).mark.index, terms(own)[8]) == (None, index, 2)
 
 
-def test_no_copy_replaces_a_damaged_mark_that_alone_numbers_the_log(own):
+def test_no_copy_replaces_a_damaged_checkpoint_record_that_alone_numbers_the_log(own):
     (own / "base" / "mark").write_bytes(b"damage")
     closed_segments(own)[0].path.unlink()
     assert damaged_mark(own) is None

@@ -272,7 +272,7 @@ def test_a_file_that_the_user_may_not_read(library, make_node):
     assert "chown" in caught.value.hint
 
 
-def test_no_room_for_a_copy(library):
+def test_no_space_for_a_copy(library):
     before = sorted(library.iterdir())
     command = ["prlimit", "--fsize=1000", sys.executable, "-m", "dqlite_node", "recover", library]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
